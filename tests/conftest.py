@@ -81,8 +81,8 @@ def _fixture_group(item: pytest.Item) -> str:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if item.get_closest_marker("root"):
-        abilities.require_root()
+    for marker in item.iter_markers("root"):
+        abilities.require_root(**marker.kwargs)
     for marker in item.iter_markers("needs"):
         programs.require(*marker.args)
 

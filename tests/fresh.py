@@ -31,7 +31,7 @@ HOSTS = {
     "no-userns": "an ordinary user who may not create user namespaces, much as on Ubuntu",
 }
 WITH_CONTAINERS = ("root", "runner")
-SAMPLE = "root or test_quick_start or test_run or doctor or test_saved_data or test_testkit or supervisor"
+SAMPLE = "root or quick_start or test_run.py or doctor or testkit or supervisor or purge or replicated or pod_volumes"
 """An expression for pytest's -k, which selects the tests that depend most on the host."""
 PATH = "PATH=/usr/sbin:/usr/bin:/sbin:/bin"
 USER_ID = 1001

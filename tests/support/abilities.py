@@ -8,9 +8,12 @@ import tempfile
 
 import pytest
 
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux import procfs
+from knarr.linux.privileges import PRIVILEGES, may_isolate
 from support import skips
 
+FILE_CAPABILITIES = 0b11011
+"""CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_FOWNER and CAP_FSETID."""
 PROBE = """
 import pathlib, sys
 from knarr.ctl.local.doctor.checks import find_obstacles
@@ -21,25 +24,24 @@ for obstacle in find_obstacles(Layout(pathlib.Path(sys.argv[1])))[:1]:
 """This runs in its own process, so that a test's patches cannot affect the result."""
 
 
-def require_root() -> None:
-    """Skip the test unless it may create namespaces, mounts, cgroups and devices. The marker ``root`` calls this."""
+def require_root(privileged: bool = True) -> None:
+    """Skip the test unless it may create namespaces, mounts, cgroups and devices. The marker ``root`` calls this.
+
+    If ``privileged`` is false, the test only handles other users' files, as root may in a default Docker container.
+    """
     if os.geteuid() != 0:
         pytest.skip("needs root")
     if PRIVILEGES.is_confined:
         pytest.skip("needs root outside of a user namespace")
-    require_containers()
+    may_handle_files = int(procfs.status("self")["CapEff"], 16) & FILE_CAPABILITIES == FILE_CAPABILITIES
+    if privileged or may_isolate() or not may_handle_files:  # with more capabilities, knarr may use them
+        require_containers()
 
 
 def require_containers() -> None:
     """Skip the test unless this user can run containers, with their state in the temporary directory."""
     if not skips.is_strict() and (obstacle := _container_obstacle()):
         pytest.skip(f"needs containers: {obstacle}")
-
-
-def require_user_namespaces() -> None:
-    """Skip the test unless any program can become root in a user namespace, even without knarr's AppArmor profile."""
-    if subprocess.run(["unshare", "--map-root-user", "--mount", "true"], capture_output=True).returncode:
-        pytest.skip("this user may not create user namespaces")
 
 
 @functools.cache

@@ -35,7 +35,7 @@ AVOIDABLE = {
     "needs root outside": "run this command as the host's own root user",
     "needs containers": ".venv/bin/ctl --state-dir /tmp/knarr doctor explains how to allow them",
     "needs root": "run this command as root",
-    "this user may not create user namespaces": "run this command as root, outside of a container",
+    "a seccomp filter forbids": "run this command outside of a container",
     "needs Debian's Python": "on Debian, run make clean, and pass PYTHON=/usr/bin/python3 to make",
     "needs the commit": "run them in a clone with the whole history",
 }

@@ -50,6 +50,7 @@ def store_cluster(directory: Path, settings: Settings, monkeypatch: pytest.Monke
         lambda: {IPv4Interface(f"{ip}/24"): n for n, ip in interfaces.items()},
     )
     monkeypatch.setattr("knarr.ctl.local.state.resolution.source_for", lambda host: OTHER)
+    monkeypatch.setattr("knarr.ctl.local.state.resolution.may_isolate", lambda: True)
     write_settings(layout := Layout(directory), settings)
     return layout
 

@@ -1,5 +1,6 @@
 """When ``ctl down`` removes the state directory, and when it refuses to."""
 
+import errno
 import json
 import subprocess
 from contextlib import nullcontext
@@ -89,7 +90,10 @@ def keeper():
     """A namespace keeper that creates no namespace."""
     argv = namespaces.keeper_command("test", 0)
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as process:
-        assert process.stdout.readline() == b"0\n"
+        code = int(process.stdout.readline())
+        if code == errno.EPERM:
+            pytest.skip("a seccomp filter forbids unshare")
+        assert code == 0
         yield process
         process.kill()
 

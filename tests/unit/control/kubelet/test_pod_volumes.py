@@ -84,6 +84,7 @@ async def test_a_deleted_config_map_keeps_its_files_and_does_not_stop_other_upda
 
 
 @pytest.mark.parametrize("is_reachable", [True, False])
+@pytest.mark.root
 async def test_no_files_are_written_before_all_requests_have_ended(node, pod, monkeypatch, is_reachable):
     specs = [{"name": "a", "downwardAPI": {"items": [NOTE]}}, *from_config_maps("b")]
     web = pod(mounting(a="/a", b="/b"), volumes=specs)

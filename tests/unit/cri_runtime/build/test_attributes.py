@@ -136,7 +136,7 @@ UNCHANGED = (0o750, 7, 8, EXISTING)
     ],
 )
 @pytest.mark.parametrize("epoch", [None, EPOCH])
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_copied_files_get_the_expected_mode_owner_and_time(
     builder: Builder, store: ImageStore, tmp_path: Path, instruction: str, expected: dict[str, Any], epoch: int | None
 ) -> None:

@@ -24,7 +24,7 @@ from knarr.cri_runtime.images.oci.reference import normalize
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.linux.trees import remove_tree
 
-pytestmark = pytest.mark.root
+pytestmark = pytest.mark.root(privileged=False)
 Build = Callable[..., Any]
 PASSWD = "root:x:0:0::/:\napp:x:1000:1000::/:\ngames:x:5:60::/:\n"
 FILES = {"etc/passwd": PASSWD, "etc/group": "staff:x:50:\n"}
@@ -260,6 +260,7 @@ async def test_add_unpacks_local_archives(build: Build, mode: str) -> None:
     assert (await result.stat("kept"))[1] == 0
 
 
+@pytest.mark.root
 async def test_devices_of_an_archive_are_in_the_image(build: Build) -> None:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:

@@ -14,7 +14,7 @@ from knarr.cri_runtime.build.mounts import RunMount
 from knarr.cri_runtime.images.layers.tree import Stack, Tree
 from knarr.linux.trees import remove_tree
 
-pytestmark = pytest.mark.root
+pytestmark = pytest.mark.root(privileged=False)
 
 
 def test_a_build_that_starts_while_mounts_are_cleared_keeps_its_mount(
@@ -43,6 +43,7 @@ def test_the_cache_id_depends_on_the_owner() -> None:
     assert root.cache_id != user.cache_id == RunMount("cache", "/c", uid=1000).cache_id
 
 
+@pytest.mark.root
 def test_file_capabilities_change_the_fingerprint(tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_text("x")

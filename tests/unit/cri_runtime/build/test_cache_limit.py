@@ -29,7 +29,7 @@ def test_the_least_recently_used_entries_are_evicted(sizes: list[int], removed: 
     assert select_evictions(entries, 10) == set(removed)
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_the_cache_keeps_what_was_used_last_and_what_images_need(
     build: Any, builder: Builder, store: ImageStore
 ) -> None:
@@ -53,7 +53,7 @@ async def test_the_cache_keeps_what_was_used_last_and_what_images_need(
     assert tagged in store.blobs and first not in store.blobs and not mount.exists()
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_a_cache_mount_is_not_removed_while_a_build_uses_it(builder: Builder) -> None:
     builder.cache_limit.bytes_max = SIZE
     async with builder.cache_mounts.use(RunMount("cache", "/cache")) as mount:
@@ -69,7 +69,7 @@ def test_the_number_of_small_entries_is_limited() -> None:
     assert select_evictions(entries, 1 << 30) == {"0", "1"}
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_a_rebuild_does_not_read_the_records_of_earlier_builds(
     build: Any, store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,7 +23,7 @@ def test_reasons(before: dict[str, str], now: dict[str, str], reason: str) -> No
     assert explain_miss(before, now).startswith(reason)
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_a_build_reports_the_reason_for_a_cache_miss(build: Any) -> None:
     text = "FROM scratch\nCOPY a b /\nCOPY c /"
     files = {"a": "1", "b": "1", "c": "1"}
@@ -38,7 +38,7 @@ async def test_a_build_reports_the_reason_for_a_cache_miss(build: Any) -> None:
     assert reasons(await build(text, files, use_cache=False)) == ["the cache was disabled"] * 2
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_a_file_name_need_not_be_utf8(build: Any) -> None:
     text = "FROM scratch\nCOPY . /"
     name = "caf\udce9"

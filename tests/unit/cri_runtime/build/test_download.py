@@ -43,7 +43,7 @@ async def site(builder: Any) -> AsyncIterator[Site]:
     await runner.cleanup()
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_credentials_in_a_url_are_neither_logged_nor_stored(build: Any, site: Site, store: Any) -> None:
     url = f"{site.base.replace('//', '//me:hunter2@')}/f/a"
     text = f"FROM scratch\nARG FROM={url}\nADD {url} /a\nADD $FROM /b"
@@ -60,7 +60,7 @@ async def test_credentials_in_a_url_are_neither_logged_nor_stored(build: Any, si
     assert "hunter2" not in "".join(output) and b"hunter2" not in stored
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_a_url_becomes_a_file(build: Any, site: Site) -> None:
     url = f"{site.base}/f/a%20b.txt?query"
     result = await build(f"FROM scratch\nADD {url} local /d/\nADD --chmod=755 --chown=5:6 {url} /x", {"local": "l"})
@@ -70,7 +70,7 @@ async def test_a_url_becomes_a_file(build: Any, site: Site) -> None:
     assert int((top / "x").stat().st_mtime) == 784111777
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_a_downloaded_archive_is_unpacked_on_request(build: Any, site: Site) -> None:
     plain = await build(f"FROM scratch\nADD --unpack {site.base}/f/x.tar /d/")
     assert await plain.files() == {"d": None, "d/x.tar": "from the net"}
@@ -82,7 +82,7 @@ async def test_a_downloaded_archive_is_unpacked_on_request(build: Any, site: Sit
     assert await result.files() == {"d": None, "d/inside": None, "d/inside/f": ""}
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_the_cache_key_depends_on_the_downloaded_content(build: Any, site: Site) -> None:
     text = f"FROM scratch\nADD {site.base}/f/x /x"
     await build(text)
@@ -91,7 +91,7 @@ async def test_the_cache_key_depends_on_the_downloaded_content(build: Any, site:
     assert (await (await build(text)).files())["x"] == "changed"
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_a_file_that_was_fetched_from_another_url_keeps_its_time(build: Any, site: Site) -> None:
     await build(f"FROM scratch\nADD {site.base}/f/mirror /first", tags=["kept"])
     result = await build(f"FROM scratch\nADD --checksum={Digest.of(site.content)} {site.base}/f/x /x")
@@ -99,7 +99,7 @@ async def test_a_file_that_was_fetched_from_another_url_keeps_its_time(build: An
     assert (site.served, int((top / "x").stat().st_mtime)) == (1, 784111777)
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_a_known_checksum_is_not_fetched_again(build: Any, site: Site) -> None:
     good = f"FROM scratch\nARG SUM\nADD --checksum=$SUM {site.base}/f/x /x"
     checksum = {"SUM": Digest.of(site.content)}

@@ -97,7 +97,7 @@ def test_a_repository_may_be_the_context(repository: str) -> None:
     assert not directory.exists()
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_a_repository_becomes_files(build: Any, repository: str) -> None:
     result = await build(f"FROM scratch\nADD {repository} /src\nADD --chown=5:6 {repository}#v1:docs /old\n")
     files = await result.files()
@@ -117,7 +117,7 @@ async def test_a_repository_becomes_files(build: Any, repository: str) -> None:
 
 
 @pytest.mark.parametrize("source", ["--keep-git-dir=true {}#main", "{}?ref=main&keep-git-dir=1"])
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_the_history_may_be_kept(build: Any, repository: str, source: str) -> None:
     text = f"FROM scratch\nADD {source.format(repository)} /src"
     result = await build(text)
@@ -127,7 +127,7 @@ async def test_the_history_may_be_kept(build: Any, repository: str, source: str)
     assert (await build(text)).cached == 1
 
 
-@pytest.mark.root
+@pytest.mark.root(privileged=False)
 async def test_a_commit_is_checked(build: Any, repository: str) -> None:
     with pytest.raises(StepFailed, match=r"Dockerfile:2: .*--checksum=0000000, but v1 is the commit") as caught:
         await build(f"FROM scratch\nADD --checksum=0000000 {repository}#v1 /src")

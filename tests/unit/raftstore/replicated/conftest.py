@@ -3,11 +3,13 @@
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 from support.reservations import free_port
 
+from knarr.raftstore.replicated import files
 from knarr.raftstore.replicated.config import Configuration
 from knarr.raftstore.replicated.cryptors import DummyCryptor
 from knarr.raftstore.replicated.replica import Replica
@@ -19,8 +21,10 @@ def free_addresses(count: int) -> list[str]:
 
 
 @pytest.fixture
-def tmp_path() -> Iterator[Path]:
+def tmp_path(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """A directory in memory. On a busy disk, one sync can outlast the election timeout, and the leader changes."""
+    # Each node allocates a whole segment, and in a Docker container all workers share 64 MiB.
+    monkeypatch.setattr(files, "Wal", partial(files.Wal, segment_bytes=1 << 20))
     with tempfile.TemporaryDirectory(prefix="knarr-replicated-", dir="/dev/shm") as directory:
         yield Path(directory)
 
