@@ -224,7 +224,13 @@ def ingress_section() -> Iterator[str]:
     yield table(("Annotation", "Effect"), rows)
     yield paragraph("""
         An unsupported annotation for nginx, Traefik, HAProxy, Kong or ALB causes a warning and an
-        `UnsupportedAnnotation` event.
+        `UnsupportedAnnotation` event. With `ctl up --kubernetes`, it causes only the event.
+    """)
+    yield paragraph("""
+        knarr streams requests and responses without limiting their size or duration. Annotations that raise nginx's
+        limits, such as `proxy-body-size` and `proxy-read-timeout`, therefore cause no warning. Neither do those that
+        resize its buffers or turn them off. A longer `proxy-connect-timeout` is accepted too, although knarr always
+        waits 5 seconds for a connection. A limit below nginx's default is not enforced, and causes a warning.
     """)
     yield paragraph("""
         If knarr cannot enforce an Ingress's access restrictions, it responds to every request with status 503, and

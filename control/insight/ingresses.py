@@ -21,9 +21,12 @@ from knarr.control.api.networking.ingress_annotations import (
     AccessError,
     access_of,
     ignored_annotations,
+    is_canary,
+    is_expression,
     restrictions,
+    rewrite_target,
 )
-from knarr.control.api.networking.precedence import PROTOCOLS, REWRITE, backend_protocol, find_port, path_match
+from knarr.control.api.networking.precedence import PROTOCOLS, REWRITE, backend_protocol, find_port
 from knarr.control.insight import certificates, listeners, progress, services, shadowing
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
@@ -57,7 +60,10 @@ def why_ingress(ingress: Ingress, cluster: ClusterView) -> pb.WhyResponse:
         checks.checked.append("class")
         _check_listener(checks, ingress, cluster)
         _check_annotations(checks, ingress, cluster)
-        shadowing.check_ingress(checks, ingress, cluster)
+        if is_canary(ingress):
+            checks.issues.append(Issue("gets no requests, because it is a canary"))
+        else:
+            shadowing.check_ingress(checks, ingress, cluster)
     else:
         checks.skip("listener and route precedence", f"the controller {classes[class_name].spec.controller} serves it")
     _check_tls(checks, ingress, cluster)
@@ -123,7 +129,9 @@ def _served_secret(ingress: Ingress, host: str, cluster: ClusterView) -> core.Se
     owners = served if is_served else [ingress]
     entries = [(owner.metadata.namespace, entry) for owner in owners for entry in owner.spec.tls]
     for pattern in patterns_of(host):
-        for namespace, entry in entries:
+        # Among the entries without hosts, the proxy prefers those of the host's own Ingress.
+        own = [] if pattern else [(ingress.metadata.namespace, entry) for entry in ingress.spec.tls]
+        for namespace, entry in (*own, *entries):
             if pattern not in _tls_hosts(entry):
                 continue
             secret: core.Secret | None = cluster.peek("secrets", f"{namespace}/{entry.secretName}")
@@ -146,16 +154,12 @@ def _routes(ingress: Ingress) -> Iterator[tuple[Request, str, Any]]:
         yield base, "/spec/defaultBackend/service", ingress.spec.defaultBackend.service
     for index, rule in enumerate(ingress.spec.rules):
         for number, path in enumerate(rule.ingressRuleValue.http.paths):
-            match = path_match(ingress, path)
+            text = path.path or "/"
             sent = (
-                f"/{annotations[REWRITE].lstrip('/')}"
-                if annotations.get(REWRITE)
-                else annotations.get(f"{NGINX}rewrite-target") or match["value"]
+                f"/{annotations[REWRITE].lstrip('/')}" if annotations.get(REWRITE) else rewrite_target(ingress) or text
             )
-            is_known = not match["type"].startswith("RegularExpression") and "$" not in sent and "://" not in sent
-            request = base._replace(
-                label=f"{rule.host or '*'}{match['value']}", host=rule.host, path=sent if is_known else ""
-            )
+            is_known = not is_expression(ingress, text) and "$" not in sent and "://" not in sent
+            request = base._replace(label=f"{rule.host or '*'}{text}", host=rule.host, path=sent if is_known else "")
             yield request, f"/spec/rules/{index}/http/paths/{number}/backend/service", path.backend.service
 
 

@@ -14,14 +14,14 @@ from knarr.control.api.gateway.precedence import RouteMatch, host_pattern, order
 from knarr.control.api.gateway.routes import Parent, Route, attach_routes
 from knarr.control.api.meta import ApiObject
 from knarr.control.api.networking.hostnames import most_specific
-from knarr.control.api.networking.precedence import IngressPath, default_ingress, ordered_paths, served_ingresses
+from knarr.control.api.networking.precedence import ONLY_ROOT, IngressPath, hosts_of, paths_by_host, served_ingresses
+from knarr.control.api.networking.route_patterns import EXPRESSION
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import kind_name, namespace_flag, object_arg
 from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
 CHECK = "route precedence"
-ONLY_ROOT = {"type": "Exact", "value": "/"}
 MATCHES_ALL = re.compile(r"\^?(/\??)?(\.\*|\(\.\*\))\$?")
 """Recognizes common regular expressions that match every path, such as ``/.*``."""
 
@@ -41,6 +41,8 @@ def covers(first: Match, second: Match) -> bool | None:
     other = second["path"]
     if path == other:
         return True
+    if path["type"] == "RegularExpressionPrefix" and not EXPRESSION.search(path["value"] + other["value"]):
+        return bool(other["value"].lower().startswith(path["value"].lower()))
     if path["type"].startswith("RegularExpression"):
         return True if MATCHES_ALL.fullmatch(path["value"]) else None
     if path["type"] == "Exact":
@@ -88,10 +90,7 @@ def visible_ingresses(cluster: ClusterView, namespace: str) -> list[Ingress]:
 
 
 def _paths_by_hostname(cluster: ClusterView, namespace: str) -> dict[str, list[IngressPath]]:
-    groups: dict[str, list[IngressPath]] = {}
-    for path in ordered_paths(cluster.cached(visible_ingresses, namespace)):
-        groups.setdefault(path.hostname, []).append(path)
-    return groups
+    return paths_by_host(cluster.cached(visible_ingresses, namespace))
 
 
 def check_ingress(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> None:
@@ -100,29 +99,45 @@ def check_ingress(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> 
     key = meta.key(ingress)
     results = set[bool | None]()
     groups = cluster.cached(_paths_by_hostname, namespace)
-    default = default_ingress(cluster.cached(visible_ingresses, namespace))
-    for paths in (groups.get(host, []) for host in dict.fromkeys(rule.host.lower() for rule in ingress.spec.rules)):
-        if (
-            paths
-            and all(path.match == ONLY_ROOT for path in paths)
-            and default is None
-            and not (paths[0].hostname and "" in groups)
-        ):
+    for host in hosts_of(ingress):
+        paths = groups.get(host, [])
+        matches = [path.match for path in paths if path.backend is not None]
+        if matches and all(match == ONLY_ROOT for match in matches):
             checks.warnings.append(_only_root(ingress, paths[0].hostname, "pathType: Prefix"))
         for index, path in enumerate(paths):
-            if meta.key(path.ingress) != key:
+            if meta.key(path.ingress) != key or path.is_default:
                 continue
             for earlier in paths[:index]:
                 results.add(result := covers({"path": earlier.match}, {"path": path.match}))
-                if result and (earlier.ingress is not path.ingress or earlier.backend != path.backend):
+                if result and earlier.backend is None:
+                    checks.issues.append(_hidden_root(ingress, host))
+                elif result and (earlier.ingress is not path.ingress or earlier.backend != path.backend):
                     checks.issues.append(
                         _issue(path.ingress, f"{path.hostname or '*'}{path.match['value']}", earlier.ingress)
                     )
                 if result:
                     break
-    if ingress.spec.HasField("defaultBackend") and default is not None and meta.key(default) != key:
-        checks.issues.append(_issue(ingress, "its default backend", default))
+    if ingress.spec.HasField("defaultBackend"):
+        _check_default_backend(checks, ingress, groups)
     _record(checks, "ingresses", results, cluster)
+
+
+def _hidden_root(ingress: Ingress, host: str) -> Issue:
+    step = f"ctl edit {object_arg(ingress)}{namespace_flag(ingress)}", "use pathType: Prefix, or the expression /$"
+    cause = "as in ingress-nginx, the exact path / does not work on a host with rewrites or regular expressions"
+    return Issue(f"gets no requests for {host or '*'}/: {cause}", [step])
+
+
+def _check_default_backend(checks: Checklist, ingress: Ingress, groups: Mapping[str, Sequence[IngressPath]]) -> None:
+    """Check that the default backend of an Ingress is used for at least one of its hosts."""
+    paths = [path for host in hosts_of(ingress) for path in groups.get(host, ())]
+    owners = [path.ingress for path in paths if path.is_default and (path.hostname or path.backend is not None)]
+    if owners and meta.key(ingress) not in map(meta.key, owners):
+        checks.issues.append(_issue(ingress, "its default backend", owners[0]))
+    elif paths and not owners:
+        step = f"ctl edit {object_arg(ingress)}{namespace_flag(ingress)}", "replace it with a rule for the path /"
+        text = "its default backend is ignored, as in ingress-nginx, because its rules have no host"
+        checks.warnings.append(Issue(text, [step]))
 
 
 # -- routes ----------------------------------------------------------------------------------------------------------

@@ -88,6 +88,19 @@ class LocalCA:
         return "".join(map(_certificate_pem, chain)) + _key_pem(key)
 
 
+def default_certificate() -> str:
+    """Return a new self-signed certificate and its key, as PEM. It is valid for no real host."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([ORGANIZATION, x509.NameAttribute(NameOID.COMMON_NAME, "knarr default certificate")])
+    certificate = (
+        _builder(name, key, VALID_FROM, VALID_UNTIL)
+        .issuer_name(name)
+        .add_extension(x509.SubjectAlternativeName([x509.DNSName(f"ingress.{NOWHERE}")]), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    return _certificate_pem(certificate) + _key_pem(key)
+
+
 def ensure_ca(directory: Path) -> LocalCA:
     """Load the CA from a directory, creating it first if needed. A dangling symlink is followed. Raises OSError."""
     directory = Path(os.path.realpath(directory))

@@ -4,6 +4,7 @@ import logging
 import os
 import ssl
 from collections.abc import Iterable, Sequence
+from functools import cache
 from pathlib import Path
 from weakref import WeakKeyDictionary
 
@@ -35,6 +36,8 @@ class Certificates:
         self._by_pem: dict[str, ssl.SSLContext | None] = {}  # None for one that is not usable
         self._by_hostname: dict[str, ssl.SSLContext | Issuer] = {}
         self._issuer: Issuer | None = None
+        self.may_self_sign = False
+        """Whether a client gets a self-signed certificate if there is no other. Otherwise its handshake fails."""
 
     def update(self, certificates: Iterable[Sequence[str]], local_ca: str = "") -> None:
         """Replace the certificates with these (hostname pattern, PEM) pairs. Each PEM includes the private key.
@@ -66,10 +69,19 @@ class Certificates:
         if isinstance(selected, Issuer):
             selected = selected.context_for(requested) if is_local_name(requested) else None
         selected = selected or next(filter(None, self._by_pem.values()), None)
+        if selected is None and self.may_self_sign:
+            selected = _self_signed_context()
         if selected is None:
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
         client.context = selected
         return None
+
+
+@cache
+def _self_signed_context() -> ssl.SSLContext | None:
+    from knarr.network.local_ca import default_certificate
+
+    return _load(default_certificate(), "")
 
 
 def _load(pem: str, pattern: str) -> ssl.SSLContext | None:

@@ -176,8 +176,8 @@ def _expand(template: str, target: bytes, path_match: Spec) -> bytes:
     """
     path, _, query = target.partition(b"?")
     text = paths.decode(path)
-    is_pattern = path_match["type"] == "RegularExpressionPrefix"
-    groups = [text, *(compile_pattern(path_match["value"], is_prefix=True).groups(text) if is_pattern else ())]
+    has_groups = path_match["type"] == "RegularExpressionPrefix" and "(" in path_match["value"]
+    groups = [text, *(compile_pattern(path_match["value"], is_prefix=True).groups(text) if has_groups else ())]
 
     def substitute(part: str, safe: str) -> bytes:
         values = [quote(group, safe, errors="surrogateescape") for group in groups]

@@ -30,7 +30,7 @@ FORWARDED = (
 Underscores match too, because CGI and WSGI treat ``_`` like ``-``. ``Proxy`` is included because CGI turns it into the
 variable HTTP_PROXY.
 """
-END_TO_END = frozenset((b"host", b"content-length"))
+END_TO_END = frozenset((b"host", b"content-length", b"x-request-id"))
 """Headers that are forwarded even if the Connection header lists them as hop-by-hop.
 
 Without Content-Length, a backend would parse the body as another request.
@@ -120,7 +120,7 @@ class RequestHeaders(Headers):
     """The headers of a request."""
 
     __slots__ = ()
-    _CONTROL_NAME = re.compile(rb"host|content-length|%b|%b" % (HOP_BY_HOP, FORWARDED))
+    _CONTROL_NAME = re.compile(rb"host|content-length|x-request-id|%b|%b" % (HOP_BY_HOP, FORWARDED))
     _CONTROL_LINE = re.compile(rb"\n(%b): .*" % _CONTROL_NAME.pattern)
 
     @property

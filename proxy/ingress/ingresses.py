@@ -9,14 +9,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from knarr.control.api import meta
 from knarr.control.api.networking.hostnames import patterns_of
-from knarr.control.api.networking.ingress_annotations import NGINX, AccessError, access_of, is_switched_on
+from knarr.control.api.networking.ingress_annotations import AccessError, access_of
 from knarr.control.api.networking.precedence import (
     REWRITE,
     IngressPath,
     backend_protocol,
-    default_ingress,
-    ordered_paths,
+    hosts_of,
+    paths_by_host,
+    redirects_to_tls,
     served_ingresses,
+    slash_redirects,
+    tls_hosts,
 )
 from knarr.network.local_domains import is_local_pattern
 from knarr.protos.k8s.core_v1_pb2 import Secret, Service, ServicePort
@@ -25,9 +28,6 @@ from knarr.proxy.ingress.plan import AUTOMATIC, INGRESS_SERVICE, Plan, Planner, 
 
 HTTPS = "https"
 """The name of the Service port that serves HTTPS. All other ports serve plain HTTP."""
-
-SSL_REDIRECT = "knarr.dev/ssl-redirect"
-"""The Ingress annotation that redirects plain HTTP requests to HTTPS when it is set to ``true``."""
 
 
 def add_ingresses(
@@ -39,19 +39,21 @@ def add_ingresses(
     if not served or service is None or not is_http_service(service):
         return
     access = {meta.key(ingress): _access(ingress, secrets) for ingress in served}
-    default = default_ingress(served)
-    paths = ordered_paths(served)
+    by_host = paths_by_host(served)
+    secured = tls_hosts(served)
     for port in service.spec.ports:
         is_tls = port.name == HTTPS
         redirect = None if is_tls else _redirect_to_tls(service, port)
-        routes = [{**_route(planner, path, redirect), "access": access[meta.key(path.ingress)]} for path in paths]
-        if default is not None:
-            target = _target(planner, default, default.spec.defaultBackend)
-            routes.append({"backends": [{"target": target}], "access": access[meta.key(default)]})
+        routes = []
+        for host, paths in by_host.items():
+            routes += [_add_slash(host, text) for text in slash_redirects(paths)]
+            for path in paths:
+                route = _route(planner, path, redirect if redirects_to_tls(path, secured) else None)
+                routes.append({**route, "access": access[meta.key(path.ingress)]})
         certificates = [pair for ingress in served for pair in _certificates(ingress, secrets)] if is_tls else []
         if is_tls and planner.local_ca:
             certificates += [[host, AUTOMATIC] for host in _hosts_without_certificate(served, certificates, secrets)]
-        router = {"tls": is_tls, "hosts": {"": routes}, "certificates": certificates}
+        router = {"tls": is_tls, "hosts": {"": routes}, "certificates": certificates, "self_signed": is_tls}
         planner.add_router(service, port, router, planner.directory.host_addresses)
 
 
@@ -73,33 +75,35 @@ def _redirect_to_tls(service: Service, port: ServicePort) -> Plan:
     return {"type": "RequestRedirect", "requestRedirect": spec}
 
 
+def _add_slash(host: str, path: str) -> Plan:
+    """Return a route that redirects ``path`` to the same path with a trailing slash."""
+    spec = {"statusCode": 301, "path": {"type": "ReplaceFullPath", "replaceFullPath": f"{path}/"}}
+    backend = {"target": "", "filters": [{"type": "RequestRedirect", "requestRedirect": spec}]}
+    return {"hostname": host, "match": {"path": {"type": "Exact", "value": path}}, "backends": [backend]}
+
+
 def _route(planner: Planner, path: IngressPath, redirect: Plan | None) -> Plan:
-    ingress = path.ingress
-    filters = [redirect] if redirect and _needs_tls(ingress, path.hostname) else _rewrites(ingress)
+    rewrites_to_url = path.rewrite.startswith(("http://", "https://"))
+    if path.backend is None and not (redirect or rewrites_to_url):
+        return {"hostname": path.hostname, "stop": True}
+    filters = [redirect] if redirect and not rewrites_to_url else _rewrites(path)
+    target = "" if path.backend is None else _target(planner, path.ingress, path.backend)
     return {
         "hostname": path.hostname,
-        "match": {"path": path.match},
-        "backends": [{"target": _target(planner, ingress, path.backend), "filters": filters}],
+        "match": {} if path.is_default and not path.rewrite else {"path": path.match},  # {} also matches OPTIONS *
+        "backends": [{"target": target, "filters": filters}],
     }
 
 
-def _rewrites(ingress: Ingress) -> list[Plan]:
-    annotations = ingress.metadata.annotations
-    if prefix := annotations.get(REWRITE):
-        path = {"type": "ReplacePrefixMatch", "replacePrefixMatch": f"/{prefix.lstrip('/')}"}
-    elif template := annotations.get(f"{NGINX}rewrite-target"):
-        path = {"type": "ReplaceWithGroups", "template": template}
+def _rewrites(path: IngressPath) -> list[Plan]:
+    prefix = path.ingress.metadata.annotations.get(REWRITE)
+    if prefix and not path.is_default:
+        modifier = {"type": "ReplacePrefixMatch", "replacePrefixMatch": f"/{prefix.lstrip('/')}"}
+    elif path.rewrite:
+        modifier = {"type": "ReplaceWithGroups", "template": path.rewrite}
     else:
         return []
-    return [{"type": "URLRewrite", "urlRewrite": {"path": path}}]
-
-
-def _needs_tls(ingress: Ingress, host: str) -> bool:
-    """Return whether plain HTTP requests for ``host`` should be redirected to HTTPS."""
-    if is_switched_on(ingress, SSL_REDIRECT) or is_switched_on(ingress, f"{NGINX}force-ssl-redirect"):
-        return True
-    names = {name.lower() for entry in ingress.spec.tls for name in entry.hosts or [""]}
-    return is_switched_on(ingress, f"{NGINX}ssl-redirect") and not names.isdisjoint(patterns_of(host))
+    return [{"type": "URLRewrite", "urlRewrite": {"path": modifier}}]
 
 
 def _target(planner: Planner, ingress: Ingress, backend: IngressBackend) -> str:
@@ -110,9 +114,14 @@ def _target(planner: Planner, ingress: Ingress, backend: IngressBackend) -> str:
 
 
 def _certificates(ingress: Ingress, secrets: Mapping[str, Secret]) -> Iterator[list[str]]:
+    """Yield [host pattern, PEM] pairs. A host that ``spec.tls`` omits gets a certificate that is valid for it."""
+    listed = {host.lower() for entry in ingress.spec.tls for host in entry.hosts}
+    unlisted = [host for host in hosts_of(ingress) if host and listed.isdisjoint(patterns_of(host))]
     for entry in ingress.spec.tls:
         if (secret := secrets.get(f"{ingress.metadata.namespace}/{entry.secretName}")) is not None:
-            yield from ([host.lower(), pem_of(secret)] for host in entry.hosts or [""])
+            pem = pem_of(secret)
+            yield from ([host.lower(), pem] for host in entry.hosts or [""])
+            yield from ([host, pem] for host in unlisted if set(dns_names(pem)).intersection(patterns_of(host)))
 
 
 def _hosts_without_certificate(

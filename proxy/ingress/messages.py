@@ -7,6 +7,7 @@ import re
 from collections.abc import Sequence
 from functools import lru_cache
 from http import HTTPStatus
+from random import getrandbits
 from typing import NamedTuple
 
 from knarr.proxy.ingress.headers import Header, RequestHeaders, ResponseHeaders, header, split_lines, value_of
@@ -20,6 +21,7 @@ LAST_CHUNK = b"0\r\n\r\n"
 
 FORWARDED_LINES = (
     b"x-forwarded-for: %b\r\nx-real-ip: %b\r\nx-forwarded-host: %b\r\nx-forwarded-port: %b\r\nx-forwarded-proto: %b\r\n"
+    b"x-forwarded-scheme: %b\r\nx-scheme: %b\r\n"
 )
 HOST = re.compile(rb"(?:\[[0-9A-Za-z:.%]+\]|[^\0- :/?#@\[\\\]]*)(?::[0-9]{0,5})?")
 """Matches a valid Host header. Invalid headers are rejected, because a backend might parse them differently."""
@@ -132,12 +134,18 @@ def _backend_lines(request: Request, client: str, scheme: bytes) -> bytes:
     headers = request.headers
     if request.is_prepared:
         return headers.text
-    return headers.end_to_end_text(request.upgrades) + _forwarded_lines(client, headers.host, scheme)
+    return headers.end_to_end_text(request.upgrades) + _added_lines(headers, client, scheme)
+
+
+def _added_lines(headers: RequestHeaders, client: str, scheme: bytes) -> bytes:
+    """Return the header lines that the proxy adds to a request. A client's own X-Request-ID is kept."""
+    lines = _forwarded_lines(client, headers.host, scheme)
+    return lines if b"x-request-id" in headers.control else b"%bx-request-id: %032x\r\n" % (lines, getrandbits(128))
 
 
 @lru_cache(maxsize=64)
 def _forwarded_lines(client: str, host: bytes, scheme: bytes) -> bytes:
-    """Return the X-Forwarded-* and X-Real-IP header lines.
+    """Return the X-Forwarded-*, X-Scheme and X-Real-IP header lines.
 
     The port comes from the Host header, because a node port or a port forwarder makes it differ from the listening
     port.
@@ -145,7 +153,7 @@ def _forwarded_lines(client: str, host: bytes, scheme: bytes) -> bytes:
     _, colon, port = host.rpartition(b":")
     if not (colon and port.isdigit()):
         port = b"443" if scheme == b"https" else b"80"
-    return FORWARDED_LINES % (client.encode(), client.encode(), host, port, scheme)
+    return FORWARDED_LINES % (client.encode(), client.encode(), host, port, scheme, scheme, scheme)
 
 
 def request_head(request: Request, client: str, scheme: bytes, more: bytes = b"") -> bytes:
@@ -161,7 +169,7 @@ def request_fields(request: Request, client: str, scheme: bytes) -> list[tuple[b
     if request.is_prepared:
         headers = list(request.headers)
     else:
-        headers = request.headers.end_to_end() + split_lines(_forwarded_lines(client, request.headers.host, scheme))
+        headers = request.headers.end_to_end() + split_lines(_added_lines(request.headers, client, scheme))
     return [(name, value) for _, value, name in headers if name not in (b"host", b"upgrade")]
 
 

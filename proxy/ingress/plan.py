@@ -3,7 +3,7 @@
 ``ingresses.py`` and ``gateways.py`` add their routes to a ``Planner``, which produces this JSON::
 
     {"listeners": [{"address", "port", "router", "sources": [CIDR], "private"}],
-     "routers": {name: {"port", "tls", "hosts": {pattern: [route]}, "certificates": [[pattern, PEM]]}},
+     "routers": {name: {"port", "tls", "hosts": {pattern: [route]}, "certificates": [[pattern, PEM]], "self_signed"}},
      "targets": {name: {"backends": [[address, port]], "policy", "affinity_s", "protocol"}},
      "local_ca": directory}
 
@@ -12,6 +12,9 @@
 
 A router holds the routes for one Service port, and a target is a group of backends. In a route, only ``backends`` is
 required. ``match`` is like the Gateway API's ``HTTPRouteMatch``, with the extra path type ``RegularExpressionPrefix``.
+
+The special route ``{"hostname": pattern, "stop": true}`` ends the search, so that requests for that hostname cannot
+reach the routes of a less specific one. A router with ``self_signed`` makes its own certificate if it has no other.
 
 See ``knarr.control.api.networking.hostnames`` for hostname patterns, ``filters.py`` for filters, ``access.py`` for
 access rules, and ``dev_names.py`` for private routes. This module is pure (it does no I/O).

@@ -4,13 +4,16 @@ Each listening port has a router. The request's Host header selects one of the r
 routes with a more specific hostname are tried first, and ties follow the order of the table.
 """
 
+import re
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any
 from urllib.parse import parse_qsl
 
 from knarr.control.api.networking import hostnames
+from knarr.control.api.networking.route_patterns import EXPRESSION
 from knarr.network import ranges
 from knarr.proxy.ingress import paths
 from knarr.proxy.ingress.access import Access
@@ -43,6 +46,7 @@ class Route:
     def __init__(self, entry: Mapping[str, Any], access: Access | None = None) -> None:
         match = entry.get("match", {})
         self.access = access
+        self.stops_search: bool = entry.get("stop", False)
         self.private: Mapping[str, Any] | None = entry.get("private")
         self.timeout_s: float = entry.get("timeout_s", 0)
         self.matches_path = _path_test(match.get("path"))
@@ -57,7 +61,7 @@ class Route:
                 backend.get("weight", 1),
                 [make_filter(spec, match.get("path", {})) for spec in backend.get("filters", ())],
             )
-            for backend in entry["backends"]
+            for backend in entry.get("backends", ())
         ]
 
     def is_closed_to(self, client: str) -> bool:
@@ -101,6 +105,8 @@ def _path_test(path: Mapping[str, str] | None) -> Test:
         prefix = paths.merge_slashes(value).rstrip("/")
         below = f"{prefix}/"
         return lambda requested: requested.startswith(below) or requested == prefix
+    if kind == "RegularExpressionPrefix" and not EXPRESSION.search(value):  # it needs no time limit, and re is faster
+        return re.compile(paths.merge_slashes(value), re.ASCII | re.IGNORECASE).match
     return compile_pattern(value, is_prefix=kind == "RegularExpressionPrefix").match
 
 
@@ -152,6 +158,7 @@ class Router:
         name = hostnames.normalize(host)
         by_hostname = hostnames.most_specific(self._hosts, name) or {}
         routes = [route for pattern in hostnames.patterns_of(name) for route in by_hostname.get(pattern, ())]
+        routes = list(takewhile(lambda route: not route.stops_search, routes))
         if len(self._cache) >= HOSTS_MAX:  # clients can send any number of different hosts
             self._cache.clear()
         self._cache[host] = routes

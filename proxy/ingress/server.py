@@ -73,6 +73,7 @@ class Listeners:
         self._certificates = {name: self._certificates.get(name) or Certificates() for name in secure}
         for name, certificates in self._certificates.items():
             certificates.update(routers[name]["certificates"], plan.get("local_ca", ""))
+            certificates.may_self_sign = routers[name].get("self_signed", False)
         self._desired = set()
         self._is_shared = plan.get("shared", False)
         for entry in plan["listeners"]:

@@ -17,8 +17,6 @@ from knarr.control.api.checks import names
 from knarr.control.api.custom.definitions import deprecation
 from knarr.control.api.formats.quantity import resource_value
 from knarr.control.api.kind import Kind, load
-from knarr.control.api.networking.ingress import CLASS
-from knarr.control.api.networking.ingress_annotations import AccessError, ignored_annotations, restrictions
 from knarr.control.api.security import revocations
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -50,8 +48,6 @@ def deprecations(kind: Kind) -> list[str]:
 def warnings_of(kind: Kind, new: Any, old: ApiObject | None = None) -> list[str]:
     """The warnings for ``new``. ``old`` is the object that it replaces, or None if it is created."""
     warnings = [*kind.custom.unenforced, *_bare_finalizers(new, old)] if kind.custom else []
-    if kind.plural == "ingresses" and not kind.custom:  # a change of annotations does not increase the generation
-        warnings += _ingress_annotation_warnings(new)
     if old is not None and old.metadata.generation == new.metadata.generation != 0:
         return warnings
     return [*warnings, *load(kind.warnings)(new, old is None)]
@@ -178,15 +174,6 @@ def ingress_warnings(ingress: Ingress, is_new: bool) -> Iterator[str]:
     """The warnings about an ingress."""
     if is_new and INGRESS_CLASS in ingress.metadata.annotations and not ingress.spec.HasField("ingressClassName"):
         yield f"annotation \"{INGRESS_CLASS}\" is deprecated, please use 'spec.ingressClassName' instead"
-
-
-def _ingress_annotation_warnings(ingress: Ingress) -> Iterator[str]:
-    if ingress.spec.ingressClassName == CLASS:
-        yield from ignored_annotations(ingress)
-        try:
-            restrictions(ingress)
-        except AccessError as err:
-            yield f"this Ingress is not served: {err}"
 
 
 def pod_template_warnings(owner: core.PodTemplate, is_new: bool) -> Iterator[str]:

@@ -3,7 +3,13 @@
 from collections.abc import Callable, Container, Iterator, Mapping
 from functools import lru_cache
 
-from knarr.control.api.networking.ingress_annotations import AUTH_SECRET, auth_secret_name
+from knarr.control.api.networking.ingress_annotations import (
+    AUTH_SECRET,
+    AccessError,
+    auth_secret_name,
+    ignored_annotations,
+    restrictions,
+)
 from knarr.protos.k8s.core_v1_pb2 import Secret
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 
@@ -37,6 +43,25 @@ NAMESPACE, NAME = "kube-system", "ingress"
 def class_of(ingress: Ingress) -> str:
     """Return the name of the Ingress's class, or "" if no class is specified."""
     return ingress.spec.ingressClassName or ingress.metadata.annotations.get(LEGACY_CLASS, "")
+
+
+def is_for_nginx(ingress: Ingress) -> bool:
+    """Return whether the name of the Ingress's class shows that the Ingress was written for ingress-nginx."""
+    return "nginx" in class_of(ingress)
+
+
+def write_warnings(ingress: Ingress, classes: Mapping[str, IngressClass]) -> Iterator[str]:
+    """Yield the warnings for a client that creates or updates an Ingress."""
+    if missing := missing_class_warning(ingress, classes):
+        yield missing
+    # After creating the missing class, the user will not write the Ingress again, so this is the only chance to warn.
+    will_be_served = bool(missing) and (is_for_nginx(ingress) or class_of(ingress) == CLASS)
+    if will_be_served or is_served(ingress, classes):
+        yield from ignored_annotations(ingress)
+        try:
+            restrictions(ingress)
+        except AccessError as err:
+            yield f"this Ingress is not served: {err}"
 
 
 def missing_class_warning(ingress: Ingress, classes: Container[str]) -> str:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from knarr.control.api.formats.patterns import PatternError
-from knarr.control.api.networking.route_patterns import compile_route_pattern
+from knarr.control.api.networking.route_patterns import EXPRESSION, compile_route_pattern
 from knarr.protos.k8s.core_v1_pb2 import Secret
 from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
@@ -25,18 +25,18 @@ SUPPORTED = {
     ),
     f"{NGINX}force-ssl-redirect": "if set to `true`, plain HTTP requests are redirected to HTTPS",
     f"{NGINX}ssl-redirect": (
-        "if set to `true`, plain HTTP requests are redirected to HTTPS for hosts that have a certificate. "
-        "Unlike in ingress-nginx, this is off by default"
+        "if set to `true`, plain HTTP requests are redirected to HTTPS, provided that an Ingress of their host has "
+        "`spec.tls`. It is on by default if the name of the IngressClass contains `nginx`"
     ),
     f"{NGINX}rewrite-target": (
         "replaces the whole request path. The value may include a query string, and capture groups such as "
         "`$2` from the rule's path. If the value is a full URL, the client is redirected with status 302. "
-        "nginx variables are not expanded"
+        "nginx variables are not expanded. The value `/` has no effect on the path `/`"
     ),
     f"{NGINX}use-regex": (
-        "if set to `true`, a path that contains any of `()[]*+?{}|^$\\` is treated as a regular expression. "
-        "It must match the start of the request path, ignoring case. The syntax is RE2, plus lookaround and "
-        "backreferences. Setting `rewrite-target` also turns this on"
+        "if set to `true`, all paths of the Ingress's hosts are regular expressions, even those in other Ingresses. "
+        "An expression must match the start of the request path, ignoring case. The syntax is RE2, plus lookaround "
+        "and backreferences. A `rewrite-target` that has an effect also turns this on"
     ),
     f"{NGINX}backend-protocol": (
         "sets the backend's protocol to `HTTP`, `HTTPS`, `GRPC` or `GRPCS`. The backend's certificate is not verified"
@@ -59,12 +59,25 @@ SUPPORTED = {
     f"{NGINX}auth-realm": "sets the realm that clients see when they are asked to log in",
 }
 """The annotations that the proxies implement, with their descriptions in docs/reference/compatibility.md."""
-EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
-"""These characters make a path a regular expression, if the ingress enables regular expressions."""
 BACKEND_PROTOCOLS = ("HTTP", "HTTPS", "GRPC", "GRPCS")
-SWITCHES = ("knarr.dev/ssl-redirect", f"{NGINX}force-ssl-redirect", f"{NGINX}ssl-redirect", f"{NGINX}use-regex")
+CANARY = f"{NGINX}canary"
+SWITCHES = (CANARY, "knarr.dev/ssl-redirect", f"{NGINX}force-ssl-redirect", f"{NGINX}ssl-redirect", f"{NGINX}use-regex")
 TRUE, FALSE = ("true", "True", "TRUE", "t", "T", "1"), ("false", "False", "FALSE", "f", "F", "0")
 """The accepted values of a boolean annotation. They are the same as for Go's ``strconv.ParseBool``."""
+
+LIMITS = {
+    "proxy-body-size": 1 << 20,
+    "client-max-body-size": 1 << 20,
+    "proxy-connect-timeout": 5,
+    "proxy-read-timeout": 60,
+    "proxy-send-timeout": 60,
+}
+"""The annotations that set one of nginx's limits, with the default in bytes or seconds. Raising it needs no warning."""
+LIMIT_VALUE = re.compile(r"([0-9]{1,18})([bskmgh]?)")
+UNITS = {"k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "h": 3600}
+"""The factors of the units of a limit. In a timeout, "m" means minutes, but either reading reaches the default."""
+BUFFER_SIZE = re.compile(r"client-body-buffer-size|proxy-(buffers(-number)?|(buffer|busy-buffers|max-temp-file)-size)")
+BUFFERING = ("proxy-buffering", "proxy-request-buffering")
 
 CONTROLLER_PREFIX = re.compile(
     r"([^/]*\.)?(ingress\.kubernetes\.io|nginx\.(org|com)|haproxy[^/]*|konghq\.com|knarr\.dev)/"
@@ -93,7 +106,19 @@ class AccessError(Exception):
 
 def unsupported_annotations(ingress: Ingress) -> list[str]:
     """The annotations that are meant for an ingress controller and that the proxies do not implement."""
-    return sorted(filter(CONTROLLER_PREFIX.match, ingress.metadata.annotations.keys() - {*SUPPORTED, *BOOKKEEPING}))
+    annotations = ingress.metadata.annotations
+    keys = filter(CONTROLLER_PREFIX.match, annotations.keys() - {*SUPPORTED, *BOOKKEEPING, CANARY})
+    return sorted(key for key in keys if not _is_unnecessary(key.partition("/")[2], annotations[key].strip().lower()))
+
+
+def _is_unnecessary(name: str, value: str) -> bool:
+    """Return whether an annotation asks for what the proxies do anyway, which is to stream without limits."""
+    if name in LIMITS and (parsed := LIMIT_VALUE.fullmatch(value)):
+        limit = int(parsed[1]) * UNITS.get(parsed[2], 1)
+        return limit == 0 or limit >= LIMITS[name]
+    if name in BUFFERING:
+        return value in DISABLED
+    return BUFFER_SIZE.fullmatch(name) is not None or (name, value) == ("proxy-http-version", "1.1")
 
 
 def _is_restriction(ingress: Ingress, key: str) -> bool:
@@ -102,17 +127,20 @@ def _is_restriction(ingress: Ingress, key: str) -> bool:
 
 
 def ignored_annotations(ingress: Ingress) -> Iterator[str]:
-    """Yield a warning for each annotation or path that has no effect, although the Ingress is still served."""
+    """Yield a warning for each annotation or path that has no effect."""
+    if is_canary(ingress):
+        yield f"annotation {CANARY} is not supported, so this Ingress gets no requests; use an HTTPRoute with weights"
+        return
     for key in unsupported_annotations(ingress):
         if not _is_restriction(ingress, key):
             yield f"annotation {key} is not supported and has no effect"
     for key in SWITCHES:
         if (value := ingress.metadata.annotations.get(key)) and value not in (*TRUE, *FALSE):
             yield f"annotation {key}: {value} is neither true nor false, and has no effect"
-    protocol = ingress.metadata.annotations.get(f"{NGINX}backend-protocol", "")
+    protocol = ingress.metadata.annotations.get(f"{NGINX}backend-protocol", "").strip()
     if protocol and protocol.upper() not in BACKEND_PROTOCOLS:
         yield f"annotation {NGINX}backend-protocol: {protocol} is not supported, so backends get HTTP"
-    if variable := re.search(r"\$\{?[A-Za-z_]\w*\}?", ingress.metadata.annotations.get(f"{NGINX}rewrite-target", "")):
+    if variable := re.search(r"\$\{?[A-Za-z_]\w*\}?", rewrite_target(ingress)):
         yield f"annotation {NGINX}rewrite-target: the variable {variable[0]} is not supported, and is not expanded"
     for path in (path.path for rule in ingress.spec.rules for path in rule.ingressRuleValue.http.paths):
         try:
@@ -127,10 +155,19 @@ def is_switched_on(ingress: Ingress, key: str) -> bool:
     return ingress.metadata.annotations.get(key) in TRUE
 
 
+def is_canary(ingress: Ingress) -> bool:
+    """Return whether the Ingress only asks for a share of another Ingress's requests."""
+    return is_switched_on(ingress, CANARY)
+
+
+def rewrite_target(ingress: Ingress) -> str:
+    """Return the value of ingress-nginx's ``rewrite-target`` annotation, or "" if it is not set."""
+    return ingress.metadata.annotations.get(f"{NGINX}rewrite-target", "").strip()
+
+
 def is_expression(ingress: Ingress, path: str) -> bool:
-    """Whether a path of the Ingress is a regular expression."""
-    annotations = ingress.metadata.annotations
-    is_enabled = bool(annotations.get(f"{NGINX}rewrite-target")) or is_switched_on(ingress, f"{NGINX}use-regex")
+    """Return whether the Ingress itself enables regular expressions, and this path of it uses their syntax."""
+    is_enabled = bool(rewrite_target(ingress)) or is_switched_on(ingress, f"{NGINX}use-regex")
     return is_enabled and EXPRESSION.search(path) is not None
 
 

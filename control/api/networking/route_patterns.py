@@ -12,6 +12,8 @@ from typing import Any
 
 from knarr.control.api.formats.patterns import PatternError, regex
 
+EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
+"""Matches the characters that have a special meaning in a regular expression, apart from the dot."""
 _MISREAD = re.compile(r"\[:\^?[a-z]+:\]|\{,")
 """Matches the syntax that Python's ``re`` interprets differently from RE2, namely POSIX classes and ``{,3}``."""
 

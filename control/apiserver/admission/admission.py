@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import Any
 
+from knarr.concurrency.cpu_budget import leave_loop
 from knarr.control.api import meta
 from knarr.control.api.admission import limits, quotas
 from knarr.control.api.errors import NAMESPACE_TERMINATING, Cause, MethodNotAllowed, about, forbidden, not_found
@@ -243,12 +244,12 @@ def _default_class(native: str, request: Request, feed: Feed) -> None:
         setattr(request.obj.spec, field, max(defaults, key=_creation_time).metadata.name)
 
 
-def ingress_class_warning(request: Request, feed: Feed) -> str:
-    """Return a warning if the request writes an Ingress whose class does not exist, or else an empty string."""
+def ingress_warnings(request: Request, feed: Feed) -> list[str]:
+    """If the request writes an Ingress, return the warnings about its class and its annotations."""
     if request.obj is None or request.kind.native != "Ingress":
-        return ""
+        return []
     entries = feed.cache(INGRESS_CLASSES).items(INGRESS_CLASSES.registry_prefix)
-    return ingress.missing_class_warning(request.obj, {entry.obj.metadata.name for entry in entries})
+    return list(ingress.write_warnings(request.obj, {entry.obj.metadata.name: entry.obj for entry in entries}))
 
 
 def _creation_time(obj: ApiObject) -> int:
@@ -325,6 +326,8 @@ def _no_escalation(request: Request, feed: Feed) -> None:
         if role is None:
             raise not_found(kind, new.roleRef.name)
         granted_rules = [*rbac.rules_of(new.roleRef, request.namespace, feed)]
+    if len(held) * sum(rule.ByteSize() for rule in granted_rules) > rbac.COMPARISON_IN_LOOP:
+        leave_loop()  # the comparison is never stopped once it has begun
     if not all(rbac.covers(held, rule) for rule in granted_rules):
         reason = f'user "{user.name}" is attempting to grant RBAC permissions not currently held'
         raise forbidden(request.kind, request.name, reason)

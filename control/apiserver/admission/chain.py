@@ -22,6 +22,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
+from knarr.concurrency.cpu_budget import check_size
 from knarr.concurrency.offload import compute, edit
 from knarr.control.api import meta
 from knarr.control.api.admission.normalization import normalize
@@ -132,12 +133,14 @@ class AdmissionChain:
 
         Returns the unsupported settings that the request adds.
         """
+        check_size(request.obj, request.old)
         findings = []
         if request.subresource in ("", "ephemeralcontainers"):
             reports_unsupported = plugins.UNSUPPORTED_SETTINGS in self.enabled
             findings = warnings.check_and_warn(request.kind, request.obj, request.old, reports_unsupported)
-            if reports_unsupported and (warning := admission.ingress_class_warning(request, self._feed)):
-                warnings.add(warning)
+            if reports_unsupported:
+                for warning in admission.ingress_warnings(request, self._feed):
+                    warnings.add(warning)
         if (request.verb == "create" or request.subresource == "resize") and plugins.LIMIT_RANGER in self.enabled:
             admission.check_limits(request.kind, request.obj, self._feed)
         if plugins.POD_SECURITY in self.enabled:

@@ -61,7 +61,7 @@ class IngressController(Controller):
             self.recorder.warning(ingress, "MissingIngressClass", warning)
         if is_managed:
             for name, problem in certificate_errors(ingress, self.secrets.get):
-                message = f"Secret {name} {problem}: clients get one of the local CA or of another host, or none"
+                message = f"Secret {name} {problem}: clients get a default certificate, or one from the local CA"
                 self.recorder.warning(ingress, "MissingCertificate", message)
             self._check_annotations(ingress)
         service = self.services.get(SERVICE)

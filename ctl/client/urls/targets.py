@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
 from knarr.control.api import meta
+from knarr.control.api.networking.ingress import is_for_nginx
+from knarr.control.api.networking.ingress_annotations import FALSE, NGINX
 from knarr.control.insight import gatewayapi
 from knarr.ctl.client.urls.model import (
     DEFAULT_PORTS,
@@ -157,13 +159,14 @@ def ingress_targets(ingress: Ingress, service: Service | None, nodes: Sequence[s
         service = None  # another controller serves this Ingress
     annotations = ingress.metadata.annotations
     redirects = any(key.endswith("ssl-redirect") and value == "true" for key, value in annotations.items())
+    redirects_by_default = is_for_nginx(ingress) and annotations.get(f"{NGINX}ssl-redirect") not in FALSE
     tls_hosts = [host for entry in ingress.spec.tls for host in entry.hosts or [""]]
     targets = []
     for host, path, backend in _ingress_paths(ingress):
         has_tls = any(name in ("", host, f"*.{host.partition('.')[2]}") for name in tls_hosts)
         if not has_tls:
             schemes = ["http", "https"] if service is not None and is_local_pattern(host) else ["http"]
-        elif redirects:
+        elif redirects or (redirects_by_default and host):
             schemes = ["https"]
         else:
             schemes = ["http", "https"]
@@ -192,7 +195,7 @@ def _ingress_paths(ingress: Ingress) -> Iterator[tuple[str, str, IngressBackend]
         for path in rule.ingressRuleValue.http.paths:
             yield rule.host, path.path, path.backend
     if ingress.spec.HasField("defaultBackend"):
-        yield "", "", ingress.spec.defaultBackend
+        yield ingress.spec.rules[0].host if ingress.spec.rules else "", "", ingress.spec.defaultBackend
 
 
 def _require_current(status: gatewayapi.Status, scope: str = "") -> None:

@@ -111,6 +111,14 @@ def test_the_sockets_of_a_service() -> None:
         assert isinstance(raised.value, NeedsPortForwardError) == ("clusterIP" in spec)
 
 
+def test_a_default_backend_has_the_url_of_its_host() -> None:
+    spec = {"rules": [{"host": "a.example"}], "tls": [{}], "defaultBackend": {"service": {"name": "web"}}}
+    ingress = from_json(manifest("Ingress", "shop", "networking.k8s.io/v1", ingressClassName="nginx", **spec))
+    ingress.status.loadBalancer.ingress.add(hostname="lb.test")
+    [target] = targets.ingress_targets(ingress, None, ())
+    assert (target.scheme, target.hostname) == ("https", "a.example")
+
+
 def test_an_ingress_that_redirects_has_only_https() -> None:
     path = {"path": "/api(/|$)(.*)", "backend": {"service": {"name": "web"}}}
     spec = {"rules": [{"host": "x.a.test", "http": {"paths": [path]}}], "tls": [{"hosts": ["*.a.test"]}]}

@@ -28,6 +28,13 @@ async def test_the_warning_lasts_until_the_class_exists(client: Client, monkeypa
     await until_async(is_quiet, "the warning to stop")
     assert is_served(ingress, {"traefik": created})
 
+    await client.create(ingress)
+    warnings: list[str] = []
+    monkeypatch.setattr(client, "_warn", warnings.append)
+    key = "nginx.ingress.kubernetes.io/mirror-target"
+    await client.patch(Ingress, "web", {"metadata": {"annotations": {key: "x"}}}, namespace="default")
+    assert warnings == [f"annotation {key} is not supported and has no effect"]
+
 
 def test_the_fallback_class_leaves_an_ingress_without_a_class_to_another_controller() -> None:
     plain = IngressClass(spec={"controller": CONTROLLER})

@@ -243,6 +243,20 @@ def test_an_ingress_that_gets_no_requests_names_the_other_one(explain: Explain, 
     assert response.is_problem == is_shadowed == (f"Ingress {other['metadata']['name']} " in response.summary)
 
 
+@pytest.mark.parametrize(("host", "is_shadowed"), [("shop.test", True), ("other.test", False)])
+def test_default_backends_compete_only_within_a_host(explain: Explain, host: str, is_shadowed: bool) -> None:
+    default = {"defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}}
+    response = explain("ingresses/shop", served("shop", "/a", **default), served("older", "/b", host, **default))
+    assert response.is_problem == is_shadowed == ("its default backend" in response.summary)
+
+
+def test_a_canary_gets_no_requests_and_hides_nothing(explain: Explain) -> None:
+    canary = served("canary")
+    canary["metadata"]["annotations"] = {"nginx.ingress.kubernetes.io/canary": "true"}
+    assert not explain("ingresses/shop", served("shop"), canary).is_problem
+    assert "it is a canary" in explain("ingresses/canary", served("shop"), canary).summary
+
+
 def test_regular_expressions_are_not_run() -> None:
     prefix = {"path": {"type": "PathPrefix", "value": "/" + "a" * 60}}
     assert covers({"path": {"type": "RegularExpression", "value": "/(a*)*b"}}, prefix) is None

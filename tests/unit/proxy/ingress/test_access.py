@@ -12,10 +12,10 @@ from aiohttp.test_utils import RawTestServer
 from support.http_proxies import ingress, ingress_plan
 from yarl import URL
 
-from knarr.control.api.admission.warnings import warnings_of
-from knarr.control.api.kinds import by_name
 from knarr.control.api.networking import ingress_annotations
+from knarr.control.api.networking.ingress import CONTROLLER, write_warnings
 from knarr.protos.k8s.core_v1_pb2 import Secret
+from knarr.protos.k8s.networking_v1_pb2 import IngressClass
 from knarr.proxy.ingress import passwords
 from knarr.proxy.ingress.access import Access
 from knarr.proxy.ingress.client import ClientConnection
@@ -114,14 +114,29 @@ async def test_a_restriction_that_cannot_be_enforced_blocks_the_ingress(get: Cal
     assert (await get({"proxy-body-size": "1m", "enable-modsecurity": "false"}))[0] == 200
 
 
-def test_unsupported_annotations_cause_warnings() -> None:
-    kind = by_name("ingresses")
-    new = ingress({"proxy-body-size": "1m", "auth-url": "x", "use-regex": "true"})
-    for old in (None, ingress({})):
-        ignored, blocked = warnings_of(kind, new, old)
-        assert "proxy-body-size is not supported" in ignored and "not served" in blocked and "auth-url" in blocked
-    new.spec.ingressClassName = "nginx"
-    assert not warnings_of(kind, new)
+@pytest.mark.parametrize("name", ["knarr", "nginx"])
+def test_unsupported_annotations_cause_warnings(name: str) -> None:
+    new = ingress({"enable-cors": "true", "auth-url": "x", "use-regex": "true"})
+    new.spec.ingressClassName = name
+    ignored, blocked = write_warnings(new, {name: IngressClass(spec={"controller": CONTROLLER})})
+    assert "enable-cors is not supported" in ignored and "not served" in blocked and "auth-url" in blocked
+    assert [*write_warnings(new, {})][1:] == [ignored, blocked]
+    assert not [*write_warnings(new, {name: IngressClass(spec={"controller": "k8s.io/ingress-nginx"})})]
+
+
+@pytest.mark.parametrize(
+    ("name", "quiet", "warned"),
+    [
+        ("proxy-body-size", ["0", "1m", "50M", "1g", "2048k"], ["512k", "100", "big"]),
+        ("proxy-read-timeout", ["60", "3600", "600s"], ["5"]),
+        ("proxy-buffer-size", ["128k"], []),
+        ("proxy-request-buffering", ["off"], ["on"]),
+        ("canary", ["false"], ["true", "yes"]),
+    ],
+)
+def test_only_a_value_that_would_matter_causes_a_warning(name: str, quiet: list[str], warned: list[str]) -> None:
+    values = quiet + warned
+    assert [value for value in values if any(ingress_annotations.ignored_annotations(ingress({name: value})))] == warned
 
 
 def test_a_deny_list_applies_without_an_allow_list() -> None:

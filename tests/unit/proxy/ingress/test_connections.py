@@ -143,7 +143,7 @@ async def test_a_request_is_forwarded_in_one_form_wherever_it_is_split(length: b
         received.append(await reader.readuntil(b"\r\nab"))
         writer.write(OK)
 
-    request = b"\r\nPOST / HTTP/1.1\r\nHost: a.test\r\nProxy: x\r\n%b\r\n\r\n\r\nab" % length
+    request = b"\r\nPOST / HTTP/1.1\r\nHost: a.test\r\nX-Request-ID: 1\r\nProxy: x\r\n%b\r\n\r\n\r\nab" % length
     async with site(respond) as proxy:
         reader, writer = await proxy.open()
         await until_async(lambda: proxy.state.clients)
@@ -154,7 +154,9 @@ async def test_a_request_is_forwarded_in_one_form_wherever_it_is_split(length: b
             assert await reader.readexactly(len(OK)) == OK
         writer.close()
     (forwarded,) = set(received)
-    assert forwarded.startswith(b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: 4\r\nx-forwarded-for: ")
+    assert forwarded.startswith(
+        b"POST / HTTP/1.1\r\nHost: a.test\r\nX-Request-ID: 1\r\nContent-Length: 4\r\nx-forwarded-for: "
+    )
 
 
 async def test_the_host_of_an_absolute_url_replaces_the_host_header() -> None:

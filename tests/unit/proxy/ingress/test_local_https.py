@@ -14,6 +14,7 @@ from typing import Any
 
 import grpc
 import pytest
+from cryptography import x509
 from support.gateway_api import gateway, listener
 from support.http_proxies import GatewayCluster, raw_backend
 from support.local_ca import shake_hands
@@ -208,3 +209,26 @@ async def test_grpc_needs_no_setting(tmp_path: Path) -> None:
         grpc.aio.secure_channel(f"127.0.0.1:{port}", credentials, options) as channel,
     ):
         assert await channel.unary_unary("/echo/One")(b"abc") == b"cba"
+
+
+@pytest.mark.parametrize("name", ["shop.example", ""])
+async def test_a_host_without_a_certificate_gets_a_self_signed_one(name: str, tmp_path: Path) -> None:
+    context = ssl.create_default_context()
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    async with serving(tmp_path / "ca", free_port()) as port:
+        _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context, server_hostname=name)
+        certificate = x509.load_der_x509_certificate(writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
+        writer.transport.abort()
+    certificate.verify_directly_issued_by(certificate)
+    assert "knarr default certificate" in certificate.subject.rfc4514_string()
+
+
+def test_each_ingress_gets_its_own_certificate_without_listing_its_hosts(tmp_path: Path) -> None:
+    ca = ensure_ca(tmp_path / "users")
+    hosts = ("a.test", "b.test")
+    now = datetime.now(UTC)
+    secrets = {f"default/{host}": Secret(data={"tls.crt": ca.issue(host, now).encode()}) for host in hosts}
+    ingresses = [ingress(host, rules=[rule(host, "web", 80)], tls=[{"secretName": host}]) for host in hosts]
+    context = context_of(plan(tmp_path / "local", ingresses, secrets=secrets).routers[ROUTER], tmp_path / "local")
+    assert all(shake_hands(context, host, ca.pem) for host in hosts)

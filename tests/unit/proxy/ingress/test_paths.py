@@ -3,6 +3,7 @@
 import contextlib
 import http.server
 import random
+import re
 import threading
 from collections import Counter
 from collections.abc import Iterator
@@ -202,3 +203,13 @@ async def test_clients_set_no_forwarded_header(get: Any, filters: list[Any]) -> 
             _, head = await get(port, b"/", host, headers)
             assert b"forged" not in head and b"x-forward: kept" in head
             assert b"x-forwarded-port: %b\r\n" % expected in head
+
+
+@CLIENTS
+@pytest.mark.parametrize("filters", [[], [{"type": "RequestHeaderModifier"}]])
+async def test_backends_get_the_scheme_and_a_request_id(get: Any, filters: list[Any]) -> None:
+    async with raw_backend() as backend, knarr_proxy(http_plan(0, [], [route("", "/", *filters)]), backend) as port:
+        heads = [(await get(port, b"/", b"a.test", headers))[1] for headers in ([], [], [(b"X-Request-ID", b"own")])]
+    (first,), (second,), (kept,) = (re.findall(rb"(?i)\nx-request-id: (.*)\r", head) for head in heads)
+    assert re.fullmatch(rb"[0-9a-f]{32}", first) and first != second and kept == b"own"
+    assert b"\nx-scheme: http\r" in heads[0] and b"\nx-forwarded-scheme: http\r" in heads[0]

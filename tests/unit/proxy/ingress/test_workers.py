@@ -64,3 +64,7 @@ async def test_more_processes_start_under_load_and_exit_when_idle(monkeypatch: p
         assert await workers.leave() == 0
     with socket.socket() as probe:
         assert probe.connect_ex(("127.0.0.1", port))
+
+
+async def test_a_process_can_be_stopped_before_its_channel_is_open() -> None:
+    assert await Workers(lambda address: None, lambda: None).leave() == 0
