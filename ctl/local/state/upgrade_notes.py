@@ -215,6 +215,11 @@ NOTES = (
         _has_cluster,
         "anyone who can pull the image can read their values, so pass secrets with --secret",
     ),
+    Note(
+        "Ingresses now follow the routing rules of ingress-nginx",
+        _has_cluster,
+        "check any Ingress that has a default backend, a rewrite, a regular expression or the class nginx",
+    ),
 )
 
 
