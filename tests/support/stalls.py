@@ -88,7 +88,7 @@ class Site:
 
     @contextmanager
     def paused(self, target: str) -> Iterator[None]:
-        """Pause a component during the block. The target ``all`` includes the supervisor, containers and clients."""
+        """Pause a component during the block. The target ``all`` includes the supervisor and the containers."""
         pids = self._all_pids() if target == "all" else self._pids(COMMANDS[target])
         assert pids, f"{target} is not running"
         with ExitStack() as stack:
@@ -187,14 +187,16 @@ class Site:
                     parents[pid] = procfs.Stat(pid).parent
         for parent in family:
             family += [pid for pid in parents if parents[pid] == parent]
-        # A pod's supervisor deliberately fails a container that gets SIGSTOP during its setup. Sleep sends no signal.
-        return [pid for pid in family if not _is_in_setup(pid)]
+        return [pid for pid in family if _can_pause(pid)]
 
 
-def _is_in_setup(pid: int) -> bool:
-    """Return whether a process belongs to a container, but has not executed the container's program yet."""
+def _can_pause(pid: int) -> bool:
+    """Return whether SIGSTOP has no more effect on a process than the sleep of its host would have."""
     with suppress(OSError):
-        return procfs.name(pid) != "busybox" and procfs.name(procfs.Stat(pid).parent).startswith("pod:")
+        # A pod's supervisor deliberately fails a container that gets SIGSTOP during its setup.
+        is_in_setup = procfs.name(pid) != "busybox" and procfs.name(procfs.Stat(pid).parent).startswith("pod:")
+        # If pytest's process group had a stopped member, it would get SIGHUP when its parent exits.
+        return not is_in_setup and os.getpgid(pid) != os.getpgrp()
     return False
 
 
