@@ -13,7 +13,6 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from knarr.cri_runtime.shim.spec import Process, Spec
-from knarr.cri_runtime.shim.volumes import taken_by
 from knarr.linux.privileges import PRIVILEGES
 
 Stat = Callable[[str], os.stat_result | None]
@@ -27,10 +26,12 @@ DENIED = re.compile(
 """Matches log lines about file permission errors, but not similar errors from sockets or databases."""
 NOT_OWNER = re.compile(
     r"^(?=.*(ch(mod|own|grp)|utime|permissions|ownership|(setting|preserving) times|PermissionError))"
-    r"(?=.*(not permitted|EPERM))",
+    r"(?=.*(not permitted|EPERM))|has wrong ownership",
     re.IGNORECASE,
 )
 """Matches log lines about a failed change that only a file's owner may make, such as chmod."""
+COMMAND = re.compile(r"\bch(mod|own|grp): ")
+FINAL_LINES = 3
 BARE_NAME = re.compile(r"\bch(?:mod|own|grp): ([\w.-]+): ", re.ASCII)
 """Matches a file name in an error of BusyBox, which does not quote it."""
 DATABASE_DENIED = re.compile(r"unable to open database file|readonly database", re.IGNORECASE)
@@ -54,12 +55,14 @@ def explain(spec: Spec, stat_of: Stat) -> dict[str, Any]:
     denied = []
     if not spec.get("userns"):
         denied += [_denied(process, path, stat_of) for path in paths]
-        denied += [_not_owned(process, path, stat_of) for path in _paths(lines, NOT_OWNER)]
-        # Entrypoints often ignore errors about the image's own directories, so those about mounts come first.
-        in_mount = taken_by(spec["mounts"])
-        denied.sort(key=lambda file: not (file and in_mount(file["path"])))
+        denied += [_not_owned(process, path, stat_of) for path in _paths(_without_ignored(lines), NOT_OWNER)]
     misplaced = [_misplaced(process["cwd"], path, stat_of) for path in _paths(lines, MISSING)]
     return {"denied_files": [*filter(None, denied)], "misplaced_files": [*filter(None, misplaced)]}
+
+
+def _without_ignored(lines: list[str]) -> list[str]:
+    """Drop the errors of commands such as chmod unless they end the log, because entrypoints often ignore them."""
+    return [line for age, line in enumerate(lines) if age < FINAL_LINES or not COMMAND.search(line)]
 
 
 def _data_directories(spec: Spec) -> list[str]:

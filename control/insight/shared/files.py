@@ -15,7 +15,7 @@ from knarr.control.insight.shared.subject import DEFAULT_SHM_BYTES, Mount, Subje
 ABSOLUTE_PATH = re.compile(r"(?<![\w.])/[\w./-]+")
 MISSING = "no such file|not found|not exist|ENOENT"
 MAY_BE_MISSING = "no such|not found|cannot find|can.?t open|no module|not exist|ENOENT|could not"
-DENIED = "denied|EACCES|not permitted|EPERM|unable to open database file|readonly database"
+DENIED = "denied|EACCES|not permitted|EPERM|wrong ownership|unable to open database file|readonly database"
 NOT_A_FILE = "is a directory|EISDIR|not a (regular )?file|can.t find '__main__'"
 TEMPORARY = r"te?mp(orary)?[ _]?(dir|file|folder)|mk[sd]temp|/tmp\b"
 LOCKED = r"\b(f?lock|locked)\b|already running|postmaster\.pid"

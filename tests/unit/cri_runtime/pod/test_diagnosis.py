@@ -85,6 +85,8 @@ def logged(spec: Any, tmp_path: Path, line: str) -> Any:
             [("/app", CHANGE)],
         ),
         ("Error: EPERM: operation not permitted, utime '/app/kept'", 0o666, [("/app/kept", CHANGE)]),
+        ('FATAL:  data directory "/app" has wrong ownership', 0o666, [("/app", CHANGE)]),
+        ("chmod: /app: Operation not permitted\nstarting\nmigrating\nfailed", 0o666, []),
         ("chmod: /app/absent: Operation not permitted", 0o666, []),
         ("mount: /app: Operation not permitted", 0o666, []),
     ],
