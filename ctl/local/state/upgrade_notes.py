@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from knarr.ctl.local.state.layout import Layout
+from knarr.linux.host_access import is_localhost_exported
 from knarr.storage.files import replace_file
 
 
@@ -42,6 +43,10 @@ def _has_containers(layout: Layout) -> bool:
 
 def _has_registry(layout: Layout) -> bool:
     return (layout.state_dir / "registry").is_dir()
+
+
+def _has_relayed_registry(layout: Layout) -> bool:
+    return _has_registry(layout) and layout.rootless.exists() and is_localhost_exported()
 
 
 def _has_legacy_local_ca(layout: Layout) -> bool:
@@ -219,6 +224,11 @@ NOTES = (
         "Ingresses now follow the routing rules of ingress-nginx",
         _has_cluster,
         "check any Ingress that has a default backend, a rewrite, a regular expression or the class nginx",
+    ),
+    Note(
+        "Under Lima and WSL, programs on macOS or Windows can push to a rootless cluster's registry",
+        _has_relayed_registry,
+        "to prevent this, run 'ctl down' and 'ctl up --registry-pushes nobody'",
     ),
 )
 
