@@ -28,7 +28,7 @@ COMMANDS = {
 }
 """A part of each component's command line. The pids in ``ctl status`` may belong to another PID namespace."""
 UNTIL_STOPPED = "trap 'exit 0' TERM; busybox sleep 9999 & wait"
-FAIL_ONCE = f"[ -e /failed ] || {{ : >/failed; busybox sleep 3; exit 1; }}; {UNTIL_STOPPED}"
+FAIL_ONCE = f"echo started; [ -e /failed ] || {{ : >/failed; busybox sleep 3; exit 1; }}; {UNTIL_STOPPED}"
 
 
 def _template(app: str, script: str, **spec: object) -> dict[str, Any]:
@@ -158,8 +158,9 @@ class Site:
         return True
 
     def _has_restarted(self, container: str) -> bool:
-        state = self.shell(f"docker inspect -f '{{{{.State.Status}}}} {{{{.RestartCount}}}}' {container}")
-        assert state.split() == ["running", "1"], state
+        """Check the container's output, because a restart of the runtime can reset its restart count."""
+        state = self.shell(f"docker inspect -f '{{{{.State.Status}}}}' {container}; docker logs {container}")
+        assert state.split() == ["running", "started", "started"], state
         return True
 
     def _pids(self, command: str) -> list[int]:
