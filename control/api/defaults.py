@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.kind import Kind, load
 from knarr.control.api.kinds import by_message
 from knarr.control.api.pods.pull_policy import pull_policy
@@ -127,6 +128,7 @@ def default_pod_spec(spec: core.PodSpec) -> None:
 
 
 def _default_container(container: core.Container | core.EphemeralContainerCommon) -> None:
+    check_budget()
     _set_if_empty(
         container,
         imagePullPolicy=pull_policy(container.image),

@@ -12,7 +12,7 @@ from contextvars import ContextVar
 BYTES_IN_LOOP = 16 << 10
 """The size of the largest input that is processed in the event loop."""
 ITEMS_IN_LOOP = 200
-"""The length of the longest list that is processed in the event loop without checking the budget for each item."""
+"""The most items that the event loop processes between two readings of the CPU time, which take a system call each."""
 
 
 class Stopped(BaseException):
@@ -22,16 +22,18 @@ class Stopped(BaseException):
 class LoopBudget:
     """The CPU time that a computation may use in the event loop."""
 
-    def __init__(self, seconds: float) -> None:
-        self._cpu_end_s = time.thread_time() + seconds
-        self._earliest_end_s = time.perf_counter() + seconds
+    def __init__(self, end_s: float) -> None:
+        """Create a budget that lasts until ``time.thread_time()`` reaches ``end_s``."""
+        self._end_s = end_s
+        self._items = 0
 
     def is_exceeded(self, items: int) -> bool:
         """Return whether the computation should move to a thread before it processes ``items`` more items."""
-        if items > ITEMS_IN_LOOP:
-            return True
-        # The ordinary clock is read first, because reading the CPU time takes a system call.
-        return time.perf_counter() > self._earliest_end_s and time.thread_time() > self._cpu_end_s
+        self._items += items
+        if self._items <= ITEMS_IN_LOOP:
+            return False
+        self._items = 0
+        return items > ITEMS_IN_LOOP or time.thread_time() > self._end_s
 
 
 class ThreadBudget:
@@ -47,8 +49,11 @@ class ThreadBudget:
 current_budget: ContextVar[LoopBudget | ThreadBudget | None] = ContextVar("cpu_budget", default=None)
 
 
-def check_budget(items: int = 0) -> None:
-    """Stop if the budget is used up. ``items`` is the length of a list that the caller is about to process."""
+def check_budget(items: int = 1) -> None:
+    """Stop if the budget is used up. ``items`` is the number of list items that the caller is about to process.
+
+    Other work counts as one item for every 20 µs that it may take.
+    """
     budget = current_budget.get()
     if budget is not None and budget.is_exceeded(items):
         raise Stopped

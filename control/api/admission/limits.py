@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.formats.quantity import parse
 from knarr.control.api.pods.resources import Amounts, pod_limits, pod_requests, text_of
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -25,6 +26,7 @@ def apply_defaults(pod: core.Pod, ranges: Iterable[core.LimitRange]) -> None:
     """Give every container the default requests and limits that it does not set itself."""
     for item in _items(ranges, "Container"):
         for container in (*pod.spec.initContainers, *pod.spec.containers):
+            check_budget()
             for resources, defaults in (
                 (container.resources.requests, item.defaultRequest),
                 (container.resources.limits, item.default),
@@ -70,6 +72,7 @@ def _format_amounts(amounts: Amounts) -> Texts:
 
 def _item_violations(item: core.LimitRangeItem, requests: Texts, limits: Texts | None) -> Iterator[str]:
     """Yield a message for each violation of one LimitRange item. ``limits`` is None when checking a PVC."""
+    check_budget()
     for name, bound in sorted(item.max.items()):
         message = f"maximum {name} usage per {item.type} is {bound.string}"
         if limits is not None and name not in limits:

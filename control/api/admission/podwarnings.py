@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks.names import label_value
 from knarr.control.api.formats import quantity
 from knarr.control.api.pods.apparmor import APPARMOR_CONTAINER, annotated_profile
@@ -90,7 +91,11 @@ def _deprecated_keys(at: str, present: Iterable[str], old: Mapping[str, str]) ->
 
 
 def _duplicates(at: str, member: str, values: list[str]) -> Iterator[str]:
-    return (f'{at}[{i}].{member}: duplicate {member} "{v}"' for i, v in enumerate(values) if v in values[:i])
+    seen = set()
+    for index, value in enumerate(values):
+        if value in seen:
+            yield f'{at}[{index}].{member}: duplicate {member} "{value}"'
+        seen.add(value)
 
 
 def fractions(at: str, resources: Mapping[str, Quantity], names: Iterable[str]) -> Iterator[str]:
@@ -190,6 +195,7 @@ def _ports(containers: list[tuple[str, core.Container | core.EphemeralContainerC
         if port.hostIP and not port.hostPort:
             port_text = f"Name:{port.name} HostPort:0 ContainerPort:{port.containerPort} Protocol:{port.protocol}"
             yield f"{at}: hostIP set without hostPort: {{{port_text} HostIP:{port.hostIP}}}"
+        check_budget(index)
         for other_path, other in ports[:index]:
             if conflict := _port_conflict(port, other):
                 yield f"{at}: {conflict} port definition with {other_path}"
@@ -270,6 +276,7 @@ def _projected_paths(source: core.VolumeProjection) -> Iterator[_Path]:
 
 def _overlaps(volume: str, title: str, files: list[_Path]) -> Iterator[str]:
     for index, file in enumerate(files):
+        check_budget(index)
         for other in files[:index]:
             if file.overlaps(other):
                 yield f'volume "{volume}" ({title}): overlapping paths: {file} with {other}'

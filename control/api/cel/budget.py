@@ -7,6 +7,8 @@ from functools import cache
 from timeit import repeat
 from typing import TypeVar
 
+from knarr.concurrency.cpu_budget import check_budget
+
 T = TypeVar("T")
 
 EXPRESSION_COST_MAX, REQUEST_COST_MAX = 1_000_000, 10_000_000
@@ -65,6 +67,7 @@ class Budget:
             self._tick()
 
     def _tick(self) -> None:
+        check_budget(items=100)
         before, self._clock = self._clock, time.thread_time()
         self.seconds += min((self._clock - before) / _time_scale(), TICK_S_MAX)
         if self.cost > REQUEST_COST_MAX or self.seconds > REQUEST_S_MAX:
@@ -77,6 +80,7 @@ class Budget:
 
     def run(self, expression: Callable[..., T], *args: object) -> T:
         """Call ``expression`` under the cost and time limits for one expression. Nested calls get their own limits."""
+        check_budget(items=10)
         cost_left = self._cost_max - self.cost
         seconds_left = self._seconds_max - self.seconds
         self._cost_max = self.cost + EXPRESSION_COST_MAX

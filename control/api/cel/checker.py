@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.cel.budget import Budget, ExpressionError, spend
 from knarr.control.api.cel.library import OVERLOADS
 from knarr.control.api.cel.library.timestamps import duration, timestamp
@@ -91,6 +92,7 @@ class _Checker:
         return type_
 
     def _infer(self, node: Node, scope: Scope) -> Type:
+        check_budget()
         if (name := dotted_name(node)) in scope or name in TYPE_VALUES:
             return scope.get(name, Type("type"))
         match node.kind:

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any, NamedTuple, TypeVar
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.cel.budget import ExpressionError
 from knarr.control.api.cel.library import OVERLOADS
 from knarr.control.api.cel.values import INT_MAX, INT_MIN, RESERVED, UINT_MAX, Uint
@@ -134,6 +135,7 @@ class _Parser:
         return ExpressionError(format_error(self._text, at, message))
 
     def _node(self, kind: str, at: int, value: Any, *parts: Node) -> Node:
+        check_budget()
         depth = 1 + max((part.depth for part in parts), default=0)
         if depth > DEPTH_MAX:
             raise self._error(at, f"expression recursion limit exceeded: {DEPTH_MAX}")

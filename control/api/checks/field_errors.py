@@ -10,6 +10,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.errors import Cause
 from knarr.control.api.meta import equal
 from knarr.control.api.serialization.encode import encode
@@ -90,6 +91,7 @@ class FieldErrors:
 
     def invalid_for_each(self, path: str, value: object, details: Iterable[str]) -> None:
         """Add one Invalid error per detail."""
+        check_budget()
         for detail in details:
             self.invalid(path, value, detail)
 
@@ -164,6 +166,7 @@ class FieldErrors:
             self.invalid(path, value, f"must be greater than or equal to {minimum}")
 
     def _add(self, reason: str, path: str, message: str, detail: str) -> None:
+        check_budget()
         if len(self.causes) < CAUSES_MAX:
             message, detail, path = (_truncate(text) for text in (message, detail, path))
             self.causes.append(Cause(reason, f"{message}: {detail}" if detail else message, path))

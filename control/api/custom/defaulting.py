@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from knarr.concurrency.cpu_budget import BYTES_IN_LOOP, check_budget, leave_loop
 from knarr.control.api.errors import TooLarge
 from knarr.control.api.serialization.scalars import JSON
 
@@ -24,6 +25,8 @@ def set_defaults(value: JSON, schema: dict[str, Any] | None) -> None:
         added += len(text)
         if added > ADDED_BYTES_MAX:
             raise TooLarge(f"the defaults of the schema add more than {ADDED_BYTES_MAX} bytes to the object")
+        if added > BYTES_IN_LOOP:
+            leave_loop()
         return json.loads(text)
 
     if schema is not None:
@@ -31,6 +34,7 @@ def set_defaults(value: JSON, schema: dict[str, Any] | None) -> None:
 
 
 def _fill(value: JSON, schema: dict[str, Any], copy: Callable[[JSON], JSON]) -> None:
+    check_budget()
     if isinstance(value, dict):
         for key, child in list(_known_members(value, schema)):
             if value[key] is None and not child.get("nullable"):

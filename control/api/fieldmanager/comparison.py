@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from google.protobuf.message import Message
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api import meta
 from knarr.control.api.fieldmanager.fieldsets import SELF, Tree
 from knarr.control.api.fieldmanager.structure import ATOM, Type, item_key
@@ -97,6 +98,7 @@ def _children(type_: Type, value: Any) -> dict[str, Any]:
         return {f"f:{name}": value[name] for name in value} if isinstance(value, Mapping) else {}
     if type(value) in SCALARS or type(value) is dict:
         return {}
+    check_budget(len(value))
     items: dict[str, Any] = {}
     for item in value:
         key = _message_key(type_, item) if isinstance(item, Message) else item_key(type_, item)

@@ -19,6 +19,8 @@ import json
 import operator
 import re
 
+from knarr.concurrency.cpu_budget import check_budget
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -250,6 +252,7 @@ def _slice(values: list[Any], start: int, end: int | None, stride: int) -> list[
 
 
 def _require_list(value: object) -> list[Any]:
+    check_budget()
     if not isinstance(value, list):
         raise JSONPathError(f"{to_json(value)[:40]} is not an array or slice")
     return value
@@ -261,6 +264,7 @@ def _wildcard(values: list[Any]) -> list[Any]:
 
 def _children(value: Any) -> list[Any]:
     """The values of a mapping, the items of a list, or, as in kubectl, the bytes of a string."""
+    check_budget()
     if isinstance(value, dict):
         return list(value.values())
     if isinstance(value, str):

@@ -1,13 +1,13 @@
 """User-supplied regular expressions, with RE2's syntax and semantics, as in Kubernetes.
 
-RE2 never backtracks: a search takes at most the size of the compiled pattern times the length of the text. No timer can
+RE2 never backtracks: a search takes at most the size of the compiled pattern times the length of the text. Nothing can
 interrupt its C code, so this module bounds both before it calls the library.
 """
 
 from functools import lru_cache
 from typing import Any
 
-from knarr.concurrency.offload import leave_loop
+from knarr.concurrency.cpu_budget import ITEMS_IN_LOOP, check_budget
 
 LENGTH_MAX, UNICODE_CLASSES_MAX = 1 << 16, 200
 """The maximum length of a pattern, and number of ``\\p`` classes in it. Each class expands to hundreds of ranges."""
@@ -35,14 +35,14 @@ def has_match(compiled: Any, text: str) -> bool:
     steps = compiled.programsize * len(text)
     if steps > STEPS_MAX:
         raise PatternError(f"a string of {len(text)} characters is too long for such a large pattern")
-    if steps > STEPS_IN_LOOP:
-        leave_loop()
+    check_budget(items=ITEMS_IN_LOOP * steps // STEPS_IN_LOOP)
     return compiled.search(text) is not None
 
 
 @lru_cache(maxsize=512)
 def _compile(pattern: str) -> Any:
     """Return the compiled pattern, or an error message."""
+    check_budget(items=100)
     import re2
 
     if len(pattern) > LENGTH_MAX or pattern.lower().count("\\p") > UNICODE_CLASSES_MAX:

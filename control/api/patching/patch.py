@@ -11,6 +11,7 @@ import json
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any
 
+from knarr.concurrency.cpu_budget import BYTES_IN_LOOP, check_budget, leave_loop
 from knarr.control.api.serialization.decode import class_of
 from knarr.control.api.serialization.fields import Field, fields_of
 from knarr.control.api.serialization.scalars import JSON, describe
@@ -84,10 +85,13 @@ class _Copier:
         if self._bytes > COPIED_BYTES_MAX:
             size = f"the accumulated size increase of copy is {self._bytes}, exceeding the limit {COPIED_BYTES_MAX}"
             raise PatchError(context, f"Unable to complete the copy, {size}")
+        if self._bytes > BYTES_IN_LOOP:
+            leave_loop()
         return json.loads(text)
 
 
 def _apply_operation(document: JSON, operation: JSON, at: str, copier: _Copier) -> JSON:
+    check_budget()
     if not isinstance(operation, dict) or not isinstance(operation.get("path"), str):
         raise MalformedPatch(at, "an operation is an object with op and path")
     op = operation.get("op")
@@ -269,6 +273,7 @@ def _without(items: list[JSON], others: list[JSON]) -> list[JSON]:
 
 
 def _merge_list(target: list[JSON], patch: list[JSON], field: Field, path: str) -> list[JSON]:
+    check_budget(len(target) + len(patch))
     key = field.merge_key
     if not key:
         return target + _without(patch, target)

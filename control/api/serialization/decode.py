@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.message import Message
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import EVERYWHERE, UnknownKind, by_class, closest, message_type, type_name
 from knarr.control.api.serialization.encode import FOLDED, SCHEMA, encode
@@ -212,6 +213,7 @@ class _Decoder:
                     target.append(decoded)
 
     def _fill_item(self, target: Message, item: JSON, path: str) -> None:
+        check_budget()
         if item is None:  # for other messages null is a value, as in a schema's enum
             item = {"": {}, "quantity": "0", "verbs": []}.get(fields_of(target.DESCRIPTOR).special)
         self.fill(target, item, path)

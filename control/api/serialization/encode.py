@@ -5,6 +5,7 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.kind import MessageLike
 from knarr.control.api.kinds import type_name
 from knarr.control.api.serialization.fields import Field, fields_of
@@ -86,6 +87,7 @@ def _unset(field: Field, message: MessageLike) -> JSON:
 
 
 def _collection(field: Field, values: Any) -> JSON:
+    check_budget(len(values))
     convert = to_json if field.json == TYPED and field.repeated else _converter(field)
     if field.map:
         return {key: convert(values[key]) for key in sorted(values)}

@@ -8,6 +8,8 @@ from typing import Any
 
 import yaml
 
+from knarr.concurrency.cpu_budget import check_size
+from knarr.control.api.serialization.parsing import YAML_BYTES_IN_LOOP
 from knarr.formats import yaml_reader
 from knarr.formats.yaml_reader import Node
 from knarr.formats.yaml_reader.scalars import quote_as_go
@@ -62,5 +64,6 @@ def _children(node: Node) -> Iterator[tuple[str, Node]]:
 
 def dump(data: Any) -> str:
     """Convert data to YAML text. Members keep their order."""
+    check_size(data, bytes_max=YAML_BYTES_IN_LOOP)
     text: str = yaml.dump(data, Dumper=_Dumper, sort_keys=False, allow_unicode=True, default_flow_style=False)
     return text

@@ -2,6 +2,7 @@
 
 import re
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.checks.go_format import go_json
@@ -31,6 +32,7 @@ def validate_node(node: core.Node, errors: FieldErrors) -> None:
             validate_amount(name, amount, f"status.{field}.{name}", errors)
     addresses = [(address.type, address.address) for address in node.status.addresses]
     for index, address in enumerate(node.status.addresses):
+        check_budget(index)
         if addresses.index(addresses[index]) < index:
             errors.duplicate(f"status.addresses[{index}]", go_json(address))
     for index, feature in enumerate(node.status.declaredFeatures):

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any, NamedTuple
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks.field_errors import ROOT, FieldErrors
 from knarr.control.api.checks.string_formats import FORMATS, has_format
 from knarr.control.api.custom.correlation import ABSENT, LIST_KEYS, LIST_TYPE, is_unchanged, old_items, old_member
@@ -29,6 +30,7 @@ def check(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors, o
     Return a score that grows with the number of checks that applied. If all branches of an anyOf or oneOf fail, the
     errors of the highest-scoring branch are reported, as in Kubernetes.
     """
+    check_budget()
     if is_unchanged(value, old, schema):
         return 0
     format_ = known_format(schema) if "format" in schema else ""
@@ -84,6 +86,7 @@ def known_format(schema: dict[str, Any]) -> str:
 
 def _same(one: JSON, other: JSON) -> bool:
     """Compare two values as JSON, so that true does not equal 1."""
+    check_budget()
     return canonical(one) == canonical(other)
 
 

@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import NULL, FieldErrors
 from knarr.control.api.custom.definitions import has_rules
@@ -175,6 +176,7 @@ def _validate_selectable(version: pb.CustomResourceDefinitionVersion, path: str,
         errors.too_many(path, len(paths), SELECTABLE_MAX)
         return
     for index, field in enumerate(version.selectableFields):
+        check_budget(index)
         at = f"{path}[{index}].jsonPath"
         if field.jsonPath in paths[:index]:
             errors.duplicate(at, field.jsonPath)

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.serialization.fields import enum_of
@@ -78,6 +79,7 @@ def _validate_endpoint(endpoint: discovery.Endpoint, type_: str, path: str, erro
         if len(hints) > HINTS_MAX:
             errors.too_many(f"{path}.hints.{field}", len(hints), HINTS_MAX)
         for index, hint in enumerate(hints):
+            check_budget(index)
             if hint.name in [other.name for other in hints[:index]]:
                 errors.duplicate(f"{path}.hints.{field}[{index}].name", hint.name)
             errors.invalid_for_each(f"{path}.hints.{field}[{index}].name", hint.name, rule(hint.name))

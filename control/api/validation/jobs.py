@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from contextlib import suppress
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import NULL, FieldErrors, go_quote
 from knarr.control.api.checks.go_format import go_json
@@ -245,6 +246,7 @@ def _validate_exit_codes(
     for index, value in enumerate(values):
         if codes.operator == "In" and value == 0:
             errors.invalid(f"{at}[{index}]", value, "must not be 0 for the In operator")
+        check_budget(index)
         if value in values[:index]:
             errors.duplicate(f"{at}[{index}]", value)
     if values != sorted(values):

@@ -1,5 +1,6 @@
 """Validation of runtime classes."""
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.meta import equal
@@ -20,6 +21,7 @@ def validate_runtime_class(class_: RuntimeClass, errors: FieldErrors) -> None:
     validate_labels(class_.scheduling.nodeSelector, "scheduling.nodeSelector", errors)
     validate_tolerations(class_.scheduling.tolerations, "scheduling.tolerations", errors)
     for index, toleration in enumerate(class_.scheduling.tolerations):
+        check_budget(index)
         if any(equal(toleration, other) for other in class_.scheduling.tolerations[:index]):
             errors.duplicate(f"scheduling.tolerations[{index}]", toleration)
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import NULL, FieldErrors
 from knarr.control.api.meta import copy_of, equal
@@ -30,6 +31,7 @@ def validate_pod_update(new: core.Pod, old: core.Pod, errors: FieldErrors) -> No
             return
     _validate_deadline(new.spec, old.spec, errors)
     for toleration in old.spec.tolerations:
+        check_budget(len(new.spec.tolerations))
         if not any(_same_toleration(toleration, other) for other in new.spec.tolerations):
             errors.forbidden("spec.tolerations", "existing toleration can not be modified except its tolerationSeconds")
     known = {gate.name for gate in old.spec.schedulingGates}

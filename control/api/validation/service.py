@@ -3,6 +3,7 @@
 import ipaddress
 from collections.abc import Sequence
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import FieldErrors, Verbatim
 from knarr.control.api.serialization.fields import enum_of
@@ -127,12 +128,14 @@ def _validate_unique_ports(spec: core.ServiceSpec, errors: FieldErrors) -> None:
         if port.nodePort and spec.type == "ClusterIP":
             errors.forbidden(f"spec.ports[{index}].nodePort", "may not be used when `type` is 'ClusterIP'")
     for index, port in enumerate(spec.ports):
+        check_budget(index)
         others = spec.ports[:index]
         if port.nodePort and any(
             (port.protocol, port.nodePort) == (other.protocol, other.nodePort) for other in others
         ):
             errors.duplicate(f"spec.ports[{index}].nodePort", port.nodePort)
     for index, port in enumerate(spec.ports):
+        check_budget(index)
         if any((port.protocol, port.port) == (other.protocol, other.port) for other in spec.ports[:index]):
             port_json = f'{{"Name":"","Protocol":"{port.protocol}","AppProtocol":null,"Port":{port.port},"TargetPort":0'
             errors.duplicate(f"spec.ports[{index}]", Verbatim(f'{port_json},"NodePort":0}}'))

@@ -2,6 +2,7 @@
 
 import posixpath
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api import meta
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import NULL, FieldErrors
@@ -150,6 +151,7 @@ def _validate_topologies(storage_class: StorageClass, errors: FieldErrors) -> No
             if not requirement.values:
                 errors.required(f"{at}.values")
             for position, value in enumerate(requirement.values):
+                check_budget(position)
                 if value in requirement.values[:position]:
                     errors.duplicate(f"{at}.values[{position}]", value)
             errors.invalid_for_each(f"{at}.key", requirement.key, names.qualified(requirement.key))

@@ -7,6 +7,7 @@ import uuid
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from knarr.concurrency.cpu_budget import check_size
 from knarr.concurrency.offload import compute
 from knarr.control.api.admission.matching import Resource, matches_selectors
 from knarr.control.api.codec import from_json, to_json
@@ -40,6 +41,7 @@ def matched_kind(
     ``criteria`` supplies the ``matchPolicy`` and the selectors. ``concerns`` tests a resource against the rules of the
     webhook or policy.
     """
+    check_size(criteria)
     request_kind = _requested_kind(request)
     others = () if criteria.matchPolicy == "Exact" else feed.kinds.served()
     for kind in (
@@ -139,7 +141,7 @@ async def _in_version(obj: ApiObject | None, kind: Kind, client: WebhookClient) 
         return None
     if has_webhook(kind):
         (obj,) = await convert(client, kind, [obj])
-    data = await compute(lambda: to_json(load(kind.from_stored)(obj) if kind.stored_as else obj))
+    data = await compute(lambda stored: to_json(load(kind.from_stored)(stored) if kind.stored_as else stored), obj)
     return {**data, "apiVersion": kind.api_version}
 
 
@@ -152,7 +154,7 @@ async def replace_object(request: Request, data: JSON, kind: Kind, client: Webho
     assert request.obj is not None
     if request.subresource in BODY_SUBRESOURCES:
         request.obj.CopyFrom(
-            await compute(lambda: from_json(data, type(request.obj), unknown=None if is_strict else []))
+            await compute(lambda sent: from_json(sent, type(request.obj), unknown=None if is_strict else []), data)
         )
         return
     if not kind.stored_as and not has_webhook(kind):
@@ -161,6 +163,7 @@ async def replace_object(request: Request, data: JSON, kind: Kind, client: Webho
         kind = request_kind
 
     def read() -> Any:
+        check_size(data)
         new = from_json(data, kind.message, unknown=None if is_strict else [], kind=kind)
         normalize(kind, new)
         set_defaults(new, kind)

@@ -7,6 +7,7 @@ Source: Kubernetes' page "Pod Security Admission".
 from itertools import islice
 from typing import Any
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.admission.podsecurity import Standard, standard_of, validate_labels, violations
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.errors import forbidden, invalid
@@ -79,6 +80,7 @@ def _check_namespace(request: Request, feed: Feed) -> None:
 
 
 def _violations(pod: Pod | PodTemplateSpec, standard: Standard) -> list[str]:
+    check_budget(items=10)
     return violations(pod.spec, standard, pod.metadata.annotations)
 
 

@@ -23,6 +23,8 @@ CLUSTER_BINDINGS = by_name("clusterrolebindings")
 KINDS = (ROLES, CLUSTER_ROLES, BINDINGS, CLUSTER_BINDINGS)
 Binding = rbac.RoleBinding | rbac.ClusterRoleBinding
 ACCOUNT = "system:serviceaccount:{0.namespace}:{0.name}"
+COMPARISON_IN_LOOP = 20_000
+"""The most work for ``covers`` in the event loop, as the number of held rules times the bytes of requested rules."""
 
 
 def rules_for(user: User, namespace: str, feed: Feed) -> Iterator[rbac.PolicyRule]:

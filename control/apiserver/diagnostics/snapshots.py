@@ -4,6 +4,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api import errors
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_name
@@ -34,7 +35,9 @@ def current_snapshot(registry: Registry, user: User | None) -> ClusterView:
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
         if user is not None and not _can_list(registry, user, kind, namespace):
             return None
-        return [entry.obj for entry in registry.feed.cache(kind).items(prefix_of(kind, namespace))]
+        objects = [entry.obj for entry in registry.feed.cache(kind).items(prefix_of(kind, namespace))]
+        check_budget(len(objects))
+        return objects
 
     def allows(account: str, verb: str, group: str, resource: str, namespace: str) -> bool:
         """Reveal a service account's permissions only to users who may create SubjectAccessReviews."""

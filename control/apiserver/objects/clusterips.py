@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from ipaddress import ip_address, ip_network
 from typing import Any
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api import meta
 from knarr.control.api.checks import names
 from knarr.control.api.formats import times
@@ -60,6 +61,7 @@ def _load_balancer_addresses(service: Service | None) -> Iterator[IPAddress]:
 
 
 def _address(service: Service, text: str) -> IPAddress:
+    check_budget()
     parent = {"resource": "services", "namespace": service.metadata.namespace, "name": service.metadata.name}
     labels = {MANAGER: ALLOCATOR_NAME, FAMILY: f"IPv{ip_address(text).version}"}
     return IPAddress(metadata={"name": text, "labels": labels}, spec={"parentRef": parent})

@@ -8,9 +8,11 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 from itertools import zip_longest
 from typing import Any
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.concurrency.offload import compute
 from knarr.control.api import errors, selectable
 from knarr.control.api.checks import names
@@ -328,7 +330,7 @@ class Reader:
             )
         if cached is None:
             return await self._page(selection, limit, revision, start)
-        matching = cached if selection.everything else await compute(_filter_matching, selection, cached)
+        matching = cached if selection.everything else await compute(partial(_filter_matching, selection, cached))
         if not limit or len(matching) <= limit:
             return Listing([item.obj for item in matching], revision)
         page = matching[:limit]
@@ -343,7 +345,7 @@ class Reader:
             size = min(PAGE, limit + 1) if limit else PAGE
             page = await self._storage.page(selection.kind, selection.prefix, start, size, revision)
             revision = page.revision
-            items += await compute(_filter_matching, selection, page.items)
+            items += await compute(partial(_filter_matching, selection, page.items))
             if limit and len(items) > limit:
                 token = encode_token(revision, _after(selection, items[limit - 1].key))
                 remaining = page.count - limit if selection.everything else 0
@@ -372,7 +374,7 @@ class Reader:
             since = self.feed.revision
             cursor = cache.cursor(since, selection.topic)
             existing = cache.items_at(selection.narrow_prefix, "", since) or []
-            for item in await compute(_filter_matching, selection, existing):
+            for item in await compute(partial(_filter_matching, selection, existing)):
                 yield Event("ADDED", item.revision, initial=item.obj)
             if send_initial:
                 yield Event("BOOKMARK", since, initial_end=True)
@@ -410,7 +412,12 @@ class Reader:
 
 
 def _filter_matching(selection: Selection, items: Sequence[Stored]) -> list[Stored]:
-    return [item for item in items if selection.matches(item.obj)]
+    matching = []
+    for item in items:
+        check_budget()
+        if selection.matches(item.obj):
+            matching.append(item)
+    return matching
 
 
 def event_type(selection: Selection, change: Change) -> str:

@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from knarr.concurrency.cpu_budget import check_size
 from knarr.concurrency.offload import compute
 from knarr.concurrency.tasks import gather
 from knarr.control.api import errors, meta
@@ -134,6 +135,7 @@ class Registry(Writer):
             return await self._patch_scale(kind, namespace, name, patch_type, body, user, dry_run)
 
         def apply_patch(old: ApiObject) -> ApiObject:
+            check_size(body)
             return patching.apply_patch(kind, old, patch_type, body, unknown)
 
         return await self.change(kind, namespace, name, apply_patch, WriteOptions(subresource, user, dry_run))
@@ -162,6 +164,7 @@ class Registry(Writer):
             config = scale.config_of(kind, config)
 
         def apply_config(old: ApiObject | None) -> ApiObject:
+            check_size(config)
             new = apply.apply(kind, old, config, user.manager, force, subresource, times.now().seconds)
             new.metadata.name = name
             resolve_namespace(kind, new, namespace)

@@ -18,7 +18,6 @@ from knarr.control.api.serialization.scalars import TOO_DEEP
 from knarr.control.apiserver.objects.registry import Registry
 from knarr.control.apiserver.requests.audit import run_with_seat, wait_for_seat
 from knarr.control.apiserver.requests.flow_control import Busy
-from knarr.control.client.watchdog import EventLoopBlocked, Steps
 
 T = TypeVar("T")
 
@@ -36,11 +35,11 @@ async def run_handler(
     seen = registry.feed.revision
     with _limits():
         try:
-            return await Steps(run_with_seat(handle))
+            return await run_with_seat(handle)
         except FROM_CACHES:
             if has_started() or not await registry.has_caught_up(seen):
                 raise
-        return await Steps(run_with_seat(handle))
+        return await run_with_seat(handle)
 
 
 @contextmanager
@@ -53,7 +52,7 @@ def _limits() -> Iterator[None]:
         raise errors.BadRequest(TOO_DEEP) from err
     except (DecodeError, ProtobufError, OverflowError) as err:
         raise errors.BadRequest(f"the object cannot be read: {err}") from err
-    except (TooLong, EventLoopBlocked) as err:
+    except TooLong as err:
         raise errors.Timeout(f"the request is too costly: {err}; send or request less data at once") from err
 
 

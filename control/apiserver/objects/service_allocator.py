@@ -7,6 +7,7 @@ import ipaddress
 import random
 from collections.abc import Callable, Container, Iterator, Sequence
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.errors import Cause, InternalError
 from knarr.control.api.validation.service import HEADLESS, NODE_PORTS, needs_health_port, validate_addresses
@@ -56,6 +57,7 @@ class _Taken:
         self.given = set[Claim]()
 
     def __contains__(self, claim: Claim) -> bool:
+        check_budget()
         return claim in self.given or claim in self._others
 
 

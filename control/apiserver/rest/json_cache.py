@@ -11,6 +11,7 @@ import json
 import time
 from typing import TYPE_CHECKING, Any
 
+from knarr.concurrency.cpu_budget import check_size
 from knarr.control.api.kinds import type_name
 from knarr.control.api.serialization.encode import encode
 
@@ -45,6 +46,7 @@ class JsonCache:
         cached_version, text = self._texts.get(key, ("", b""))
         if cached_version and cached_version == version:
             return text
+        check_size(obj)
         encoded = dumps(encode(getattr(obj, part) if part else obj))
         if version and obj.metadata.uid:
             self._bytes += len(encoded) - len(text)

@@ -7,6 +7,7 @@ from functools import cache, lru_cache
 from http import HTTPStatus
 from typing import Any
 
+from knarr.concurrency.cpu_budget import check_budget, leave_loop
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import Kinds
 from knarr.control.api.openapi import REFERENCE
@@ -51,6 +52,7 @@ def _kinds(kinds: Kinds, path: str) -> list[Kind]:
 
 @lru_cache(maxsize=1024)
 def _digest(table: Kinds, path: str, age: int) -> str:
+    check_budget(items=50)
     inputs = hashlib.sha256(f"{RELEASE} {path}".encode())
     for kind in _kinds(table, path):
         if kind.custom:
@@ -61,6 +63,7 @@ def _digest(table: Kinds, path: str, age: int) -> str:
 
 @lru_cache(maxsize=256)
 def _document(table: Kinds, path: str, digest: str) -> bytes:
+    leave_loop()
     kinds = _kinds(table, path)
     paths: dict[str, dict[str, Any]] = {}
     for operation in operations_of(kinds):

@@ -57,7 +57,7 @@ async def reformat(response: JsonResponse, accept: str, pretty: str, agent: str)
     """Convert the body to YAML, or indent it, if the request's Accept, ``pretty`` or User-Agent asks for that."""
     form = negotiate(accept)
     if form is not None and form.encoding == YAML:
-        response.body = await compute(lambda: to_yaml(json.loads(response.compact)).encode())
+        response.body = await compute(lambda text: to_yaml(json.loads(text)).encode(), response.compact)
         response.content_type = YAML
     elif wants_indentation(pretty, agent, accept):
         response.body = await compute(indent, response.compact)

@@ -14,6 +14,7 @@ from functools import cache, lru_cache
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from knarr.concurrency.cpu_budget import leave_loop
 from knarr.control.api.groups import SERVED
 from knarr.control.api.kinds import Kinds
 from knarr.control.api.openapi import GVK, REFERENCE, Schema
@@ -81,6 +82,7 @@ def document(kinds: Kinds) -> Document:
 
 @lru_cache(maxsize=2)
 def _document(kinds: Kinds, age: int) -> Document:
+    leave_loop()
     fixed, fixed_bytes = _built_in()
     custom_kinds = [kind for kind in kinds.served() if kind.custom]
     custom = _part(operations_of(custom_kinds), schemas_for(custom_kinds))

@@ -6,6 +6,7 @@ This module is pure (it does no I/O).
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from knarr.concurrency.cpu_budget import check_size
 from knarr.control.api.codec import to_json
 from knarr.control.api.kind import Kind
 from knarr.control.api.printers import printer_of
@@ -67,6 +68,7 @@ def _custom_column(column: CustomResourceColumnDefinition) -> dict[str, Any]:
 
 def row_of(kind: Kind, obj: Any, now_s: float, include: str) -> dict[str, Any]:
     """Build the Table row for an object."""
+    check_size(obj)
     cells = cells_of(kind, obj, now_s) if kind.custom else list(printer_of(kind).cells(obj, now_s))
     row: dict[str, Any] = {"cells": cells}
     if kind.native == "Pod" and obj.status.phase in ("Succeeded", "Failed"):

@@ -14,6 +14,7 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 from google.protobuf.message import DecodeError as ProtobufError
 from google.protobuf.message import Message
 
+from knarr.concurrency.cpu_budget import check_budget
 from knarr.concurrency.offload import compute
 from knarr.control.api import errors
 from knarr.control.api.admission.warnings import deprecations
@@ -457,6 +458,7 @@ def _object(obj: Message, warnings: Sequence[str] = ()) -> pb.Object:
 
 
 def _listing(listing: Listing, kind: Kind) -> pb.ListResponse:
+    check_budget(len(listing.items))
     return pb.ListResponse(
         items=[pack(item) for item in listing.items],
         resource_version=str(listing.revision),

@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import Any
 
+from knarr.concurrency.cpu_budget import check_size
 from knarr.concurrency.offload import compute
 from knarr.control.api import errors
 from knarr.control.api.admission.warnings import deprecations
@@ -117,7 +118,9 @@ async def _table(columns: Columns, objects: list[Any], revision: int = 0) -> pb.
     table = pb.Table(columns=len(header), cells=header, resource_version=str(revision or ""))
 
     def cells(at: int) -> list[str]:
-        return [cell for obj in objects[at : at + STEP] for cell in columns.row(obj, now)]
+        batch = objects[at : at + STEP]
+        check_size(*batch)
+        return [cell for obj in batch for cell in columns.row(obj, now)]
 
     for at in range(0, len(objects), STEP):
         table.cells.extend(await compute(cells, at))

@@ -101,7 +101,7 @@ class ConvertingStorage(Storage):
         storage_version = f"{kind.group}/{kind.custom.storage}"
         results = await _call_webhook(self._webhook_client, kind, [await compute(document, kind, obj)], storage_version)
         message = kind.custom.versions[storage_version]
-        stored: ApiObject = await compute(lambda: from_json(results[0], message, unknown=[]))
+        stored: ApiObject = await compute(lambda data: from_json(data, message, unknown=[]), results[0])
         return stored
 
 

@@ -39,7 +39,7 @@ class NodeGraph:
         return by_namespace
 
     def _follow(self) -> None:
-        cursor, self._changes = self._changes, None  # if this call is interrupted, the next one rebuilds the graph
+        cursor, self._changes = self._changes, None  # if this call fails, the next one rebuilds the graph
         try:
             changes = cursor.take() if cursor is not None else None
         except errors.ApiError:  # the cache no longer has all changes since the last time

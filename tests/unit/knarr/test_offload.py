@@ -9,6 +9,8 @@ from support import offload_rule
 from support.clocks import stopped_clock
 
 from knarr.concurrency import offload
+from knarr.concurrency.cpu_budget import BYTES_IN_LOOP, check_budget, leave_loop
+from knarr.concurrency.tasks import cancel_and_wait
 from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
 
 
@@ -16,7 +18,7 @@ def spin(seconds: float) -> threading.Thread:
     """Consume CPU time, and return the thread in which the function finished."""
     start = time.thread_time()
     while time.thread_time() - start < seconds:
-        pass
+        check_budget()
     return threading.current_thread()
 
 
@@ -27,7 +29,7 @@ async def test_a_short_function_stays_in_the_loop_and_a_long_one_does_not() -> N
 
 async def test_an_error_in_the_thread_reaches_the_caller() -> None:
     def fail() -> None:
-        offload.leave_loop()
+        leave_loop()
         raise TimeoutError("its own")
 
     offload.limit()
@@ -38,7 +40,7 @@ async def test_an_error_in_the_thread_reaches_the_caller() -> None:
 async def test_an_interrupted_edit_is_applied_once() -> None:
     def change(meta: ObjectMeta) -> None:
         meta.finalizers.append("a")
-        offload.leave_loop()
+        leave_loop()
 
     meta = ObjectMeta()
     await offload.edit(meta, change)
@@ -51,7 +53,7 @@ async def test_the_thread_stops_at_the_deadline_or_on_cancellation(is_cancelled:
     started = threading.Event()
 
     def endless() -> None:
-        offload.leave_loop()
+        leave_loop()
         threads.append(threading.current_thread())
         started.set()
         spin(60)
@@ -75,22 +77,49 @@ async def test_the_servers_own_work_has_no_deadline(monkeypatch: pytest.MonkeyPa
     await offload.compute(spin, 0.05)
 
 
-@pytest.mark.parametrize("raises", [False, True])
-@pytest.mark.parametrize("work", [offload.leave_loop, lambda: spin(0.1)], ids=["leave_loop", "timer"])
-async def test_a_function_that_swallows_the_interruption_runs_again(work, raises: bool) -> None:
-    """For example, cryptography's ``is_signature_valid`` returns False after any exception."""
+async def test_code_that_does_not_check_its_budget_is_never_interrupted() -> None:
+    """For example, cryptography's ``is_signature_valid`` would return False after any exception."""
+    steps = []
 
-    def verify() -> bool:
-        try:
-            work()
-        except BaseException:
-            if raises:
-                raise ValueError("invalid") from None
-            return False
-        return True
+    def verify() -> None:
+        steps.append("began")
+        end_s = time.thread_time() + 5 * offload.LOOP_CPU_S
+        while time.thread_time() < end_s:
+            pass
+        steps.append("ended")
 
-    assert await offload.compute(verify) is True
-    assert await offload.compute(threading.current_thread) is threading.main_thread()
+    await offload.compute(verify)
+    assert steps == ["began", "ended"]
+
+
+@pytest.mark.parametrize("wrap", [str, str.encode, list, lambda s: {"a": [{s: 1}]}, lambda s: ObjectMeta(name=s)])
+async def test_a_large_argument_goes_straight_to_a_thread(wrap) -> None:
+    threads = []
+    for size in (100, BYTES_IN_LOOP + 1):
+        await offload.compute(lambda _: threads.append(threading.current_thread()), wrap("x" * size))
+    assert [thread is threading.main_thread() for thread in threads] == [True, False]
+
+
+async def test_an_abandoned_thread_finishes_its_step_and_counts_until_then(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(offload, "THREADS", 1)
+    started = threading.Event()
+    released = threading.Event()
+    finished = []
+
+    def step(name: str) -> None:
+        leave_loop()
+        started.set()
+        released.wait(30)
+        finished.append(name)
+
+    offload.limit()
+    first = asyncio.create_task(offload.compute(step, "first"))
+    await asyncio.to_thread(started.wait, 30)
+    await cancel_and_wait(first)
+    assert offload._loop_state().threads.locked()
+    released.set()
+    await offload.compute(step, "second")
+    assert finished == ["first", "second"]
 
 
 async def test_the_tests_notice_a_function_that_cannot_run_again() -> None:
@@ -102,20 +131,3 @@ async def test_the_tests_notice_a_function_that_cannot_run_again() -> None:
         await offload.compute(setattr, metadata, "name", "b")
         await offload.compute(lambda: found.append(1))
     assert [text.partition(" ")[2] for text in violations] == ["changes its ObjectMeta", "changes its list"]
-
-
-async def test_a_function_is_not_interrupted_while_it_opens_a_file(tmp_path):
-    steps = []
-
-    class SlowPath(type(tmp_path)):
-        def __fspath__(self):
-            steps.append("began")
-            deadline = time.thread_time() + 5 * offload.LOOP_CPU_S
-            while time.thread_time() < deadline:
-                pass
-            steps.append("ended")
-            return super().__fspath__()
-
-    (tmp_path / "table").write_text("rows")
-    assert await offload.compute(SlowPath(tmp_path, "table").read_text) == "rows"
-    assert steps.count("began") == steps.count("ended")

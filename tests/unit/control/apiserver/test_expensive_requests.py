@@ -137,6 +137,15 @@ def cases() -> Iterator[Case]:
     yield Case(201, "p3999", "POST", DEFINITIONS, definition("wide", wide))
 
     yield Case(422, "Required value", "POST", PODS, named("p", spec={"containers": [{}] * 4000}))
+    yield Case(422, "Required value", "POST", PODS, named("p", spec={"containers": [{}] * 190, "volumes": [{}] * 3000}))
+    ports = [{"name": f"p{n}", "port": n} for n in range(1, 450)]
+    yield Case(201, "p449", "POST", f"{CORE}/services", named("s", spec={"type": "NodePort", "ports": ports}))
+    yield Case(201, "Thing", "POST", THINGS, f"metadata: {{name: t}}\nspec: {{free: {{a: [{'1,' * 1900}]}}}}", YAML)
+    tolerant = named("r", handler="h", scheduling={"tolerations": [{"key": f"k{n}"} for n in range(400)]})
+    yield Case(201, "k399", "POST", "/apis/node.k8s.io/v1/runtimeclasses", tolerant)
+    rules = [{"rule": " + ".join([f"self * {n}"] * 20) + " > 0"} for n in range(50)]
+    ruled = definition("rule", {"type": "integer", "x-kubernetes-validations": rules})
+    yield Case(201, "self * 49", "POST", DEFINITIONS, ruled)
     limits = {"name": "c", "image": "i", "resources": {"limits": {"cpu": "1" * 500_000 + "x"}}}
     yield Case(400, "quantities must match", "POST", PODS, named("p", spec={"containers": [limits]}))
     yield Case(422, "no more than 253", "POST", MAPS, named("a." * 500_000))
@@ -152,6 +161,8 @@ def cases() -> Iterator[Case]:
     yield Case(400, "10000 parameters", "GET", f"{MAPS}?" + "a=b&" * 100_000)
     yield Case(200, "SecretList", "GET", f"{CORE}/secrets", accept="application/json," + "a/b;q=1," * 100_000)
     yield Case(200, "a3999", "GET", PODS, accept="application/yaml")
+    yield Case(200, "a3999", "GET", f"{PODS}/env?pretty=true")
+    yield Case(200, "a3999", "PATCH", f"{PODS}/env", {"metadata": {"labels": {"a": "b"}}}, STRATEGIC)
     yield Case(200, "swagger", "GET", "/openapi/v2")
 
 
