@@ -16,6 +16,7 @@ from typing import Any, Protocol
 from knarr.linux.netlink import NetlinkError
 from knarr.network import ranges
 from knarr.network.ranges import Ranges
+from knarr.proxy.kernel.client_groups import depends_on_client
 from knarr.proxy.kernel.table import KernelTable
 from knarr.proxy.planning.balancer import Backend, Policy
 from knarr.proxy.planning.services import ANY_IPV4, Listener
@@ -35,20 +36,22 @@ def _any_value(_value: object) -> bool:
 
 KERNEL_POD_CAPABILITIES: Capabilities = {
     **dict.fromkeys(("namespace", "service", "port_name", "port", "role", "affinity_s"), _any_value),
+    **dict.fromkeys(("differs", "sources"), _any_value),
     "protocol": lambda protocol: protocol in ("TCP", "UDP"),
     "address": lambda address: ":" not in address and address != ANY_IPV4,
     "policy": lambda policy: policy in (Policy.ROUND_ROBIN, Policy.RANDOM),
-    # The packet filter enforces network policies, but it cannot choose the backend that is open to a client.
-    "backends": lambda backends: len({backend.closed_to for backend in backends}) == 1,
+    "backends": bool,
 }
 KERNEL_EXTERNAL_CAPABILITIES: Capabilities = {
     **KERNEL_POD_CAPABILITIES,
-    **dict.fromkeys(("from_outside", "backends", "sources", "node_pods"), _any_value),
+    **dict.fromkeys(("from_outside", "backends", "node_pods"), _any_value),
     "address": lambda address: ":" not in address,
     # Only the kernel keeps the client's address. That matters more than least-connections, which becomes round-robin.
     "policy": lambda policy: policy in (Policy.ROUND_ROBIN, Policy.RANDOM, Policy.LEAST_CONNECTIONS),
 }
 KERNEL_BACKEND_FIELDS = frozenset({"address", "port", "pod", "node", "closed_to"})
+GROUPED_SIZE_MAX = 2000
+"""The limit on backends times client ranges if the backends depend on the client. The rules grow with that product."""
 
 
 def kernel_supports(listener: Listener, pods: Ranges) -> bool:
@@ -58,11 +61,21 @@ def kernel_supports(listener: Listener, pods: Ranges) -> bool:
         value = getattr(listener, field.name)
         if not (capabilities[field.name](value) if field.name in capabilities else value == field.default):
             return False
+    if depends_on_client(listener) and _grouped_size(listener) > GROUPED_SIZE_MAX:
+        return False
     return all(
         # A pod may need another source address, or a firewall exception, to reach a backend that is not a pod.
         _is_supported(backend) and (listener.from_outside or ranges.contains(pods, ranges.number(backend.address)))
         for backend in listener.backends
     )
+
+
+def _grouped_size(listener: Listener) -> int:
+    backends = listener.backends
+    spans = {span for backend in backends for span in backend.closed_to}
+    # A backend that denies its own address splits a range, because a pod may always reach itself.
+    splits = sum(ranges.contains(backend.closed_to, ranges.number(backend.address)) for backend in backends)
+    return len(backends) * (len(spans) + splits + len(listener.sources))
 
 
 def _is_supported(backend: Backend) -> bool:

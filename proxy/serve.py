@@ -154,7 +154,7 @@ async def serve(
                         tasks.create_task(redirects.keep(), name="redirects")
                         tasks.create_task(firewall.keep(), name="packet filters")
                         tasks.create_task(follow_routes(routes.renew), name="routes of services")
-                        tasks.create_task(kernel.listen(plane.note_first, plane.avoid), name="kernel's log")
+                        tasks.create_task(kernel.listen(plane), name="kernel's log")
                         await plane.status()  # responses come in order: each listener is open or has failed
                         if not plane.workers.is_working:
                             raise SystemExit("error: the data plane has exited during its start; its output is above")

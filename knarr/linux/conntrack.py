@@ -178,8 +178,8 @@ def _forget(kernel: Netlink, pattern: bytes, original_by: int, reply_by: int, ex
         for entry in attributes
         if not int.from_bytes(entry.get(CTA_STATUS, b"")) & exclude
     ]
-    if deletions:
-        kernel.request(*deletions)
+    for deletion in deletions:  # the acknowledgments of a large batch would overflow the socket's buffer
+        kernel.request(deletion)
     return len(deletions)
 
 

@@ -7,17 +7,28 @@ from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
 
 from knarr.linux.conntrack import End
-from knarr.linux.nft import TCP_ACK
+from knarr.linux.nft import TCP_ACK, TCP_RST
 
 ICMP, TCP = 1, 6
 ICMP_HEADER_BYTES = 8
 
 
 @dataclass(frozen=True)
-class FirstConnection:
-    """A report that a pod has accepted its first connection."""
+class Accepted:
+    """A report that a TCP connection was accepted.
 
-    pod: IPv4Address
+    ``server`` is a pod's address for the pod's first connection, and a Service's address for a successful retry.
+    """
+
+    server: End
+
+
+@dataclass(frozen=True)
+class Refused:
+    """A report that a TCP connection to the Service address ``server`` was refused, and will not be retried."""
+
+    client: IPv4Address
+    server: End
 
 
 @dataclass(frozen=True)
@@ -34,7 +45,7 @@ class NoResponse:
     is_translated: bool = False
 
 
-def parse_packet(packet: bytes) -> FirstConnection | NoResponse | None:
+def parse_packet(packet: bytes) -> Accepted | Refused | NoResponse | None:
     """Return the event that a logged packet indicates. The packet begins with its IP header."""
     if len(packet) < 20 or packet[0] >> 4 != 4:
         return None
@@ -46,7 +57,9 @@ def parse_packet(packet: bytes) -> FirstConnection | NoResponse | None:
         return replace(original, is_translated=True) if isinstance(original, NoResponse) else None
     if len(content) < 8:
         return None
-    if protocol == TCP and len(content) > 13 and content[13] & TCP_ACK:
-        return FirstConnection(source)
-    client, server = (source, int.from_bytes(content[:2])), (IPv4Address(packet[16:20]), int.from_bytes(content[2:4]))
-    return NoResponse(protocol, client, server)
+    sender = (source, int.from_bytes(content[:2]))
+    receiver = (IPv4Address(packet[16:20]), int.from_bytes(content[2:4]))
+    flags = content[13] if protocol == TCP and len(content) > 13 else 0
+    if flags & TCP_RST:
+        return Refused(receiver[0], sender)
+    return Accepted(sender) if flags & TCP_ACK else NoResponse(protocol, sender, receiver)

@@ -9,15 +9,21 @@ listens on the same addresses and handles what the kernel does not. In nft synta
         map outside, nodeports                                                   # the same for external clients
         map backends0 { type mark . mark : ipv4_addr . inet_service }            # turn . chain's number
         set selves   { type mark . mark . ipv4_addr }                            # turn . chain's number . its backend
-        set refused  { type ipv4_addr . inet_service; timeout 5s }               # a client whose pod did not respond
+        map spares   { type LISTENER . mark : ipv4_addr . inet_service }         # a listener's Nth pod for retries
+        set spare_pods { type LISTENER . mark . ipv4_addr }                      # the same, to find N for a pod
+        set failed   { type LISTENER . mark . ipv4_addr; timeout 5s }            # the Nth pod has failed for a client
+        set retried  { type ipv4_addr . inet_service; timeout 5s }               # a client whose first pod failed
+        set reported { type ipv4_addr . LISTENER; timeout 30s }                  # a client . the listener that refused
         set fresh    { type ipv4_addr }                                          # pods without a connection yet
         set affinity { type ipv4_addr . mark }                                   # a client . the ID of its backend
 
         chain prerouting  { type nat hook prerouting priority dstnat - 5
                             meta nfproto != ipv4 accept
                             ip saddr != @clients jump from_outside               # not a pod of this host
-                            ip saddr . th sport @refused accept                  # the proxy tries the other pods
+                            CLIENT @retried jump retry
                             ip daddr . meta l4proto . th dport vmap @services }
+        chain retry       { LISTENER . N . ip saddr != @failed, != @spare_pods   # for each N
+                            dnat to LISTENER . N in @spares }
         chain service7    { numgen inc mod 2 . 7 . ip saddr != @selves  dnat to the same in @backends7 }
         chain service9    { ip saddr . ID @affinity  update @affinity  dnat to POD   # for each pod, with affinity
                             numgen inc mod PODS_LEFT 0  update @affinity  dnat to POD }
@@ -28,13 +34,20 @@ listens on the same addresses and handles what the kernel does not. In nft synta
                             drop }                                               # no pod here, or another source
         chain forward     { type filter hook forward priority filter - 5
                             ct state invalid ip daddr @clients  drop
-                            ct status dying tcp flags rst LISTENER @listeners  update @refused  tcp ackseq set 0
-                            tcp flags syn,ack ip saddr @fresh ct status dnat  log group N
-                            icmp code port-unreachable LISTENER @listeners  update @refused  log group N }
+                            tcp flags syn,ack ip saddr @fresh ct status dnat  log
+                            icmp code port-unreachable LISTENER @spares  jump fail }
         chain repeated    { type filter hook prerouting priority dstnat - 10
                             ct state invalid ip saddr @clients ip daddr . meta l4proto . th dport @listeners  drop
-                            ct state new tcp flags syn ct status dnat LISTENER @listeners
-                            update @refused  log group N  drop }
+                            ct state new tcp flags syn ct status dnat LISTENER @spares  jump fail }
+        chain replied     { type filter hook postrouting priority srcnat + 5     # the source is the listener again
+                            ct status dying tcp flags rst LISTENER @listeners  jump refused
+                            tcp flags syn,ack CLIENT @retried LISTENER @spares  log }
+        chain refused     { CLIENT != @retried LISTENER @spares  jump fail
+                            ip daddr . LISTENER != @reported  update @reported  log }
+        chain fail        { update @retried
+                            LISTENER . N . POD @spare_pods  update @failed       # for each N
+                            tcp flags rst  tcp ackseq set 0  accept
+                            log  meta l4proto tcp drop }
         chain postrouting { type nat hook postrouting priority srcnat - 5
                             ct status dnat oifname != lo LISTENER @listeners  jump served
                             ip saddr @clients ip daddr != @near masquerade }     # only for pods of another runtime
@@ -44,16 +57,13 @@ listens on the same addresses and handles what the kernel does not. In nft synta
 
 A "turn" is a position in the round-robin order of a listener's backends.
 
-LISTENER stands for the original destination: address, protocol and port before the translation. The rules for pods that
-do not respond apply only to local clients, because the clients on other hosts never reach this proxy.
+LISTENER stands for the original destination: address, protocol and port before the translation. CLIENT is the client's
+address and port.
 
-**A pod that refuses** causes no failed connection. The chain ``forward`` corrupts the acknowledgement number of the
-reset, so Linux ignores it and immediately (from 5.7 on) retransmits its SYN. That SYN goes to the proxy, which tries
-the other pods. kube-proxy forwards the reset; docs/internals/packets.md has the measurement that compares the two.
+**A pod that refuses or does not respond** causes a retry on another pod, which ``retries.py`` explains.
 
-**A pod that does not respond** is also skipped. A client retransmits its SYN after a second. The proxy reads it from
-the log and deletes the conntrack entry, so that the next retransmission reaches the proxy. The same happens to the next
-datagram of a UDP client whose pod has closed the port.
+**If the backends depend on the client** (see ``client_groups.py``), the listener's chain repeats its rules for each
+range of client addresses. It drops the packets of clients that have no backend.
 
 **An invalid packet**, such as a segment that arrives very late, is not translated. Its receiver, the client or the
 proxy, would not know the connection and would respond with a reset. So such packets are dropped, as kube-proxy does.
@@ -75,12 +85,32 @@ from typing import Any
 
 from knarr.linux import nft
 from knarr.linux.netlink import Request
-from knarr.linux.privileges import PRIVILEGES
 from knarr.network import ranges
 from knarr.proxy.hosts.lan import owner_of
+from knarr.proxy.kernel.client_groups import ClientGroup, client_groups, depends_on_client
+from knarr.proxy.kernel.retries import SPARES_MAX, add_retry_chains, load_spare, match_retried, start_retry
+from knarr.proxy.kernel.sets import (
+    AFFINITY,
+    BACKENDS,
+    CLIENTS,
+    COUNTS,
+    FRESH,
+    HAIRPIN,
+    LISTENERS,
+    NEAR,
+    NODEPORTS,
+    NUMBERS,
+    OUTSIDE,
+    SERVICES,
+    SPARE_PODS,
+    SPARES,
+    add_sets,
+    load_number,
+    match_set,
+)
 from knarr.proxy.planning.balancer import Backend, Policy
 from knarr.proxy.planning.services import Listener
-from knarr.proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS
+from knarr.proxy.policy.ruleset import ACCEPT, ANY, DROP, PROTOCOLS
 
 PRIORITY_OFFSET = 5
 """How much earlier than the standard nftables priority these chains run.
@@ -90,31 +120,12 @@ They must precede Docker's rules and the hostPort rules, which also match local 
 
 DSTNAT = -100
 SRCNAT = 100
-REFUSED_S = 5.0
-"""How many seconds a client's retries go to the userspace proxy after a pod has refused its connection."""
-
 COUNTER_TTL_S = 86_400.0
 """The idle timeout of a pod's connection counter, in seconds. It removes the counters of deleted pods."""
 
-BACKENDS = tuple(f"backends{number}" for number in range(16))
-"""The names of the nftables maps across which the Services' backends are sharded.
-
-The kernel checks a whole map for every rule that uses it. Loading 5,000 Services takes 6 s with one map, but only 1 s
-with 16 maps.
-"""
-
-NAMES = CLIENTS, NEAR, SERVICES, OUTSIDE, NODEPORTS, LISTENERS, HAIRPIN, REFUSED, COUNTS, FRESH, AFFINITY, *_ = (
-    "clients", "near", "services", "outside", "nodeports", "listeners", "selves", "refused", "counts",
-    "fresh", "affinity", *BACKENDS,
-)  # fmt: skip
-NUMBERS = {name: at for at, name in enumerate(NAMES, 1)}
 AFFINITY_BUCKETS = 256
 """The number of hash buckets for external clients with session affinity. Each bucket maps to one pod."""
 
-MULTICAST = "224.0.0.0/4"
-DYNAMIC_MAX = 65_536
-TARGET = (nft.TYPE_IPV4, nft.TYPE_PORT)
-LISTENER = ADDRESS + NODEPORT
 DESTINATION = (nft.load_ipv4("destination", nft.R0), nft.load_protocol(nft.R1), nft.load_port(nft.R2))
 
 Counts = dict[tuple[int, int, int], dict[tuple[int, int], tuple[int, int]]]
@@ -166,19 +177,37 @@ class ListenerRules:
 
         If a pod would be connected to itself, the connection is left to the userspace proxy.
         """
-        listener = self.listener
-        if self.backend_ids:
-            yield from self._affinity_rules()
+        if self.listener.from_outside:
+            yield from self._outside_rules()
             return
+        first_turn = 0
+        groups = client_groups(self.listener)
+        for group in groups:
+            is_in_group = nft.match_addresses("source", *group.span) if len(groups) > 1 else []
+            yield from ([*is_in_group, *rule] for rule in self._group_rules(group, first_turn))
+            first_turn += len(group.backends)
+
+    def _group_rules(self, group: ClientGroup, first_turn: int) -> Iterator[list[bytes]]:
+        if not group.backends:
+            yield [DROP]
+        elif self.backend_ids:
+            yield from self._affinity_rules(group.backends)
+        else:
+            turn = nft.numgen(len(group.backends), nft.R2, self.listener.policy is Policy.RANDOM, first_turn)
+            is_other = [nft.load_ipv4("source", nft.R4), match_set(HAIRPIN, nft.R2, is_in=False)]
+            yield [turn, load_number(self.number, nft.R3), *is_other, *self._translate()]
+
+    def _translate(self) -> list[bytes]:
+        """Send the connection to the backend for the turn in register R2 and the chain's number in R3."""
+        return [nft.lookup(self.map, NUMBERS[self.map], nft.R2, nft.R4), nft.dnat(nft.R4, nft.R5)]
+
+    def _outside_rules(self) -> Iterator[list[bytes]]:
+        listener = self.listener
         if listener.affinity_s:
             turn = [nft.load_ipv4("source", nft.R2), nft.hash_of(nft.R2, 4, AFFINITY_BUCKETS, nft.R2)]
         else:
             turn = [nft.numgen(len(listener.backends), nft.R2, listener.policy is Policy.RANDOM)]
-        turn.append(nft.load(struct.pack("=I", self.number), nft.R3))
-        translate = [nft.lookup(self.map, NUMBERS[self.map], nft.R2, nft.R4), nft.dnat(nft.R4, nft.R5)]
-        if not listener.from_outside:
-            yield [*turn, nft.load_ipv4("source", nft.R4), _is_in(HAIRPIN, nft.R2, is_in=False), *translate]
-            return
+        turn.append(load_number(self.number, nft.R3))
         if listener.node_pods:
             yield [*_match_network("source", listener.node_pods), ACCEPT]
         allowed = (
@@ -186,19 +215,19 @@ class ListenerRules:
             if listener.sources
             else [[]]
         )
-        yield from ([*source, *turn, *translate] for source in allowed if listener.backends)
+        yield from ([*source, *turn, *self._translate()] for source in allowed if listener.backends)
         yield [DROP]
 
-    def _affinity_rules(self) -> Iterator[list[bytes]]:
+    def _affinity_rules(self, usable: Sequence[Backend]) -> Iterator[list[bytes]]:
         """Yield rules that send a returning client to its previous backend, and assign a backend to a new client."""
         listener = self.listener
-        backends = [*zip(listener.backends, self.backend_ids, strict=True)]
-        first = self.number % len(backends)
+        ids = dict(zip(listener.backends, self.backend_ids, strict=True))
+        backends = self._rotate(usable)
         remember = nft.update_set(AFFINITY, NUMBERS[AFFINITY], nft.R2, listener.affinity_s)
         for is_known in (True, False):
-            for at, (backend, number) in enumerate((*backends[first:], *backends[:first])):
-                key = [nft.load_ipv4("source", nft.R2), nft.load(struct.pack("=I", number), nft.R3)]
-                known = _is_in(AFFINITY, nft.R2)
+            for at, backend in enumerate(backends):
+                key = [nft.load_ipv4("source", nft.R2), load_number(ids[backend], nft.R3)]
+                known = match_set(AFFINITY, nft.R2)
                 chosen = [known] if is_known else nft.match_one_in(len(backends) - at, listener.policy is Policy.RANDOM)
                 address = nft.ipv4(backend.address)
                 target = [nft.load(address, nft.R4), nft.load(nft.port(backend.port), nft.R5)]
@@ -217,6 +246,18 @@ class ListenerRules:
             yield self.map, turn, address + nft.port(backend.port)
             if is_for_pods:
                 yield HAIRPIN, turn + address, b""
+        for at, backend in enumerate(self._spares()):
+            key = self.entry[1] + struct.pack("=I", at)
+            address = nft.ipv4(backend.address)
+            yield SPARES, key, address + nft.port(backend.port)
+            yield SPARE_PODS, key + address, b""
+
+    def _spares(self) -> Sequence[Backend]:
+        """Return the backends for retries. There are none unless several backends are equally good for every client."""
+        listener = self.listener
+        if len(listener.backends) < 2 or listener.from_outside or listener.affinity_s or depends_on_client(listener):
+            return ()
+        return self._rotate(listener.backends)[:SPARES_MAX]
 
     def _turns(self) -> Sequence[Backend]:
         """Return the backend for each round-robin position, or for each hash bucket with session affinity."""
@@ -224,7 +265,10 @@ class ListenerRules:
         if self.listener.affinity_s and backends:
             by_name = {f"{backend.address}:{backend.port}": backend for backend in backends}
             return [by_name[owner_of(str(slot), by_name)] for slot in range(AFFINITY_BUCKETS)]
-        # Rotate the list, so that not all hosts send their first connection to the same pod.
+        return [backend for group in client_groups(self.listener) for backend in self._rotate(group.backends)]
+
+    def _rotate(self, backends: Sequence[Backend]) -> list[Backend]:
+        """Rotate the list, so that not all hosts send their first connection to the same pod."""
         first = self.number % (len(backends) or 1)
         return [*backends[first:], *backends[:first]]
 
@@ -281,7 +325,10 @@ def create(
     first = nft.R0
     source = nft.load_ipv4("source", nft.R0)
     yield nft.add_table(table)
-    yield from _sets(table, clients, near)
+    yield from add_sets(table, clients, near)
+    if serves_pods:
+        yield from add_retry_chains(table, nft.log_packet(log_group(table)))
+    retry = [[*match_retried(), nft.verdict(nft.JUMP, "retry")]] if serves_pods else []
     yield nft.add_chain(table, "from_outside")
     node_port = [*nft.match_local_destination(), nft.load_protocol(first), nft.load_port(nft.R1)]
     for rule in ([*DESTINATION, _jump_by(OUTSIDE)], [*node_port, _jump_by(NODEPORTS)], [ACCEPT]):
@@ -291,16 +338,16 @@ def create(
         "prerouting",
         ("nat", nft.PRE_ROUTING, DSTNAT),
         [*nft.match_ipv4(equal=False), ACCEPT],
-        [source, _is_in(CLIENTS, first, is_in=False), nft.verdict(nft.JUMP, "from_outside")],
-        [source, nft.load_source_port(nft.R1), _is_in(REFUSED, first), ACCEPT],
+        [source, match_set(CLIENTS, first, is_in=False), nft.verdict(nft.JUMP, "from_outside")],
+        *retry,
         [*DESTINATION, _jump_by(SERVICES)],
     )
     yield from _base_chain(table, "postrouting", ("nat", nft.POST_ROUTING, SRCNAT))
     if serves_pods:
         yield from _chains_for_pods(table, clients, filters_bridges)
     if near:
-        is_remote = [nft.load_ipv4("destination", first), _is_in(NEAR, first, is_in=False)]
-        leaves = [*nft.match_ipv4(), source, _is_in(CLIENTS, first), *is_remote]
+        is_remote = [nft.load_ipv4("destination", first), match_set(NEAR, first, is_in=False)]
+        leaves = [*nft.match_ipv4(), source, match_set(CLIENTS, first), *is_remote]
         yield nft.add_rule(table, "postrouting", *leaves, nft.masquerade())
 
 
@@ -308,12 +355,10 @@ def _chains_for_pods(table: str, clients: Sequence[str], filters_bridges: bool) 
     """Return the requests for the chains that count pods' connections and detect failing backends."""
     first = nft.R0
     log = nft.log_packet(log_group(table))
-    matches_listener = [*nft.load_original_destination(first), _is_in(LISTENERS, first)]
-    to_client = [nft.load_ipv4("destination", first), _is_in(CLIENTS, first)]
-    from_client = [nft.load_ipv4("source", first), _is_in(CLIENTS, first), nft.load_source_port(nft.R1)]
-    refused = nft.update_set(REFUSED, NUMBERS[REFUSED], first, REFUSED_S)
-    # In a user namespace no rule may change a packet. The reset is dropped, and the client retries after a second.
-    invalidate = [DROP] if PRIVILEGES.is_confined else nft.zero_tcp_ack()
+    matches_listener = [*nft.load_original_destination(first), match_set(LISTENERS, first)]
+    to_client = [nft.load_ipv4("destination", first), match_set(CLIENTS, first)]
+    from_client = [nft.load_ipv4("source", first), match_set(CLIENTS, first)]
+    is_accepted = nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN | nft.TCP_ACK)
     invalid = [*nft.match_invalid(), *nft.match_ipv4()]
     to_pod = [*nft.match_dnatted(), *nft.match_device("out", "lo", equal=False)]  # not redirected to the proxy
     return [
@@ -322,43 +367,30 @@ def _chains_for_pods(table: str, clients: Sequence[str], filters_bridges: bool) 
             "forward",
             ("filter", nft.FORWARD, 0),
             [*invalid, *to_client, DROP],
-            [*nft.match_refusal(), *matches_listener, *to_client, nft.load_port(nft.R1), refused, *invalidate],
-            [
-                *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN | nft.TCP_ACK),
-                *(nft.load_ipv4("source", first), _is_in(FRESH, first), *nft.match_dnatted(), log),
-            ],
-            [*nft.match_closed_port(), *matches_listener, *to_client, nft.load_refused_port(nft.R1), refused, log],
+            [*is_accepted, nft.load_ipv4("source", first), match_set(FRESH, first), *nft.match_dnatted(), log],
+            [*nft.match_closed_port(), *to_client, *start_retry()],
         ),
         *_base_chain(
             table,
             "repeated",
             ("filter", nft.PRE_ROUTING, DSTNAT - PRIORITY_OFFSET),
-            [*invalid, *from_client, *DESTINATION, _is_in(LISTENERS, first), DROP],
+            [*invalid, *from_client, *DESTINATION, match_set(LISTENERS, first), DROP],
             [
                 *(*nft.match_new(), *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN), *nft.match_dnatted()),
-                *(*matches_listener, *from_client, refused, log, DROP),
+                *(*from_client, *start_retry()),
             ],
+        ),
+        *_base_chain(
+            table,
+            "replied",
+            ("filter", nft.POST_ROUTING, SRCNAT + 2 * PRIORITY_OFFSET),
+            [*nft.match_refusal(), *matches_listener, *to_client, *to_pod, nft.verdict(nft.JUMP, "refused")],
+            [*is_accepted, *match_retried(), *load_spare(0), log],
         ),
         nft.add_chain(table, "served"),
         *(nft.add_rule(table, "served", *rule) for rule in _accept_rules(clients, filters_bridges)),
         nft.add_rule(table, "postrouting", *to_pod, *matches_listener, nft.verdict(nft.JUMP, "served")),
     ]
-
-
-def _sets(table: str, clients: Sequence[str], near: Sequence[str]) -> Iterator[Request]:
-    pair = (nft.TYPE_MARK, nft.TYPE_MARK)
-    for name, cidrs in ((CLIENTS, clients), (NEAR, (*near, MULTICAST))):
-        yield nft.add_address_set(table, name, NUMBERS[name])
-        yield from nft.add_ranges(table, name, ranges.union(span for cidr in cidrs for span in ranges.network(cidr)))
-    for name, key in ((SERVICES, LISTENER), (OUTSIDE, LISTENER), (NODEPORTS, NODEPORT)):
-        yield nft.add_verdict_map(table, name, NUMBERS[name], key)
-    yield nft.add_set(table, LISTENERS, NUMBERS[LISTENERS], LISTENER)
-    yield from (nft.add_map(table, name, NUMBERS[name], pair, TARGET) for name in BACKENDS)
-    yield nft.add_set(table, HAIRPIN, NUMBERS[HAIRPIN], (*pair, nft.TYPE_IPV4))
-    yield nft.add_set(table, FRESH, NUMBERS[FRESH], ADDRESS)
-    yield nft.add_dynamic_set(table, REFUSED, NUMBERS[REFUSED], TARGET, DYNAMIC_MAX)
-    yield nft.add_dynamic_set(table, AFFINITY, NUMBERS[AFFINITY], (nft.TYPE_IPV4, nft.TYPE_MARK), DYNAMIC_MAX)
-    yield nft.add_dynamic_set(table, COUNTS, NUMBERS[COUNTS], LISTENER + TARGET, DYNAMIC_MAX)
 
 
 def _accept_rules(clients: Iterable[str], filters_bridges: bool) -> Iterator[list[bytes]]:
@@ -385,7 +417,3 @@ def _match_network(end: str, cidr: str) -> list[bytes]:
 
 def _jump_by(name: str) -> bytes:
     return nft.lookup_chain(name, NUMBERS[name], nft.R0)
-
-
-def _is_in(name: str, register: int, is_in: bool = True) -> bytes:
-    return nft.match_element(name, NUMBERS[name], register, is_in)

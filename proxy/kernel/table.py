@@ -9,26 +9,18 @@ import asyncio
 import itertools
 import logging
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network
+from typing import Protocol
 
 from knarr.linux import bridges, conntrack, forwarding, nft
 from knarr.linux.conntrack import End
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.linux.packetlog import PacketLog
-from knarr.proxy.kernel.nflog import FirstConnection, NoResponse, parse_packet
-from knarr.proxy.kernel.rules import (
-    COUNTS,
-    FRESH,
-    Counts,
-    ListenerRules,
-    add,
-    create,
-    decode_count_key,
-    log_group,
-    remove,
-)
+from knarr.proxy.kernel.nflog import Accepted, NoResponse, Refused, parse_packet
+from knarr.proxy.kernel.rules import Counts, ListenerRules, add, create, decode_count_key, log_group, remove
+from knarr.proxy.kernel.sets import COUNTS, FRESH
 from knarr.proxy.planning.services import Listener
 
 log = logging.getLogger(__name__)
@@ -38,6 +30,22 @@ SEARCHES_MAX = 4
 
 For more pods, the whole conntrack table is read instead.
 """
+
+
+class Observer(Protocol):
+    """Receives reports about the connections that the kernel forwards."""
+
+    def note_first(self, address: str) -> None:
+        """A pod has accepted its first connection."""
+
+    def note_retry(self, listener: End) -> bool:
+        """A retried connection was accepted. Return False if no listener has this address."""
+
+    def note_refused(self, listener: End, client: str) -> None:
+        """A client's connection was refused."""
+
+    def avoid(self, listener: End, backend: End) -> None:
+        """A backend did not respond."""
 
 
 class KernelTable:
@@ -146,12 +154,8 @@ class KernelTable:
                     backends[backend] = total, is_open + 1
         return counts
 
-    async def listen(self, on_first: Callable[[str], None], on_silent: Callable[[End, End], None]) -> None:
-        """Handle the packets that the nftables rules log, until canceled.
-
-        ``on_first(address)`` is called when a backend accepts its first TCP connection.
-        ``on_silent(listener, backend)`` is called when a backend does not respond.
-        """
+    async def listen(self, observer: Observer) -> None:
+        """Handle the packets that the nftables rules log, until canceled."""
         if not self.serves_pods:
             return
         try:
@@ -163,7 +167,7 @@ class KernelTable:
 
         def read_events() -> None:
             for packet in log_.read():
-                self._handle_event(parse_packet(packet), on_first, on_silent)
+                self._handle_event(parse_packet(packet), observer)
 
         loop = asyncio.get_running_loop()
         loop.add_reader(log_.fileno(), read_events)
@@ -173,20 +177,19 @@ class KernelTable:
             loop.remove_reader(log_.fileno())
             log_.close()
 
-    def _handle_event(
-        self,
-        event: FirstConnection | NoResponse | None,
-        on_first: Callable[[str], None],
-        on_silent: Callable[[End, End], None],
-    ) -> None:
+    def _handle_event(self, event: Accepted | Refused | NoResponse | None, observer: Observer) -> None:
         with suppress(NetlinkError):  # the entry was already removed
-            if isinstance(event, FirstConnection):
-                on_first(str(event.pod))
-                self._send(nft.delete_values(self.name, FRESH, [event.pod.packed]))
+            if isinstance(event, Accepted):
+                if observer.note_retry(event.server):
+                    return
+                observer.note_first(str(event.server[0]))
+                self._send(nft.delete_values(self.name, FRESH, [event.server[0].packed]))
+            elif isinstance(event, Refused):
+                observer.note_refused(event.server, str(event.client))
             elif event is not None:
                 ends = (event.protocol, event.client, event.server, event.is_translated)
                 if lost := conntrack.forget_unanswered(self._kernel(), *ends):
-                    on_silent(
+                    observer.avoid(
                         (IPv4Address(lost.original_address), lost.original_port), (IPv4Address(lost.server), lost.port)
                     )
 

@@ -300,26 +300,25 @@ def _same_family(one: str, other: str) -> bool:
 def _candidates(
     service: Service, port: ServicePort, slices: Sequence[EndpointSlice], endpoints: Endpoints | None
 ) -> list[Endpoint]:
-    include_unready = service.spec.publishNotReadyAddresses
     if slices or endpoints is None:
-        return [endpoint for slice_ in slices for endpoint in _from_slice(slice_, port, include_unready)]
-    return _from_endpoints(endpoints, port, include_unready)
+        return [endpoint for slice_ in slices for endpoint in _from_slice(slice_, port)]
+    return _from_endpoints(endpoints, port, service.spec.publishNotReadyAddresses)
 
 
-def _from_slice(slice_: EndpointSlice, port: ServicePort, include_unready: bool) -> Iterable[Endpoint]:
+def _from_slice(slice_: EndpointSlice, port: ServicePort) -> Iterable[Endpoint]:
     numbers = [slice_port.port for slice_port in slice_.ports if _serves(slice_port, port) and is_port(slice_port.port)]
     for endpoint in slice_.endpoints:
         if not endpoint.addresses or not is_ip(endpoint.addresses[0]):
             continue
         conditions = endpoint.conditions
         ready = not conditions.HasField("ready") or conditions.ready  # absent means ready (EndpointConditions)
-        serving = conditions.serving if conditions.HasField("serving") else ready
+        serving = not conditions.HasField("serving") or conditions.serving
         for_nodes = frozenset(hint.name for hint in endpoint.hints.forNodes)
         for_zones = frozenset(hint.name for hint in endpoint.hints.forZones)
         for number in numbers:
             # Addresses of one endpoint are interchangeable: consumers use the first (Endpoint.addresses).
             backend = Backend(endpoint.addresses[0], number, _pod(endpoint.targetRef), endpoint.nodeName)
-            yield Endpoint(backend, ready or include_unready, serving, conditions.terminating, for_nodes, for_zones)
+            yield Endpoint(backend, ready, serving, conditions.terminating, for_nodes, for_zones)
 
 
 def _from_endpoints(endpoints: Endpoints, port: ServicePort, include_unready: bool) -> list[Endpoint]:

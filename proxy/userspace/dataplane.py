@@ -262,15 +262,29 @@ class DataPlane:
         if self.on_first is not None:
             self.on_first(address)
 
+    def note_retry(self, listener: End) -> bool:
+        """Report that the kernel has retried a connection. Return False if no listener has this address."""
+        entries = self._entries_at(listener)
+        if entries:
+            self.on_retry(entries[0].listener)
+        return bool(entries)
+
+    def note_refused(self, listener: End, client: str) -> None:
+        """Report that a connection through the kernel was refused."""
+        if (entries := self._entries_at(listener)) and self.on_refusal is not None:
+            self.on_refusal(entries[0].listener, client)
+
     def avoid(self, listener: End, backend: End) -> None:
         """Make the processes avoid a backend for a while, because a connection through the kernel timed out."""
+        for entry in self._entries_at(listener):
+            self.workers.send_message({"op": "avoid", "id": entry.key, "address": str(backend[0]), "port": backend[1]})
+            self.on_retry(entry.listener)
+
+    def _entries_at(self, listener: End) -> list[Entry]:
         destination = (str(listener[0]), listener[1])
-        for entry in self._entries.values():
-            if (entry.listener.address, entry.listener.port) == destination:
-                message = {"op": "avoid", "id": entry.key, "address": str(backend[0]), "port": backend[1]}
-                self.workers.send_message(message)
-                if len(entry.listener.backends) > 1:
-                    self.on_retry(entry.listener)
+        if destination[0] not in self._addresses:
+            return []
+        return [entry for entry in self._entries.values() if entry.listener.endpoint[1:] == destination]
 
     def _on_started(self) -> None:
         for entry in self._entries.values():

@@ -178,9 +178,17 @@ def match_protocol(number: int) -> list[bytes]:
 
 def match_ports(first: int, last: int) -> list[bytes]:
     """Match destination ports from ``first`` to ``last``, inclusive."""
+    return [load_port(R0), *_compare_range(first.to_bytes(2), last.to_bytes(2))]
+
+
+def match_addresses(end: str, first: int, last: int) -> list[bytes]:
+    """Match "source" or "destination" IPv4 addresses from ``first`` to ``last``, inclusive."""
+    return [load_ipv4(end, R0), *_compare_range(be32(first), be32(last))]
+
+
+def _compare_range(first: bytes, last: bytes) -> list[bytes]:
     at_least, at_most = 5, 3
-    first_last = ((at_least, first), (at_most, last))
-    return [load_port(R0), *(_compare_by(op, R0, struct.pack("!H", number)) for op, number in first_last)]
+    return [_compare_by(at_least, R0, first), _compare_by(at_most, R0, last)]
 
 
 def match_address(end: str, name: str, number: int) -> list[bytes]:
@@ -206,20 +214,21 @@ def load_port(register: int) -> bytes:
 
 def load_original_destination(register: int) -> list[bytes]:
     """Load the destination address, protocol and port from before NAT into three consecutive registers."""
-    to_server = attr(3, b"\0")
     # These keys are NFT_CT_DST_IP, NFT_CT_PROTOCOL and NFT_CT_PROTO_DST.
-    keys = enumerate((20, 10, 12), register)
-    return [_expression("ct", attr(1, be32(into)), attr(2, be32(key)), to_server) for into, key in keys]
+    return [_load_tracked(key, into) for into, key in enumerate((20, 10, 12), register)]
 
 
-def load_source_port(register: int) -> bytes:
-    """Load the source port into a register."""
-    return _payload(2, 0, 2, register)
+def load_sender(register: int, is_reply: bool = False) -> list[bytes]:
+    """Load the address and port of a connection's client into two registers, whichever way the packet travels.
+
+    If ``is_reply`` is true, load those of the server to which NAT has sent the connection.
+    """
+    # These keys are NFT_CT_SRC_IP and NFT_CT_PROTO_SRC.
+    return [_load_tracked(key, into, is_reply) for into, key in enumerate((19, 11), register)]
 
 
-def load_refused_port(register: int) -> bytes:
-    """Load the source port of the packet that is quoted in an ICMP error, assuming that it has no IP options."""
-    return _payload(2, 8 + 20, 2, register)
+def _load_tracked(key: int, register: int, is_reply: bool = False) -> bytes:
+    return _expression("ct", attr(1, be32(register)), attr(2, be32(key)), attr(3, bytes([is_reply])))
 
 
 def load(value: bytes, register: int) -> bytes:
@@ -252,9 +261,10 @@ def lookup_chain(name: str, number: int, register: int) -> bytes:
     return lookup(name, number, register, 0)
 
 
-def numgen(count: int, register: int, is_random: bool = False) -> bytes:
-    """Load a round-robin or random number below ``count`` into a register, in native byte order."""
-    return _expression("numgen", attr(1, be32(register)), attr(2, be32(count)), attr(3, be32(int(is_random))))
+def numgen(count: int, register: int, is_random: bool = False, first: int = 0) -> bytes:
+    """Load one of ``count`` numbers from ``first`` on into a register, in turn or at random, in native byte order."""
+    numbers = (attr(2, be32(count)), attr(4, be32(first)))
+    return _expression("numgen", attr(1, be32(register)), *numbers, attr(3, be32(int(is_random))))
 
 
 def match_one_in(count: int, is_random: bool = False) -> list[bytes]:

@@ -6,13 +6,18 @@ import socket
 import struct
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any
 
 import pytest
 import yaml
 from support.pod_servers import VIP
 from support.waiting import until_async
+
+from knarr.network import ranges
+from knarr.proxy.kernel.table import KernelTable
+from knarr.proxy.planning.balancer import Backend
+from knarr.proxy.planning.services import Listener
 
 pytestmark = pytest.mark.root
 
@@ -168,16 +173,58 @@ async def test_a_connection_that_a_pod_refuses_goes_to_another(
     delayed = 0
     for _ in range(16):
         started = time.monotonic()
-        assert (await client.ask(VIP, 80)).split()[0] == b"10.244.0.3"
+        assert await client.ask(VIP, 80) == b"10.244.0.3 10.244.0.2"
         delayed += time.monotonic() - started >= 1  # a count, unlike a total, tolerates a stall of the host
     assert delayed < 5, "the client waited a second for each refusal, as if the packet was lost"
 
-    # A connection that another DNAT rule sends to the pod, as for externalTrafficPolicy Local, has no proxy fallback.
+    # A connection that another DNAT rule sends to the pod, as for externalTrafficPolicy Local, is not retried.
     chain = "add chain t c { type nat hook prerouting priority -150; }"
     dnat_rule = f"add rule t c ip saddr 10.244.0.9 ip daddr {VIP} tcp dport 80 dnat to 10.244.0.4:8080"
     ns.run("nft", f"add table t; {chain}; {dnat_rule}")
     with pytest.raises(ConnectionRefusedError):
         await outsider.connect(VIP, 80)
+
+
+async def test_a_closed_port_never_looks_open(
+    node: Any, serving: Start, start_proxy: Any, service: Any, slices: Any
+) -> None:
+    """Loops such as ``until nc -z db 5432`` rely on this."""
+    addresses = [f"10.244.0.{number}" for number in (3, 4, 5)]
+    client, *pods = map(node, ["10.244.0.2", *addresses])
+    cases = {"10.96.0.21": (1, "None"), "10.96.0.22": (3, "None"), "10.96.0.23": (3, "ClientIP")}
+    objects = []
+    for at, (vip, (count, affinity)) in enumerate(cases.items()):
+        objects.append(service(f"db{at}", clusterIP=vip, sessionAffinity=affinity))
+        objects.append(slices(*addresses[:count], name=f"db{at}"))
+    await start_proxy(*objects, flags=FLAGS)
+    for vip in [*cases] * 10:
+        with client.call(socket.socket) as sock, pytest.raises(ConnectionRefusedError):
+            sock.connect((vip, 80))
+    for pod, address in zip(pods, addresses, strict=True):
+        await serving(pod, address)
+    for vip in cases:
+        assert (await client.ask(vip, 80)).endswith(b" 10.244.0.2")
+
+
+@pytest.mark.parametrize("affinity_s", [0, 60])
+async def test_each_client_gets_only_its_own_backends(affinity_s: int, ns: Any, node: Any, serving: Start) -> None:
+    """This is the plan for ``internalTrafficPolicy: Local`` on a host with several nodes."""
+    clients = {address: node(address) for address in ("10.244.0.2", "10.244.0.3", "10.244.0.4")}
+    routes = {"10.244.0.2": "10.244.0.6", "10.244.0.4": "10.244.0.5"}
+    backends = []
+    for client, backend in routes.items():
+        await serving(node(backend), backend)
+        backends.append(Backend(backend, 8080, closed_to=ranges.addresses(clients.keys() - {client})))
+    listener = Listener("a", "web", "", "TCP", VIP, 80, "ClusterIP", (*backends,), affinity_s=affinity_s, differs=True)
+    with closing(KernelTable("knarr_pods_test", True)) as table:
+        table.place(["10.244.0.0/24"])
+        table.replace("a/web", [listener])
+        ns.call(table.keep)
+    for client, backend in [*routes.items()] * 3:
+        assert await clients[client].ask(VIP, 80) == f"{backend} {client}".encode()
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0.3):
+            await clients["10.244.0.3"].connect(VIP, 80)
 
 
 @pytest.mark.parametrize("is_from_client", [False, True])

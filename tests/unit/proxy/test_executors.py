@@ -9,6 +9,7 @@ import pytest
 
 from knarr.network import ranges
 from knarr.proxy.executors import Executors, kernel_supports
+from knarr.proxy.kernel.client_groups import client_groups
 from knarr.proxy.kernel.table import KernelTable
 from knarr.proxy.planning.balancer import Backend, Balancer, Policy
 from knarr.proxy.planning.services import Listener
@@ -16,6 +17,7 @@ from knarr.proxy.planning.services import Listener
 PODS = ranges.network("10.244.0.0/16")
 WEB = Listener("a", "web", "", "TCP", "10.96.0.10", 80, "ClusterIP", (Backend("10.244.0.2", 8080),))
 CLOSED = Backend("10.244.0.3", 8080, closed_to=ranges.network("10.244.1.0/24"))
+SCATTERED = tuple((number, number) for number in range(0, 4000, 2))
 
 
 @pytest.mark.parametrize(
@@ -24,12 +26,13 @@ CLOSED = Backend("10.244.0.3", 8080, closed_to=ranges.network("10.244.1.0/24"))
         ({}, True, True),
         ({"protocol": "UDP", "policy": Policy.RANDOM, "role": "LoadBalancer"}, True, True),
         ({"backends": (CLOSED,)}, True, True),  # the packet filter knows both pods
-        ({"backends": (*WEB.backends, CLOSED)}, False, True),  # but cannot choose the one that is open
+        ({"backends": (*WEB.backends, CLOSED)}, True, True),
+        ({"backends": (*WEB.backends, CLOSED._replace(closed_to=SCATTERED))}, False, True),  # too many rules
         ({"backends": ()}, False, True),
         ({"backends": (*WEB.backends, Backend("192.0.2.1", 6443))}, False, True),  # not a pod
         ({"policy": Policy.LEAST_CONNECTIONS}, False, True),
         ({"affinity_s": 60}, True, True),
-        ({"sources": ("192.0.2.0/24",)}, False, True),
+        ({"sources": ("192.0.2.0/24",)}, True, True),
         ({"address": "0.0.0.0", "role": "NodePort"}, False, True),
         ({"protocol": "SCTP"}, False, False),
         ({"address": "fd00::1", "backends": (Backend("fd00::2", 8080),)}, False, False),
@@ -79,6 +82,21 @@ def test_the_balancer_has_no_rule_for_plain_listeners_that_the_kernel_lacks() ->
         if slot.backend != backends[0]:
             balancer.closed(slot)
     assert picks == [(picks[0] + at) % 5 for at in range(500)]
+
+
+def test_the_kernel_offers_each_client_the_same_backends_as_the_proxy() -> None:
+    rng = Random(1)
+    pods = [f"10.244.0.{number}" for number in range(16)]
+    for _ in range(50):
+        backends = [Backend(pod, 80, closed_to=ranges.addresses(rng.sample(pods, 9))) for pod in rng.sample(pods, 3)]
+        sources = rng.choice([(), ("10.244.0.0/29", "fd00::/64")])
+        groups = client_groups(replace(WEB, backends=tuple(backends), sources=sources))
+        balancer = Balancer(lambda: 0.0, rng)
+        balancer.update(backends)
+        for client in pods:
+            (group,) = (group for group in groups if ranges.contains([group.span], ranges.number(client)))
+            picked = {slot.backend for _ in backends if (slot := balancer.pick(client))}
+            assert set(group.backends) == (set() if sources and client in pods[8:] else picked)
 
 
 class Recorder(dict[str, list[bool]]):

@@ -3,6 +3,7 @@
 import ctypes
 import os
 import random
+import socket
 import struct
 from collections.abc import Iterator
 from dataclasses import replace
@@ -11,11 +12,12 @@ from ipaddress import IPv4Address
 import pytest
 from support.abilities import require_root
 
-from knarr.linux import nft
+from knarr.cri_runtime.linux import links
+from knarr.linux import conntrack, nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.proxy.executors import Executors
-from knarr.proxy.kernel.nflog import FirstConnection, NoResponse, parse_packet
-from knarr.proxy.kernel.rules import BACKENDS, HAIRPIN, LISTENERS, OUTSIDE
+from knarr.proxy.kernel.nflog import Accepted, NoResponse, Refused, parse_packet
+from knarr.proxy.kernel.sets import BACKENDS, HAIRPIN, LISTENERS, OUTSIDE
 from knarr.proxy.kernel.table import KernelTable
 from knarr.proxy.planning.balancer import Backend
 from knarr.proxy.planning.services import Listener
@@ -37,7 +39,8 @@ def test_logged_packets_decode_to_first_connections_and_unresponsive_pods() -> N
         return header(6, "10.244.0.2", 20) + struct.pack("!HHIIBBHHH", 5555, 80, 0, 0, 0x50, flags, 0, 0, 0)
 
     client = IPv4Address("10.244.0.2")
-    assert parse_packet(tcp(0x12)) == FirstConnection(client)
+    assert parse_packet(tcp(0x12)) == Accepted((client, 5555))
+    assert parse_packet(tcp(0x14)) == Refused(IPv4Address("10.96.0.10"), (client, 5555))
     assert parse_packet(tcp(0x02)) == NoResponse(6, (client, 5555), (IPv4Address("10.96.0.10"), 80))
     datagram = header(17, "10.244.0.2", 8) + struct.pack("!HHHH", 5555, 53, 8, 0)
     assert parse_packet(header(1, "10.244.0.3", 36) + bytes([3, 3, *bytes(6)]) + datagram) == NoResponse(
@@ -110,3 +113,18 @@ def test_pods_are_served_by_the_proxy_alone_once_the_kernel_has_refused(
     assert sizes("knarr_pods_test") == [0, 1, 1, 0]
     assert not executors.kernel.is_stale
     executors.kernel.close()
+
+
+@pytest.mark.root
+def test_a_backend_with_many_udp_flows_can_be_removed(machine: None) -> None:
+    with Netlink() as routes:
+        routes.request(links.set_link_up(1))
+    table = KernelTable("knarr_pods_test", True)
+    table.replace("a/web", [WEB])
+    table.keep()  # the rules turn connection tracking on
+    table.close()
+    with socket.socket(type=socket.SOCK_DGRAM) as client, Netlink(NETLINK_NETFILTER) as kernel:
+        for port in range(1, 2001):
+            client.sendto(b"?", ("127.0.0.2", port))
+        assert conntrack.forget_pod(kernel, IPv4Address("127.0.0.2")) == 2000
+        assert not list(conntrack.connections(kernel))

@@ -173,10 +173,11 @@ def test_an_invalid_endpoint_port_is_skipped():
     assert targets(plan_listeners(service(PLAIN), [endpoint_slice(text)])) == [["10.244.0.2:8080"]]
 
 
-def test_publish_not_ready_addresses_makes_unready_pods_backends():
+def test_publish_not_ready_addresses_does_not_override_a_slice():
+    """The controller applies that field, by marking the endpoints as ready."""
     text = " ".join([READY, UNREADY, "ports { port: 8080 }"])
     web = service(PLAIN + " publishNotReadyAddresses: true")
-    assert targets(plan_listeners(web, [endpoint_slice(text)])) == [["10.244.0.2:8080", "10.244.0.5:8080"]]
+    assert targets(plan_listeners(web, [endpoint_slice(text)])) == [["10.244.0.2:8080"]]
 
 
 def test_local_traffic_policies_use_only_endpoints_on_the_node():
