@@ -23,6 +23,8 @@ UDP_BYTES_MAX = 1232
 TCP_BYTES = 65535
 RECORD_BYTES_MIN = 12
 IDLE_S = 10.0
+ALIASES_MAX = 10
+"""The maximum number of local aliases that one lookup follows, in case they form a cycle."""
 PENDING_MAX = 1000
 """The maximum number of queries that may wait for upstream servers. Further queries are refused."""
 
@@ -105,7 +107,8 @@ class Resolver:
 
     def _reply(self, query: DNSRecord, result: LookupResult) -> DNSRecord:
         reply = query.reply(ra=1, aa=1)
-        records = list(result.records)
+        # Some resolvers vary the letter case of a query, and expect the same spelling in the answer.
+        records = [RR(query.q.qname, record.rtype, ttl=record.ttl, rdata=record.rdata) for record in result.records]
         random.shuffle(records)  # clients use the first
         reply.add_answer(*records)
         reply.add_ar(*result.additional)
@@ -115,18 +118,26 @@ class Resolver:
         return reply
 
     async def _follow(self, query: DNSRecord, local: LookupResult) -> DNSRecord:
-        """Build a response that contains a local CNAME record and the records of its target.
-
-        If the target is itself a local alias, it is looked up on the upstream servers instead of locally.
-        """
+        """Build a response that contains a chain of local CNAME records, and the records of the last target."""
         reply = self._reply(query, local)
-        alias_query = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=DNSQuestion(local.alias, query.q.qtype))
-        local_response = self.resolve_locally(alias_query.pack(), tcp=True)
-        response = DNSRecord.parse(local_response or await self.upstream.resolve(alias_query.pack()))
+        for _ in range(ALIASES_MAX):
+            question = DNSQuestion(local.alias, query.q.qtype)
+            alias_query = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=question)
+            target = self._find(alias_query)
+            if target is None:
+                reply.add_answer(*await self._upstream_records(alias_query))
+                return reply
+            reply.add_answer(*self._reply(alias_query, target).rr)
+            if not target.alias:
+                return reply
+            local = target
+        return self._reply(query, NO_DATA)
+
+    async def _upstream_records(self, query: DNSRecord) -> list[RR]:
+        response = DNSRecord.parse(await self.upstream.resolve(query.pack()))
         if response.header.tc:
-            response = DNSRecord.parse(await self.upstream.resolve(alias_query.pack(), tcp=True))
-        reply.add_answer(*response.rr)
-        return reply
+            response = DNSRecord.parse(await self.upstream.resolve(query.pack(), tcp=True))
+        return list(response.rr)
 
 
 def _encode_response(reply: DNSRecord, query: DNSRecord, tcp: bool) -> bytes:

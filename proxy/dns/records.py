@@ -6,21 +6,19 @@ CoreDNS. This module is pure (it does no I/O).
 
 import ipaddress
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from dnslib import AAAA, CNAME, NS, PTR, QTYPE, RR, SOA, SRV, TXT, A
 
-from knarr.dns.server import NO_DATA, NO_NAME, LookupResult
+from knarr.dns.server import ALIASES_MAX, NO_DATA, NO_NAME, LookupResult
 from knarr.linux.host_access import HOST_NAMES
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
-from knarr.proxy.planning.services import service_of
+from knarr.proxy.planning.services import is_ip, service_of
 
 TTL_S = 5
 """How long clients may cache a DNS response, in seconds. It is short because endpoints change."""
 SPECIFICATION = "1.1.0"
-ALIASES_MAX = 8
-"""The maximum number of ExternalName Services that one lookup follows, in case they form a cycle."""
 REVERSE = (".in-addr.arpa", ".ip6.arpa")
 
 
@@ -52,6 +50,16 @@ class Directory(Protocol):
         """Return the cluster IP of the Ingress or Gateway that serves this hostname, or "" if there is none."""
 
 
+class _Target(NamedTuple):
+    """An address and port that a name leads to. ``host`` is the address's own name, for SRV records."""
+
+    host: str
+    address: str
+    port: int | None = None
+    port_name: str = ""
+    protocol: str = ""
+
+
 def resolve_route(name: str, kind: int, directory: Directory) -> LookupResult | None:
     """Resolve the hostname of an Ingress or a Gateway route to the cluster IP that serves it.
 
@@ -78,8 +86,8 @@ def resolve(name: str, kind: int, zone: str, directory: Directory) -> LookupResu
     match name.removesuffix(zone).rstrip(".").split("."):
         case [""]:
             return LookupResult(tuple(rr for rr in (authority(zone), _name_server(zone)) if rr.rtype == kind))
-        case ["dns-version"]:
-            return LookupResult((_record(name, QTYPE.TXT, TXT(SPECIFICATION)),) if kind == QTYPE.TXT else ())
+        case ["dns-version"] if kind == QTYPE.TXT:
+            return LookupResult((_record(name, QTYPE.TXT, TXT(SPECIFICATION)),))
         case ["svc" | "pod"]:
             return NO_DATA
         case [namespace, "svc" | "pod"]:
@@ -138,7 +146,7 @@ def _pod(name: str, dashed: str, kind: int) -> LookupResult:
         address = ipaddress.ip_address(dashed.replace("-", "." if is_ipv4 else ":"))
     except ValueError:
         return NO_NAME
-    return LookupResult(_addresses(name, kind, [str(address)]))
+    return _records_for(name, kind, [_Target(name, str(address), 0)])
 
 
 # -- services ----------------------------------------------------------------------------------------------------
@@ -153,41 +161,62 @@ def _service(name: str, front: list[str], kind: int, service: Service, zone: str
     if spec.type == "ExternalName":
         alias = spec.externalName.rstrip(".")
         return LookupResult((_record(name, QTYPE.CNAME, CNAME(alias)),), alias=alias) if not front else NO_NAME
-    key = f"{service.metadata.namespace}/{service.metadata.name}"
-    hosts = dict(_hosts(directory.slices(key)))
+    base = _fqdn(service, zone)
+    slices = directory.slices(f"{service.metadata.namespace}/{service.metadata.name}")
+    targets = _endpoint_targets(base, slices) if _is_headless(service) else _cluster_ip_targets(base, service)
     match front:
-        case [] if _is_headless(service) and not hosts:
-            return NO_NAME
         case []:
-            if kind == QTYPE.SRV:
-                return _srv_records(name, service, zone, directory.slices(key))
-            return LookupResult(_addresses(name, kind, hosts if _is_headless(service) else _cluster_ips(service)))
-        case [protocol] if protocol in ("_tcp", "_udp", "_sctp"):
-            return NO_DATA
-        case [host]:
-            own = [address for address, known in hosts.items() if known == host]
-            return LookupResult(_addresses(name, kind, own)) if own else NO_NAME
-        case [port, protocol] if port.startswith("_") and protocol.startswith("_"):
-            srv = _srv_records(name, service, zone, directory.slices(key), port[1:], protocol[1:])
-            return srv if not srv.records or kind == QTYPE.SRV else NO_DATA
+            return _records_for(name, kind, list(targets))
+        case [_hostname]:
+            return _records_for(name, kind, [t for t in _endpoint_targets(base, slices) if t.host == name])
+        case [port, protocol]:
+            requested = (port.removeprefix("_"), protocol.removeprefix("_").upper())
+            return _records_for(name, kind, [t for t in targets if (t.port_name, t.protocol) == requested])
     return NO_NAME
+
+
+def _cluster_ip_targets(base: str, service: Service) -> Iterator[_Target]:
+    for address in service.spec.clusterIPs or [service.spec.clusterIP]:
+        for port in service.spec.ports:
+            yield _Target(base, address, port.port, port.name, port.protocol or "TCP")
+
+
+def _endpoint_targets(base: str, slices: Iterable[EndpointSlice]) -> Iterator[_Target]:
+    for endpoint_slice in slices:
+        for address, hostname in _hosts(endpoint_slice):
+            host = f"{hostname}.{base}"
+            if not endpoint_slice.ports:
+                yield _Target(host, address)
+            for port in endpoint_slice.ports:
+                yield _Target(host, address, port.port or None, port.name, port.protocol or "TCP")
+
+
+def _records_for(name: str, kind: int, targets: Sequence[_Target]) -> LookupResult:
+    """Return the records of a name that leads to ``targets``. A name without targets does not exist."""
+    if not targets:
+        return NO_NAME
+    if kind != QTYPE.SRV:
+        return LookupResult(_addresses(name, kind, dict.fromkeys(target.address for target in targets)))
+    weight = max(1, 100 // len(targets))
+    with_port = [target for target in targets if target.port is not None]
+    servers = dict.fromkeys((target.port, target.host) for target in with_port)
+    records = tuple(_record(name, QTYPE.SRV, SRV(0, weight, port, host)) for port, host in servers)
+    additional: list[RR] = []
+    for host, address in dict.fromkeys((target.host, target.address) for target in with_port):
+        additional += _addresses(host, QTYPE.AAAA if ":" in address else QTYPE.A, [address])
+    return LookupResult(records, tuple(additional))
 
 
 def _is_headless(service: Service) -> bool:
     return bool(service.spec.clusterIP == "None")
 
 
-def _cluster_ips(service: Service) -> list[str]:
-    return list(service.spec.clusterIPs) or [service.spec.clusterIP]
-
-
-def _hosts(slices: Iterable[EndpointSlice]) -> Iterator[tuple[str, str]]:
-    """Yield (address, hostname) of the ready endpoints. The hostname defaults to one derived from the address."""
-    for endpoint_slice in slices:
-        for endpoint in endpoint_slice.endpoints:
-            if endpoint.conditions.ready or not endpoint.conditions.HasField("ready"):
-                for address in endpoint.addresses:
-                    yield address, endpoint.hostname or _to_dns_label(address)
+def _hosts(endpoint_slice: EndpointSlice) -> Iterator[tuple[str, str]]:
+    """Yield (IP address, hostname) of the ready endpoints. The hostname defaults to one derived from the address."""
+    for endpoint in endpoint_slice.endpoints:
+        if endpoint.conditions.ready or not endpoint.conditions.HasField("ready"):
+            for address in filter(is_ip, endpoint.addresses):
+                yield address, endpoint.hostname or _to_dns_label(address)
 
 
 def _to_dns_label(address: str) -> str:
@@ -201,35 +230,6 @@ def _fqdn(service: Service | str, zone: str) -> str:
     return f"{name}.{namespace}.svc.{zone}"
 
 
-def _srv_records(
-    name: str, service: Service, zone: str, slices: Sequence[EndpointSlice], port: str = "", protocol: str = ""
-) -> LookupResult:
-    """Return the SRV records for the given port name and protocol, or for all named ports if ``port`` is empty."""
-    base = _fqdn(service, zone)
-    targets: dict[tuple[int, str], list[str]] = {}
-    if _is_headless(service):
-        for endpoint_slice in slices:
-            numbers = [p.port for p in endpoint_slice.ports if _matches_port(p.name, p.protocol, port, protocol)]
-            for address, host in _hosts([endpoint_slice]):
-                for number in numbers:
-                    targets.setdefault((number, f"{host}.{base}"), []).append(address)
-    else:
-        for p in service.spec.ports:
-            if _matches_port(p.name, p.protocol, port, protocol):
-                targets[(p.port, base)] = _cluster_ips(service)
-    if not targets:
-        return NO_NAME if port else NO_DATA
-    weight = 100 // len(targets)
-    records = tuple(_record(name, QTYPE.SRV, SRV(0, weight, number, target)) for number, target in targets)
-    hosts = {target: addresses for (_, target), addresses in targets.items()}
-    every = (_addresses(target, kind, hosts[target]) for target in hosts for kind in (QTYPE.A, QTYPE.AAAA))
-    return LookupResult(records, tuple(record for group in every for record in group))
-
-
-def _matches_port(name: str, protocol: str, port: str, port_protocol: str) -> bool:
-    return bool(name) and (not port or (name, (protocol or "TCP").lower()) == (port, port_protocol))
-
-
 # -- from address to name ----------------------------------------------------------------------------------------
 
 
@@ -241,12 +241,13 @@ def _reverse(name: str, kind: int, zone: str, directory: Directory) -> LookupRes
     names = services or [
         f"{host}.{_fqdn(service_of(endpoint_slice), zone)}"
         for endpoint_slice in directory.slices_at(address)
-        for known, host in _hosts([endpoint_slice])
+        for known, host in _hosts(endpoint_slice)
         if known == address
     ]
     if not names:
         return None
-    return LookupResult(tuple(_record(name, QTYPE.PTR, PTR(target)) for target in names) if kind == QTYPE.PTR else ())
+    records = tuple(_record(name, QTYPE.PTR, PTR(target)) for target in dict.fromkeys(names))
+    return LookupResult(records) if kind == QTYPE.PTR else NO_DATA
 
 
 def _address_of(name: str) -> str:

@@ -12,6 +12,7 @@ import ipaddress
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from knarr.containers.kind.differences import UNREAD_ANNOTATION
 from knarr.control.api.admission import podwarnings
 from knarr.control.api.checks import names
 from knarr.control.api.custom.definitions import deprecation
@@ -36,6 +37,11 @@ INGRESS_CLASS = "kubernetes.io/ingress.class"
 RECYCLE = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning."
 TOPOLOGY_HINTS = "service.kubernetes.io/topology-aware-hints"
 TOPOLOGY_MODE = "service.kubernetes.io/topology-mode"
+DNS_CONFIG_MAPS = ("coredns", "coredns-custom", "kube-dns")
+DNS_ADVICE = (
+    "knarr's built-in DNS server does not read this ConfigMap. To add a name, use an ExternalName Service or a pod's "
+    "hostAliases. To use a Corefile, deploy CoreDNS and add a selector for its pods to the Service kube-system/kube-dns"
+)
 
 
 def deprecations(kind: Kind) -> list[str]:
@@ -197,11 +203,15 @@ def storage_class_warnings(storage_class: StorageClass, is_new: bool) -> Iterato
 
 
 def config_map_warnings(config_map: core.ConfigMap, is_new: bool) -> Iterator[str]:
-    """Warn if the ConfigMap is knarr's certificate revocation list and is malformed.
+    """Warn about DNS settings that knarr ignores, and about a malformed certificate revocation list.
 
     A malformed list locks out nodes and users, but usually not the person who wrote it.
     """
-    if (config_map.metadata.namespace, config_map.metadata.name) != (revocations.NAMESPACE, revocations.NAME):
+    metadata = config_map.metadata
+    is_for_dns = metadata.namespace == "kube-system" and metadata.name in DNS_CONFIG_MAPS
+    if is_for_dns and UNREAD_ANNOTATION not in metadata.annotations:  # ctl kind has a policy for its own ConfigMap
+        yield DNS_ADVICE
+    if (metadata.namespace, metadata.name) != (revocations.NAMESPACE, revocations.NAME):
         return
     try:
         revocations.parse(config_map.data.get(revocations.KEY, ""))

@@ -81,11 +81,14 @@ CLUSTER = Cluster(
         service("web", "10.96.0.7"),
         service("db"),
         service("empty"),
+        service("unnamed", "10.96.0.8", [{"port": 5432}]),
+        service("chain", "", type="ExternalName", externalName="alias.default.svc.cluster.local"),
         service("circle", "", type="ExternalName", externalName="circle.default.svc.cluster.local"),
         service("far", "", type="ExternalName", externalName="db.example.com."),
         service("alias", "", type="ExternalName", externalName="web.default.svc.cluster.local"),
     ],
     [
+        slice_of("empty", {"addresses": ["db.example.com"]}),
         slice_of("web", {"addresses": ["10.244.0.9"]}),
         slice_of(
             "db",
@@ -122,7 +125,9 @@ def lookup(name: str, kind: str = "A") -> list[str] | str | None:
         ("far.default.svc.cluster.local", "CNAME", ["db.example.com."]),
         ("_http._tcp.web.default.svc.cluster.local", "SRV", ["0 100 80 web.default.svc.cluster.local."]),
         ("_http._udp.web.default.svc.cluster.local", "SRV", "no such name"),
-        ("_tcp.web.default.svc.cluster.local", "SRV", []),
+        ("_tcp.web.default.svc.cluster.local", "SRV", "no such name"),
+        ("unnamed.default.svc.cluster.local", "SRV", ["0 100 5432 unnamed.default.svc.cluster.local."]),
+        ("db-0.db.default.svc.cluster.local", "SRV", ["0 100 8080 db-0.db.default.svc.cluster.local."]),
         (
             "_http._tcp.db.default.svc.cluster.local",
             "SRV",
@@ -208,7 +213,7 @@ async def query(port: int, name: str, kind: str = "A", tcp: bool = False) -> DNS
 async def test_the_server_responds_over_udp_and_tcp(servers: int, tcp: bool) -> None:
     reply = await query(servers, "WEB.default.svc.cluster.local", tcp=tcp)
     assert [str(rr.rdata) for rr in reply.rr] == ["10.96.0.7"] and reply.header.aa
-    assert str(reply.rr[0].rname).lower() == "web.default.svc.cluster.local."
+    assert str(reply.rr[0].rname) == "WEB.default.svc.cluster.local."
     missing = await query(servers, "no.default.svc.cluster.local", tcp=tcp)
     assert missing.header.rcode == RCODE.NXDOMAIN and missing.auth[0].rtype == QTYPE.SOA
     foreign = await query(servers, "x.default.svc.example.com", tcp=tcp)
@@ -218,6 +223,8 @@ async def test_the_server_responds_over_udp_and_tcp(servers: int, tcp: bool) -> 
 async def test_an_external_name_is_followed(servers: int) -> None:
     reply = await query(servers, "alias.default.svc.cluster.local")
     assert [str(rr.rdata) for rr in reply.rr] == ["web.default.svc.cluster.local.", "10.96.0.7"]
+    assert (await query(servers, "chain.default.svc.cluster.local")).rr[1:] == reply.rr
+    assert (await query(servers, "circle.default.svc.cluster.local")).rr == []
 
 
 async def test_a_query_fails_when_no_upstream_server_responds(tmp_path: Path) -> None:

@@ -139,3 +139,15 @@ def test_other_kinds() -> None:
     old = {"kubernetes.io/ingress.class": "x"}
     assert len(warnings_for("Ingress", "networking.k8s.io/v1", {}, **old)) == 1
     assert not warnings_for("Ingress", "networking.k8s.io/v1", {"ingressClassName": "x"}, **old)
+
+
+@pytest.mark.parametrize(
+    ("namespace", "name", "warns"),
+    [("kube-system", "coredns", True), ("kube-system", "coredns-custom", True), ("default", "coredns", False)],
+)
+def test_a_configuration_for_coredns_gets_a_warning_with_alternatives(namespace: str, name: str, warns: bool) -> None:
+    metadata = {"name": name, "namespace": namespace}
+    obj = from_json({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"Corefile": "."}})
+    assert ["hostAliases" in text for text in warnings_of(by_message(obj), obj)] == [True] * warns
+    obj.metadata.annotations["knarr.dev/unread-data"] = "digest"  # ctl kind has its own warning
+    assert warnings_of(by_message(obj), obj) == []
