@@ -16,13 +16,14 @@ from typing import NamedTuple
 
 from knarr.concurrency.tasks import TaskGroup, TaskSet
 from knarr.linux.constants import IP_PKTINFO, IP_TRANSPARENT, SOL_IP
+from knarr.network.datagrams import make_room_for_bursts
 
 log = logging.getLogger(__name__)
 
 BUFFER_BYTES = 1 << 16
 IDLE_S = 120.0
 """How long a UDP flow may be idle before its socket is closed."""
-FLOWS_MAX = 1024
+FLOWS_MAX = 2048
 """The maximum number of UDP flows per port. Beyond that, the least recently used one is closed."""
 PAUSE_S = 0.2
 """How long to stop accepting connections after an error."""
@@ -118,6 +119,7 @@ class Relay:
             else:
                 if self._socket.family == socket.AF_INET:
                     self._socket.setsockopt(SOL_IP, IP_PKTINFO, 1)
+                make_room_for_bursts(self._socket)
                 self._socket.bind(endpoint)
             on_error.pop_all()
         self.endpoint: Endpoint = self._socket.getsockname()[:2]

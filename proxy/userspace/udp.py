@@ -14,6 +14,7 @@ from collections import OrderedDict
 from typing import Any
 
 from knarr.linux.constants import IP_FREEBIND, IP_PKTINFO
+from knarr.network.datagrams import make_room_for_bursts
 from knarr.proxy.planning.balancer import Balancer, Slot
 from knarr.proxy.userspace.reactor import Timer
 from knarr.proxy.userspace.sockets import Networks, admits, family_of, mark_for_firewall
@@ -214,6 +215,7 @@ def bind(address: str, port: int) -> socket.socket:
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         mark_for_firewall(sock)
+        make_room_for_bursts(sock)
         sock.bind((address, port))
     except OSError:
         sock.close()

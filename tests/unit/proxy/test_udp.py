@@ -54,3 +54,12 @@ def test_a_service_with_many_clients_leaves_room_for_another(stack, path):
     for _ in range(3):
         send(services[1], b"few")
     assert path.flows == 4
+
+
+def test_a_burst_waits_until_the_proxy_reads_it(stack):
+    sock, client = stack.enter_context(bind("127.0.0.1", 0)), udp(stack)
+    sock.settimeout(10)
+    datagrams = [b"%d" % number for number in range(350)]  # more than the default buffer holds
+    for datagram in datagrams:
+        client.sendto(datagram, sock.getsockname())
+    assert {sock.recv(9) for _ in datagrams} == set(datagrams)
