@@ -297,9 +297,8 @@ LIMITS = {
     "core.ServiceSpec.ipFamilyPolicy": "a Service has one cluster IP, and RequireDualStack is refused",
     "core.ServiceSpec.clusterIP": (
         "a backend sees the node's address instead of the client pod's if the connection goes through the "
-        "userspace proxy. That proxy handles node ports, source ranges, least-connections balancing, IPv6, "
-        "retries, and backends that are not pods. It is also used with --no-kernel-path, and if network "
-        "policies let the client reach only some backends. If bridge-nf-call-iptables is 0, backends on the "
+        "userspace proxy. That proxy handles node ports, least-connections balancing, IPv6, and backends that are "
+        "not pods. It is also used with --no-kernel-path. If bridge-nf-call-iptables is 0, backends on the "
         "client's own node also see the node's address"
     ),
     "core.ServiceSpec.sessionAffinity": (
