@@ -5,10 +5,11 @@
 This module is pure (it does no I/O).
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from knarr.control.api import meta
 from knarr.control.api.networking.hostnames import patterns_of
+from knarr.control.api.networking.ingress import is_served
 from knarr.control.api.networking.ingress_annotations import AccessError, access_of
 from knarr.control.api.networking.precedence import (
     REWRITE,
@@ -31,12 +32,13 @@ HTTPS = "https"
 
 
 def add_ingresses(
-    planner: Planner, ingresses: Iterable[Ingress], classes: Mapping[str, IngressClass], secrets: Mapping[str, Secret]
+    planner: Planner, ingresses: Sequence[Ingress], classes: Mapping[str, IngressClass], secrets: Mapping[str, Secret]
 ) -> None:
     """Add every Ingress whose class knarr implements to the routing table."""
     served = served_ingresses(ingresses, classes)
     service = planner.directory.service(INGRESS_SERVICE)
-    if not served or service is None or not is_http_service(service):
+    is_needed = any(is_served(ingress, classes) for ingress in ingresses)  # a canary has an address, but no routes
+    if not is_needed or service is None or not is_http_service(service):
         return
     access = {meta.key(ingress): _access(ingress, secrets) for ingress in served}
     by_host = paths_by_host(served)

@@ -131,3 +131,7 @@ async def test_another_ingress_does_not_lift_a_restriction(path: str) -> None:
         assert (await get_http1(port, b"/"))[0] == 200
         assert (await get_http1(port, path.encode()))[0] == 403
         assert (await get_http1(port, b"/", b"b.test"))[0] == 403
+
+
+def test_a_canary_alone_gets_status_404() -> None:
+    assert request([app("new", "/", canary="true")], "nginx", "/") == "404"
