@@ -17,6 +17,7 @@ from knarr.cri_runtime.build.pod_runner import PodRunner
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.daemon import Config, lock_root, make_network, prepare
 from knarr.cri_runtime.images.errors import ImageNotFound
+from knarr.cri_runtime.network.errors import KernelRefused
 from knarr.cri_runtime.network.node import USER_BRIDGES, remove_user_bridge
 from knarr.cri_runtime.network.types import Network
 from knarr.cri_runtime.pod.containers import Containers
@@ -26,6 +27,7 @@ from knarr.cri_runtime.pod.recovery import recover
 from knarr.cri_runtime.pod.sandboxes import Sandboxes
 from knarr.cri_runtime.pod.shim_client import Zygote
 from knarr.cri_runtime.pod.state import RuntimeState
+from knarr.linux.netlink import NetlinkError
 from knarr.linux.privileges import may_isolate
 from knarr.linux.unmounting import mounts_below, unmount
 
@@ -58,7 +60,7 @@ async def teardown(config: Config) -> None:
     with lock_root(config.root):
         network = make_network(config)
         try:
-            await network.setup()  # adopts existing parts, so that teardown() removes them
+            await _adopt(network)
             await remove_pods(config, network)
             for point in mounts_below(config.state, config.root):
                 unmount(point)
@@ -68,6 +70,16 @@ async def teardown(config: Config) -> None:
         finally:
             await network.aclose()
     log.info("torn down", extra={"bridge": config.bridge, "state": str(config.state)})
+
+
+async def _adopt(network: Network) -> None:
+    """Find the existing parts of the network, even if the kernel lacks a feature that the other parts need."""
+    try:
+        await network.setup()
+    except KernelRefused as err:
+        if not isinstance(err.__cause__, NetlinkError):
+            raise
+        log.warning("the network is incomplete", extra={"error": str(err)})
 
 
 async def remove_pods(config: Config, network: Network) -> None:

@@ -497,7 +497,8 @@ class BridgeNetwork:
             pool.reconcile(live)
 
     def _teardown(self) -> None:
-        self._reconcile(set())
+        if self._index:  # otherwise the kernel has refused to create the bridge
+            self._reconcile(set())
         self._index = 0
         if self._namespace:
             self._namespace.remove(self._routes)

@@ -33,7 +33,7 @@ DECLARED = {
 
 AVOIDABLE = {
     "needs root outside": "run this command as the host's own root user",
-    "needs containers": ".venv/bin/ctl --state-dir /tmp/knarr doctor explains how to allow them",
+    "needs containers": ".venv/bin/ctl doctor shows the fix; in Docker, use docker run --privileged --init -v /tmp",
     "needs root": "run this command as root",
     "a seccomp filter forbids": "run this command outside of a container",
     "needs Debian's Python": "on Debian, run make clean, and pass PYTHON=/usr/bin/python3 to make",
