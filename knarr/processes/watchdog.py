@@ -79,16 +79,10 @@ def write_stacks_on_signal(loop: asyncio.AbstractEventLoop) -> None:
     first.
     """
 
-    def interrupt_system_calls() -> None:
-        # faulthandler turns this off whenever it runs. Python's handler would then have to wait for a blocked call.
-        signal.siginterrupt(liveness.STACKS_SIGNAL, True)
-
     def handle(*_: object) -> None:
-        interrupt_system_calls()
         with suppress(Exception):  # it would be raised in the code that the signal has interrupted
             write_stacks(loop)
 
     faulthandler.unregister(liveness.STACKS_SIGNAL)
     signal.signal(liveness.STACKS_SIGNAL, handle)
     faulthandler.register(liveness.STACKS_SIGNAL, file=2, chain=True)
-    interrupt_system_calls()

@@ -22,7 +22,7 @@ from knarr.processes import liveness, watchdog
 from knarr.rpc.serving import new_server, running
 
 COMPONENT = """
-import asyncio, ctypes, threading
+import asyncio, ctypes, os, threading
 from knarr.concurrency import progress
 from knarr.processes import liveness, process, watchdog
 
@@ -142,7 +142,9 @@ def test_a_stuck_component_logs_its_stacks_and_exits(tmp_path: Path) -> None:
     assert "in deep_inside" in log and log.splitlines()[-1].startswith("error: the loop made no progress for")
 
 
-@pytest.mark.parametrize("body", ["await task", "threading.Event().wait()", "while True: pass"])
+@pytest.mark.parametrize(
+    "body", ["await task", "threading.Event().wait()", "os.read(os.pipe()[0], 1)", "while True: pass"]
+)
 def test_stacks_show_tasks_and_threads_even_if_the_event_loop_is_blocked(tmp_path: Path, body: str) -> None:
     with component(tmp_path / "log", body) as process:
         for _ in range(2):
