@@ -327,7 +327,11 @@ class ServiceWatch:
                 if listener.role != "ClusterIP" and (listeners or is_out_of_reach):
                     holders.setdefault(listener.address, set()).update(backend_nodes)
         self._addresses.confine(key, holders)
-        return [*listeners, *plan_node_ports(service, slices, endpoints, self._sites)]
+        listeners += plan_node_ports(service, slices, endpoints, self._sites)
+        # A port without a backend on any host must refuse connections, but the kernel's rules would drop them.
+        ports = service.spec.ports if listeners else ()
+        served = {port.name for port in ports if backends_of(service, port, slices, endpoints)}
+        return [listener for listener in listeners if listener.port_name in served]
 
     # -- the directory -------------------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from knarr.network import ranges
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.proxy.executors import kernel_supports
+from knarr.proxy.kernel.client_groups import client_groups
 from knarr.proxy.planning.balancer import Balancer
 from knarr.proxy.planning.multinode import LocalNode, plan_local_listeners
 from knarr.proxy.planning.services import Listener
@@ -65,8 +66,11 @@ def test_pods_of_each_node_get_their_own_backends(
     assert [backends_for(listener, f"10.244.{number}.9") for number in range(3)] == [set(nodes) for nodes in expected]
     everywhere = {endpoint.nodeName for endpoint in endpoints[0].endpoints}
     assert backends_for(listener, "10.96.0.1") == everywhere  # the host itself belongs to all of its nodes
-    is_same = len({*expected}) == 1
-    assert kernel_supports(listener, ranges.network("10.244.0.0/16")) == is_same  # it cannot identify a client's node
+    assert kernel_supports(listener, ranges.network("10.244.0.0/16"))
+    for number, nodes in enumerate(expected):
+        client = ranges.number(f"10.244.{number}.9")
+        (group,) = (group for group in client_groups(listener) if ranges.contains([group.span], client))
+        assert {backend.node for backend in group.backends} == set(nodes)
 
 
 def test_a_thousand_nodes_without_pods_cost_two_plans(monkeypatch: pytest.MonkeyPatch) -> None:
