@@ -30,6 +30,7 @@ from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.request_types import ContainerCreate, ContainerUpdate
 from knarr.cri_runtime.engine.model.response_types import ListEntry
 from knarr.cri_runtime.engine.networks.endpoints import unsupported_options
+from knarr.cri_runtime.engine.networks.ports import wait_until_forwarded
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2
 from knarr.protos.knarr.pods_pb2 import ContainerLayout, InspectContainerRequest
@@ -138,7 +139,10 @@ async def start(request: web.Request) -> web.Response:
         raise BadRequest(
             "starting container with non-empty request body was deprecated since API v1.22 and removed in v1.24"
         )
-    await engine_of(request).containers.start(container_of(request))
+    engine = engine_of(request)
+    container = container_of(request)
+    await engine.containers.start(container)
+    await wait_until_forwarded(container, engine.state_dir)
     return no_content()
 
 
@@ -150,7 +154,10 @@ async def stop(request: web.Request) -> web.Response:
 
 @routes.post("/containers/{name}/restart")
 async def restart(request: web.Request) -> web.Response:
-    await engine_of(request).containers.restart(container_of(request), int_param(request, "t"), _signal_of(request))
+    engine = engine_of(request)
+    container = container_of(request)
+    await engine.containers.restart(container, int_param(request, "t"), _signal_of(request))
+    await wait_until_forwarded(container, engine.state_dir)
     return no_content()
 
 

@@ -6,18 +6,21 @@ are published, because it has a listening socket on each (``cri_runtime/network/
 The kernel cannot translate IPv6 to a container's IPv4 address, so the engine relays the connections to ``::1`` itself.
 """
 
+import asyncio
 import errno
+import json
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
+from pathlib import Path
 
 from knarr.cri_runtime.engine.errors import BadRequest, EngineError
 from knarr.cri_runtime.engine.go_json import zero_value
 from knarr.cri_runtime.engine.model.docker_types import Config, HostConfig, PortBinding
-from knarr.cri_runtime.engine.model.record import Port
+from knarr.cri_runtime.engine.model.record import Container, Port
 from knarr.cri_runtime.engine.model.settings import parse_port
 from knarr.cri_runtime.engine.model.translate import PROTOCOLS
 from knarr.cri_runtime.engine.networks.definition import try_parse
@@ -25,12 +28,16 @@ from knarr.cri_runtime.network import hostports
 from knarr.cri_runtime.network.hostports import HostPort
 from knarr.cri_runtime.network.relay import Hop, Relay, Side
 from knarr.cri_runtime.network.reservation import SOCKETS_MAX, ReservedPort
-from knarr.linux.host_access import shift_port
+from knarr.linux import host_access
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import find_holder, servers
 
 ANYWHERE = "0.0.0.0"
 IPV6_LOOPBACK = "::1"
+FORWARDER_REPORT = "logs/outside.json"
+"""The file in the state directory in which a rootless cluster's port forwarder lists its ports."""
+FORWARDER_S = 3.0
+"""How long a start waits for the port forwarder at most."""
 TRIES = 100
 """The maximum number of attempts to get a random host port, since the kernel may pick an already published port."""
 
@@ -102,9 +109,27 @@ def shift_warnings(requests: Iterable[tuple[Port, range]], lowest: int) -> list[
     """Return a warning if a requested host port is below ``lowest`` and will be published on a higher port."""
     if not (number := min((choice[0] for _, choice in requests if choice and choice[0] < lowest), default=0)):
         return []
-    return [
-        f"Without root, host ports below {lowest} are shifted: {number} is published as {shift_port(number, lowest)}"
-    ]
+    shifted = host_access.shift_port(number, lowest)
+    return [f"Without root, host ports below {lowest} are shifted: {number} is published as {shifted}"]
+
+
+async def wait_until_forwarded(container: Container, state_dir: Path) -> None:
+    """Without root, wait until the port forwarder has noticed a container's ports, so that clients can connect at once.
+
+    A forwarder that is down does not cause an error, because it opens the ports when it returns.
+    """
+    suffixes = {"tcp": "", "udp": "/udp"}
+    relayed = (port for port in nat_ports(container.state.ports) if port.protocol in suffixes)
+    expected = {f"{port.host_port}{suffixes[port.protocol]}" for port in relayed}
+    if not (expected and host_access.is_forwarded()):
+        return
+    with suppress(OSError, ValueError):  # this includes the timeout
+        async with asyncio.timeout(FORWARDER_S):
+            while container.is_running:
+                report = json.loads((state_dir / FORWARDER_REPORT).read_text())
+                if expected <= {port["cluster"].rpartition(":")[2] for port in report["ports"]}:
+                    return
+                await asyncio.sleep(0.02)
 
 
 class Reservations:
@@ -141,7 +166,7 @@ class Reservations:
         held = self._held[owner] = {}
         try:
             for port, choice in requests:
-                numbers = (shift_port(number, lowest) for number in choice or [0] * TRIES)
+                numbers = (host_access.shift_port(number, lowest) for number in choice or [0] * TRIES)
                 selected, sockets = _first_free(port, numbers, taken, partial(self._reserve, owner))
                 if not _keeps_sockets(selected, len(held)):
                     sockets.close()

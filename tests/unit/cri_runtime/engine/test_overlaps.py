@@ -1,6 +1,7 @@
 """Engine operations that overlap. Each test holds one operation at a chosen step, and runs another in the meantime."""
 
 import asyncio
+import json
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -14,10 +15,13 @@ from knarr.cri_runtime.engine.errors import Conflict, EngineError, Forbidden
 from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.go_json import decode
 from knarr.cri_runtime.engine.model.docker_types import Config
+from knarr.cri_runtime.engine.model.record import Port
 from knarr.cri_runtime.engine.model.request_types import ContainerUpdate, NetworkCreate
+from knarr.cri_runtime.engine.networks import ports
 from knarr.cri_runtime.engine.networks.definition import from_request
 from knarr.cri_runtime.engine.runtime import Process
 from knarr.cri_runtime.engine.volumes import Volume
+from knarr.linux import host_access
 from knarr.protos.cri import runtime_pb2 as cri
 
 RUNNING = cri.ContainerStatus(state=cri.CONTAINER_RUNNING, started_at=2 * S), Process()
@@ -67,6 +71,29 @@ async def test_a_container_is_not_removed_between_the_stop_and_the_start_of_a_re
     async with gate.holding(containers.restart(container, timeout_s=0)):
         removal = await send_until_blocked(node, container, "DELETE /containers/web")
     assert (await removal, node.containers, container.is_running) == (409, ["web"], True)
+
+
+@pytest.mark.parametrize(("verb", "ending"), [("start", "forwarded"), ("restart", "forwarded"), ("start", "exited")])
+async def test_a_rootless_start_returns_once_its_ports_are_open_on_the_host(
+    node, containers, monkeypatch, verb, ending
+):
+    monkeypatch.setattr(host_access, "is_forwarded", is_forwarded := Mock(return_value=True))
+    monkeypatch.setattr(ports, "FORWARDER_S", 600)
+    report = node.engine.state_dir / "logs/outside.json"
+    report.parent.mkdir()
+    report.write_text(json.dumps({"ports": [{"cluster": "0.0.0.0:8080"}]}))
+    container = node.add("web")
+    container.state.ports = [Port(80, 8080), Port(53, 8080, protocol="udp"), Port(9, 9000, protocol="sctp")]
+    start = asyncio.create_task(node.send(f"POST /containers/web/{verb}"))
+    await until_async(lambda: start.done() or is_forwarded.called)
+    await asyncio.wait([start], timeout=0.1)
+    assert not start.done()
+    if ending == "exited":
+        await containers.observe(container)
+    else:
+        report.write_text(json.dumps({"ports": [{"cluster": "0.0.0.0:8080"}, {"cluster": "0.0.0.0:8080/udp"}]}))
+    await until_async(start.done)
+    assert await start == 204
 
 
 async def test_a_kill_waits_for_a_start(node, containers):
