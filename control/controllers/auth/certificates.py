@@ -3,6 +3,7 @@
 The decisions are in ``signing.py``, which is imported on the first request because its libraries take 8 MB of memory.
 """
 
+import asyncio
 import logging
 from pathlib import Path
 
@@ -45,7 +46,8 @@ class CertificateController(Controller):
 
         service = self._services.get("default/kubernetes")
         api = [service.spec.clusterIP, *service.spec.clusterIPs] if service else []
-        decision = decide(request, self._nodes.list(), Authority.read(*self._files), api)
+        # The limit on CPU time does not apply to threads. Native code could turn its interruption into a bad signature.
+        decision = await asyncio.to_thread(decide, request, self._nodes.list(), Authority.read(*self._files), api)
         if decision is None:
             return
         changed: certificates.CertificateSigningRequest = meta.copy_of(request)
