@@ -2,6 +2,7 @@
 
 import ast
 import asyncio
+import re
 import threading
 from pathlib import Path
 
@@ -66,6 +67,12 @@ async def test_a_group_that_is_shutting_down_or_has_finished_starts_nothing() ->
     assert [type(error) for error in raised.value.exceptions] == [KeyError]
     assert tasks.create_task(note("finished")).cancelling()
     assert started == ["running"]
+
+
+def test_no_task_is_created_through_the_event_loop() -> None:
+    """ruff bans ``asyncio.create_task``, but it cannot ban the method of the same name."""
+    paths = [path for package in PACKAGES for path in (TOP / package).rglob("*.py")]
+    assert [path for path in paths if re.search(r"loop(\(\))?\.create_task", path.read_text())] == []
 
 
 @pytest.mark.parametrize("fails", [False, True])
