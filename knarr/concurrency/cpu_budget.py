@@ -11,6 +11,8 @@ from contextvars import ContextVar
 
 BYTES_IN_LOOP = 16 << 10
 """The size of the largest input that is processed in the event loop."""
+YAML_BYTES_IN_LOOP = 4096
+"""The same limit for YAML, which takes much longer to read and write."""
 ITEMS_IN_LOOP = 200
 """The most items that the event loop processes between two readings of the CPU time, which take a system call each."""
 

@@ -1,6 +1,6 @@
 """Represents HTTP requests and responses, and rewrites their headers for forwarding (RFC 9110, 7.6).
 
-This module is pure (it does no I/O).
+The results depend only on the arguments, except for the random ID that each request gets.
 """
 
 import re

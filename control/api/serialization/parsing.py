@@ -11,15 +11,13 @@ from functools import cache
 from itertools import islice
 from typing import Any
 
-from knarr.concurrency.cpu_budget import leave_loop
+from knarr.concurrency.cpu_budget import YAML_BYTES_IN_LOOP, leave_loop
 from knarr.control.api.serialization.errors import ERRORS_MAX, DecodeError
 
 JSON = Any
 
 _SEPARATORS = re.compile(r"(?:\s+|---(?=\s|$))*")
 """The separators that are allowed between JSON documents."""
-YAML_BYTES_IN_LOOP = 4096
-"""The size of the largest YAML document that the API server reads or writes in its event loop."""
 
 
 def yaml_documents(

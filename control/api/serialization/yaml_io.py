@@ -8,8 +8,7 @@ from typing import Any
 
 import yaml
 
-from knarr.concurrency.cpu_budget import check_size
-from knarr.control.api.serialization.parsing import YAML_BYTES_IN_LOOP
+from knarr.concurrency.cpu_budget import YAML_BYTES_IN_LOOP, check_size
 from knarr.formats import yaml_reader
 from knarr.formats.yaml_reader import Node
 from knarr.formats.yaml_reader.scalars import quote_as_go
