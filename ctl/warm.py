@@ -81,8 +81,9 @@ def _serve(directory: Path, lock: int, leaders: Sequence[int]) -> None:
     supervisor = pidfd_open(process.pid)
     listener = socket.socket(socket.AF_UNIX)
     (directory / warm.SOCKET).unlink(missing_ok=True)
-    os.umask(0o177)
+    umask = os.umask(0o177)
     listener.bind(str(directory / warm.SOCKET))
+    os.umask(umask)  # otherwise the imports would create __pycache__ directories that their owner cannot enter
     for module in MODULES:
         if not process.alive():
             return

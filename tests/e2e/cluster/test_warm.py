@@ -15,6 +15,7 @@ from support.waiting import until
 
 from knarr.ctl.client import warm
 from knarr.ctl.local.host.processes import identify
+from knarr.linux import procfs
 
 REST = True
 CTL = [sys.executable, "-X", "importtime", "-m", "knarr.ctl"]
@@ -82,6 +83,11 @@ LINES = [
 def in_shell(script):
     """A prefix that runs the command as "$@" of a script."""
     return ["bash", "-c", script, "bash"]
+
+
+def test_only_the_socket_is_created_with_a_strict_umask(cluster):
+    assert (cluster.state_dir / "run" / warm.SOCKET).stat().st_mode & 0o777 == 0o600
+    assert procfs.status(server_pid(cluster))["Umask"] == "0022"
 
 
 def test_every_command_is_compared():
