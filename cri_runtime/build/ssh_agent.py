@@ -7,9 +7,10 @@ owner and mode that the mount requests, and only the builder connects to the age
 import asyncio
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskSet
 from knarr.linux.constants import O_PATH
 from knarr.linux.privileges import PRIVILEGES
@@ -27,12 +28,10 @@ async def forward_agent(agent: Path, directory: Path, mode: int, owner: tuple[in
     connections = TaskSet()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with closing(writer), suppress(OSError):  # if one side disconnects, the command sees its connection close
+        with suppress(OSError):  # if one side disconnects, the command sees its connection close
             await join_unix(agent, reader, writer)
 
-    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connections.start(serve(reader, writer), name="ssh agent")
-
+    accept = accept_into(connections, serve)
     fd = os.open(directory, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         server = await asyncio.start_unix_server(accept, f"/proc/self/fd/{fd}/{NAME}")  # the real path may be too long

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from aiohttp import web
 
+from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.engine.api.app import application, unavailable_application
 from knarr.cri_runtime.engine.engine import Engine
@@ -77,15 +78,15 @@ async def _listen(
     loop = asyncio.get_running_loop()
     connections = await stack.enter_async_context(TaskSet())
 
-    def accept_tls(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serve_tls(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         assert tls is not None
-        connections.start(Connection(tls, reader, writer).serve(server), name="tls")
+        await Connection(tls, reader, writer).serve(server)
 
     for listener in sockets:
         if listener.family == socket.AF_UNIX:
             listening = await loop.create_server(server, sock=listener)
         else:
-            listening = await asyncio.start_server(accept_tls, sock=listener)
+            listening = await asyncio.start_server(accept_into(connections, serve_tls), sock=listener)
         stack.callback(listening.close)
     return server
 

@@ -3,10 +3,11 @@
 import asyncio
 import os
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any
 
-from knarr.concurrency.tasks import gather
+from knarr.concurrency.connections import accept_into
+from knarr.concurrency.tasks import TaskSet, gather
 from knarr.ctl.cri import options
 from knarr.ctl.cri.client import Cri, cri_command
 from knarr.ctl.cri.group import cri
@@ -169,12 +170,12 @@ async def port_forward(
     status = cri.runtime.PodSandboxStatus(pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id))
     # If there is no such pod, fail now and not at the first connection.
     await cri.call(status, f"forwarding to pod {pod_id}")
-    servers = [server for port in ports for server in await _listen(cri, pod_id, *parse_port(port), stream_tls)]
-    try:
-        await asyncio.Event().wait()
-    finally:
-        for server in servers:
-            server.close()
+    async with TaskSet() as connections:
+        with ExitStack() as stack:
+            for port in ports:
+                for server in await _listen(connections, cri, pod_id, *parse_port(port), stream_tls):
+                    stack.callback(server.close)
+            await asyncio.Event().wait()
 
 
 def parse_port(text: str) -> tuple[int, int]:
@@ -192,7 +193,9 @@ def parse_port(text: str) -> tuple[int, int]:
     return numbers
 
 
-async def _listen(cri: Cri, pod_id: str, local: int, remote: int, tls: StreamTLS) -> list[asyncio.Server]:
+async def _listen(
+    connections: TaskSet, cri: Cri, pod_id: str, local: int, remote: int, tls: StreamTLS
+) -> list[asyncio.Server]:
     from knarr.protos.cri import runtime_pb2 as pb
 
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -203,15 +206,12 @@ async def _listen(cri: Cri, pod_id: str, local: int, remote: int, tls: StreamTLS
             await forward_connection(response.url, reader, writer, tls)
         except (CtlError, ConnectionError) as err:  # the other connections continue
             cli.echo(f"error: {err}", err=True)
-        except asyncio.CancelledError:  # by Ctrl-C; Python 3.11 would print a traceback
-            pass
-        finally:
-            writer.close()
 
-    servers = [await asyncio.start_server(handle, "127.0.0.1", local)]
+    accept = accept_into(connections, handle)
+    servers = [await asyncio.start_server(accept, "127.0.0.1", local)]
     port = servers[0].sockets[0].getsockname()[1]
     cli.echo(f"Forwarding from 127.0.0.1:{port} -> {remote}")
     with suppress(OSError):  # there may be no IPv6 here
-        servers.append(await asyncio.start_server(handle, "::1", port))
+        servers.append(await asyncio.start_server(accept, "::1", port))
         cli.echo(f"Forwarding from [::1]:{port} -> {remote}")
     return servers

@@ -4,13 +4,14 @@ import asyncio
 import functools
 import os
 import socket
-from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, closing, suppress
 from datetime import datetime
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from knarr.concurrency.tasks import both
+from knarr.concurrency.connections import accept_into
+from knarr.concurrency.tasks import TaskSet, both
 from knarr.control.insight.formatting import count
 from knarr.ctl.client.context import Context
 from knarr.ctl.lab import bootstrap, timeline
@@ -200,7 +201,7 @@ def ui(lab: Lab, name: str = cli.argument(default="", metavar="[MACHINE]")) -> N
 
 async def _forward_ui(machine: Machine, address: str) -> None:
     port = urlsplit(address).port or 0
-    with closing(await forward_port(machine, port)) as server:
+    async with forward_port(machine, port) as server:
         cli.echo(address.replace(f":{port}/", f":{server.sockets[0].getsockname()[1]}/"))
         cli.echo("Open the link within a minute; it works only once. Press Ctrl-C to stop.")
         await asyncio.Event().wait()  # since Python 3.12, serve_forever would wait for the browser after Ctrl-C
@@ -225,8 +226,9 @@ lab = cli.Group(
 )
 
 
-async def forward_port(machine: Machine, port: int) -> asyncio.Server:
-    """Forward a local port to ``port`` on the machine. The local port has the same number if that is free."""
+@asynccontextmanager
+async def forward_port(machine: Machine, port: int) -> AsyncIterator[asyncio.Server]:
+    """Forward a local port to ``port`` on the machine during the block. The same number is used if it is free."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         inside = machine.socket(socket.SOCK_STREAM)
@@ -235,15 +237,19 @@ async def forward_port(machine: Machine, port: int) -> asyncio.Server:
             await asyncio.get_running_loop().sock_connect(inside, ("127.0.0.1", port))
         except OSError:  # nothing is listening there any more
             inside.close()
-            writer.close()
             return
         responses, requests = await asyncio.open_connection(sock=inside)
-        await both(_copy_and_close(reader, requests), _copy_and_close(responses, writer))
+        with closing(requests):
+            await both(_copy_and_close(reader, requests), _copy_and_close(responses, writer))
 
-    try:
-        return await asyncio.start_server(serve, "127.0.0.1", port)
-    except OSError:
-        return await asyncio.start_server(serve, "127.0.0.1", 0)
+    async with TaskSet() as connections:
+        accept = accept_into(connections, serve)
+        try:
+            server = await asyncio.start_server(accept, "127.0.0.1", port)
+        except OSError:
+            server = await asyncio.start_server(accept, "127.0.0.1", 0)
+        with closing(server):
+            yield server
 
 
 async def _copy_and_close(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:

@@ -12,11 +12,13 @@ import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 
 import grpc
 
+from knarr.concurrency.connections import accept_into
+from knarr.concurrency.tasks import TaskSet
 from knarr.control.api import meta
 from knarr.control.client import Client, errors
 from knarr.ctl.client.command import run_in_loop
@@ -84,9 +86,12 @@ async def _serve(context: Context, target: str, requested: int | str, timeout_s:
         return print(url, flush=True)
     output = os.dup(1)
     os.dup2(2, 1)  # the parent reads only the URL
-    server = await asyncio.start_server(partial(serve_connection, client, target, namespace, port), "127.0.0.1", 0)
-    os.write(output, f"{scheme_of(port, protocol)}://127.0.0.1:{server.sockets[0].getsockname()[1]}\n".encode())
-    await server.serve_forever()
+    async with TaskSet() as connections:
+        accept = accept_into(connections, partial(serve_connection, client, target, namespace, port))
+        with closing(await asyncio.start_server(accept, "127.0.0.1", 0)) as server:
+            local = server.sockets[0].getsockname()[1]
+            os.write(output, f"{scheme_of(port, protocol)}://127.0.0.1:{local}\n".encode())
+            await asyncio.Event().wait()
 
 
 async def _service_url(context: Context, service: core.Service, port: int, timeout_s: float) -> str:

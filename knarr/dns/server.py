@@ -8,10 +8,12 @@ from bisect import bisect_right
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, closing
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from dnslib import EDNS0, OPCODE, QTYPE, RCODE, RR, DNSError, DNSHeader, DNSQuestion, DNSRecord
 
+from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskSet
 from knarr.dns.upstream import NoResponse, Upstream
 from knarr.streams.transport import send
@@ -219,13 +221,8 @@ async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer
 @asynccontextmanager
 async def serving(resolver: Resolver, tcp: socket.socket, udp: socket.socket) -> AsyncIterator[None]:
     """Serve on two bound sockets for the duration of the block, and close them afterwards."""
-
-    def on_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # A callback closes the connection, because the task may be canceled before it runs.
-        tasks.start(_serve_stream(resolver, reader, writer)).add_done_callback(lambda _: writer.close())
-
     async with TaskSet() as tasks:
-        with closing(await asyncio.start_server(on_connection, sock=tcp)):
+        with closing(await asyncio.start_server(accept_into(tasks, partial(_serve_stream, resolver)), sock=tcp)):
             loop = asyncio.get_running_loop()
             transport, _ = await loop.create_datagram_endpoint(lambda: _UdpProtocol(resolver, tasks), sock=udp)
             with closing(transport):

@@ -7,9 +7,11 @@ import asyncio
 import json
 import logging
 import socket
+from contextlib import closing
 from dataclasses import dataclass
 from http import HTTPStatus
 
+from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskSet
 from knarr.proxy.userspace.conflicts import Report
 from knarr.proxy.userspace.sockets import host_port, listen
@@ -62,11 +64,9 @@ class HealthPorts:
                     await send(writer, response(port.service, port.pods))
             except (TimeoutError, OSError, KeyError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
                 pass  # the client disconnected or does not speak HTTP, or the port was closed in the meantime
-            finally:
-                writer.close()
 
-        async with await asyncio.start_server(respond, sock=await self._listen(number)) as server:
-            await server.serve_forever()
+        with closing(await asyncio.start_server(accept_into(self._tasks, respond), sock=await self._listen(number))):
+            await asyncio.Event().wait()
 
     async def _listen(self, number: int) -> socket.socket:
         """Return the listening socket, as soon as the port is free."""

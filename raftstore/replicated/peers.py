@@ -9,12 +9,14 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping
+from contextlib import closing
 
 from google.protobuf.message import DecodeError
 
 from knarr.concurrency.backoff import Backoff
 from knarr.concurrency.cancellation import keep_cancellation
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.connections import accept_into
+from knarr.concurrency.tasks import TaskGroup, TaskSet
 from knarr.protos.knarr import raft_pb2 as pb
 from knarr.raftstore.raft import wire
 from knarr.raftstore.raft.message import Message
@@ -53,7 +55,6 @@ class Peers:
         self._cryptor = cryptor
         self._receive = receive
         self._outgoing = {id: _OutgoingConnection(self, id, address) for id, address in addresses.items()}
-        self._connections: set[asyncio.StreamWriter] = set()
         self.on_lost: Lost = lambda _: None
         self.on_sent: Sent = lambda _: None
 
@@ -68,16 +69,12 @@ class Peers:
 
         ``listening`` completes when others can connect. Raises OSError if the address is unusable.
         """
-        server = await asyncio.start_server(self._accept, *address)
-        try:
-            listening.set_result(None)
-            async with TaskGroup() as tasks:
-                for connection in self._outgoing.values():
-                    tasks.create_task(connection.run(), name=f"to {connection.to:x}")
-        finally:
-            server.close()
-            for writer in self._connections:
-                writer.transport.abort()
+        async with TaskSet() as incoming:
+            with closing(await asyncio.start_server(accept_into(incoming, self._serve), *address)):
+                listening.set_result(None)
+                async with TaskGroup() as tasks:
+                    for connection in self._outgoing.values():
+                        tasks.create_task(connection.run(), name=f"to {connection.to:x}")
 
     def seal(self, request: pb.StepRequest, data: bytes = b"") -> bytes:
         """Encode and encrypt a frame."""
@@ -90,21 +87,16 @@ class Peers:
         cluster, member = self._identity
         return pb.StepRequest(sender=pb.Identity(cluster_id=cluster, member_id=member), to=to)
 
-    async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._connections.add(writer)
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await self._listen(reader)
-        except (asyncio.IncompleteReadError, asyncio.CancelledError):
-            # The node disconnected, or the event loop stops. asyncio's streams would report a cancellation as an error.
-            pass
+        except asyncio.IncompleteReadError:
+            pass  # the node has disconnected
         except (OSError, ValueError, DecodeError) as err:
             log.warning(
                 "refused a connection",
                 extra={"peer": writer.get_extra_info("peername"), "cause": str(err) or repr(err)},
             )
-        finally:
-            self._connections.discard(writer)
-            writer.close()
 
     async def _listen(self, reader: asyncio.StreamReader) -> None:
         self._check_greeting((await self._read(reader))[0])

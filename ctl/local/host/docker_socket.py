@@ -5,10 +5,12 @@ import grp
 import shutil
 import socket
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+from knarr.concurrency.connections import accept_into
+from knarr.concurrency.tasks import TaskSet
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import systemd
@@ -129,10 +131,8 @@ async def serve_socket(layout: Layout) -> None:
     from knarr.streams.pump import join_unix
 
     starting = asyncio.Lock()
-    clients = set()
 
     async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        clients.add(writer)
         try:
             try:
                 await join_unix(layout.engine_socket, reader, writer)
@@ -142,11 +142,9 @@ async def serve_socket(layout: Layout) -> None:
                 await join_unix(layout.engine_socket, reader, writer)
         except OSError as err:
             print(f"a connection has failed: {err}", file=sys.stderr)
-        finally:
-            writer.close()
-            clients.remove(writer)
 
-    async with await asyncio.start_server(forward, sock=socket.socket(fileno=SYSTEMD_FD)):
-        await asyncio.sleep(IDLE_S)
-        while clients:  # noqa: ASYNC110 - the service need not exit promptly
+    async with TaskSet() as clients:
+        with closing(await asyncio.start_server(accept_into(clients, forward), sock=socket.socket(fileno=SYSTEMD_FD))):
             await asyncio.sleep(IDLE_S)
+            while clients:  # noqa: ASYNC110 - the service need not exit promptly
+                await asyncio.sleep(IDLE_S)

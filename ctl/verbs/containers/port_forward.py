@@ -4,13 +4,14 @@ import asyncio
 import errno
 import re
 from collections.abc import Sequence
-from contextlib import ExitStack, closing
+from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass
 from functools import partial
 
 import grpc
 
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.connections import accept_into
+from knarr.concurrency.tasks import TaskGroup, TaskSet
 from knarr.control.client import Client, errors
 from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
@@ -79,11 +80,12 @@ async def _listen(
     """Serve one port on all addresses. ``localhost`` includes ::1 if the host has that address."""
     serve = partial(serve_connection, client, name, namespace, port)
     hosts = dict.fromkeys(host for text in addresses for host in (LOOPBACK if text == "localhost" else [text]))
-    with ExitStack() as stack:
+    async with TaskSet() as connections, AsyncExitStack() as stack:
+        accept = accept_into(connections, serve)
         lines = []
         for host in hosts:
             try:
-                server = stack.enter_context(closing(await asyncio.start_server(serve, host, local)))
+                server = stack.enter_context(closing(await asyncio.start_server(accept, host, local)))
             except OSError as err:
                 if host != "::1" or host in addresses:
                     raise CtlError(f"unable to listen on port {local} of {host}: {err.strerror}") from err
@@ -105,7 +107,7 @@ async def serve_connection(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
 ) -> None:
-    """Forward one connection. An error is printed, and closes only this connection."""
+    """Forward one connection. An error is printed, and ends only this connection."""
     cli.echo(f"Handling connection for {writer.get_extra_info('sockname')[1]}")
     try:
         pod = await resolve_pod(client, name, namespace)
@@ -115,7 +117,3 @@ async def serve_connection(
         cli.echo(f"error forwarding port {port}: {err.details()}", err=True)
     except (OSError, CtlError, errors.ApiError, asyncio.InvalidStateError) as err:
         cli.echo(f"error forwarding port {port}: {err}", err=True)
-    except asyncio.CancelledError:  # by Ctrl-C; Python 3.11 would print a traceback
-        pass
-    finally:
-        writer.close()

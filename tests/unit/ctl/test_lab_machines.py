@@ -131,7 +131,7 @@ async def test_the_host_reaches_a_loopback_port_of_a_machine(lab: Lab) -> None:
     with closing(machine.socket(socket.SOCK_STREAM)) as listener:
         listener.bind(("127.0.0.1", PORT))
         listener.listen()
-        async with await forward_port(machine, PORT) as server:
+        async with forward_port(machine, PORT) as server:
             reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
             accepted, _ = await asyncio.to_thread(listener.accept)
             writer.write(b"hello")

@@ -12,6 +12,7 @@ from urllib.parse import quote_plus
 import grpc
 from google.protobuf.message import Message
 
+from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskSet, gather
 from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.protos.buildkit import buildkit_pb2 as bk
@@ -96,18 +97,14 @@ class Session(Channel):
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             options = {"buildkit.ssh.id": [name]}
             with (
-                closing(writer),
                 suppress(OSError, grpc.aio.AioRpcError),  # the command sees its connection close
                 self.stream("/moby.sshforward.v1.SSH/ForwardAgent", bk.Bytes, **options) as stream,
             ):
                 await stream.write(bk.Bytes())  # begins the call before two tasks use it
                 await gather([_to_client(reader, stream), _from_client(stream, writer)])
 
-        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            connections.start(serve(reader, writer), name="ssh agent")
-
         async with TaskSet() as connections:
-            with closing(await asyncio.start_unix_server(accept, path)):
+            with closing(await asyncio.start_unix_server(accept_into(connections, serve), path)):
                 yield
 
     async def _accepts(self, method: str, name: str) -> bool:

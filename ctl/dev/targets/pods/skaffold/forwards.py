@@ -8,12 +8,14 @@ import errno
 import os
 import time
 from collections.abc import Collection, Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
 import grpc
 
+from knarr.concurrency.connections import accept_into
+from knarr.concurrency.tasks import TaskSet
 from knarr.control.api.meta import is_deleting
 from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.forwarding import find_port, service_of, splice
@@ -42,6 +44,7 @@ class Forwarder:
 
     def __init__(self) -> None:
         self._listeners: dict[Forward, _Listener] = {}
+        self._connections = TaskSet()
 
     @property
     def urls(self) -> Mapping[Forward, str]:
@@ -57,13 +60,18 @@ class Forwarder:
         for forward in forwards:
             if forward in self._listeners:
                 continue
-            server = await _listen(client, forward, requested_ports)
+            server = await _listen(self._connections, client, forward, requested_ports)
             host, port = server.sockets[0].getsockname()[:2]
             if forward.local_port not in (0, port):
                 warn(f"port {forward.local_port} is not available, so {forward.resource} gets port {port}")
             url = _format_url(forward, host, port)
             self._listeners[forward] = _Listener(server, url)
             report_progress(f"Forwarding {url} to port {forward.port} of {forward.resource}")
+
+    async def close(self, client: Client) -> None:
+        """Close all listening sockets and their connections."""
+        await self.update((), client)
+        await self._connections.close()
 
 
 def _format_url(forward: Forward, host: str, port: int) -> str:
@@ -73,15 +81,15 @@ def _format_url(forward: Forward, host: str, port: int) -> str:
     return browser_url(Url(target, Socket(loopback_of.get(host, host), port)))
 
 
-async def _listen(client: Client, forward: Forward, reserved: Collection[int]) -> asyncio.Server:
+async def _listen(connections: TaskSet, client: Client, forward: Forward, reserved: Collection[int]) -> asyncio.Server:
     """Listen on the requested port. If it is unavailable, try the next few ports and then any free port."""
     end = min(forward.local_port + PORTS_TRIED, 65536)
     # A fallback must not take the port that a later forward has requested.
     fallbacks = [port for port in range(forward.local_port + 1, end) if port not in reserved]
-    serve = partial(_serve, client, forward)
+    accept = accept_into(connections, partial(_serve, client, forward))
     for port in (forward.local_port, *fallbacks, 0):
         try:
-            return await asyncio.start_server(serve, forward.address, port)
+            return await asyncio.start_server(accept, forward.address, port)
         except OSError as err:
             cause = os.strerror(err.errno) if err.errno and err.errno > 0 else str(err)
             if err.errno not in (errno.EADDRINUSE, errno.EACCES):
@@ -91,7 +99,7 @@ async def _listen(client: Client, forward: Forward, reserved: Collection[int]) -
 
 async def _serve(client: Client, forward: Forward, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Forward one connection to the pod. Broken connections are ignored, because rebuilds routinely cause them."""
-    with closing(writer), suppress(*_CONNECTION_ERRORS):
+    with suppress(*_CONNECTION_ERRORS):
         try:
             pod = await _running_pod(client, forward)
             service = await service_of(client, forward.resource, forward.namespace)

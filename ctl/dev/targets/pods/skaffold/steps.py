@@ -195,7 +195,7 @@ class SkaffoldSteps(Extension):
     def close(self) -> None:
         """Terminate running hooks and builders, and close the port forwards."""
         self._processes.close()
-        self._pods.call(partial(self._forwarder.update, ()))
+        self._pods.call(self._forwarder.close)
 
     def run_render_hooks(self, pipeline: Pipeline, phase: str, modules: Sequence[Sequence[Document]]) -> None:
         """Run the before-render or after-render hooks, passing any manifests on stdin. Raises CtlError."""
