@@ -12,6 +12,7 @@ from knarr.cri_runtime.engine import arguments, own_socket
 from knarr.cri_runtime.engine.sockets import listen, tls_of
 from knarr.cri_runtime.pod.socket_activation import LISTEN_FDS
 from knarr.processes.process import add_flags, configure_logging, run
+from knarr.storage.files import is_at
 
 IDLE_S = 60.0
 
@@ -35,16 +36,25 @@ def parser() -> argparse.ArgumentParser:
     return flags
 
 
-async def _serve(args: argparse.Namespace) -> None:
-    args.state_dir.mkdir(parents=True, exist_ok=True)
-    default_socket = own_socket(args.runtime, args.state_dir)
-    lock = os.open(default_socket.with_suffix(".lock"), os.O_RDWR | os.O_CREAT, 0o600)
+async def _lock(path: Path) -> None:
+    """Wait for a lock file, and hold it until this process exits. Raises OSError."""
+    lock = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     while True:  # the engine that holds the lock may be about to exit
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             break
         except BlockingIOError:
             await asyncio.sleep(0.2)
+    # A deleted file excludes no other engine. Creating a new one would leave files in a directory that was purged.
+    if not is_at(lock, path):
+        os.close(lock)
+        raise OSError(f"{path} was deleted while the engine waited for it, probably by 'ctl down --purge': try again")
+
+
+async def _serve(args: argparse.Namespace) -> None:
+    args.state_dir.mkdir(parents=True, exist_ok=True)
+    default_socket = own_socket(args.runtime, args.state_dir)
+    await _lock(default_socket.with_suffix(".lock"))
     inherited = [socket.socket(fileno=int(fd)) for fd in os.environ.pop(LISTEN_FDS, "").split()]
     sockets = inherited or [listen(args.socket or default_socket)]
     from knarr.cri_runtime.engine.service import serve  # the first client can connect while this loads

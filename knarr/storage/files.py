@@ -96,3 +96,11 @@ def fsync(fd: int) -> None:
     except OSError as err:
         if err.errno not in (errno.EINVAL, errno.ENOTSUP):
             raise
+
+
+def is_at(descriptor: int, path: Path) -> bool:
+    """Return whether an open file is still at ``path``, and has been neither deleted nor replaced."""
+    try:
+        return os.path.samestat(os.fstat(descriptor), path.stat())
+    except FileNotFoundError:
+        return False

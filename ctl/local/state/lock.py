@@ -22,7 +22,7 @@ from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.staging import roll_back
 from knarr.linux import locks
 from knarr.storage.disk_reserve import make_room
-from knarr.storage.files import make_directory
+from knarr.storage.files import is_at, make_directory
 
 REMINDER_S = 25.0
 """The delay after which a command reports what it is waiting for."""
@@ -156,14 +156,6 @@ def acquire(directory: Path, mode: int, file: Path | None = None) -> tuple[int, 
             if is_at(lock, path):
                 stack.pop_all()
                 return lock, is_new
-
-
-def is_at(descriptor: int, path: Path) -> bool:
-    """Return whether an open file is still at ``path``, and has been neither deleted nor replaced."""
-    try:
-        return os.path.samestat(os.fstat(descriptor), path.stat())
-    except FileNotFoundError:
-        return False
 
 
 @contextmanager

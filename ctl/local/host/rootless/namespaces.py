@@ -59,7 +59,7 @@ from knarr.ctl.local.host.rootless import cgroup, id_mapping, restrictions
 from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.lock import acquire, is_at, rootless_records
+from knarr.ctl.local.state.lock import acquire, rootless_records
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.userns_launcher import launcher
 from knarr.linux import compat, procfs
@@ -72,6 +72,7 @@ from knarr.processes import subprocesses
 from knarr.processes.child import Child
 from knarr.processes.subprocesses import describe_failure, memory_file
 from knarr.storage.disk_reserve import make_room
+from knarr.storage.files import is_at
 from knarr.storage.stored_records import from_stored
 
 KEEPER_SCRIPT = Path(__file__).with_name("holder.py")
