@@ -25,6 +25,8 @@ CONFIG = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config
 UNITS = CONFIG / "systemd/user" if IS_USER_UNIT else Path("/etc/systemd/system")
 RUNNING = Path("/run/systemd/system")
 """A directory that exists only if the host was booted with systemd. See sd_booted(3)."""
+STOP_TIMEOUT_S = 15.0
+"""How long the removal of a unit waits for that unit to stop."""
 
 PYTHON_VARIABLES = ("PYTHONPATH", "LD_LIBRARY_PATH")
 """The environment variables that Python may need to find knarr and libpython."""
@@ -164,15 +166,24 @@ def remove(layout: Layout) -> bool:
         return False
     name = unit_name(layout)
     if is_usable(layout):
-        systemctl("stop", name)
+        _stop_for_removal(name)
     systemctl("disable", "--quiet", name)
     (UNITS / name).unlink()
     if RUNNING.is_dir():
         systemctl("daemon-reload")
         if IS_USER_UNIT:  # only now, since without its file it has no stop command
             with suppress(LocalClusterError):  # it was inactive, so systemd has unloaded it
-                systemctl("stop", name)
+                _stop_for_removal(name)
     return True
+
+
+def _stop_for_removal(name: str) -> None:
+    """Stop a unit, but wait only for a limited time. Raises LocalClusterError.
+
+    If the unit was already stopping, its stop command may be waiting for the cluster's lock, which the caller holds.
+    """
+    with suppress(subprocess.TimeoutExpired):  # systemd goes on without its client
+        systemctl("stop", name, timeout_s=STOP_TIMEOUT_S)
 
 
 def set_user_unit(layout: Layout, is_active: bool) -> None:
@@ -197,11 +208,11 @@ def contains_process(layout: Layout, pid: int) -> bool:
         return False
 
 
-def systemctl(*words: str) -> None:
-    """Run a command of the system's or the user's systemd. Raises LocalClusterError."""
+def systemctl(*words: str, timeout_s: float | None = None) -> None:
+    """Run a command of the system's or the user's systemd. Raises LocalClusterError, TimeoutExpired."""
     words = ("--user", *words) if IS_USER_UNIT else words
     try:
-        result = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)
+        result = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False, timeout=timeout_s)
     except FileNotFoundError as err:
         raise LocalClusterError("systemctl was not found; it is needed to manage the cluster's systemd unit") from err
     if result.returncode:

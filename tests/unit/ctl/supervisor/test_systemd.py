@@ -74,3 +74,21 @@ def test_proxy_variables_are_saved_for_the_next_boot_in_a_private_file(tmp_path:
     assert stat.S_IMODE(layout.environment.stat().st_mode) == 0o600
     layout.environment.write_text("[")
     assert systemd.read_environment(layout) == {}
+
+
+@pytest.mark.parametrize("is_user_unit", [False, True])
+def test_a_unit_is_removed_while_its_stop_command_waits_for_the_lock(tmp_path, monkeypatch, is_user_unit):
+    layout = Layout(tmp_path / "state")
+    program = tmp_path / "systemctl"
+    gave_up = tmp_path / "gave-up"
+    program.write_text(f'#!/bin/bash\ncase " $* " in *" stop "*) read -rt 20 <>{tmp_path}/never; : >{gave_up};; esac\n')
+    program.chmod(0o755)
+    os.mkfifo(tmp_path / "never")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(systemd, "IS_USER_UNIT", is_user_unit)
+    monkeypatch.setattr(systemd, "RUNNING", tmp_path)
+    monkeypatch.setattr(systemd, "UNITS", tmp_path)
+    monkeypatch.setattr(systemd, "STOP_TIMEOUT_S", 0.1)
+    (tmp_path / systemd.unit_name(layout)).touch()
+    assert systemd.remove(layout)
+    assert not systemd.is_installed(layout) and not gave_up.exists()
