@@ -13,6 +13,7 @@ import pytest
 from knarr.ctl.dev.targets.pods.skaffold import processes
 from knarr.ctl.lib.errors import CtlError
 from knarr.installation.portable import has_exited
+from knarr.processes.child import Child
 from tests.support.waiting import until
 
 WITH_CHILD = "sleep 600 & echo $!; wait"
@@ -82,3 +83,41 @@ def test_a_hook_ends_if_ctl_is_killed(pids):
         pids.append(int(ctl.stdout.readline()))
         ctl.kill()
     until(lambda: has_exited(pids[0]), "the hook has exited")
+
+
+def test_a_process_in_its_own_session_keeps_running(hooks, pids):
+    pids.append(int(run(hooks, "setsid sh -c 'echo $$; exec sleep 600 >/dev/null 2>&1' &", print).last_line))
+    hooks.close()
+    assert not has_exited(pids[0])
+
+
+def test_a_missing_program_is_named(hooks):
+    with pytest.raises(FileNotFoundError, match="/no/such/program"):
+        hooks.run(["/no/such/program"], None, os.environ, print)
+
+
+def test_a_hook_gets_its_directory_environment_and_input(hooks, tmp_path):
+    script = 'read -r line; echo "$PWD $PYTHONHOME $line"'
+    result = hooks.run(["/bin/sh", "-c", script], tmp_path, {"PYTHONHOME": "/elsewhere"}, print, "input\n")
+    assert result == (0, f"{tmp_path} /elsewhere input")
+
+
+def test_a_hook_can_read_the_terminal_and_ends_at_ctrl_c(pids):
+    program = (
+        f"import fcntl, os, sys, termios, {processes.__name__} as p; fcntl.ioctl(0, termios.TIOCSCTTY);"
+        "p.Processes().run(sys.argv[1:], None, os.environ, print)"
+    )
+    script = f'read -r answer </dev/tty; echo "got $answer"; {WITH_CHILD}'
+    command = ["env", "--default-signal=INT", sys.executable, "-uc", program, "sh", "-c", script]
+    master, slave = os.openpty()
+    with (
+        os.fdopen(master, "wb", buffering=0) as keyboard,
+        os.fdopen(slave, "rb") as terminal,
+        closing(Child(command, stdin=terminal, stdout=subprocess.PIPE, start_new_session=True)) as ctl,
+    ):
+        keyboard.write(b"secret\n")
+        assert ctl.stdout.readline() == b"got secret\n"
+        pids.append(int(ctl.stdout.readline()))
+        keyboard.write(b"\x03")
+        until(lambda: has_exited(pids[0]), "the hook has exited")
+        assert ctl.wait(60) == -signal.SIGINT
