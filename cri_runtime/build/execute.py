@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
-from knarr.concurrency.tasks import in_thread
+from knarr.concurrency.tasks import in_thread, shielded
 from knarr.cri_runtime.build import parser, plan, portability
 from knarr.cri_runtime.build.archives import decompress
 from knarr.cri_runtime.build.cache import BuildCache, CacheMounts, Record
@@ -64,7 +64,7 @@ class Builder:
         try:
             return await self._build(request, report)
         finally:
-            await self.cache_limit.after_build()
+            await shielded(self.cache_limit.after_build())  # measuring a large cache can take minutes
 
     async def _build(self, request: BuildRequest, report: Report) -> Image:
         names = [str(normalize(tag)) for tag in request.tags]

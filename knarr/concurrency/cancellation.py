@@ -61,15 +61,23 @@ def keep_cancellation() -> Iterator[None]:
 
 async def await_protected(step: asyncio.Future[T]) -> T:
     """Await ``step`` without ever canceling it. A cancellation of the caller is raised once the step has finished."""
+    if current_task().cancelling():  # the step is part of the cleanup after an earlier cancellation
+        _protected_steps.add(step)
     try:
-        return await asyncio.shield(step)
+        await asyncio.wait([step])
     except asyncio.CancelledError:
         _protected_steps.add(step)
-        try:
-            await wait_until_stopped([step])
-        finally:
-            _protected_steps.discard(step)
+        step.add_done_callback(_log_failure)
+        await wait_until_stopped([step])
         raise
+    finally:
+        _protected_steps.discard(step)
+    return step.result()
+
+
+def _log_failure(step: asyncio.Future[Any]) -> None:
+    if not step.cancelled() and (error := step.exception()) is not None:
+        log.info("a step failed while its caller was being canceled", extra={"cause": repr(error)})
 
 
 async def wait_until_stopped(tasks: Collection[asyncio.Future[Any]]) -> None:

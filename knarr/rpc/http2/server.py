@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from knarr.concurrency.tasks import TaskSet
+from knarr.concurrency.tasks import TaskSet, race
 from knarr.rpc.http2.connection import CONNECTION_WINDOW_BYTES, Connection
 from knarr.rpc.http2.headers import Head
 from knarr.rpc.http2.listeners import BACKLOG, Listener, listeners
@@ -128,11 +128,8 @@ class Server:
     async def _until_closed(self, timeout_s: float) -> None:
         if self.connections:
             self._all_closed.clear()
-            try:
-                async with asyncio.timeout(timeout_s):
-                    await self._all_closed.wait()
-            except TimeoutError:
-                pass
+            # Before Python 3.11.3, asyncio.timeout raises CancelledError in the cleanup of a canceled task.
+            await race(self._all_closed.wait(), asyncio.sleep(timeout_s))
 
     def _bind(self, address: str, context: ssl.SSLContext | None) -> int:
         try:

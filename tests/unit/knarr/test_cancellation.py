@@ -5,6 +5,7 @@ import random
 import subprocess
 import sys
 from contextlib import suppress
+from unittest import mock
 
 import pytest
 from support.clocks import run_in_virtual_time
@@ -12,6 +13,7 @@ from support.clocks import run_in_virtual_time
 from knarr.concurrency import cancellation
 from knarr.concurrency.cancellation import keep_cancellation, when_stuck
 from knarr.concurrency.tasks import TaskGroup, TaskSet, background, cancel_and_wait, gather, outcomes, race, shielded
+from knarr.rpc.http2.server import Server
 
 
 async def fail_after(seconds):
@@ -121,6 +123,28 @@ def test_a_step_that_cannot_be_interrupted_has_a_longer_deadline(step_s, is_stuc
     assert bool(stuck_at(scenario())) == is_stuck
 
 
+@pytest.mark.parametrize(("step_s", "is_stuck"), [(300, False), (1000, True)])
+def test_a_protected_cleanup_that_starts_after_the_cancellation_has_the_longer_deadline(step_s, is_stuck):
+    async def build():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await shielded(asyncio.sleep(step_s))
+
+    assert bool(stuck_at(race(build(), asyncio.sleep(1)))) == is_stuck
+
+
+def test_a_step_whose_caller_was_not_canceled_does_not_extend_the_deadline():
+    work = gather([shielded(asyncio.sleep(300)), race(ignore_one_cancellation(), asyncio.sleep(1))])
+    assert stuck_at(work) == [1 + cancellation.DEADLINE_S]
+
+
+def test_the_failure_of_a_step_whose_caller_was_canceled_is_logged_once(caplog):
+    with caplog.at_level("INFO"):
+        run_in_virtual_time(race(shielded(fail_after(2)), asyncio.sleep(1)))
+    assert [record.cause for record in caplog.records] == ["OSError('failed')"]
+
+
 def test_a_pause_of_the_process_does_not_count_towards_the_deadline():
     async def clean_up_slowly():
         try:
@@ -135,6 +159,21 @@ def test_a_pause_of_the_process_does_not_count_towards_the_deadline():
         await cancel_and_wait(task)
 
     assert stuck_at(scenario()) == []
+
+
+def test_a_server_that_a_canceled_task_stops_closes_the_connections_that_outlast_the_grace_period():
+    connection = mock.Mock()
+
+    async def serve():
+        server = Server(1024, 60, 60)
+        server.connections.add(connection)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await server.stop(5)
+
+    run_in_virtual_time(race(serve(), asyncio.sleep(1)))
+    assert [name for name, *_ in connection.method_calls] == ["drain", "cancel_calls", "close"]
 
 
 STUCK_SERVICE = """

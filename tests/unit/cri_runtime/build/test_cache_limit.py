@@ -1,11 +1,16 @@
 """The size limit of the build cache."""
 
+import asyncio
 import random
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
+from support.clocks import run_in_virtual_time
 
+from knarr.concurrency.cancellation import when_stuck
+from knarr.concurrency.tasks import race
 from knarr.cri_runtime.build.cache_limit import ENTRIES_MAX, Entry, select_evictions
 from knarr.cri_runtime.build.execute import Builder
 from knarr.cri_runtime.build.mounts import RunMount
@@ -82,3 +87,12 @@ async def test_a_rebuild_does_not_read_the_records_of_earlier_builds(
         await store.remove((await build(DOCKERFILE, context(seed))).image.id)
         counts.append(len(paths))
     assert 0 < counts[-1] <= counts[1], counts
+
+
+def test_a_slow_eviction_after_a_canceled_build_does_not_count_as_stuck() -> None:
+    builder = mock.Mock(_build=lambda *_: asyncio.Event().wait())
+    builder.cache_limit.after_build.side_effect = lambda: asyncio.sleep(120)
+    with when_stuck(on_stuck := mock.Mock()):
+        run_in_virtual_time(race(Builder.build(builder, mock.Mock()), asyncio.sleep(1)))
+    builder.cache_limit.after_build.assert_called_once()
+    on_stuck.assert_not_called()
