@@ -15,6 +15,7 @@ YAML_BYTES_IN_LOOP = 4096
 """The same limit for YAML, which takes much longer to read and write."""
 ITEMS_IN_LOOP = 200
 """The most items that the event loop processes between two readings of the CPU time, which take a system call each."""
+_PLAIN_DATA = (str, bytes, list, dict)
 
 
 class Stopped(BaseException):
@@ -27,14 +28,11 @@ class LoopBudget:
     def __init__(self, end_s: float) -> None:
         """Create a budget that lasts until ``time.thread_time()`` reaches ``end_s``."""
         self._end_s = end_s
-        self._items = 0
+        self.items_until_check = ITEMS_IN_LOOP
 
     def is_exceeded(self, items: int) -> bool:
         """Return whether the computation should move to a thread before it processes ``items`` more items."""
-        self._items += items
-        if self._items <= ITEMS_IN_LOOP:
-            return False
-        self._items = 0
+        self.items_until_check = ITEMS_IN_LOOP
         return items > ITEMS_IN_LOOP or time.thread_time() > self._end_s
 
 
@@ -42,6 +40,7 @@ class ThreadBudget:
     """Lets a computation in a thread continue until its caller times out or is canceled."""
 
     is_abandoned = False
+    items_until_check = 0
 
     def is_exceeded(self, items: int) -> bool:
         """Return whether the computation should stop."""
@@ -57,8 +56,10 @@ def check_budget(items: int = 1) -> None:
     Other work counts as one item for every 20 µs that it may take.
     """
     budget = current_budget.get()
-    if budget is not None and budget.is_exceeded(items):
-        raise Stopped
+    if budget is not None:
+        budget.items_until_check -= items
+        if budget.items_until_check < 0 and budget.is_exceeded(items):
+            raise Stopped
 
 
 def leave_loop() -> None:
@@ -70,7 +71,10 @@ def check_size(*inputs: object, bytes_max: int = BYTES_IN_LOOP) -> None:
     """Move to a thread if an input is large. Only strings, bytes, protobuf messages, lists and dicts are measured."""
     if isinstance(current_budget.get(), LoopBudget):
         for value in inputs:
-            if _is_larger(value, bytes_max):
+            if isinstance(value, _PLAIN_DATA):
+                if _is_larger(value, bytes_max):
+                    raise Stopped
+            elif hasattr(value, "ByteSize") and not isinstance(value, type) and value.ByteSize() > bytes_max:
                 raise Stopped
 
 

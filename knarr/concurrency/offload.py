@@ -114,9 +114,7 @@ async def _try_in_loop(function: partial[R], run_in_thread: Callable[[Callable[[
 
 def _loop_state() -> _LoopState:
     loop = asyncio.get_running_loop()
-    if loop not in _loop_states:
-        _loop_states[loop] = _LoopState()
-    return _loop_states[loop]
+    return _loop_states.get(loop) or _loop_states.setdefault(loop, _LoopState())
 
 
 async def _in_thread(function: Callable[[], R]) -> R:

@@ -326,7 +326,7 @@ def _no_escalation(request: Request, feed: Feed) -> None:
         if role is None:
             raise not_found(kind, new.roleRef.name)
         granted_rules = [*rbac.rules_of(new.roleRef, request.namespace, feed)]
-    if len(held) * sum(rule.ByteSize() for rule in granted_rules) > rbac.COMPARISON_IN_LOOP:
+    if sum(rbac.comparison_cost(held, rule) for rule in granted_rules) > rbac.COMPARISON_IN_LOOP:
         leave_loop()  # the comparison is never stopped once it has begun
     if not all(rbac.covers(held, rule) for rule in granted_rules):
         reason = f'user "{user.name}" is attempting to grant RBAC permissions not currently held'

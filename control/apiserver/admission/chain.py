@@ -133,7 +133,8 @@ class AdmissionChain:
 
         Returns the unsupported settings that the request adds.
         """
-        check_size(request.obj, request.old)
+        check_size(request.obj)
+        request.check_old_size()
         findings = []
         if request.subresource in ("", "ephemeralcontainers"):
             reports_unsupported = plugins.UNSUPPORTED_SETTINGS in self.enabled

@@ -5,6 +5,7 @@ Source: Kubernetes' reference "Using RBAC Authorization".
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache, reduce
+from math import prod
 from typing import Any
 
 from knarr.control.api.formats.selectors import from_message
@@ -24,7 +25,7 @@ KINDS = (ROLES, CLUSTER_ROLES, BINDINGS, CLUSTER_BINDINGS)
 Binding = rbac.RoleBinding | rbac.ClusterRoleBinding
 ACCOUNT = "system:serviceaccount:{0.namespace}:{0.name}"
 COMPARISON_IN_LOOP = 20_000
-"""The most work for ``covers`` in the event loop, as the number of held rules times the bytes of requested rules."""
+"""The highest ``comparison_cost`` for which rules are compared in the event loop."""
 
 
 def rules_for(user: User, namespace: str, feed: Feed) -> Iterator[rbac.PolicyRule]:
@@ -122,6 +123,13 @@ def _has_name(rule: rbac.PolicyRule, name: str) -> bool:
 
 def _has_path(rule: rbac.PolicyRule, path: str) -> bool:
     return any(path.startswith(url[:-1]) if url.endswith("*") else url == path for url in rule.nonResourceURLs)
+
+
+def comparison_cost(held: Sequence[rbac.PolicyRule], requested: rbac.PolicyRule) -> int:
+    """Estimate the work of ``covers`` in the worst case, in which it tries every combination of the listed values."""
+    lists = requested.verbs, requested.apiGroups, requested.resources, requested.resourceNames
+    combinations = prod(len(values) or 1 for values in (*lists, requested.nonResourceURLs))
+    return len(held) * (requested.ByteSize() + combinations)
 
 
 def covers(held: Sequence[rbac.PolicyRule], requested: rbac.PolicyRule) -> bool:

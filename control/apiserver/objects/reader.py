@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from functools import partial
 from itertools import zip_longest
 from typing import Any
 
@@ -330,7 +329,7 @@ class Reader:
             )
         if cached is None:
             return await self._page(selection, limit, revision, start)
-        matching = cached if selection.everything else await compute(partial(_filter_matching, selection, cached))
+        matching = cached if selection.everything else await compute(_filter_matching, selection, items=cached)
         if not limit or len(matching) <= limit:
             return Listing([item.obj for item in matching], revision)
         page = matching[:limit]
@@ -345,7 +344,7 @@ class Reader:
             size = min(PAGE, limit + 1) if limit else PAGE
             page = await self._storage.page(selection.kind, selection.prefix, start, size, revision)
             revision = page.revision
-            items += await compute(partial(_filter_matching, selection, page.items))
+            items += await compute(_filter_matching, selection, items=page.items)
             if limit and len(items) > limit:
                 token = encode_token(revision, _after(selection, items[limit - 1].key))
                 remaining = page.count - limit if selection.everything else 0
@@ -374,7 +373,7 @@ class Reader:
             since = self.feed.revision
             cursor = cache.cursor(since, selection.topic)
             existing = cache.items_at(selection.narrow_prefix, "", since) or []
-            for item in await compute(partial(_filter_matching, selection, existing)):
+            for item in await compute(_filter_matching, selection, items=existing):
                 yield Event("ADDED", item.revision, initial=item.obj)
             if send_initial:
                 yield Event("BOOKMARK", since, initial_end=True)
@@ -411,7 +410,8 @@ class Reader:
                     yield Event("BOOKMARK", sent_revision)
 
 
-def _filter_matching(selection: Selection, items: Sequence[Stored]) -> list[Stored]:
+def _filter_matching(selection: Selection, *, items: Sequence[Stored]) -> list[Stored]:
+    """Return the selected items. They are a keyword argument so that ``compute`` does not measure them first."""
     matching = []
     for item in items:
         check_budget()

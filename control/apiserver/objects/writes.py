@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from knarr.concurrency.cpu_budget import check_size
 from knarr.control.api import defaults, errors, meta
 from knarr.control.api.custom.normalization import normalize
 from knarr.control.api.fieldmanager import managedfields
@@ -137,7 +136,7 @@ class Update:
         return Steps((self._record_owner, self._set_defaults), (self._check_version, self._restore_server_fields))
 
     def _record_owner(self, new: ApiObject) -> None:
-        check_size(self._old)
+        self.request.check_old_size()
         kind = self._kind
         options = self._options
         if not options.owned:
@@ -162,7 +161,7 @@ class Update:
 
     def validate(self, new: ApiObject) -> None:
         """Validate the updated object. Raises ApiError."""
-        check_size(self._old)
+        self.request.check_old_size()
         subresource = self._options.subresource
         _raise_if_invalid(self._kind, new, validate_part(new, self._old, self._kind, subresource, warnings.add))
         if subresource != "binding":  # the server has made that change itself

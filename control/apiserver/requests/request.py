@@ -2,8 +2,10 @@
 
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
+from knarr.concurrency.cpu_budget import BYTES_IN_LOOP, leave_loop
 from knarr.control.api.formats.selectors import required_value
 from knarr.control.api.kind import Kind
 from knarr.control.api.serialization.scalars import JSON
@@ -44,6 +46,15 @@ class Request:
     def operation(self) -> str:
         """The verb in upper case, as used in the rules of webhooks and policies."""
         return self.verb.upper()
+
+    def check_old_size(self) -> None:
+        """Like ``check_size(self.old)``, but measure only once, because protobuf serializes a message to measure it."""
+        if self._is_old_large:
+            leave_loop()
+
+    @cached_property
+    def _is_old_large(self) -> bool:
+        return self.old is not None and self.old.ByteSize() > BYTES_IN_LOOP
 
 
 @dataclass(frozen=True)

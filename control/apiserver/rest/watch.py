@@ -12,6 +12,7 @@ from typing import Any
 
 from aiohttp import web
 
+from knarr.concurrency.cpu_budget import check_size
 from knarr.concurrency.offload import compute
 from knarr.concurrency.tasks import race
 from knarr.control.api import errors
@@ -48,7 +49,7 @@ class Renderer:
         obj = event.initial
         if event.change is not None:
             obj = event.change.last() if is_last else event.change.now
-        text = await compute(self._object, obj, is_last)
+        text = await compute(lambda: self._object(obj, is_last))
         self._columns = False
         return b'{"type":"%b","object":%b}' % (event.type.encode(), text)
 
@@ -60,6 +61,9 @@ class Renderer:
 
     def _object(self, obj: Any, is_last: bool) -> bytes:
         """Encode the object of a watch event. ``is_last`` is true for a DELETED event."""
+        if not self._form.transform and not is_last:
+            return STORED.encode_object(obj)  # the size matters only if the object is not in the cache
+        check_size(obj)
         if self._form.transform == "Table":
             metadata = {"resourceVersion": obj.metadata.resourceVersion}
             return dumps(table(self._kind, [obj], time.time(), self._include, metadata, columns=self._columns))
@@ -67,7 +71,7 @@ class Renderer:
             return dumps(partial(obj))
         # A DELETED event has the old content with the new resourceVersion, so it must bypass the cache. An object that
         # merely stopped matching the selector has the same version, but different content.
-        return dumps(to_json(obj)) if is_last else STORED.encode_object(obj)
+        return dumps(to_json(obj))
 
 
 async def stream_events(

@@ -6,7 +6,7 @@ Fixtures are not checked, since most only start a server. That is checked in the
 import pytest
 from support import offload_rule
 
-MEASURE_WORK = ("test_expensive_requests.py", "test_json_cache.py")
+MEASURE_WORK = ("test_expensive_requests.py", "test_thread_choice.py", "test_json_cache.py")
 """These tests count or time the work of a request, which the check repeats in the event loop."""
 
 
