@@ -16,6 +16,7 @@ from ipaddress import ip_address
 from typing import Any
 
 from knarr.concurrency.clock import until_tick
+from knarr.concurrency.tasks import shielded
 from knarr.control.api import errors, meta
 from knarr.control.api.codec import MAGIC, DecodeError, from_envelope, to_envelope
 from knarr.control.api.kind import Kind
@@ -118,6 +119,9 @@ class EndpointReconciler:
         if self._is_leaving:
             return
         self._is_leaving = True
+        await shielded(self._withdraw())  # in a canceled task, Python 3.11.2 would turn the timeout into a cancellation
+
+    async def _withdraw(self) -> None:
         try:
             async with asyncio.timeout(LEAVE_S):
                 if self._lease:
