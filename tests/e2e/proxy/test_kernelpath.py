@@ -101,7 +101,10 @@ async def test_a_pod_sees_the_address_of_the_pod_that_calls_it(
     rewrite(proxy, service(), slices("10.244.0.3"))
 
     async def follows() -> bool:
-        return bool(await client.ask(VIP, 80) == b"10.244.0.3 10.244.0.1")
+        # A connection that began before the new rules would keep its old translation, and never get a response.
+        rules = ns.run("nft", "list", "ruleset")
+        is_rewritten = "masquerade" in rules and "numgen inc mod 1 " in rules  # only one backend is left
+        return is_rewritten and await client.ask(VIP, 80) == b"10.244.0.3 10.244.0.1"
 
     await until_async(follows)
     ns.run("nft", "list", "ruleset")  # the administrator's tool understands it
@@ -204,6 +207,29 @@ async def test_a_closed_port_never_looks_open(
         await serving(pod, address)
     for vip in cases:
         assert (await client.ask(vip, 80)).endswith(b" 10.244.0.2")
+
+
+@pytest.mark.parametrize("backend", ["192.0.2.1", "192.0.2.2", "10.96.0.21"], ids=["host", "external", "service"])
+async def test_a_pod_reaches_a_backend_that_dnat_would_not_reach(
+    backend: str, ns: Any, node: Any, serving: Start, start_proxy: Any, service: Any, slices: Any
+) -> None:
+    """A firewall may close the backend's port to pods, and Linux translates a destination only once."""
+    client = node("10.244.0.2")
+    with closing(type(ns)()) as external:
+        ns.connect_to(external, "lan", "192.0.2.2/24")
+        ns.run("ip", "address", "add", "192.0.2.1/24", "dev", "lan")
+        external.run("ip", "route", "add", "default", "via", "192.0.2.1")
+        for namespace, address in ((ns, "192.0.2.1"), (external, "192.0.2.2"), (node("10.244.0.3"), "10.244.0.3")):
+            await serving(namespace, address)
+        for hook in ("input", "forward"):
+            chain = f"add chain t {hook} {{ type filter hook {hook} priority 0; }}"
+            deny = f"add rule t {hook} iifname != lo ip daddr 192.0.2.0/24 tcp dport 8080 drop"
+            ns.run("nft", f"add table t; {chain}; {deny}")
+        inner = service("inner", clusterIP="10.96.0.21", ports=[{"port": 8080}])
+        await start_proxy(service(), slices(backend), inner, slices("10.244.0.3", name="inner"), flags=FLAGS)
+        async with asyncio.timeout(30):
+            server, _ = (await client.ask(VIP, 80)).decode().split()
+        assert server == ("10.244.0.3" if backend == "10.96.0.21" else backend)
 
 
 @pytest.mark.parametrize("affinity_s", [0, 60])
