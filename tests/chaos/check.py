@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections import Counter, defaultdict
 
 from chaos.history import UNKNOWN, Event, History, Op
-from sim.linearizability import Operation, is_linearizable
+from sim.raft.linearizability import Operation, is_linearizable
 
 OPS_SEARCHED_MAX = 400
 

@@ -3,7 +3,7 @@
 Some entries instead trigger a situation that is otherwise rare. ``BUG+BUG`` plants several.
 
 Each bug is a plausible mistake, and etcd once had most of them. The mutations of the consensus core are in
-``tests/sim/mutations.py``.
+``tests/sim/raft/mutations.py``.
 """
 
 import asyncio

@@ -4,8 +4,8 @@ import re
 from pathlib import Path
 
 import pytest
-from sim.mutations import MUTATIONS, plant
-from sim.world import Failure, World
+from sim.raft.mutations import MUTATIONS, plant
+from sim.raft.world import Failure, World
 
 from tests.unit.raftstore.raft.test_scenarios import SCENARIOS, run
 

@@ -6,7 +6,7 @@ own ``Deadlines``); a renewal is acknowledged after a quorum has confirmed the l
 
 from typing import TYPE_CHECKING
 
-from sim.linearizability import Operation
+from sim.raft.linearizability import Operation
 
 from knarr.raftstore.errors import NoLeader, check
 from knarr.raftstore.lease import Deadlines
@@ -14,8 +14,8 @@ from knarr.raftstore.raft.errors import ProposalDropped
 from knarr.raftstore.raft.node import Role
 
 if TYPE_CHECKING:
-    from sim.member import Member
-    from sim.world import World
+    from sim.raft.member import Member
+    from sim.raft.world import World
 
 
 class Clock:

@@ -4,8 +4,8 @@ from collections import Counter
 from functools import cache
 
 import pytest
-from sim.mutations import MUTATIONS, plant
-from sim.world import Failure, World
+from sim.raft.mutations import MUTATIONS, plant
+from sim.raft.world import Failure, World
 
 from knarr.raftstore.errors import InvariantBroken
 from knarr.raftstore.raft.node import Role

@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass, replace
 from typing import Any
 
-from sim.network import Conditions
+from sim.raft.network import Conditions
 
 from knarr.raftstore.raft.core import ReadOption
 

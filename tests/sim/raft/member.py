@@ -3,9 +3,9 @@
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
-from sim.disk import Disk
-from sim.leases import Clock
-from sim.linearizability import Operation
+from sim.raft.disk import Disk
+from sim.raft.leases import Clock
+from sim.raft.linearizability import Operation
 
 from knarr.raftstore.errors import NoLeader
 from knarr.raftstore.raft.confchange import ConfChange
@@ -16,7 +16,7 @@ from knarr.raftstore.raft.node import Config, Node, Ready, Role
 from knarr.raftstore.raft.types import ConfState, Entry, EntryKind, ReadState, Snapshot
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from sim.raft.world import World
 
 
 @dataclass(slots=True)

@@ -10,8 +10,8 @@ from contextlib import contextmanager, suppress
 from typing import Any
 from unittest.mock import patch
 
-from sim.disk import Disk
-from sim.leases import Clock
+from sim.raft.disk import Disk
+from sim.raft.leases import Clock
 
 from knarr.raftstore.errors import NoLeader
 from knarr.raftstore.raft.candidate import PreCandidate

@@ -1,7 +1,7 @@
 """Tests of the linearizability checker, on histories with a known verdict."""
 
 import pytest
-from sim.linearizability import NEVER, Operation, is_linearizable
+from sim.raft.linearizability import NEVER, Operation, is_linearizable
 
 
 def put(value: str | None, invoked: float, returned: float = NEVER) -> Operation:

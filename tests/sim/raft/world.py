@@ -10,13 +10,13 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from sim.faults import Plan, draw
-from sim.invariants import Observations
-from sim.leases import Holders
-from sim.linearizability import Operation, is_linearizable
-from sim.member import Member, StateMachine
-from sim.network import Conditions, Network
-from sim.trace import Trace
+from sim.raft.faults import Plan, draw
+from sim.raft.invariants import Observations
+from sim.raft.leases import Holders
+from sim.raft.linearizability import Operation, is_linearizable
+from sim.raft.member import Member, StateMachine
+from sim.raft.network import Conditions, Network
+from sim.raft.trace import Trace
 
 from knarr.raftstore.errors import BadLeaderTransferee, InvariantBroken, NoLeader, check
 from knarr.raftstore.raft.confchange import Change, ChangeType, ConfChange, Transition, bootstrap

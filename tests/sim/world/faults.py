@@ -1,0 +1,53 @@
+"""Decides from the seed which faults happen, and how long everything takes."""
+
+import random
+from collections import Counter
+
+CALM_SHARE = 0.25
+"""The share of runs without any fault. Only there can no retry or restart hide a missing wake-up."""
+
+
+class Faults:
+    """The faults of one run.
+
+    Each run turns some kinds of fault off, and makes others more frequent. That finds more races than an even mix does,
+    in which one fault often repairs the damage of another.
+    """
+
+    def __init__(self, rng: random.Random, counts: Counter[str]) -> None:
+        self._random = rng
+        self._counts = counts
+        self._weights: dict[str, float] = {}
+        self._typical_s = rng.choice([0.0002, 0.001, 0.005])
+        self.is_calm = rng.random() < CALM_SHARE
+        self.have_ended = False
+
+    def stop(self) -> None:
+        """End the faults. From now on, everything succeeds within milliseconds."""
+        self.have_ended = True
+
+    def happens(self, kind: str, chance: float) -> bool:
+        """Decide whether a fault happens now, and count it if so. ``chance`` is the average over many runs."""
+        return not self.is_calm and self._draw(kind, chance)
+
+    def latency(self) -> float:
+        """Return the time that a short step takes on a healthy host, such as sending a packet."""
+        return self._random.uniform(0, 2 * self._typical_s)
+
+    def holdup(self, kind: str) -> float:
+        """Return a delay that is usually 0. Until the faults end, it can be two seconds, also in a calm run."""
+        return 2 * 10 ** self._random.uniform(-2.5, 0) if self._draw(kind, 0.08) else 0.0
+
+    def delay(self, kind: str = "slow step") -> float:
+        """Return the time that a step takes, which is sometimes held up."""
+        return self.latency() + self.holdup(kind)
+
+    def _draw(self, kind: str, chance: float) -> bool:
+        if self.have_ended:
+            return False
+        if kind not in self._weights:
+            self._weights[kind] = self._random.choice([0, 0, 0.5, 1.5, 3])
+        if self._random.random() >= chance * self._weights[kind]:
+            return False
+        self._counts[kind] += 1
+        return True
