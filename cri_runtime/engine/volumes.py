@@ -25,6 +25,7 @@ from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.images.locks import KeyedLocks
+from knarr.cri_runtime.pod.rootfs import settle_volume
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount
 from knarr.linux.trees import disk_usage, remove_tree
@@ -107,12 +108,16 @@ class Volumes:
         self._mounting = KeyedLocks()
 
     async def recover(self) -> None:
-        """Remove the incomplete volumes that a killed engine left, and unmount those that no container uses."""
+        """Clean up the incomplete volumes and copies that a killed engine left, and unmount the unused volumes."""
         for directory in list(self._directory.glob("*")):
             if directory.name.startswith(_REMOVED):
                 await in_thread(remove_tree, directory)
             elif self._exists(directory.name):
                 await self.unmount(directory.name, "")
+                volume = self.get(directory.name)
+                if not (volume.options or volume.is_damaged):  # a network mount could hang
+                    with suppress(OSError):  # this is tried again when a container with the volume is created
+                        settle_volume(volume.data)
             elif _is_half_created(directory):
                 remove_tree(directory)
 

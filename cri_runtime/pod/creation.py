@@ -201,10 +201,13 @@ def _fill_new_volumes(config: cri.ContainerConfig, paths: spec.HostPaths) -> Non
 
     Only world-writable directories are filled, so that changing their owner grants no new access.
     """
-    from knarr.cri_runtime.pod.rootfs import fill_volumes  # few pods need it, and it imports tarfile
+    from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume  # few pods need it, and it imports tarfile
 
     targets = config.annotations[FILL_VOLUMES].split("\n")
     sources = {Path(mount.host_path): mount for mount in config.mounts if mount.container_path in targets}
+    for path in sources:
+        if path.is_absolute() and os.access(path, os.W_OK | os.X_OK):
+            settle_volume(path)
     volumes = [
         (mount.container_path, mount.host_path)
         for path, mount in sources.items()

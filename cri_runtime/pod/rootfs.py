@@ -5,7 +5,7 @@ import stat
 import tempfile
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from knarr.cri_runtime.linux.namespace import unshare
@@ -17,10 +17,15 @@ from knarr.linux.overlay import mount_layers, mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
 from knarr.linux.trees import remove_tree
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
+from knarr.storage.files import fsync
 
 Bind = tuple[str, str, bool]
 """A bind mount, as (host path, container path, read-only flag)."""
 _DIRECTORY = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
+PARTIAL_COPY = ".knarr-partial-copy"
+"""The directory in a new volume into which the image's files are copied first."""
+COMPLETE_COPY = ".knarr-complete-copy"
+"""The name of that directory once the copy is complete, while its entries are moved up into the volume."""
 
 
 @contextmanager
@@ -75,23 +80,49 @@ def _bind(root: int, source: str, target: str, readonly: bool) -> None:
 def fill_volumes(layout: ContainerLayout, volumes: Sequence[tuple[str, str]]) -> None:
     """Populate new volumes with the image's content, owner and mode at their mount points, durably.
 
-    ``volumes`` holds pairs of (target, host directory). Raises OSError.
+    ``volumes`` holds pairs of (target, host directory). If the process is killed meanwhile,
+    :func:`settle_volume` leaves each volume with either all of its files or none. Raises OSError.
     """
     with mount_root(layout) as root:
         for target, source in volumes:
-            _fill(root, target, source)
-    for _, source in volumes:
-        sync_tree(Path(source))
+            try:
+                _copy_aside(root, target, Path(source))
+            except Exception:
+                remove_tree(Path(source, PARTIAL_COPY))
+                raise
+            settle_volume(Path(source))
 
 
-def _fill(root: int, target: str, source: str) -> None:
+def settle_volume(volume: Path) -> None:
+    """Discard a partial copy of the image's files in a volume, or move a complete copy into place. Raises OSError.
+
+    Files that a container has written in the meantime are kept. No other copy into the volume may be in progress.
+    """
+    remove_tree(volume / PARTIAL_COPY)
+    with (
+        suppress(FileNotFoundError, NotADirectoryError),  # there is no complete copy
+        Held(os.open(volume / COMPLETE_COPY, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)) as copy,
+        Held(os.open(volume, os.O_RDONLY | os.O_DIRECTORY)) as into,
+    ):
+        for name in sorted(set(os.listdir(copy)) - set(os.listdir(into))):  # noqa: PTH208
+            os.rename(name, name, src_dir_fd=copy, dst_dir_fd=into)
+        remove_tree(volume / COMPLETE_COPY)
+        fsync(into)
+
+
+def _copy_aside(root: int, target: str, volume: Path) -> None:
+    """Copy the image's directory ``target``, if it exists, to the volume's ``COMPLETE_COPY``."""
     try:
         with Held(openat2(root, target, _DIRECTORY)) as directory:
             info = os.fstat(directory)
     except (FileNotFoundError, NotADirectoryError):
         return
-    with tempfile.TemporaryFile(dir=source) as archive, Held(os.open(source, _DIRECTORY)) as into:
+    copy = volume / PARTIAL_COPY
+    copy.mkdir(0o700)
+    with tempfile.TemporaryFile(dir=volume) as archive, Held(os.open(copy, _DIRECTORY | os.O_NOFOLLOW)) as into:
         archive.writelines(pack(root, f"{target}/.", ""))
         unpack(into, "/", archive)
-    os.chown(source, info.st_uid, info.st_gid)
-    Path(source).chmod(stat.S_IMODE(info.st_mode))
+    sync_tree(volume)
+    os.chown(volume, info.st_uid, info.st_gid)
+    volume.chmod(stat.S_IMODE(info.st_mode))
+    copy.rename(volume / COMPLETE_COPY)

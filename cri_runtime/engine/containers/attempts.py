@@ -25,7 +25,7 @@ from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.engine.volumes import Volumes
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.pod import extensions
-from knarr.cri_runtime.pod.rootfs import fill_volumes
+from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume
 from knarr.cri_runtime.pod.users import read_from_layers
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import make_directory, replace_file
@@ -176,6 +176,8 @@ class Attempts:
         try:
             paths = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
             async with self._filling.all_of(path for _, path in paths):
+                for _, path in paths:
+                    await in_thread(settle_volume, Path(path))
                 if empty := [(target, path) for target, path in paths if not any(Path(path).iterdir())]:
                     await in_thread(fill_volumes, await self._runtime.layout(container.cri_id), empty)
         finally:
