@@ -1,0 +1,1 @@
+"""A container runtime that runs no processes. Start reading at ``daemon.py``."""
