@@ -1,7 +1,7 @@
 """Fixtures: a real daemon on a socket, a raw CRI client, and a leak check.
 
 Tests run on cri_runtime and again on Debian's containerd, which shows that they test CRI behavior. ``knarr_only.py``
-lists the exceptions.
+lists the exceptions. The tests in ``simulated_fixture.SHARED`` also run on the runtime of the simulation.
 """
 
 import contextlib
@@ -83,6 +83,7 @@ def _import_sibling(name: str) -> Any:
 
 
 containerd_fixture, knarr_only = map(_import_sibling, ("containerd_fixture", "knarr_only"))
+simulated_fixture = _import_sibling("simulated_fixture")
 
 
 def cgroup2() -> Path:
@@ -407,6 +408,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     names: list[Any] = [pytest.param("knarr", marks=group)]
     if not _is_knarr_only(metafunc.module.__name__, metafunc.function.__name__):
         names.append(pytest.param("containerd", marks=[pytest.mark.long, pytest.mark.xdist_group("cri-containerd")]))
+    if metafunc.function.__name__ in simulated_fixture.SHARED:
+        names.append("simulated")
     metafunc.parametrize("runtime_name", names, scope="session")
 
 
@@ -479,6 +482,14 @@ def containerd() -> Iterator[Runtime]:
     with contextlib.closing(_new_runtime(kind)) as runtime:
         runtime.start()
         runtime.make_image()
+        yield runtime
+
+
+@pytest.fixture
+def simulated() -> Iterator[Runtime]:
+    """The runtime of tests/sim, on an ordinary event loop."""
+    with contextlib.closing(_new_runtime(simulated_fixture.runtime_class(Runtime, IMAGE))) as runtime:
+        runtime.start()
         yield runtime
 
 

@@ -6,6 +6,7 @@ import json
 import secrets
 import signal
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from sim.runtime import programs
@@ -68,6 +69,8 @@ class Supervisor:
         program = require_program(spec.command_of(config, self._state.images.get(record.image_id).config))
         has_namespace = config.linux.security_context.namespace_options.pid == cri.CONTAINER
         is_init = has_namespace and config.annotations.get(extensions.INIT) != "true"
+        if record.log_path:
+            Path(record.log_path).touch()
         process = self._processes[container_id] = self._kernel.spawn(record, program, is_init)
         process.on_exit.append(lambda: self._report_exit(process))
         return {"state": "running", "pid": process.pid, "started_at": process.started_at, "warnings": []}
