@@ -115,7 +115,7 @@ def _write(context: Context, settings: Settings, file: Path, name: Path) -> None
     """Write a backup without images and volumes to ``file``. Messages show the path ``name`` instead."""
     with partial_file(file, name) as partial:
         _write_archive(context, settings, partial, partial.parent)
-    cli.echo(f"saved the cluster to {name} ({file.stat().st_size >> 10} KiB), without images and volumes")
+    cli.inform(f"saved the cluster to {name} ({file.stat().st_size >> 10} KiB), without images and volumes")
     cli.echo("note: 'ctl backup create --full DIRECTORY' also saves images and volumes", err=True)
 
 
@@ -149,7 +149,7 @@ def _write_full(context: Context, destination: HostPath) -> None:
             contents = full.save_data(layout, partial)
         size = sum(file["size"] for file in contents.files.values())
         saved = f"{'the cluster with ' if has_objects else ''}{contents.summary}"
-        cli.echo(f"saved {saved} to {destination.path} ({size >> 10} KiB)")
+        cli.inform(f"saved {saved} to {destination.path} ({size >> 10} KiB)")
     if anonymous_volumes.find_names(layout):
         cli.echo("note: anonymous volumes are saved, but a restore does not attach them to new containers", err=True)
     omitted = "Docker's containers and networks, logs, emptyDir volumes, and data outside the state directory"
@@ -224,12 +224,12 @@ def _stopped(cluster: LocalCluster) -> Iterator[None]:
     with unfinished.recorded(layout.state_dir, unfinished.BACKUP) as attempt:
         running = _running(cluster)
         try:
-            bring_down(layout, cli.echo)
+            bring_down(layout, cli.inform)
             yield
         finally:
-            finish_interrupted_stop(layout, cli.echo)
+            finish_interrupted_stop(layout, cli.inform)
             if _is_up(running):
-                bring_up(LocalCluster(layout, resolve_settings(layout)), cli.echo)
+                bring_up(LocalCluster(layout, resolve_settings(layout)), cli.inform)
             elif running:
                 start_runtime(layout)
             attempt.is_undone = True
@@ -294,7 +294,7 @@ def restore(
             with _restoring(layout, file, contents) as stage:
                 _restore_data(file, contents, stage)
                 write_settings(stage, settings)
-            cli.echo(f"restored {contents.summary}")
+            cli.inform(f"restored {contents.summary}")
             return
         with _restoring(layout, file, contents) as stage:
             (unpacked := stage.state_dir / f"{SCRATCH_PREFIX}backup").mkdir()
@@ -309,9 +309,9 @@ def restore(
             populate(LocalCluster(stage, settings), unpacked, volumes, files, restorer)
             write_settings(stage, settings)
     if contents:
-        cli.echo(f"restored {contents.summary}")
+        cli.inform(f"restored {contents.summary}")
     made = metadata.get("made", "an unknown time")
-    cli.echo(f"restored the cluster as of {made}: 'ctl up' starts it, with the node {settings.node_name}")
+    cli.inform(f"restored the cluster as of {made}: 'ctl up' starts it, with the node {settings.node_name}")
     if settings.control_plane.is_upstream_here:
         programs = f"{settings.control_plane.name} from {settings.kubernetes_dir}"
         cli.echo(f"note: it runs {programs}; 'ctl up --kubernetes' selects other programs", err=True)

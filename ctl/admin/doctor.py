@@ -1,5 +1,6 @@
 """Implements ``ctl doctor``, and the checks that ``ctl up`` runs before it starts a cluster."""
 
+import sys
 from typing import TYPE_CHECKING
 
 from knarr.ctl.client.context import Context
@@ -16,6 +17,7 @@ def doctor(
     output_format: str = cli.option(
         "-o", "--output", type=cli.choice("text", "json"), default="text", help="Output format."
     ),
+    verbose: bool = cli.option("--verbose", help="In a terminal, also list the checks that found no problem."),
     apparmor_profile: bool = cli.option(
         "--apparmor-profile",
         help="Only print an AppArmor profile that allows knarr to create user namespaces, as on Ubuntu 24.04.",
@@ -35,7 +37,12 @@ def doctor(
     from knarr.ctl.local.doctor.checks import CHECKS, examine
 
     results = examine(CHECKS, context.layout)
-    cli.echo(report.as_json(results) if output_format == "json" else report.as_text(results))
+    if output_format == "json":
+        cli.echo(report.as_json(results))
+    elif sys.stdout.isatty():
+        cli.inform(report.as_list(results, verbose))
+    else:
+        cli.echo(report.as_text(results))
     if not report.is_ready(results):
         raise Failure(1)
 

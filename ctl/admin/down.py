@@ -107,11 +107,11 @@ def _stop_and_keep(layout: Layout, timeout_s: float) -> None:
     if not layout.settings.exists():
         return _finish_without_cluster(layout, purge=False)
     with unfinished.recorded(layout.state_dir, unfinished.DOWN):
-        stopped = bring_down(layout, cli.echo, keep=True, timeout_s=timeout_s)
+        stopped = bring_down(layout, cli.inform, keep=True, timeout_s=timeout_s)
         if not read_settings(layout).cluster_name:  # as with kind, a stopped cluster's context stays the current one
             _release_context(layout, is_purged=False)
         directory = layout.state_dir
-        cli.echo(f"down; the state is kept in {directory}" if stopped else f"nothing is running ({directory})")
+        cli.inform(f"down; the state is kept in {directory}" if stopped else f"nothing is running ({directory})")
 
 
 def _stop_and_purge(layout: Layout, timeout_s: float) -> None:
@@ -121,7 +121,7 @@ def _stop_and_purge(layout: Layout, timeout_s: float) -> None:
         if layout.settings.exists():
             _check_purge(layout)
             stack.enter_context(unfinished.recorded(layout.state_dir, unfinished.PURGE))
-            bring_down(layout, cli.echo, keep=False, timeout_s=timeout_s)
+            bring_down(layout, cli.inform, keep=False, timeout_s=timeout_s)
         else:
             unfinished.settle(layout.state_dir, unfinished.PURGE)
         _release_context(layout, is_purged=True)
@@ -133,9 +133,9 @@ def _finish_without_cluster(layout: Layout, purge: bool) -> None:
     unfinished.settle(layout.state_dir, unfinished.DOWN)
     _release_context(layout, is_purged=purge)
     if purge and systemd.remove(layout):  # the user has removed the directory by hand
-        cli.echo(f"removed {systemd.unit_name(layout)}")
+        cli.inform(f"removed {systemd.unit_name(layout)}")
     else:
-        cli.echo(f"nothing is running ({layout.state_dir})")
+        cli.inform(f"nothing is running ({layout.state_dir})")
 
 
 def _release_context(layout: Layout, is_purged: bool) -> None:
@@ -146,11 +146,11 @@ def _release_context(layout: Layout, is_purged: bool) -> None:
 def _purge_and_report(layout: Layout, lost: str) -> None:
     etcd_note = _objects_in_etcd(layout)
     if others := purge_state(layout):
-        cli.echo(f"removed knarr's files from {layout.state_dir}{lost}; kept {', '.join(others)}")
+        cli.inform(f"removed knarr's files from {layout.state_dir}{lost}; kept {', '.join(others)}")
     else:
-        cli.echo(f"removed {layout.state_dir}{lost}")
+        cli.inform(f"removed {layout.state_dir}{lost}")
     if etcd_note:
-        cli.echo(etcd_note)
+        cli.inform(etcd_note)
 
 
 def _parse_timeout(text: str) -> float:

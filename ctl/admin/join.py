@@ -138,7 +138,7 @@ def join(
                 _get_certificates(joining, cluster, published)
             else:
                 controlplane.add_member(joining, bundle)
-            bring_up(joining, cli.echo)
+            bring_up(joining, cli.inform)
         except BaseException:
             if bundle is not None:
                 controlplane.roll_back_join(joining)
@@ -147,14 +147,14 @@ def join(
             if not before:
                 purge_state(layout)
             raise
-        cli.echo(f"joined in {time.monotonic() - started:.1f} s; node {name} is Ready")
+        cli.inform(f"joined in {time.monotonic() - started:.1f} s; node {name} is Ready")
         if bundle is not None:
             for line in cluster_kubeconfig.add_cluster(joining, kubeconfig, keep_context):
-                cli.echo(line)
-            cli.echo(controlplane.describe_fault_tolerance(joining))
+                cli.inform(line)
+            cli.inform(controlplane.describe_fault_tolerance(joining))
     if published:
         for line in kubeadm.next_steps(published):
-            cli.echo(line)
+            cli.inform(line)
 
 
 def _already_joined_message(before: Settings) -> str:
@@ -192,7 +192,7 @@ def _check_network(node: Settings, needs_store: bool) -> None:
 
 def _reset_membership(layout: Layout) -> None:
     """Stop this host's components, and move its keys and its copy of the store aside. Raises LocalClusterError."""
-    bring_down(layout, cli.echo)
+    bring_down(layout, cli.inform)
     try:
         set_aside(layout.state_dir / "store")
         set_aside(layout.pki)

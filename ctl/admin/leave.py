@@ -82,19 +82,19 @@ def _leave(context: Context, cluster: LocalCluster, force: bool, delete_volumes:
             is_deleted = asyncio.run(_drain_and_delete(context, settings))
             if is_member:
                 controlplane.remove_member(cluster, settings.node_name)
-        bring_down(layout, cli.echo, keep=False)
+        bring_down(layout, cli.inform, keep=False)
         for warning in cluster_kubeconfig.release_context(layout, is_purged=True):
             cli.echo(f"warning: {warning}", err=True)
         purge_state(layout)
-    cli.echo(f"left the cluster; removed all files of node {settings.node_name}")
+    cli.inform(f"left the cluster; removed all files of node {settings.node_name}")
     if not is_deleted:
         program = "kubectl" if settings.is_guest else "ctl"
         name = settings.node_name
-        cli.echo(
+        cli.inform(
             f"if the cluster still has a node {name} at {settings.node_ip}, run '{program} delete node {name}' there"
         )
     if lost := [label for label in volumes.values() if label.startswith("claim ")]:
-        cli.echo(f"deleted the data of {', '.join(lost)}: their pods start elsewhere once you delete claim and pod")
+        cli.inform(f"deleted the data of {', '.join(lost)}: their pods start elsewhere once you delete claim and pod")
 
 
 @contextmanager

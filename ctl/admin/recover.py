@@ -68,7 +68,7 @@ def recover(
         is_store_replaced = attempt.is_resumed and stored.members == _own_member(stored)
         if not new_keys and not is_store_replaced:
             _check_recovery_needed(cluster)
-        bring_down(layout, cli.echo)
+        bring_down(layout, cli.inform)
         settings = resolve_settings(layout)
         try:
             if attempt.is_resumed:
@@ -83,17 +83,17 @@ def recover(
         except OSError as err:
             raise NotWritable(layout.state_dir, err) from err
         cluster = LocalCluster(layout, settings)
-        bring_up(cluster, cli.echo)
+        bring_up(cluster, cli.inform)
         others = asyncio.run(_delete_other_nodes(cluster, new_keys))
         if settings.store and settings.members:
             for name in others:
                 controlplane.remove_member(cluster, name)
     for line in cluster_kubeconfig.add_cluster(cluster, None, None):
-        cli.echo(line)
-    cli.echo(f"recovered{' with new keys' if new_keys else ''}: {settings.node_name} is the only control plane")
+        cli.inform(line)
+    cli.inform(f"recovered{' with new keys' if new_keys else ''}: {settings.node_name} is the only control plane")
     if others:
         remedy = "run what 'ctl token create' prints there, with --again"
-        cli.echo(f"deleted the nodes {', '.join(others)}; to bring a host back with its volumes, {remedy}")
+        cli.inform(f"deleted the nodes {', '.join(others)}; to bring a host back with its volumes, {remedy}")
 
 
 def _check_recovery_needed(cluster: LocalCluster) -> None:

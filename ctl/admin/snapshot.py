@@ -27,7 +27,7 @@ def save(context: Context, file: Path = cli.argument(type=cli.PATH)) -> None:
     """Write a snapshot of the running store to FILE."""
     with partial_file(file, file) as partial:
         size = asyncio.run(save_to(*context.store(), partial))
-    cli.echo(f"saved {size} bytes to {file}")
+    cli.inform(f"saved {size} bytes to {file}")
 
 
 @contextmanager
@@ -137,7 +137,7 @@ def restore(
             revision = restore_snapshot(file, replace(config, data_dir=partial), bump_revision, not skip_hash_check)
     except (ValueError, StorageError, OSError) as err:
         raise CtlError(str(err)) from err
-    cli.echo(f"restored to {data_dir}, at revision {revision}")
+    cli.inform(f"restored to {data_dir}, at revision {revision}")
 
 
 snapshot = cli.Group(

@@ -65,7 +65,7 @@ def status(
     layout = context.layout
     context.note_other_state_dir()
     if not layout.settings.exists():
-        cli.echo(f"nothing is running ({layout.state_dir}); 'ctl up' starts a cluster")
+        cli.inform(f"nothing is running ({layout.state_dir}); 'ctl up' starts a cluster")
         raise Failure(1)
     if stacks is not None:
         with inside(layout, "ctl status") if layout.rootless.exists() else nullcontext():
@@ -84,7 +84,7 @@ def status(
             rows[:0] = [_external_runtime_row(settings)] if settings.runtime else []
         cli.echo(render(HEADER, rows), nl=False)
         if settings.control_plane.is_upstream_here:
-            cli.echo(f"\nThe control plane is {settings.control_plane.name} ({settings.kubernetes_dir}).")
+            cli.inform(f"\nThe control plane is {settings.control_plane.name} ({settings.kubernetes_dir}).")
         if ("proxy", "Healthy") in [row[:2] for row in rows]:
             conflicts += service_conflicts(settings) or ()
         elif layout.rootless.exists():  # its redirects are in its own network namespace, and do not affect the host
@@ -94,13 +94,13 @@ def status(
         for conflict in conflicts:
             cli.echo(f"warning: {conflict.message}\n  {conflict.remedy}", err=True)
         if not is_local(settings.node_ip):
-            cli.echo(f"\nthis host has lost its address {settings.node_ip}: 'ctl up' switches to the new one.")
+            cli.inform(f"\nthis host has lost its address {settings.node_ip}: 'ctl up' switches to the new one.")
         hosts = asyncio.run(machines(layout))
         if table := overview.rows(hosts, time.time()):
             cli.echo("")
             cli.echo(render(overview.HEADER, table), nl=False)
             for sentence in overview.advice(hosts):
-                cli.echo(f"\n{sentence}.")
+                cli.inform(f"\n{sentence}.")
     if any(row[1] not in ("Healthy", "Idle") for row in rows):
         raise Failure(1)
 

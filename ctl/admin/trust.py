@@ -86,7 +86,7 @@ def add_everywhere(directory: Path, kinds: Collection[str], dry_run: bool = Fals
     is_legacy = ensure_ca(directory).is_legacy
     source = ensure_successor(directory) if is_legacy else directory
     ca = read_ca(source)
-    cli.echo(f"The CA in {directory} is for names that end in .localhost or .test. Keep its key secret.")
+    cli.inform(f"The CA in {directory} is for names that end in .localhost or .test. Keep its key secret.")
     superseded = superseded_entries(ca, _removable_entries(directory, kinds))
     accepted = []
     failed = {}
@@ -101,7 +101,7 @@ def add_everywhere(directory: Path, kinds: Collection[str], dry_run: bool = Fals
     if not dry_run:
         activate_successor(directory)
     if is_legacy:
-        cli.echo("Would replace the CA of knarr 0.3, and delete its key." if dry_run else REPLACED)
+        cli.inform("Would replace the CA of knarr 0.3, and delete its key." if dry_run else REPLACED)
     problems = _remove_all(superseded, dry_run)
     _fail_if_any([*failed.values(), *problems])
     if dry_run:
@@ -109,8 +109,8 @@ def add_everywhere(directory: Path, kinds: Collection[str], dry_run: bool = Fals
     if outdated := describe_outdated(ca, read_record()):
         cli.echo(f"Warning: {outdated}, whose clients now reject the URLs; {REMEDY}, without --only.", err=True)
     if SYSTEM in kinds:
-        cli.echo(OWN_BUNDLES)
-    cli.echo("Restart the browsers that are running. To revert this, run: ctl trust --undo")
+        cli.inform(OWN_BUNDLES)
+    cli.inform("Restart the browsers that are running. To revert this, run: ctl trust --undo")
 
 
 def remove_everywhere(directory: Path, kinds: Collection[str], dry_run: bool = False) -> None:
@@ -121,7 +121,7 @@ def remove_everywhere(directory: Path, kinds: Collection[str], dry_run: bool = F
     entries = _removable_entries(directory, kinds)
     if not entries:
         other = "without" if sudo_user() else "with"
-        cli.echo(f"Nothing to remove. If you have run 'ctl trust' {other} sudo, run this {other} sudo too.")
+        cli.inform(f"Nothing to remove. If you have run 'ctl trust' {other} sudo, run this {other} sudo too.")
     problems = _remove_all(entries, dry_run)
     _fail_if_any(problems)
 
@@ -180,9 +180,9 @@ def _add(store: stores.Store, file: Path, fingerprint: str, dry_run: bool) -> No
     pending = Entry(store.kind, str(store.directory), fingerprint)
     entries = read_record()
     if pending not in entries and store.has(fingerprint):  # if the user has added it, it is not recorded
-        cli.echo(f"It is already trusted in {store.directory}.")
+        cli.inform(f"It is already trusted in {store.directory}.")
         return
-    cli.echo(f"{'Would add' if dry_run else 'Adding'} {store.describe(fingerprint)}.")
+    cli.inform(f"{'Would add' if dry_run else 'Adding'} {store.describe(fingerprint)}.")
     if dry_run:
         return
     complete = pending._replace(is_complete=True)
@@ -194,7 +194,7 @@ def _add(store: stores.Store, file: Path, fingerprint: str, dry_run: bool) -> No
 
 def _remove(entry: Entry, dry_run: bool) -> None:
     store = stores.store_at(entry.kind, entry.directory)
-    cli.echo(f"{'Would remove' if dry_run else 'Removing'} {store.describe(entry.fingerprint)}.")
+    cli.inform(f"{'Would remove' if dry_run else 'Removing'} {store.describe(entry.fingerprint)}.")
     if not dry_run:
         store.remove(entry.fingerprint)
         write_record([other for other in read_record() if other != entry])

@@ -5,7 +5,7 @@ import json
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence, Set
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial, wraps
 from ipaddress import IPv4Address
@@ -24,6 +24,7 @@ from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.client.config import merge_config, render_config
 from knarr.ctl.client.context import Context, is_listening
 from knarr.ctl.client.images.replication import sync_images
+from knarr.ctl.lib.console.details import details_hidden, shows_details
 from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.errors import CtlError
@@ -85,6 +86,17 @@ def _choose_control_plane(command: Callable[..., None]) -> Callable[..., None]:
     return run
 
 
+def _hide_details_if_quiet(command: Callable[..., None]) -> Callable[..., None]:
+    """Decorate a command so that ``--quiet`` hides its routine messages."""
+
+    @wraps(command)
+    def run(context: Context, quiet: bool = False, **requested: Any) -> None:
+        with details_hidden() if quiet else nullcontext():
+            command(context, **requested)
+
+    return run
+
+
 @cli.command()
 @flags("port_offset", "hollow")
 @flags("node_name", "node_ip")
@@ -98,6 +110,8 @@ def _choose_control_plane(command: Callable[..., None]) -> Callable[..., None]:
 @etcd.options
 @cluster_kubeconfig.options
 @flags("restart")
+@cli.option("--quiet", is_flag=True, help="Print only the messages that need your attention.")
+@_hide_details_if_quiet
 @_choose_control_plane
 @survive_hangup()
 @as_root("ctl up", begins=True)
@@ -137,7 +151,7 @@ def up(
     with firewall_warnings(layout), exclusive(layout), unfinished.recorded(layout.state_dir, unfinished.UP):
         if control_plane_ip:
             address_change.add_control_plane(layout, str(control_plane_ip))
-        finish_interrupted_stop(layout, cli.echo)
+        finish_interrupted_stop(layout, cli.inform)
         for warning in loss_warnings(layout):
             cli.echo(warning, err=True)
         settings, obstacle = http_api.decide(
@@ -149,15 +163,15 @@ def up(
             etcd.install_tls_files(layout.pki, settings, files)
         with (
             exclusive_ports(settings.port_offset),
-            upgrade_notes.report_after(layout, cli.echo),
+            upgrade_notes.report_after(layout, cli.inform),
             configure_boot(layout, at_boot),
         ):
             if files and find(api := apiserver(cluster), layout):  # the API server has loaded the old TLS files
-                asyncio.run(restart_components(cluster, [api], cli.echo))
+                asyncio.run(restart_components(cluster, [api], cli.inform))
             if settings.control_plane.is_upstream_here:
                 changed = _start_upstream(cluster)
             else:
-                changed = bring_up(cluster, cli.echo)
+                changed = bring_up(cluster, cli.inform)
         if requested["lan"] is not None and not settings.joined:
             asyncio.run(address_change.publish_lan_range(cluster))
         context_notes = list(cluster_kubeconfig.add_cluster(cluster, kubeconfig, keep_context, is_new=changed))
@@ -169,12 +183,12 @@ def up(
         note_logout(cluster)
     if changed:
         _print_summary(cluster, time.monotonic() - started_at)
-    else:
-        cli.echo(f"already up ({layout.state_dir})")
+    elif shows_details():
+        cli.inform(f"already up ({layout.state_dir})")
     if obstacle:
         cli.echo(f"warning: Kubernetes' HTTP API is off: {obstacle}", err=True)
     for line in context_notes:
-        cli.echo(line)
+        cli.inform(line)
 
 
 def _start_upstream(cluster: LocalCluster) -> bool:
@@ -197,7 +211,7 @@ def _start_upstream(cluster: LocalCluster) -> bool:
     was_down = not layout.run.exists()
     with choice.saved_on_success(layout):
         try:
-            return bring_up(cluster, cli.echo)
+            return bring_up(cluster, cli.inform)
         except LocalClusterError:
             if was_down and layout.run.exists():
                 with suppress(LocalClusterError):
@@ -211,12 +225,14 @@ def _print_summary(cluster: LocalCluster, duration_s: float) -> None:
     if not cluster.settings.has_node:
         ready = "the API is ready"
         cli.echo(f"warning: the cluster has no node ('ctl up --hollow 1' simulates one): {NO_CONTAINERS}", err=True)
-    cli.echo(f"up in {duration_s:.1f} s; {ready}")
+    if not shows_details():
+        return
+    cli.inform(f"up in {duration_s:.1f} s; {ready}")
     if cluster.settings.control_plane.is_upstream_here:
-        cli.echo(f"server {cluster.settings.control_plane.name} ({cluster.settings.kubernetes_dir})")
-    cli.echo(f"logs   {cluster.layout.logs}/COMPONENT.log")
-    cli.echo(f"config {cluster.layout.config} (ctl finds it automatically)")
-    cli.echo('tools  eval "$(ctl env)" points docker, kubectl and etcdctl at this cluster')
+        cli.inform(f"server {cluster.settings.control_plane.name} ({cluster.settings.kubernetes_dir})")
+    cli.inform(f"logs   {cluster.layout.logs}/COMPONENT.log")
+    cli.inform(f"config {cluster.layout.config} (ctl finds it automatically)")
+    cli.inform('tools  eval "$(ctl env)" points docker, kubectl and etcdctl at this cluster')
 
 
 @contextmanager

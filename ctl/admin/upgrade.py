@@ -63,7 +63,7 @@ def upgrade(
         raise LocalClusterError(stale)
     recording = unfinished.recorded(layout.state_dir, unfinished.UPGRADE)
     with firewall_warnings(layout), exclusive_cluster(layout), recording as attempt:
-        finish_interrupted_stop(layout, cli.echo)
+        finish_interrupted_stop(layout, cli.inform)
         settings = resolve_settings(layout)
         cluster = LocalCluster(layout, settings)
         running = [component for component in components(cluster) if processes.find(component, layout)]
@@ -72,17 +72,17 @@ def upgrade(
                 "no component is running here: 'ctl up' starts the cluster with the installed version"
             )
         hosts: list[Machine] = []
-        with upgrade_notes.report_after(layout, cli.echo):
+        with upgrade_notes.report_after(layout, cli.inform):
             old = find_superseded(layout, running)
             if not old and not attempt.is_resumed:  # an interruption may have left the last component stopped
-                return cli.echo(f"nothing to do: all components run knarr {release()}")
+                return cli.inform(f"nothing to do: all components run knarr {release()}")
             if {component.name for component in running} <= {node.runtime for node in nodes(settings)}:
                 _replace_runtimes(cluster, running, old)
             else:
                 hosts = _replace_cluster(cluster, running, old, force)
-            cli.echo(f"upgraded to knarr {release()} in {time.monotonic() - started:.1f} s")
+            cli.inform(f"upgraded to knarr {release()} in {time.monotonic() - started:.1f} s")
     for sentence in next_steps(settings, hosts):
-        cli.echo(sentence)
+        cli.inform(sentence)
     return None
 
 
@@ -99,7 +99,7 @@ def _replace_cluster(
             raise LocalClusterError(f"this host cannot be upgraded now: {reason}. Use --force to upgrade anyway")
         try:
             with _new_supervisor(cluster, running):
-                bring_up(cluster, cli.echo, old)
+                bring_up(cluster, cli.inform, old)
         except LocalClusterError as err:
             raise LocalClusterError(f"{err}\n{_rollback_advice(cluster.settings, hosts)}") from err
     return hosts
@@ -110,7 +110,7 @@ def _replace_runtimes(cluster: LocalCluster, running: Sequence[Component], old: 
     prepare(cluster)
     try:
         with _new_supervisor(cluster, running):
-            asyncio.run(restart_components(cluster, old, cli.echo))
+            asyncio.run(restart_components(cluster, old, cli.inform))
             supervisor_client.supervise(cluster, running)
     except (LocalClusterError, ExceptionGroup) as failure:
         text = "; ".join(map(str, expected_errors(failure, LocalClusterError)))

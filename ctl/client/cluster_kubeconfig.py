@@ -20,6 +20,7 @@ from knarr.control.client.kubeconfig import EXTENSION, SECTIONS, entries, extens
 from knarr.ctl.client.config_source import kubeconfig_env_files
 from knarr.ctl.client.context import KUBECONFIG_VARIABLE
 from knarr.ctl.client.kubeconfig import Config, change, put
+from knarr.ctl.lib.console.details import shows_details
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.sudo import caller
@@ -186,9 +187,10 @@ def add_cluster(
             before = str(config.get("current-context") or others["current-context"])
             # Only the default cluster takes over the current context, because ctl also uses that cluster by default.
             context_name = add(config, others, layout, new_entries, record.is_current and layout.is_default)
-            messages.append(
-                _context_message(merge([(Path(), config), (Path(), others)]), before, context_name, file.path)
-            )
+            merged = merge([(Path(), config), (Path(), others)])
+            # A user with another cluster must learn which one kubectl now talks to.
+            if shows_details() or before not in ("", context_name):
+                messages.append(_context_message(merged, before, context_name, file.path))
 
         new_entries = _build_entries(cluster, layout.admin_tls())
         try:
@@ -339,7 +341,7 @@ def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise
             yield f"kubectl's config {file.path} {otherwise}: {err}"
         else:
             for message in filter(None, messages):
-                cli.echo(message)
+                cli.inform(message)
 
 
 def _merge_other_files(file: File) -> Config:

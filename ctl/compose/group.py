@@ -10,15 +10,20 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from knarr.containers.dev_projects import PROJECT_LABEL, find_record
 from knarr.ctl.client.docker.engine import Client, connect
+from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, containers_of
-from knarr.ctl.projects.progress import details_hidden, report_progress
+from knarr.ctl.projects.progress import report_progress
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
+    from knarr.ctl.compose.pods.listing import Listing
+    from knarr.ctl.compose.pods.project import PodProject
 
 PROGRESS = cli.option("--progress", metavar="auto|tty|plain|quiet", help="How to show progress [auto].")
 FLAGS = (
@@ -34,6 +39,11 @@ FLAGS = (
     cli.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a profile; repeatable."),
     cli.option("--all-resources", is_flag=True, help="With config, include the resources that no service uses."),
     cli.option("--ansi", metavar="auto|never", help="Set to never to disable colored output [auto]."),
+    cli.option(
+        "--run-on",
+        type=cli.choice("pods", "engine"),
+        help="Act on the pods of 'ctl dev', or on the engine's containers [wherever the project exists].",
+    ),
     PROGRESS,
     cli.Ignored("--parallel"),
 )
@@ -49,6 +59,8 @@ def _begin(context: Context, parallel: str | None, **flags: Any) -> None:
 
 compose = cli.Group(
     """Run the services of a compose.yaml on this node, with docker compose's commands.
+
+    If 'ctl dev' has deployed the project on pods, the commands act on those pods.
 
     The flags below must precede the command. See docs/run/compose.md for details.
     """,
@@ -71,12 +83,15 @@ compose = cli.Group(
 
 
 class Session:
-    """Gives a Compose command access to its project and to the container engine."""
+    """Gives a Compose command access to its project, and to the container engine or the pods of ``ctl dev``."""
 
     def __init__(self, context: Context) -> None:
         self.context = context
         self._flags = dict(context.of_compose)
         self.has_all_resources = bool(self._flags.pop("all_resources", False))
+        self._run_on = self._flags.pop("run_on", None)
+        self.pods: PodProject | None = None
+        """The project on pods, or None if the command is for the engine. ``locate`` and ``existing`` set it."""
         self._warn = cache(lambda text: report_progress(f"Warning: {text}"))
         self._cleanup = ExitStack()
         ansi = self._flags.pop("ansi", None)
@@ -96,7 +111,7 @@ class Session:
             self._cleanup.enter_context(details_hidden())
 
     def close(self) -> None:
-        """Show progress again, if the session has hidden it."""
+        """Close the connection to the cluster, and show progress again if the session has hidden it."""
         self._cleanup.close()
 
     @property
@@ -122,6 +137,78 @@ class Session:
 
         return load(Options(**self._flags, **options), Path.cwd(), os.environ, self._warn, names, sources)
 
+    @cached_property
+    def _listing(self) -> Listing | None:
+        """What ``ctl dev`` has deployed in the local cluster, or None if the cluster cannot be asked."""
+        if not self._may_use_pods or not os.path.exists(self.context.layout.config):  # noqa: PTH110 - Path may raise
+            return None
+        from knarr.ctl.compose.pods.listing import list_deployed
+
+        return list_deployed(self.context, self._cleanup)
+
+    @property
+    def _may_use_pods(self) -> bool:
+        return self._run_on != "engine" and self.context.is_own_runtime(self.context.runtime_endpoint)
+
+    def all_containers(self) -> list[Container]:
+        """Return the containers of all projects, both on the engine and on pods."""
+        containers = containers_of(self.client, "") if self._run_on != "pods" else []
+        if self._listing and self._listing.objects:
+            from knarr.ctl.compose.pods.lookup import all_on_pods
+
+            for pods in all_on_pods(self.context, self._listing):
+                containers += pods.containers()
+        return containers
+
+    def use_answers(self) -> None:
+        """Let ``project`` fall back on the variables for which ``ctl dev`` has asked the user."""
+        if self._listing and self._listing.objects:
+            from knarr.ctl.compose.pods.lookup import answered_variables
+
+            files = self._flags["files"]
+            start = Path(files[0]).resolve().parent if files else Path.cwd()
+            self._flags["defaults"] = answered_variables(self._listing, [start, *start.parents])
+
+    def locate(self, project: Project | None) -> PodProject | None:
+        """Set and return ``pods``. If ``project`` is None, the project is found by the name in ``-p``."""
+        name = project.name if project else self._flags["project_name"]
+        directory = project.directory.resolve() if project else None
+        if self._listing and self._listing.objects:
+            from knarr.ctl.compose.pods.lookup import find_on_pods
+
+            self.pods = find_on_pods(self.context, self._listing, name, directory, bool(self._run_on), self._warn)
+        elif not self._listing and self._may_use_pods:
+            self._require_no_record(name, directory)
+        if not self.pods and self._run_on == "pods":
+            fail(f"the project {name} does not exist on pods: deploy it with 'ctl dev --run-on pods'")
+        if not self.pods and self._listing and directory:
+            self._warn_about_other_name(name, directory)
+        return self.pods
+
+    def _require_no_record(self, name: str, directory: Path | None) -> None:
+        """Raise CtlError if the project is in the cluster, which cannot be asked now."""
+        if find_record(self.context.layout.state_dir, name, directory):
+            fail(
+                f"'ctl dev' has deployed the project {name} on pods, but the local cluster is stopped or not selected: "
+                "run 'ctl up', and check 'ctl config current-context'.\n"
+                "For a second copy with separate data, use 'ctl compose --run-on engine'."
+            )
+
+    def _warn_about_other_name(self, name: str, directory: Path) -> None:
+        """Warn if ``ctl dev`` runs this directory on the engine under another name, as it does in other namespaces."""
+        found = self.client.list_containers(filters={"label": [PROJECT_LABEL, f"{labels.DIRECTORY}={directory}"]})
+        names = {container["Labels"][labels.PROJECT] for container in found}
+        if names and name not in names:
+            self._warn(
+                f"'ctl dev' runs this directory as the project {min(names)}, which 'ctl compose -p {min(names)}' acts "
+                f"on. The project {name} has separate containers and data"
+            )
+
+    def require_engine(self, advice: str) -> None:
+        """Raise CtlError if the project is on pods. In ``advice``, ``{dev}`` stands for the ``ctl dev`` command."""
+        if self.pods:
+            self.pods.refuse(advice.format(dev=self.pods.copy.dev_command))
+
     def uninterpolated(self) -> dict[str, Any]:
         """Return the merged files with their variables left in place."""
         from knarr.ctl.projects.compose.loader import Options, load_uninterpolated
@@ -134,8 +221,11 @@ class Session:
         With ``-p`` but no ``-f``, no files are read and the project is None, as in Docker Compose.
         """
         flags = self.context.of_compose
+        self.use_answers()
         project = self.project(names) if flags["files"] or not flags["project_name"] else None
         name = project.name if project else flags["project_name"]
+        if pods := self.locate(project):
+            return name, project, [*pods.containers(project.services | project.inactive if project else names)]
         containers = containers_of(self.client, name)
         if not project:
             for service in names:
@@ -152,12 +242,15 @@ class Session:
         containers = of_services(containers, names)
         return project, [c for c in containers if not c.is_one_off and (not project or c.service in project.services)]
 
-    def running(self, service: str, index: int) -> Container:
-        """Return a service's running replica number ``index``, or the first replica if it is 0. Raises CtlError."""
-        for container in self.replicas([service])[1]:
+    def running(self, service: str, index: int) -> tuple[Project | None, Container]:
+        """Return the project, and a service's running replica ``index``, or the first if it is 0. Raises CtlError."""
+        project, containers = self.replicas([service])
+        for container in containers:
             if container.is_up and index in (0, container.number):
-                return container
-        fail(f'service "{service}" is not running' + (f" container #{index}" if index else ""))
+                return project, container
+        replica = f" container #{index}" if index else ""
+        remedy = f": start it with '{self.pods.copy.dev_command}', or use 'ctl compose run'" if self.pods else ""
+        fail(f'service "{service}" is not running{replica}{remedy}')
 
 
 def of_services(containers: Sequence[Container], names: Sequence[str]) -> list[Container]:

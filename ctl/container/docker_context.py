@@ -34,4 +34,6 @@ def create_context(
             f"the Docker context {name} already exists, and has another endpoint: choose another name with --name, or "
             f"remove it with 'docker context rm {name}'"
         )
-    cli.echo(f"The Docker context {name} points to this engine. To make it the current one: docker context use {name}")
+    cli.inform(
+        f"The Docker context {name} points to this engine. To make it the current one: docker context use {name}"
+    )

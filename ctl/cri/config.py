@@ -1,13 +1,13 @@
 """Reads crictl's pod and container configs: CRI messages as JSON or YAML, in snake_case or camelCase."""
 
 import base64
-import sys
 import uuid
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from knarr.ctl.lib.console.text_files import text_of, warn_about
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 from knarr.storage.user_files import read_file
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def _load(path: Path, message: ConfigT) -> ConfigT:
     if not isinstance(data, dict):
         raise CtlError(f"{path} does not contain a {message.DESCRIPTOR.name}: expected an object")
     for unknown in unknown_fields(data, message.DESCRIPTOR):
-        print(f"warning: {path}: unknown field {unknown} is ignored", file=sys.stderr)
+        cli.echo(f"warning: {path}: unknown field {unknown} is ignored", err=True)
     encode_env_values(data)
     prefix_signal(data)
     try:

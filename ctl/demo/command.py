@@ -61,15 +61,15 @@ def demo(
 def _run_simulated(explanation: str, keep: bool) -> None:
     from knarr.ctl.testkit.cluster import TemporaryCluster
 
-    cli.echo(f"No container will run in this demo, because {explanation}")
-    cli.echo("\n# Starting a real control plane with simulated nodes. Their pods become ready, but execute nothing.")
+    cli.inform(f"No container will run in this demo, because {explanation}")
+    cli.inform("\n# Starting a real control plane with simulated nodes. Their pods become ready, but execute nothing.")
     with TemporaryCluster(NODES, containers=False) as cluster:
         cli.echo(f"$ export KNARR_STATE_DIR={cluster.state_dir}")
         if keep:
-            cli.echo(f"# The cluster will keep running. These commands select it and remove it:\n{cluster.keep()}")
+            cli.inform(f"# The cluster will keep running. These commands select it and remove it:\n{cluster.keep()}")
         summary = _run_steps(DemoRun(cluster.state_dir, port_offset=0, strict=False), SIMULATED_STEPS)
-    cli.echo(f"\nThe nodes were simulated, because {explanation}")
-    cli.echo(f"\nNo container ran. {summary}, on simulated nodes.")
+    cli.inform(f"\nThe nodes were simulated, because {explanation}")
+    cli.inform(f"\nNo container ran. {summary}, on simulated nodes.")
 
 
 def _run_with_containers(state_dir: Path, port_offset: int | None, strict: bool, keep: bool) -> None:
@@ -77,9 +77,9 @@ def _run_with_containers(state_dir: Path, port_offset: int | None, strict: bool,
         state_dir, free_offset(Layout(state_dir), PORT_OFFSETS) if port_offset is None else port_offset, strict
     )
     _prepare_state_dir(stage)
-    cli.echo(f"# The demo's cluster is created in {state_dir} and is removed at the end.")
+    cli.inform(f"# The demo's cluster is created in {state_dir} and is removed at the end.")
     if stage.port_offset:
-        cli.echo(f"# The default ports are in use: the demo's ports are shifted by {stage.port_offset}.")
+        cli.inform(f"# The default ports are in use: the demo's ports are shifted by {stage.port_offset}.")
     cli.echo(f"$ export KNARR_STATE_DIR={state_dir}")
     with inside(stage.layout, "ctl demo"):  # the steps connect to the addresses of pods
         try:
@@ -87,7 +87,7 @@ def _run_with_containers(state_dir: Path, port_offset: int | None, strict: bool,
             state_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
             (state_dir / "demo").touch()
             summary = _run_steps(stage, demo_steps(before))
-            cli.echo(f"\n{summary}.")
+            cli.inform(f"\n{summary}.")
         finally:
             _clean_up(stage, keep)
 
@@ -100,7 +100,7 @@ def _prepare_state_dir(stage: DemoRun) -> None:
         raise CtlError(
             f"{stage.state_dir} is in use and does not belong to a demo: specify an empty directory with --state-dir"
         )
-    cli.echo(f"# An earlier demo was interrupted: removing what it left in {stage.state_dir}.")
+    cli.inform(f"# An earlier demo was interrupted: removing what it left in {stage.state_dir}.")
     _down(stage)
 
 
@@ -113,7 +113,7 @@ def _run_steps(stage: DemoRun, steps: Sequence[Step]) -> str:
 
 
 def _run_step(stage: DemoRun, number: int, total: int, step: Step) -> None:
-    cli.echo(f"\n=== Step {number} of {total}: {step.title} ===")
+    cli.inform(f"\n=== Step {number} of {total}: {step.title} ===")
     started = time.monotonic()
     try:
         step.act(stage)
@@ -124,7 +124,7 @@ def _run_step(stage: DemoRun, number: int, total: int, step: Step) -> None:
         finally:  # the cause comes last, because the diagnostics fill several screens
             cli.echo(f"\nFAILED: step {number} of {total} ({step.title}): {err}", err=True)
         raise Failure(1) from err
-    cli.echo(f"# step {number} ok ({time.monotonic() - started:.1f} s)")
+    cli.inform(f"# step {number} ok ({time.monotonic() - started:.1f} s)")
 
 
 def _print_diagnostics(stage: DemoRun) -> None:
@@ -145,7 +145,7 @@ def _clean_up(stage: DemoRun, keep: bool) -> None:
         _down(stage)
     else:
         subprocess.run(stage.argv("down"), env=stage.environment, stdout=subprocess.DEVNULL, check=False)
-        cli.echo(f"# kept: {stage.state_dir}")
+        cli.inform(f"# kept: {stage.state_dir}")
 
 
 def _down(stage: DemoRun) -> None:

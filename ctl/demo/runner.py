@@ -106,7 +106,7 @@ class DemoRun:
 
     def print_comment(self, text: str) -> None:
         """Print a comment between commands."""
-        cli.echo(f"# {text}")
+        cli.inform(f"# {text}")
 
     def until(self, what: str, check: Callable[[], T | None], deadline_s: float = 60.0) -> T:
         """Call ``check`` until it returns something other than None. Raises StepFailed after the deadline.

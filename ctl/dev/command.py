@@ -116,7 +116,9 @@ def dev(
     ),
     yes: bool = cli.option("-y", "--yes", help="With --reset, do not ask for confirmation."),
     ask: bool = cli.option("--ask", help="Forget your answers for this directory, and ask the questions again."),
-    verbose: bool = cli.option("--verbose", help="Show the output of all builds, and each object that is applied."),
+    verbose: bool = cli.option(
+        "--verbose", help="Show how the cluster starts, the output of all builds, and each object that is applied."
+    ),
     dry_run: bool = cli.option(
         "--dry-run", help="Print what would be built, deployed, watched and forwarded, and why."
     ),
@@ -203,7 +205,7 @@ def _run(context: Context, flags: Flags) -> None:
         interview.remember(are_builds_ready=False)
         return
     if not flags.down and flags.exec_service is None and flags.reset is None:
-        _prepare(context, interview)
+        _prepare(context, interview, flags.verbose)
     _require_local_cluster(context)
     # SIGTERM needs the same cleanup as Ctrl-C. The dashboard's key q sends it too.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -248,7 +250,7 @@ def _run_action(context: Context, flags: Flags, interview: Interview, objects: O
             _develop(context, flags, interview, objects)
 
 
-def _prepare(context: Context, interview: Interview) -> None:
+def _prepare(context: Context, interview: Interview, is_verbose: bool) -> None:
     """Ask the setup questions, and then start the cluster if necessary.
 
     This order avoids starting a cluster for a project that cannot run. A project with custom resources starts the
@@ -262,13 +264,13 @@ def _prepare(context: Context, interview: Interview) -> None:
         if all(need.key.kind != API for need in find_needs(plan, {})):
             return
         if needs_start(context):
-            start_cluster(context)
+            start_cluster(context, is_verbose)
         with KindDiscovery(context):
             report_apis(plan)
 
     interview.complete(is_final=is_stopped, check_plan=check_apis)
     if is_stopped and needs_start(context):
-        start_cluster(context)
+        start_cluster(context, is_verbose)
 
 
 def _develop(context: Context, flags: Flags, interview: Interview, objects: Objects) -> None:

@@ -7,8 +7,8 @@ import tty
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 
+from knarr.ctl.lib.console.messages import format_message
 from knarr.ctl.lib.errors import fail
-from knarr.ctl.lib.sanitize import printable
 from knarr.ctl.projects.progress import report_progress
 
 
@@ -49,7 +49,7 @@ def confirm(prompt: str, default: bool) -> bool:
 def enter(prompt: str, is_secret: bool = False) -> str:
     """Prompt for a line of input, and return it. Raises CtlError at end of file."""
     with _without_echo() if is_secret else nullcontext():
-        sys.stderr.write(f"{printable(prompt)} ")
+        sys.stderr.write(format_message(f"{prompt} ", sys.stderr))
         sys.stderr.flush()
         line = sys.stdin.readline()
     if not line:

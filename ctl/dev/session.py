@@ -26,9 +26,10 @@ from knarr.ctl.dev.targets.origin import Origin, image_owner
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.target import PodTarget
 from knarr.ctl.dev.targets.target import Target
+from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose.project import Project
-from knarr.ctl.projects.progress import details_hidden, report_progress, warn
+from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.loop import Loop
 from knarr.rpc.blocking_client import run_blocking
 

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from knarr.ctl.envtest.assets import is_ours
+from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.parser import BOOLEANS
 from knarr.installation.release import KUBERNETES_MINOR, release
 from knarr.linux.architecture import architecture
@@ -62,7 +63,7 @@ def _matches(selector: str) -> bool:
 
 
 def _warn(text: str) -> None:
-    print(f"warning: {text}", file=sys.stderr)
+    cli.echo(f"warning: {text}", err=True)
 
 
 def _use(directory: str, args: argparse.Namespace, platform: str) -> str:

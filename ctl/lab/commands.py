@@ -73,9 +73,9 @@ def up(
     with lab.starting(), unfinished.recorded(lab.directory, unfinished.LAB_UP):
         started = lab.start_machines(machines)
         if planes:
-            bootstrap.form(lab, planes, cli.echo)
-    cli.echo(f"{count(len(lab.machines()), 'machine')}, {len(started)} started now, on {lab.network}")
-    cli.echo("'ctl lab run a' opens a shell on the first one, 'ctl lab down' removes them all")
+            bootstrap.form(lab, planes, cli.inform)
+    cli.inform(f"{count(len(lab.machines()), 'machine')}, {len(started)} started now, on {lab.network}")
+    cli.inform("'ctl lab run a' opens a shell on the first one, 'ctl lab down' removes them all")
 
 
 @cli.command()
@@ -86,11 +86,11 @@ def down(lab: Lab) -> None:
     """Remove all machines, with everything on them."""
     if not lab.exists:
         lab.remove()  # what an interrupted command has left
-        return cli.echo("there is no lab")
+        return cli.inform("there is no lab")
     machines = count(len(lab.machines()), "machine")
     with unfinished.recorded(lab.directory, unfinished.LAB_DOWN):
         lab.remove()
-    cli.echo(f"removed {machines} and all their data")
+    cli.inform(f"removed {machines} and all their data")
 
 
 @cli.command("list")
@@ -133,14 +133,14 @@ def cut(
     ),
 ) -> None:
     """Cut the link between a machine and others, by default all others. Packets are dropped silently."""
-    cli.echo(lab.cut(name, *others, one_way=one_way))
+    cli.inform(lab.cut(name, *others, one_way=one_way))
 
 
 @cli.command()
 @with_lab
 def heal(lab: Lab, names: Sequence[str] = cli.argument(nargs=-1, metavar="[MACHINE [OTHER...]]")) -> None:
     """Remove all cuts, those of one machine, or those between it and others."""
-    cli.echo(lab.heal(*names))
+    cli.inform(lab.heal(*names))
 
 
 def _per_machine_command(name: str, text: str, act: Callable[[Lab, str], str]) -> cli.Command:
@@ -151,7 +151,7 @@ def _per_machine_command(name: str, text: str, act: Callable[[Lab, str], str]) -
         for machine_name in names:
             lab.status_of(machine_name)  # validate all names before changing anything
         for machine_name in names:
-            cli.echo(act(lab, machine_name))
+            cli.inform(act(lab, machine_name))
 
     command.__doc__ = text
     return cli.Command(command, name)
@@ -203,7 +203,7 @@ async def _forward_ui(machine: Machine, address: str) -> None:
     port = urlsplit(address).port or 0
     async with forward_port(machine, port) as server:
         cli.echo(address.replace(f":{port}/", f":{server.sockets[0].getsockname()[1]}/"))
-        cli.echo("Open the link within a minute; it works only once. Press Ctrl-C to stop.")
+        cli.inform("Open the link within a minute; it works only once. Press Ctrl-C to stop.")
         await asyncio.Event().wait()  # since Python 3.12, serve_forever would wait for the browser after Ctrl-C
 
 

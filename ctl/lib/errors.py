@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import sys
 
-from knarr.ctl.lib.sanitize import printable
+from knarr.ctl.lib.console.messages import format_message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -216,7 +216,7 @@ def _from_system(err: BaseException) -> str | None:
 
 def _print_error(text: str) -> int:
     if text:
-        print(printable(text), file=sys.stderr)
+        print(format_message(text, sys.stderr), file=sys.stderr)
     return 1
 
 

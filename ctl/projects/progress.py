@@ -1,36 +1,29 @@
 """Progress messages and warnings of the commands that work on a user's project."""
 
 import sys
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import cache
 
+from knarr.ctl.lib.console.details import shows_details
+from knarr.ctl.lib.console.messages import format_message
 from knarr.ctl.lib.sanitize import printable
-
-_hides_details = threading.Event()
 
 
 def report_progress(text: str) -> None:
-    """Report progress on stderr. A single write keeps the lines of different threads from interleaving."""
+    """Print a message on stderr, wrapped to fit a terminal."""
+    report_output(format_message(text, sys.stderr))
+
+
+def report_output(text: str) -> None:
+    """Print a table or another program's output on stderr, without wrapping it."""
+    # A single write keeps the lines of different threads from interleaving.
     sys.stderr.write(f"{printable(text)}\n")
     sys.stderr.flush()
 
 
 def report_detail(text: str) -> None:
     """Print a routine progress message, unless such messages are currently hidden."""
-    if not _hides_details.is_set():
+    if shows_details():
         report_progress(text)
-
-
-@contextmanager
-def details_hidden() -> Iterator[None]:
-    """Suppress routine progress messages within the context."""
-    _hides_details.set()
-    try:
-        yield
-    finally:
-        _hides_details.clear()
 
 
 @cache

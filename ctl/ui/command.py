@@ -99,12 +99,12 @@ def _show_link(
     link = link_of(response)
     cli.echo(link)
     if own_response and (_open_in_windows(link) if "WSL_DISTRO_NAME" in os.environ else _open(link_of(own_response))):
-        cli.echo("Opened in your browser. For another browser, run this command again.")
+        cli.inform("Opened in your browser. For another browser, run this command again.")
     else:
-        cli.echo("Open the link within a minute; it works only once.")
+        cli.inform("Open the link within a minute; it works only once.")
     # Lima's shell uses SSH too, but needs no tunnel.
     if is_local and "SSH_CONNECTION" in os.environ and not is_localhost_exported():
-        cli.echo(f"From another host, first run there: {tunnel}")
+        cli.inform(f"From another host, first run there: {tunnel}")
 
 
 def engine_proof(layout: Layout, secret: str) -> str:

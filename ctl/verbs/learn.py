@@ -93,11 +93,11 @@ async def check(context: Context, client: Client, lesson: str = cli.argument(typ
     """
     try:
         async for holds, requirement in TASKS[lesson](client, context.current_namespace()):
-            cli.echo(f"{'ok:     ' if holds else 'not yet:'} {requirement}")
+            cli.inform(f"{'ok:     ' if holds else 'not yet:'} {requirement}")
             if not holds:
                 raise Failure(1)
     except errors.NotFound as err:
-        cli.echo(f"not yet: {err.message}")
+        cli.inform(f"not yet: {err.message}")
         raise Failure(1) from err
     cli.echo(f"The task of lesson {lesson} is solved.")
 

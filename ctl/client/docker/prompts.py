@@ -30,7 +30,7 @@ def parse_time(text: str) -> str:
 
 def confirm(warning: str) -> bool:
     """Ask the user to confirm a warning. The default is no."""
-    cli.echo(f"WARNING! {warning}\nAre you sure you want to continue? [y/N] ", nl=False)
+    cli.inform(f"WARNING! {warning}\nAre you sure you want to continue? [y/N] ", nl=False)
     try:
         return input().strip().lower() in ("y", "yes")
     except EOFError:

@@ -10,6 +10,7 @@ from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.images.credentials import find_login
 from knarr.ctl.lib.console.progress import Transfer
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import JsonMessage
@@ -40,7 +41,7 @@ def _auth_headers(image: str) -> dict[str, str]:
     try:
         login = find_login(image)
     except CtlError as err:
-        print(f"warning: {err}", file=sys.stderr)
+        cli.echo(f"warning: {err}", err=True)
         return {}
     if login is None:
         return {}

@@ -7,7 +7,6 @@ containers-auth.json(5) for podman's files, in which a login may be for a part o
 from __future__ import annotations
 
 import os
-import sys
 from types import SimpleNamespace
 
 from knarr.containers.image_names import (
@@ -19,6 +18,7 @@ from knarr.containers.image_names import (
     repository_of,
 )
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli
 from knarr.storage.user_files import read_repeatably
 
 TYPE_CHECKING = False
@@ -262,12 +262,11 @@ def query_helper(helper: str, registry: str) -> Login | None:
 
 def warn_once(text: str) -> None:
     """Print a warning, unless this process has already printed the same text."""
-    from knarr.ctl.lib.sanitize import printable
     from knarr.formats.redaction import redact
 
     if text not in _warned:
         _warned.add(text)
-        print(f"warning: {printable(redact(text))}", file=sys.stderr)
+        cli.echo(f"warning: {redact(text)}", err=True)
 
 
 def run_helper(helper: str, verb: str, text: str) -> tuple[int, bytes]:

@@ -17,8 +17,9 @@ from knarr.ctl.dev.display.web_status import WebStatus, to_document
 from knarr.ctl.dev.targets.remedies import advise_on_build
 from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.dev.targets.target import Target
+from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.projects.names import object_name
-from knarr.ctl.projects.progress import details_hidden, report_progress, warn
+from knarr.ctl.projects.progress import report_output, report_progress, warn
 from knarr.ctl.projects.watch.builder import Build
 from knarr.ctl.projects.watch.loop import Loop
 
@@ -171,7 +172,7 @@ class Dashboard:
         elif key == "l":
             self._logs.is_muted = not self._logs.is_muted
         elif key == "s":
-            report_progress(table(self._statuses, time.time()))
+            report_output(table(self._statuses, time.time()))
         elif key in "?h":
             report_progress(KEYS)
         elif key == "q":

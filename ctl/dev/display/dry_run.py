@@ -3,7 +3,6 @@
 import io
 import json
 import shlex
-import sys
 from collections.abc import Iterator
 from contextlib import redirect_stderr
 from os.path import relpath
@@ -28,7 +27,6 @@ from knarr.ctl.dev.project.custom_kinds import any_custom_kind
 from knarr.ctl.dev.project.startup import settle_files
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.sanitize import printable
 from knarr.ctl.projects.watch.rules import ALL_FILES
 
 # The templates of ``_lines``.
@@ -55,13 +53,12 @@ def print_plan(selection: Selection, namespace: str, is_explicit: bool, run_on: 
         with redirect_stderr(messages), any_custom_kind():
             plan = _describe_plan(selection, release, required_namespace, run_on)
     finally:
-        sys.stderr.write(messages.getvalue())
+        cli.echo(messages.getvalue(), nl=False, err=True)
     plan["messages"] = messages.getvalue().splitlines()
     if as_json:
         cli.echo(json.dumps(plan, indent=2))
     else:
-        text = "\n".join(_format_plan(plan))
-        cli.echo(printable(text))
+        cli.inform("\n".join(_format_plan(plan)))
 
 
 def _describe_plan(selection: Selection, release: Release, namespace: str | None, run_on: str) -> dict[str, Any]:

@@ -34,6 +34,13 @@ def is_interactive() -> bool:
     return False
 
 
+class _ScreenWriter(LineWriter):
+    """Replaces stderr, and keeps its file descriptor so that messages are still wrapped to the terminal's width."""
+
+    def fileno(self) -> int:
+        return 2
+
+
 class Screen:
     """A terminal with a status area at the bottom. The methods may be called from any thread."""
 
@@ -76,7 +83,7 @@ class Screen:
             tty.setcbreak(0)
             previous_handler = signal.signal(signal.SIGCONT, self._resume)
             stack.callback(signal.signal, signal.SIGCONT, previous_handler)
-            stack.enter_context(redirect_stderr(LineWriter(self._write_text)))
+            stack.enter_context(redirect_stderr(_ScreenWriter(self._write_text)))
             stack.callback(self.show, ())
             threading.Thread(target=_read_keys, args=(on_key,), name="keys", daemon=True).start()
             yield

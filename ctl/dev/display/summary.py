@@ -11,6 +11,8 @@ from knarr.ctl.lib.printing.table import render
 from knarr.ctl.projects.watch.builder import Build
 
 ERROR_LINES = 3
+LONG_BUILD_S = 2
+"""How long a build must run before its progress replaces the service's URLs."""
 _BUILD_PREFIX = re.compile(r'(?<=^error: )(service "[^"]*": )?(/[^:]*/(?=[^/:]+:\d)|/\S*/)?')
 """Matches the service and the Dockerfile's directory, which would push the cause of a build error out of sight."""
 
@@ -40,7 +42,7 @@ def _separate_lines(statuses: Sequence[ServiceStatus], columns: int, spare: int)
         # The project's error has its own lines.
         cause = re.sub(r"(?<=^not deployed): .*", "", _cause(status))
         if not cause:
-            row += _whole_urls(status.urls, columns - len(row))
+            row += _build_progress(status.build) or _whole_urls(status.urls, columns - len(row))
             rows.append(row.rstrip())
             continue
         wrapped = _wrap(row + cause, columns, min(ERROR_LINES, spare + 1))
@@ -78,6 +80,8 @@ def _shared_lines(statuses: Sequence[ServiceStatus], columns: int) -> list[str]:
     rows: list[str] = []
     for number, status in enumerate(statuses, 1):
         details = status.url if status.is_settled else f"({status.state})"
+        if status.build.elapsed_s >= LONG_BUILD_S:
+            details = f"({status.state} {_format_elapsed(status.build.elapsed_s)})"
         text = f"{number} {status.name} {details}".rstrip()
         if rows and len(rows[-1] + separator + text) <= columns:
             rows[-1] += separator + text
@@ -91,7 +95,7 @@ def table(statuses: Sequence[ServiceStatus], now: float) -> str:
     rows = []
     for number, status in enumerate(statuses, 1):
         last_build = _last_build(status.build, now)
-        details = _cause(status) or " ".join(status.urls)
+        details = _cause(status) or _build_progress(status.build) or " ".join(status.urls)
         rows.append([str(number), status.name, status.state, last_build, details])
     headers = ["KEY", "SERVICE", "STATE", "LAST BUILD", "URL OR PROBLEM"]
     return render(headers, rows).rstrip("\n")
@@ -104,6 +108,17 @@ def _cause(status: ServiceStatus) -> str:
     lines = status.error.splitlines()
     line = find_error_line(lines) or lines[-1]
     return _BUILD_PREFIX.sub("", line)
+
+
+def _build_progress(build: Build) -> str:
+    """Return the elapsed time and the step of a long build, or an empty string if no such build is running."""
+    if build.elapsed_s < LONG_BUILD_S:
+        return ""
+    return " ".join([_format_elapsed(build.elapsed_s), *build.step.split()])
+
+
+def _format_elapsed(seconds: int) -> str:
+    return f"{seconds}s" if seconds < 60 else f"{seconds // 60}m{seconds % 60:02}s"
 
 
 def _last_build(build: Build, now: float) -> str:

@@ -34,7 +34,7 @@ def needs_start(context: Context) -> bool:
     return False
 
 
-def start_cluster(context: Context) -> None:
+def start_cluster(context: Context, is_verbose: bool) -> None:
     """Start the cluster by running ``ctl up``. Raises CtlError.
 
     A subprocess is needed because a rootless ``ctl up`` enters other Linux namespaces.
@@ -42,6 +42,8 @@ def start_cluster(context: Context) -> None:
     report_progress("No cluster is running, so 'ctl up' starts it. 'ctl down' stops it again.")
     flags = [f"--state-dir={context.layout.state_dir}"] if context.state_dir else []
     argv = [sys.executable, "-P", "-m", "knarr.ctl", *flags, "up"]
+    if os.isatty(2) and not is_verbose:
+        argv.append("--quiet")
     result = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=2, check=False)
     if result.returncode:
         fail("the cluster did not start: 'ctl doctor' checks this host")

@@ -10,8 +10,9 @@ from knarr.ctl.dev.reset.pods import RESETTABLE, PodService
 from knarr.ctl.dev.targets.existing import find_engine, find_project
 from knarr.ctl.dev.targets.origin import Origin
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.lib.errors import fail
-from knarr.ctl.projects.progress import details_hidden, report_progress
+from knarr.ctl.projects.progress import report_progress
 from knarr.rpc.blocking_client import run_blocking
 
 

@@ -203,6 +203,6 @@ def _with_build(status: ServiceStatus, builds: Mapping[str, Build], delays: Mapp
     return status
 
 
-def _rank_build(build: Build) -> tuple[bool, bool, float]:
-    """Return a sort key that ranks running builds highest, then failed builds, and then the most recent."""
-    return build.is_running, bool(build.error), build.finished_at
+def _rank_build(build: Build) -> tuple[bool, int, bool, float]:
+    """Return a sort key that ranks the longest running build highest, then failed builds, and then the most recent."""
+    return build.is_running, build.elapsed_s, bool(build.error), build.finished_at

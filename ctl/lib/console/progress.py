@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 
+from knarr.ctl.lib.console.messages import format_message
 from knarr.ctl.lib.sanitize import printable
 
 TYPE_CHECKING = False
@@ -107,7 +108,7 @@ class Steps:
             case "failed":
                 self._print_for_step(progress, f" ---> Failed: {progress.text}")
             case "warning":
-                self._print(f"warning: {progress.text}")
+                self._print(format_message(f"warning: {progress.text}", self._out))
             case "ended":
                 pass
             case _ if progress.text:

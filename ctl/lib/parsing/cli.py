@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import sys
 
+from knarr.ctl.lib.console.messages import format_message
 from knarr.ctl.lib.sanitize import printable
 
 TYPE_CHECKING = False
@@ -264,6 +265,17 @@ def load(location: str) -> Any:
 
 
 def echo(text: str | int = "", nl: bool = True, err: bool = False, raw: bool = False) -> None:
-    """Print text and flush it immediately. Control characters are escaped unless ``raw`` is set."""
-    output = str(text) if raw else printable(str(text))
+    """Print text and flush it immediately.
+
+    Unless ``raw`` is set, control characters are escaped, and text for stderr is wrapped to fit a terminal. Text for
+    stdout is not wrapped, because it may be a table or a document.
+    """
+    output = str(text)
+    if not raw:
+        output = format_message(output, sys.stderr) if err else printable(output)
     print(output, end="\n" if nl else "", file=sys.stderr if err else sys.stdout, flush=True)
+
+
+def inform(text: str, nl: bool = True) -> None:
+    """Print a message for the user on stdout, wrapped to fit a terminal."""
+    echo(format_message(text, sys.stdout), nl=nl, raw=True)

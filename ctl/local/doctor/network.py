@@ -122,8 +122,14 @@ def port_forwarding(facts: Facts) -> Iterator[Finding]:
             yield note(f"the cluster's {port['cluster']} is published on {port['machine']}", remedy)
     if program := facts.forwarded["program"]:
         yield ok(f"{program} carries outgoing traffic")
+    elif facts.uplink_programs:
+        names = " and ".join(facts.uplink_programs)
+        yield note(
+            f"knarr itself carries outgoing traffic, TCP and UDP only, although this host has {names}",
+            f"for ping, fix the failure that {facts.logs / 'outside.log'} shows, if any, and restart the cluster",
+        )
     else:
-        remedy = f"for ping, ask an administrator to install passt or slirp4netns; see {facts.logs / 'outside.log'}"
+        remedy = "for ping, ask an administrator to install passt or slirp4netns"
         yield note("knarr itself carries outgoing traffic, TCP and UDP only", remedy)
 
 

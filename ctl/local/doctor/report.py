@@ -33,6 +33,23 @@ def as_text(results: Sequence[Result]) -> str:
     return table + "".join(["\nWhat to do:\n", *lines] if lines else []) + f"\n{verdict(results)}"
 
 
+def as_list(results: Sequence[Result], is_verbose: bool) -> str:
+    """Format the findings for a terminal, each with its fix. The worst come last, where they do not scroll away.
+
+    Unless ``is_verbose`` is set, only problems and notes that have a fix are listed.
+    """
+    shown = [item for item in results if is_verbose or item.finding.remedy or item.finding.level >= Level.WARNING]
+    lines = []
+    for check, finding in sorted(shown, key=lambda result: result.finding.level):
+        lines.append(f"{finding.level!s}: {check}: {finding.text}")
+        if finding.remedy:
+            lines += [f"  What to do: {finding.remedy}", ""]
+    lines.append(verdict(results))
+    if len(shown) < len(results):
+        lines.append(f"To see all {len(results)} results, add --verbose.")
+    return "\n".join(lines)
+
+
 def verdict(results: Sequence[Result]) -> str:
     """Return one sentence that says whether the host is ready, with the numbers of errors and warnings."""
     errors, warnings = (

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from knarr.concurrency.tasks import TaskGroup, race, shielded
+from knarr.ctl.lib.console.details import shows_details
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.host import docker_socket, health, processes, supervisor_client
 from knarr.ctl.local.host.ports import check_available
@@ -196,7 +197,8 @@ async def _bring_up(
     if start is not None:
         running = await start(component)
         await _wait_healthy_or_exited(running, layout, log, since)
-        report(f"{component.name} is up (pid {running.process.pid})")
+        if shows_details():
+            report(f"{component.name} is up (pid {running.process.pid})")
     else:
         await _wait_healthy(component, layout, log, since)
     ready[component.name].set()

@@ -7,6 +7,7 @@ import sys
 
 from knarr.concurrency.tasks import expected_errors
 from knarr.ctl.lib.errors import Failure
+from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes, supervisor_client
 from knarr.ctl.local.host.converge import converge, prepare
 from knarr.ctl.local.host.health import is_healthy
@@ -33,7 +34,7 @@ def ensure_runtime(layout: Layout) -> str:
         return _start_in_namespaces(layout)
     with inside(layout, ACTION), exclusive(layout):
         start_runtime(layout)
-    print(f"started the node runtime of {layout.state_dir} ('ctl down' stops it)", file=sys.stderr)
+    cli.echo(f"started the node runtime of {layout.state_dir} ('ctl down' stops it)", err=True)
     return layout.runtime_endpoint
 
 

@@ -7,6 +7,7 @@ because the running build may have missed a change.
 Each build thread records its results only in its own ``_Job``.
 """
 
+import re
 import tempfile
 import threading
 import time
@@ -22,7 +23,7 @@ from knarr.ctl.lib.errors import explain
 from knarr.ctl.projects.compose.build import build
 from knarr.ctl.projects.compose.build_order import bases_of, full_name, in_build_order, sharing_build, with_dependents
 from knarr.ctl.projects.compose.project import Project
-from knarr.ctl.projects.progress import report_progress, warn
+from knarr.ctl.projects.progress import report_output, report_progress, warn
 from knarr.ctl.projects.watch.extension import Extension
 from knarr.ctl.projects.watch.images import Image, Images, draft_name
 
@@ -31,6 +32,8 @@ PARALLEL_MAX = 4
 LOG_LINES = 400
 OUTPUT_LINES = 40
 """The number of output lines to show for a failed build when build output is otherwise hidden."""
+_STEP = re.compile(r"Step (\S+) : (.*)")
+"""Matches the line with which the output of a Dockerfile's instruction starts."""
 
 
 @dataclass(frozen=True)
@@ -45,6 +48,10 @@ class Build:
     seconds: float = 0
     error: str = ""
     log: str = ""
+    elapsed_s: int = 0
+    """How long the running build has taken so far."""
+    step: str = ""
+    """The instruction that the running build started last. Builders such as Jib have their last output line here."""
 
 
 @dataclass
@@ -56,6 +63,7 @@ class _Job:
     services: list[str]
     started_at: float = field(default_factory=time.monotonic)
     lines: deque[str] = field(default_factory=lambda: deque(maxlen=LOG_LINES))
+    step: str = ""
     error: Exception | None = None
     is_done: bool = False
 
@@ -108,10 +116,15 @@ class Builder:
 
     def builds(self) -> dict[str, Build]:
         """Return each service's build status. A queued build counts as running unless it is blocked."""
-        logs = {name: "\n".join(job.lines.copy()) for job in self._jobs for name in job.services}
         builds = {name: self._finished.get(name, Build()) for name in (*self._finished, *self.outdated)}
         for name in self.in_progress:
-            builds[name] = replace(builds[name], is_running=True, error="", log=logs.get(name, ""))
+            builds[name] = replace(builds[name], is_running=True, error="", log="")
+        for job in self._jobs:
+            lines = job.lines.copy()
+            step = job.step or (lines[-1] if lines else "")
+            elapsed_s = int(time.monotonic() - job.started_at)
+            for name in job.services:
+                builds[name] = replace(builds[name], log="\n".join(lines), step=step, elapsed_s=elapsed_s)
         return builds
 
     def reset(self, project: Project, builds_all: bool) -> None:
@@ -175,12 +188,15 @@ class Builder:
 
     def _report(self, job: _Job, error: str) -> None:
         log = "\n".join([*job.lines, error]).rstrip()
-        ending = "\n".join([*[*job.lines][-OUTPUT_LINES:], error])
+        last_lines = [*job.lines][-OUTPUT_LINES:]
+        ending = "\n".join([*last_lines, error])
         result = Build(False, time.time(), time.monotonic() - job.started_at, ending if error else "", log)
         self._finished |= dict.fromkeys(job.services, result)
         if error:
             outcome = f"The build of {job.name} has failed. Waiting for a change to try again."
-            report_progress(f"{ending if self._is_quiet else error}\n{outcome}")
+            if self._is_quiet and last_lines:
+                report_output("\n".join(last_lines))
+            report_progress(f"{error}\n{outcome}")
 
     def _run(self, job: _Job, extension: Extension) -> None:
         image = job.project.image_of(job.name)
@@ -208,8 +224,10 @@ class Builder:
     def _log(self, job: _Job, text: str) -> None:
         for line in text.split("\n"):
             job.lines.append(line)
+            if step := _STEP.fullmatch(line):
+                job.step = f"step {step[1]}: {step[2]}"
             if not self._is_quiet:
-                report_progress(f"[{job.name}] {line}")
+                report_output(f"[{job.name}] {line}")
             elif line.startswith("warning: ") and self._warned.setdefault(line, job.name) == job.name:
                 warn(f"{job.name}: {line.removeprefix('warning: ')}")
 

@@ -79,20 +79,20 @@ class UndoPlan:
     def print_changes(self) -> None:
         """Print the changes that the plan would make."""
         if self.kept_because:
-            return cli.echo(f"{self.title}: keep it, because {self.kept_because}")
+            return cli.inform(f"{self.title}: keep it, because {self.kept_because}")
         if self.current is None and self.desired is None:
-            return cli.echo(f"{self.title}: nothing to undo, since it was deleted later")
+            return cli.inform(f"{self.title}: nothing to undo, since it was deleted later")
         if self.desired is None:
-            return cli.echo(f"{self.title}: delete it, since the change created it")
+            return cli.inform(f"{self.title}: delete it, since the change created it")
         if self.current is None:
-            cli.echo(f"{self.title}: create it again, as it was when it was deleted")
+            cli.inform(f"{self.title}: create it again, as it was when it was deleted")
             if self.desired.DESCRIPTOR.name == "Namespace":
-                cli.echo("  It will be empty: 'ctl get all -n NAME --at TIME -o yaml' prints what was in it.")
+                cli.inform("  It will be empty: 'ctl get all -n NAME --at TIME -o yaml' prints what was in it.")
             if isinstance(self.desired, PersistentVolumeClaim):
-                cli.echo("  This does not restore the data of its volume.")
+                cli.inform("  This does not restore the data of its volume.")
             return None
         for text in changes(self.current, self.desired):
-            cli.echo(f"{self.title}: {text}")
+            cli.inform(f"{self.title}: {text}")
 
 
 @cluster_command()
@@ -132,7 +132,7 @@ async def revert(context: Context, client: Client, words: Sequence[str], yes: bo
         plans = await _cancel_unsafe_deletions(client, plans)  # objects may have been added while it waited
     for (ref, _), plan in zip(targets, plans, strict=True):
         executed = await _execute(client, ref, plan)
-        cli.echo(f"{plan.title} {executed.outcome}")
+        cli.inform(f"{plan.title} {executed.outcome}")
 
 
 async def _cancel_unsafe_deletions(client: Client, plans: Sequence[UndoPlan]) -> list[UndoPlan]:
@@ -163,7 +163,7 @@ async def _check(context: Context, client: Client, plan: UndoPlan) -> None:
 
 
 def _confirm() -> bool:
-    cli.echo("Undo this? [y/N] ", nl=False)
+    cli.inform("Undo this? [y/N] ", nl=False)
     try:
         return input().strip().lower() in ("y", "yes")
     except EOFError:

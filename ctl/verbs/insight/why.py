@@ -1,5 +1,6 @@
 """``ctl why``: explains the state of an object, or why a request is denied."""
 
+import sys
 import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -17,6 +18,7 @@ from knarr.ctl.client.objects.discovery import KindDiscovery, discover_gateway_a
 from knarr.ctl.client.objects.explanations import explain_object
 from knarr.ctl.client.objects.pods import WORKLOADS, resolve_object
 from knarr.ctl.client.objects.resources import full_name, parse_requests
+from knarr.ctl.lib.console.messages import columns_of
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.verbs.insight.history import reference, url_line
@@ -115,9 +117,11 @@ def _print(
         from google.protobuf.json_format import MessageToDict
 
         return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
-    summary, *details = render(response, min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX), all_namespaces)
+    # In a terminal, the wrapping is left to cli.inform, which keeps commands and URLs whole.
+    width = sys.maxsize if columns_of(sys.stdout) else min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX)
+    summary, *details = render(response, width, all_namespaces)
     for line in (summary, *urls, *details):
-        cli.echo(line)
+        cli.inform(line)
 
 
 async def _resolve_target(context: Context, client: Client, words: Sequence[str], verb: str) -> pb.ObjectRef:

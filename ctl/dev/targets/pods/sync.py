@@ -8,7 +8,7 @@ from knarr.ctl.dev.targets.pods.pod_states import running_ids
 from knarr.ctl.dev.targets.pods.templates import Slot, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods
 from knarr.ctl.projects.compose.model import Hook
-from knarr.ctl.projects.progress import report_progress, warn
+from knarr.ctl.projects.progress import report_output, report_progress, warn
 from knarr.ctl.projects.watch.overlay import Entries, Overlay, archive, copied, removal_commands
 from knarr.ctl.projects.watch.rules import is_below
 from knarr.protos.k8s.core_v1_pb2 import Pod
@@ -118,7 +118,7 @@ class Syncer:
                 warn(f"{replica.slot.service}: in a pod, sync+exec ignores user and privileged")
             result = self._pods.execute(replica.pod, replica.slot.container, _command_of(hook))
             if result.output:
-                report_progress(result.output)
+                report_output(result.output)
             if result.exit_code:
                 report_progress(
                     f"Warning: the command of sync+exec exited with code {result.exit_code} "

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import socket
 from functools import cached_property
 from ipaddress import IPv4Network
@@ -53,6 +54,13 @@ class Network(Program):
         from knarr.ctl.local.host.port_conflicts import dead_redirects
 
         return dead_redirects(self.cluster) if self.layout.settings.exists() else []
+
+    @cached_property
+    def uplink_programs(self) -> list[str]:
+        """The installed programs that can carry a rootless cluster's outgoing traffic."""
+        from knarr.ctl.local.host.port_forwarder.gateway import PROGRAMS
+
+        return [name for name in PROGRAMS if shutil.which(name)]
 
     def forwarding_conflict(self, port: dict[str, str]) -> "Conflict":
         """Explain why the port forwarder cannot open ``port``, an entry from its status report."""

@@ -50,6 +50,7 @@ from knarr.concurrency.tasks import gather
 from knarr.containers import stop_plan
 from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
 from knarr.cri_runtime.linux.namespace import loopback_up, setns
+from knarr.ctl.lib.console.details import shows_details
 from knarr.ctl.lib.defaults import UNFINISHED, USER_VARIABLE, rootless_user
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes, stop_unit, systemd
@@ -433,6 +434,13 @@ def print_limitations(layout: Layout, emulates_ids: bool = True) -> None:
     if not layout.rootless.exists():
         return
     record = read_record(layout)
+    if not shows_details():
+        limitations = [] if record.ranges else ["all containers share one user ID"]
+        if not record.has_cgroup:
+            limitations.append("CPU limits are not enforced")
+        if limitations:
+            cli.echo(f"note: Without root, {' and '.join(limitations)}. 'ctl doctor' has the fix.", err=True)
+        return
     lines = ["This cluster runs without root, in its own network (docs/operate/rootless.md)."]
     lines.append(
         f"Load balancers are published on localhost. If this host reserves a port for root, it is shifted by {SHIFT}, "

@@ -35,7 +35,7 @@ from knarr.ctl.dev.targets.pods.tracker import PodContainer, Pods
 from knarr.ctl.dev.targets.status import ServiceStatus
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.inputs import Inputs, read_inputs
-from knarr.ctl.projects.progress import report_progress
+from knarr.ctl.projects.progress import report_output, report_progress
 from knarr.ctl.projects.watch.extension import Extension
 from knarr.ctl.projects.watch.files import Change
 from knarr.ctl.projects.watch.images import inspect_image
@@ -228,7 +228,7 @@ class SkaffoldSteps(Extension):
         if hook.directory:
             environment = self._environment(pipeline, hook.service)
             environment.update(variables)
-            self._hooks.run(hook, environment, report_progress, stdin)
+            self._hooks.run(hook, environment, report_output, stdin)
         else:
             self._run_in_containers(hook)
 
@@ -262,7 +262,7 @@ class SkaffoldSteps(Extension):
                 continue
             result = self._pods.execute(container.pod, container.name, hook.command)
             if result.output:
-                report_progress(result.output)
+                report_output(result.output)
             if result.exit_code:
                 fail(f"the hook {hook.phase} exited with code {result.exit_code} in pod {pod_name}")
 
