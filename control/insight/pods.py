@@ -9,7 +9,7 @@ from knarr.containers import interception
 from knarr.control.api import meta
 from knarr.control.api.formats import times
 from knarr.control.api.pods import crash_loops, resources
-from knarr.control.api.pods.waiting import start_failure
+from knarr.control.api.pods.waiting import CRASHED, start_failure
 from knarr.control.insight import (
     configuration,
     container_failures,
@@ -128,7 +128,7 @@ def _explain_not_running(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse 
         return build_response(pod, f"{_name(pod)} cannot start: {finding[0]}.", steps=finding[1])
     for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
         failure = start_failure(status.state.waiting)
-        if failure not in ("", "CrashLoopBackOff"):
+        if failure not in ("", *CRASHED):
             return why_stuck(pod, status.name, failure, status.state.waiting.message, cluster)
         if status.state.terminated.reason == "ContainerStatusUnknown":
             return _explain_missing_container(pod)

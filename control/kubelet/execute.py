@@ -72,7 +72,10 @@ class Executor:
         self._backoffs: Backoffs = {}
 
     async def execute(self, action: Action) -> None:
-        """Execute ``action``. Raises RuntimeCallError, ImagePullError, MountError, ConfigError, ApiError, OSError."""
+        """Execute ``action``.
+
+        Raises RuntimeCallError, ImagePullError, MountError, ConfigError, HookFailed, ApiError or OSError.
+        """
         match action:
             case RunSandbox():
                 await self._run_sandbox(action)
@@ -348,13 +351,15 @@ class Executor:
         return self._pod_dir() / f"post-start-{name}"
 
     async def _run_post_start(self, spec: core.Container, container_id: str) -> None:
-        """Run the postStart hook, and stop the container if the hook fails. The restart policy then applies."""
+        """Run the postStart hook. If it fails, stop the container and raise HookFailed."""
         try:
             await self._hook(spec.lifecycle.postStart, spec, container_id)
         except HookFailed as err:
             self.subject.event("Warning", "FailedPostStartHook", f"PostStartHook failed: {err}", spec.name)
             reason = f"Container {spec.name} failed its postStart hook"
             await self._stop(StopContainer(container_id, spec.name, grace_of(self._pod()), reason))
+            self._hook_marker(spec.name).unlink(missing_ok=True)
+            raise
 
     async def _run_pre_stop(self, spec: core.Container, action: StopContainer) -> int:
         """Run the preStop hook, and return the remaining grace period."""

@@ -15,7 +15,7 @@ from knarr.concurrency import progress
 from knarr.concurrency.backoff import Backoff
 from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.control.api import meta
-from knarr.control.api.pods.waiting import FAILED_MOUNT
+from knarr.control.api.pods.waiting import FAILED_MOUNT, POST_START_ERROR
 from knarr.control.client import errors
 from knarr.control.kubelet.cri import cgroups
 from knarr.control.kubelet.cri.images import ImagePullError
@@ -55,6 +55,7 @@ from knarr.control.kubelet.execute import Executor
 from knarr.control.kubelet.logs.paths import remove_logs
 from knarr.control.kubelet.logs.termination_message import termination_message
 from knarr.control.kubelet.pod_volumes import MountError, affects_volumes
+from knarr.control.kubelet.probing.hooks import HookFailed
 from knarr.control.kubelet.probing.probes import Prober
 from knarr.control.kubelet.resizing import sync_cpu_weight
 from knarr.control.kubelet.shared_state import PodState, Services
@@ -319,8 +320,9 @@ class PodWorker:
         self._prober.sync(pod, running, next(iter(self.subject.ips), "127.0.0.1"), tasks)
 
     def _earliest(self, wakes: list[float], now: float) -> float | None:
-        """Return the earliest wake-up time, including the times at which ErrImagePull turns into ImagePullBackOff."""
+        """Return the earliest wake-up time, including the times at which a reported error turns into a back-off."""
         shows = [f.at + IMAGE_BACKOFF_SHOWS_AFTER_S for f in self._failures.values() if f.reason == "ErrImagePull"]
+        shows += [f.retry_at for f in self._failures.values() if f.reason == POST_START_ERROR]
         return min([*wakes, *(at for at in shows if at > now)], default=None)
 
     # -- actions -------------------------------------------------------------------------------------------------
@@ -341,6 +343,8 @@ class PodWorker:
             self._fail(name, err.reason, err.message, err.retry_at)
         except MountError as err:
             self._fail(name, FAILED_MOUNT, str(err))
+        except HookFailed as err:
+            self._fail(name, POST_START_ERROR, str(err))
         except (ConfigError, ValueError, OverflowError) as err:  # ValueError: validation missed a bad field
             self.subject.event("Warning", "Failed", f"Error: {err}", name)
             self._fail(name, "CreateContainerConfigError", str(err))

@@ -9,6 +9,7 @@ This module is pure (it does no I/O).
 """
 
 from knarr.control.api.pods.restarts import should_restart
+from knarr.control.api.pods.waiting import CRASHED
 from knarr.protos.k8s import core_v1_pb2 as core
 
 STABLE_S = 10
@@ -27,7 +28,7 @@ SHUTDOWN_EXIT_CODES = (0, 137, 143, 255)
 def has_crashed(pod: core.Pod, status: core.ContainerStatus) -> bool:
     """Whether a container is down because it failed, or because it exited although it must keep running."""
     if not status.state.HasField("terminated"):
-        return status.state.waiting.reason == "CrashLoopBackOff"
+        return status.state.waiting.reason in CRASHED
     if status.state.terminated.exitCode != 0:
         return True
     return any(spec.name == status.name and should_restart(spec, pod.spec, 0) for spec in pod.spec.containers)

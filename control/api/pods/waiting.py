@@ -4,6 +4,10 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 FAILED_MOUNT = "FailedMount"
 """The event reason used when a volume cannot be set up."""
+POST_START_ERROR = "PostStartHookError"
+"""The waiting reason of a container that was just killed because its postStart hook failed."""
+CRASHED = ("CrashLoopBackOff", POST_START_ERROR)
+"""The waiting reasons of a container that has run, and will be restarted."""
 STARTING = ("", "ContainerCreating", "PodInitializing")
 
 

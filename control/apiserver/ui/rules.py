@@ -6,7 +6,7 @@ This module is pure (it does no I/O).
 import json
 
 from knarr.control.api.pods import crash_loops
-from knarr.control.api.pods.waiting import STARTING, start_failure
+from knarr.control.api.pods.waiting import CRASHED, STARTING, start_failure
 from knarr.protos.k8s import core_v1_pb2 as core
 
 NAME = "rules.js"
@@ -23,6 +23,7 @@ def render_module() -> str:
     }
     exports = {
         "START_FAILURES": start_failures,
+        "CRASHED": CRASHED,
         "STABLE_S": crash_loops.STABLE_S,
         "BACKOFF_RESET_S": crash_loops.BACKOFF_RESET_S,
         "EARLY_CRASH_S": crash_loops.EARLY_CRASH_S,

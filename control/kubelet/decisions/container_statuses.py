@@ -8,7 +8,7 @@ This module is pure (it does no I/O).
 from collections.abc import Iterable
 
 from knarr.control.api.pods.restarts import should_restart
-from knarr.control.api.pods.waiting import FAILED_MOUNT
+from knarr.control.api.pods.waiting import FAILED_MOUNT, POST_START_ERROR
 from knarr.control.kubelet.decisions.plan import Failure, ephemeral_specs, is_outdated
 from knarr.control.kubelet.decisions.restart import LOST_EXIT_CODE, is_backing_off, is_sidecar
 from knarr.control.kubelet.decisions.state import Container, PodRuntime, State
@@ -171,7 +171,10 @@ def _failure(observed: Observed, spec: core.Container) -> Failure | None:
     of_sandbox = observed.view.failures.get("")
     if of_sandbox is not None and of_sandbox.reason == FAILED_MOUNT:
         return of_sandbox
-    return observed.view.failures.get(spec.name)
+    failure = observed.view.failures.get(spec.name)
+    if failure is not None and failure.reason == POST_START_ERROR and observed.now >= failure.retry_at:
+        return None  # from now on, the container waits only for its crash-loop back-off
+    return failure
 
 
 def _state(observed: Observed, spec: core.Container, newest: Container) -> core.ContainerState:

@@ -263,6 +263,18 @@ async def test_a_post_start_hook_delays_its_container_and_the_next(
     assert (tmp_path / "in-order").exists()
 
 
+async def test_a_failed_post_start_hook_is_shown_in_the_status(plane: Any, manifest: Manifest) -> None:
+    container = {"lifecycle": {"postStart": {"exec": {"command": ["sh", "-c", "exit 7"]}}}}
+    await plane.client.create(manifest("hooked", FOREVER, container, terminationGracePeriodSeconds=1))
+
+    async def hook_errors() -> list[str]:
+        states = [status.state.waiting for status in (await plane.pod("hooked")).status.containerStatuses]
+        return [state.message for state in states if state.reason == "PostStartHookError"]
+
+    (message,) = await plane.until(hook_errors)
+    assert "exited with 7" in message
+
+
 async def test_a_pod_whose_host_port_is_taken_is_rejected(plane: Any, manifest: Manifest) -> None:
     port = {"ports": [{"containerPort": 80, "hostPort": 8093}]}
     await plane.client.create(manifest("first", FOREVER, port))

@@ -96,7 +96,7 @@ def _of_container(entry, is_looping):
     restarts = min(entry["restartCount"], 1) if is_looping else entry["restartCount"]
     if is_looping and state[0] == "terminated":
         state, last = ["crash loop"], state
-    elif state[:2] in (["waiting", "CrashLoopBackOff"], ["waiting", "RunContainerError"]):
+    elif state[0] == "waiting" and state[1] in ("CrashLoopBackOff", "RunContainerError", "PostStartHookError"):
         state = ["crash loop"]
     elif state[0] == "terminated":
         last = []  # Kubernetes removes the earlier instances of such a container at some time

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from knarr.control.api import meta
 from knarr.control.api.pods import crash_loops
-from knarr.control.api.pods.waiting import start_failure
+from knarr.control.api.pods.waiting import CRASHED, start_failure
 from knarr.ctl.dev.targets.status import STABLE_S
 from knarr.protos.k8s.core_v1_pb2 import ContainerPort, ContainerStatus, Pod
 
@@ -41,7 +41,7 @@ def is_crashing(pod: Pod) -> bool:
 def _may_crash(pod: Pod, status: ContainerStatus, now: float) -> bool:
     state = status.state
     if not status.restartCount or not state.HasField("running"):
-        return state.waiting.reason == "CrashLoopBackOff" or bool(state.terminated.exitCode)
+        return state.waiting.reason in CRASHED or bool(state.terminated.exitCode)
     if now - state.running.startedAt.seconds < STABLE_S:
         return True
     if has_probe(pod):

@@ -386,6 +386,8 @@ def test_a_failed_hook_is_the_cause_of_an_exit(explain: Explain) -> None:
     message = "PostStartHook failed: no such table"
     event = manifest("Event", "hook", involvedObject={"uid": "app"}, reason="FailedPostStartHook", message=message)
     assert explain("pods/app", app, event).summary.endswith("its postStart hook failed: no such table.")
+    app["status"]["containerStatuses"][0]["state"] = {"waiting": {"reason": "PostStartHookError"}}
+    assert explain("pods/app", app, event).summary.endswith("its postStart hook failed: no such table.")
 
 
 def test_services_that_the_caller_may_not_list_are_not_reported_missing(explain: Explain) -> None:

@@ -265,3 +265,13 @@ def test_a_program_that_cannot_start_is_a_crash_loop(
     view = View(failures={"main": Failure("RunContainerError", "no such program", now, now + 1)})
     (entry,) = pod_status(pod(), state(sandbox(), failed), view, now).containerStatuses
     assert (entry.state.waiting.reason, entry.lastState.terminated.reason) == ("CrashLoopBackOff", "StartError")
+
+
+@pytest.mark.parametrize(("elapsed_s", "reason"), [(0, "PostStartHookError"), (1, "CrashLoopBackOff")])
+def test_a_failed_post_start_hook_is_shown_before_the_back_off(
+    pod: Any, state: Any, sandbox: Any, container: Any, now: float, elapsed_s: int, reason: str
+) -> None:
+    killed = container("main", "exited", code=137, backoff_s=20.0)
+    view = View(failures={"main": Failure("PostStartHookError", "exited with 1", now, now + 1)})
+    (entry,) = pod_status(pod(), state(sandbox(), killed), view, now + elapsed_s).containerStatuses
+    assert (entry.state.waiting.reason, entry.lastState.terminated.exitCode) == (reason, 137)
