@@ -9,6 +9,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.verbs.common.rollout_status import REVISION, progress
 from knarr.ctl.verbs.workloads.rollout.common import revision_of
 from knarr.ctl.verbs.workloads.rollout.history import annotations_with, template_in
+from knarr.ctl.verbs.workloads.rollout.status import progress_of_revision
 
 
 @pytest.fixture
@@ -130,3 +131,12 @@ def test_a_rollback_restores_the_annotations_of_the_revision(manifest: Callable[
 def test_a_rollout_within_its_deadline_has_not_failed(deployment: Callable[[str], Any]) -> None:
     status = "{observedGeneration: 2, conditions: [{type: Progressing, status: 'True', reason: ReplicaSetUpdated}]}"
     assert not progress(deployment(status))[1]
+
+
+@pytest.mark.parametrize("kind", ["StatefulSet", "DaemonSet"])
+def test_only_a_deployment_must_be_at_the_requested_revision(manifest: Any, deployment: Any, kind: str) -> None:
+    spec = "{updateStrategy: {type: RollingUpdate}}"
+    workload = manifest(f"apiVersion: apps/v1\nkind: {kind}\nmetadata: {{name: db}}\nspec: {spec}")
+    assert progress_of_revision(workload, 7) == progress(workload)
+    with pytest.raises(CtlError, match=r"desired revision \(7\) is different"):
+        progress_of_revision(deployment("{}"), 7)

@@ -36,7 +36,7 @@ def status(
         "--timeout", default="0s", metavar="DURATION", help="Maximum time to wait, or 0 for no limit."
     ),
     revision: int = cli.option(
-        "--revision", default=0, metavar="N", help="Fail unless the workload is at this revision."
+        "--revision", default=0, metavar="N", help="Fail unless a Deployment is at this revision."
     ),
     **which: Any,
 ) -> None:
@@ -51,27 +51,34 @@ def status(
     workloads = run_blocking(read())
     deadline = time.monotonic() + seconds if seconds else None
     for _, obj in workloads:
-        if revision and revision_of(obj) != revision:
-            now = f"the running revision ({revision_of(obj)})"
-            raise CtlError(f"desired revision ({revision}) is different from {now}")
-        text, is_complete = progress(obj)
+        text, is_complete = progress_of_revision(obj, revision)
         cli.echo(text)
         if watch and not is_complete:  # only waiting needs an event loop, which takes long to load
-            run_in_loop(context, partial(_wait, obj=obj, text=text, deadline=deadline))
+            run_in_loop(context, partial(_wait, obj=obj, revision=revision, text=text, deadline=deadline))
 
 
-async def _wait(client: Client, obj: "Workload", text: str, deadline: float | None) -> None:
+def progress_of_revision(obj: "Workload", revision: int) -> tuple[str, bool]:
+    """Return a rollout's status message, and whether the rollout is complete.
+
+    Raises CtlError if a Deployment is not at ``revision``. As in kubectl, other workloads ignore the revision.
+    """
+    if revision and obj.DESCRIPTOR.name == "Deployment" and revision_of(obj) != revision:
+        raise CtlError(f"desired revision ({revision}) is different from the running revision ({revision_of(obj)})")
+    return progress(obj)
+
+
+async def _wait(client: Client, obj: "Workload", revision: int, text: str, deadline: float | None) -> None:
     """Print a rollout's progress until it completes. Raises CtlError at the monotonic time ``deadline``."""
     import asyncio
 
     try:
         async with asyncio.timeout(None if deadline is None else deadline - time.monotonic()):
-            await _follow(client, obj, text)
+            await _follow(client, obj, revision, text)
     except TimeoutError:
         raise CtlError("timed out waiting for the condition") from None
 
 
-async def _follow(client: Client, obj: "Workload", text: str) -> None:
+async def _follow(client: Client, obj: "Workload", revision: int, text: str) -> None:
     """Print each new status message until the rollout completes. ``text`` is the last message printed."""
     version = obj.metadata.resourceVersion
     fields = f"metadata.name={obj.metadata.name}"
@@ -85,7 +92,7 @@ async def _follow(client: Client, obj: "Workload", text: str) -> None:
                         raise CtlError("object has been deleted")
                     if change.type == "BOOKMARK":
                         continue
-                    before, (text, is_complete) = text, progress(change.object)
+                    before, (text, is_complete) = text, progress_of_revision(change.object, revision)
                     if text != before:
                         cli.echo(text)
                     if is_complete:
