@@ -6,13 +6,13 @@ from typing import NamedTuple
 
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import parse_labels
-from knarr.control.api.kinds import UnknownKind, by_kind
 from knarr.control.client import errors
 from knarr.control.controllers.autoscaling.behavior import MESSAGES, History, apply_behavior
 from knarr.control.controllers.autoscaling.metrics_client import ADAPTER_METRIC_TYPES, read_values
 from knarr.control.controllers.autoscaling.replica_calculator import MetricUnavailable, Proposal, Values, propose
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.controllers.indexers import list_selected
+from knarr.control.controllers.scales import ScalableKinds
 from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
@@ -112,6 +112,7 @@ class AutoscalerController(Controller):
         self.sync_s = sync_s
         self.autoscalers = env.informer(autoscaling.HorizontalPodAutoscaler)
         env.informer(core.Pod)
+        self._kinds = ScalableKinds(env)
         self._histories: dict[str, History] = {}
         self.autoscalers.add_handler(self._on_change)
 
@@ -145,10 +146,7 @@ class AutoscalerController(Controller):
 
     async def _scale_of(self, autoscaler: autoscaling.HorizontalPodAutoscaler) -> tuple[type, Scale]:
         target = autoscaler.spec.scaleTargetRef
-        try:
-            kind = by_kind(target.apiVersion, target.kind).message
-        except UnknownKind as err:
-            raise errors.NotFound(str(err)) from err
+        kind = self._kinds.find(target.apiVersion, target.kind).message
         return kind, await self.client.get_scale(kind, target.name, autoscaler.metadata.namespace)
 
     async def _reconcile_scale(

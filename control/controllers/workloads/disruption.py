@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -10,16 +11,19 @@ from knarr.control.api.formats.selectors import budget_selector
 from knarr.control.client import Informer, errors
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.controllers.indexers import SelectorIndex, list_selected
+from knarr.control.controllers.scales import ScalableKinds
 from knarr.control.controllers.workloads.ownership import scaled_value
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import policy_v1_pb2 as policy
+from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 
 log = logging.getLogger(__name__)
 
 DELETION_S = 120
 """The seconds for which an evicted pod counts as disrupted while its deletion has not been observed."""
-
+RETRY_S = 10
+"""The seconds after which a replica count that could not be read is requested again."""
 
 UNMANAGED = "Pods without a controller are not counted: to cover them set spec.minAvailable to a number."
 
@@ -36,7 +40,7 @@ ScaleOf = Callable[[core.Pod], Scale | None]
 
 
 class NoScaleError(Exception):
-    """Raised when a pod's controller has no replica count, which is needed to evaluate a percentage budget."""
+    """Raised when a pod's controller no longer exists, so that its replica count is unknown."""
 
 
 def assess(
@@ -44,8 +48,7 @@ def assess(
 ) -> tuple[policy.PodDisruptionBudgetStatus, float | None]:
     """Return the budget's status, and the seconds until the next ``disruptedPods`` entry expires.
 
-    ``scale_of`` returns the replica count of a pod's controller, or None if the pod has no controller. Raises
-    NoScaleError.
+    ``scale_of`` returns the replica count of a pod's controller, or None if the pod has no controller.
     """
     expected, desired = _expected_counts(budget.spec, pods, scale_of)
     status = policy.PodDisruptionBudgetStatus(
@@ -68,8 +71,8 @@ def _expected_counts(
     spec: policy.PodDisruptionBudgetSpec, pods: Sequence[core.Pod], scale_of: ScaleOf
 ) -> tuple[int, int]:
     """Return the expected number of pods, and the number that must be healthy."""
-    if _is_number(spec):
-        return len(pods), spec.minAvailable.intVal
+    if not _needs_scale(spec):
+        return (len(pods), spec.minAvailable.intVal) if spec.HasField("minAvailable") else (0, 0)
     scales = {scale.uid: scale.replicas for pod in pods if (scale := scale_of(pod)) is not None}
     expected = sum(scales.values())
     if spec.HasField("maxUnavailable"):
@@ -77,9 +80,9 @@ def _expected_counts(
     return expected, scaled_value(spec.minAvailable, expected)
 
 
-def _is_number(spec: policy.PodDisruptionBudgetSpec) -> bool:
-    """Whether the budget requires a fixed number of pods. Only then do pods without a controller count."""
-    return spec.HasField("minAvailable") and spec.minAvailable.type == 0
+def _needs_scale(spec: policy.PodDisruptionBudgetSpec) -> bool:
+    """Whether the budget is relative to the desired replicas. If so, pods without a controller do not count."""
+    return spec.HasField("maxUnavailable") or bool(spec.minAvailable.strVal)
 
 
 def _set_condition(status: policy.PodDisruptionBudgetStatus, allowed: bool, reason: str, message: str = "") -> None:
@@ -100,6 +103,7 @@ class DisruptionController(Controller):
             cls.DESCRIPTOR.name: env.informer(cls)
             for cls in (core.ReplicationController, apps.ReplicaSet, apps.Deployment, apps.StatefulSet)
         }
+        self._kinds = ScalableKinds(env)
         self._selecting = SelectorIndex(self.budgets, budget_selector)
         self.budgets.add_handler(self.enqueue_object)
         env.informer(core.Pod).add_handler(self._pod_changed)
@@ -116,10 +120,11 @@ class DisruptionController(Controller):
         pods = list_selected(self.env.informer(core.Pod), budget.metadata.namespace, budget_selector(budget))
         changed: policy.PodDisruptionBudget = meta.copy_of(budget)
         try:
-            status, requeue_after_s = assess(budget, pods, self._scale_of, self.env.now())
+            scales = await self._scales(pods) if _needs_scale(budget.spec) else {}
+            status, requeue_after_s = assess(budget, pods, lambda pod: scales.get(pod.metadata.name), self.env.now())
             changed.status.CopyFrom(status)
-        except NoScaleError as err:
-            requeue_after_s = None
+        except (NoScaleError, errors.ApiError) as err:
+            requeue_after_s = RETRY_S
             changed.status.disruptionsAllowed = 0
             _set_condition(changed.status, False, "SyncFailed", str(err))
         if requeue_after_s is not None:
@@ -127,29 +132,43 @@ class DisruptionController(Controller):
         if changed.status != budget.status:
             if not pods:
                 self.recorder.normal(budget, "NoPods", "No matching pods found")
-            if not _is_number(budget.spec) and any(meta.controller_of(pod) is None for pod in pods):
+            if _needs_scale(budget.spec) and any(meta.controller_of(pod) is None for pod in pods):
                 self.recorder.warning(budget, "UnmanagedPods", UNMANAGED)
             try:
                 await self.client.update_status(changed)
             except errors.NotFound:
                 log.debug("disruption budget was deleted meanwhile", extra={"budget": key})
 
-    def _scale_of(self, pod: core.Pod) -> Scale | None:
-        """Return the scale of the pod's top-level controller, such as a Deployment rather than its ReplicaSet."""
-        scale: Scale | None = None
-        controlled: Any = pod
-        seen: set[str] = set()  # owner references may form a cycle
-        while (reference := meta.controller_of(controlled)) is not None and reference.uid not in seen:
-            seen.add(reference.uid)
-            informer = self.scaled.get(reference.kind)
-            owner = informer.get(f"{pod.metadata.namespace}/{reference.name}") if informer is not None else None
-            if owner is None:
-                break
-            replicas = owner.spec.replicas if owner.spec.HasField("replicas") else 1
-            scale = Scale(owner.metadata.uid, replicas)
-            controlled = owner
-        if scale is None and reference is not None:
-            raise NoScaleError(
-                f"{reference.kind} {reference.name}, which controls {pod.metadata.name}, has no replicas"
-            )
-        return scale
+    async def _scales(self, pods: Sequence[core.Pod]) -> dict[str, Scale]:
+        """Return the scale of each pod's controller, by the pod's name. Raises NoScaleError or ApiError."""
+        by_controller: dict[str, Scale] = {}
+        by_pod = {}
+        for pod in pods:
+            if (reference := meta.controller_of(pod)) is None:
+                continue
+            if reference.uid not in by_controller:
+                by_controller[reference.uid] = await self._scale_of(pod, reference)
+            by_pod[pod.metadata.name] = by_controller[reference.uid]
+        return by_pod
+
+    async def _scale_of(self, pod: core.Pod, reference: OwnerReference) -> Scale:
+        """Return the scale of a pod's controller. For the ReplicaSet of a Deployment, use that of the Deployment."""
+        namespace = pod.metadata.namespace
+        owner = self._cached(namespace, reference)
+        parent = meta.controller_of(owner) if isinstance(owner, apps.ReplicaSet) else None
+        if parent is not None and parent.kind == "Deployment":
+            owner = self._cached(namespace, parent)
+        if owner is not None:
+            return Scale(owner.metadata.uid, owner.spec.replicas if owner.spec.HasField("replicas") else 1)
+        kind = self._kinds.find(reference.apiVersion, reference.kind)
+        with suppress(errors.NotFound):
+            scale = await self.client.get_scale(kind.message, reference.name, namespace)
+            if scale.metadata.uid == reference.uid:
+                return Scale(reference.uid, scale.spec.replicas)
+        raise NoScaleError(f'found no controllers for pod "{pod.metadata.name}"')
+
+    def _cached(self, namespace: str, reference: OwnerReference) -> Any:
+        """Return the built-in workload that ``reference`` refers to, or None if it is not in the cache."""
+        informer = self.scaled.get(reference.kind)
+        owner = informer.get(f"{namespace}/{reference.name}") if informer is not None else None
+        return owner if owner is not None and owner.metadata.uid == reference.uid else None
