@@ -9,7 +9,7 @@ from knarr.control.client import errors
 from knarr.control.client.informer import latest
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.controllers.indexers import list_controlled
-from knarr.control.controllers.jobs.cronjob_plan import Actions, reconcile
+from knarr.control.controllers.jobs.cronjob_plan import Actions, delay_after_edit_s, reconcile
 from knarr.protos.k8s import batch_v1_pb2 as batch
 
 log = logging.getLogger(__name__)
@@ -28,8 +28,14 @@ class CronJobController(Controller):
         self.jobs = env.informer(batch.Job)
         self._deleted: deque[str] = deque(maxlen=DELETED_MAX)
         """The UIDs of Jobs that this controller recently deleted, which must not be reported as missing."""
-        self.owners.add_handler(self.enqueue_object)
+        self.owners.add_handler(self._owner_changed)
         self.jobs.add_handler(self._job_changed)
+
+    def _owner_changed(self, old: batch.CronJob | None, new: batch.CronJob | None) -> None:
+        if old is not None and new is not None and (delay_s := delay_after_edit_s(old, new, self.env.now())):
+            self.queue.add_after(meta.key(new), delay_s)
+        else:
+            self.enqueue_object(old, new)
 
     def _job_changed(self, old: batch.Job | None, new: batch.Job | None) -> None:
         job = latest(old, new)

@@ -83,11 +83,28 @@ def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, delet
         delete += active if owner.spec.concurrencyPolicy == "Replace" else []
         status.lastScheduleTime.seconds = due
     create = new_job(owner, due) if due is not None else None
+    return Actions(delete, create, status, events + due_events, _until_next_run_s(owner, status, schedule, now))
+
+
+def delay_after_edit_s(old: batch.CronJob, new: batch.CronJob, now: float) -> float | None:
+    """Return the seconds until a changed CronJob should be synced, or None to sync it immediately.
+
+    As in Kubernetes, a new schedule or time zone waits for its next run. An immediate sync would treat the new
+    schedule's most recent time as a missed run, and start a Job for it.
+    """
+    is_rescheduled = (old.spec.schedule, old.spec.timeZone) != (new.spec.schedule, new.spec.timeZone)
+    schedule = _schedule(new.spec, now)[0] if is_rescheduled and old.metadata.uid == new.metadata.uid else None
+    return _until_next_run_s(new, new.status, schedule, now) if schedule is not None else None
+
+
+def _until_next_run_s(
+    owner: batch.CronJob, status: batch.CronJobStatus, schedule: cron.Schedule, now: float
+) -> float | None:
     following = schedule.next_after(now)
     if schedule.every_s:  # the intervals count from the last run, and not from this sync
         since = status.lastScheduleTime.seconds or owner.metadata.creationTimestamp.seconds
         following = schedule.next_after(schedule.last_between(since, now) or since)
-    return Actions(delete, create, status, events + due_events, following - now if following is not None else None)
+    return following - now if following is not None else None
 
 
 def _schedule(spec: batch.CronJobSpec, now: float) -> tuple[cron.Schedule | None, list[Event]]:
