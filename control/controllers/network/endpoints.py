@@ -8,6 +8,7 @@ from knarr.control.api.formats.selectors import from_labels
 from knarr.control.client import errors
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.controllers.indexers import list_selected
+from knarr.control.controllers.network.subsets import repack
 from knarr.control.controllers.network.target_ports import Ports, ports_of, serves
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -19,7 +20,7 @@ MANAGED_BY, MANAGER = "endpoints.kubernetes.io/managed-by", "endpoint-controller
 
 
 def desired_subsets(service: core.Service, pods: Iterable[core.Pod]) -> list[core.EndpointSubset]:
-    """Build a Service's endpoint subsets, grouping pods by their ports, in a deterministic order.
+    """Build a Service's endpoint subsets, in a deterministic order.
 
     Unless ``publishNotReadyAddresses`` is set, terminating pods are omitted and unready pods are listed as not ready.
     Pods that have none of the Service's target ports are omitted.
@@ -29,7 +30,8 @@ def desired_subsets(service: core.Service, pods: Iterable[core.Pod]) -> list[cor
         is_listed = serves(pod) and (service.spec.publishNotReadyAddresses or not meta.is_deleting(pod))
         if is_listed and ((ports := ports_of(service, pod)) or not service.spec.ports):
             groups.setdefault(ports, []).append(pod)
-    return [_subset(service, ports, groups[ports]) for ports in sorted(groups)]
+    subsets = [_subset(service, ports, members) for ports, members in groups.items()]
+    return repack(subsets) if len(subsets) > 1 else subsets
 
 
 def _subset(service: core.Service, ports: Ports, pods: list[core.Pod]) -> core.EndpointSubset:

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from knarr.control.api import meta
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.controllers.network.endpointslices import MANAGED_BY, SERVICE_NAME, Plan, execute
+from knarr.control.controllers.network.subsets import repack
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import discovery_v1_pb2 as discovery
 
@@ -31,7 +32,7 @@ def is_mirrored(service: core.Service | None, endpoints: core.Endpoints | None) 
 def desired_slices(endpoints: core.Endpoints) -> list[discovery.EndpointSlice]:
     """The slices for user-managed Endpoints: one for each address family and set of ports."""
     slices: dict[tuple[str, bytes], discovery.EndpointSlice] = {}
-    for subset in endpoints.subsets:
+    for subset in repack(endpoints.subsets):
         for endpoint in _endpoints_in(subset):
             family = "IPv6" if ":" in endpoint.addresses[0] else "IPv4"
             new_slice = _slice(endpoints, family, subset.ports)

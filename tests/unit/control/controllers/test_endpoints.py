@@ -190,3 +190,19 @@ def test_slices_list_exactly_the_pods_and_never_overflow(steps: list[set[int]]) 
         listed = [endpoint.targetRef.uid for item in slices for endpoint in item.endpoints]
         assert sorted(listed) == sorted(f"u{n}" for n in step)
         assert all(0 < len(item.endpoints) <= ENDPOINTS_MAX for item in slices) if step else len(slices) == 1
+
+
+def test_each_port_is_in_one_subset(service: Any, pod: Any) -> None:
+    mixed = service(ports=[{"name": "a", "port": 80, "targetPort": "http"}, {"name": "b", "port": 53}])
+    pods = [pod("x"), pod("y", ports=(("http", 9090),)), pod("z", ports=())]
+    groups = [
+        ([port.port for port in subset.ports], [address.targetRef.name for address in subset.addresses])
+        for subset in desired_subsets(mixed, pods)
+    ]
+    assert groups == [([8080], ["x"]), ([9090], ["y"]), ([53], ["x", "y", "z"])]
+
+
+def test_a_repeated_address_is_mirrored_once_and_is_unready_if_one_entry_is() -> None:
+    addresses = [{"ip": "192.0.2.1"}]
+    (mirrored,) = mirroring.desired_slices(endpoints({"notReadyAddresses": addresses}, {"addresses": addresses}))
+    assert [endpoint.conditions.ready for endpoint in mirrored.endpoints] == [False]
