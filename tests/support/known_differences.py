@@ -21,6 +21,12 @@ def leaves(value: Any, path: str = "") -> set[str]:
     return {leaf for key, item in items for leaf in leaves(item, f"{path}.{key}")}
 
 
+def entries_for(comparison: str, file: Path = FILE, version: str = "") -> list[dict[str, Any]]:
+    """Return the entries of a comparison that apply to a minor version of the reference."""
+    entries = yaml.safe_load(file.read_text())[comparison]
+    return [entry for entry in entries if version in entry.get("versions", [version])]
+
+
 def unexpected(
     comparison: str, found: Iterable[str], is_complete: bool, file: Path = FILE, version: str = ""
 ) -> list[str]:
@@ -28,9 +34,7 @@ def unexpected(
 
     ``version`` is the minor version of the reference, such as 1.34. Entries for other versions are ignored.
     """
-    entries = [
-        entry for entry in yaml.safe_load(file.read_text())[comparison] if version in entry.get("versions", [version])
-    ]
+    entries = entries_for(comparison, file, version)
     counts = Counter()
     problems = []
     for line in found:

@@ -34,6 +34,18 @@ controllers:
 - match: 'annotations: knarr null, Kubernetes \{"endpoints.kubernetes.io/last-change-trigger-time": "TIME"\}'
   reason: The annotation is the input of a latency metric of kube-proxy, which knarr's proxy lacks.
 
+# test_controller_histories.py reports "FAMILY: OBJECT FIELD: knarr ..., Kubernetes ... [MESSAGE]", with the messages of
+# the step's NotPortable events. An entry with "diverges" ends the history, because the later steps are not comparable.
+histories:
+- match: 'status terminatingReplicas: knarr \d+, Kubernetes null'
+  reason: Before 1.35, terminatingReplicas needs a feature gate.
+  versions: ['1.34']
+- match: 'annotations endpoints.kubernetes.io/last-change-trigger-time: knarr null'
+  reason: Endpoints lack the annotation for a latency metric of kube-proxy.
+- match: '^statefulset: .*\[.*outdated pod of a StatefulSet'
+  reason: knarr replaces a stuck pod of a StatefulSet, for which Kubernetes waits.
+  diverges: true
+
 # test_generated_requests.py reports "ASPECT OPERATION KIND NAME FIELD CHANGE: knarr [...], Kubernetes [...]".
 api:
 - match: >-

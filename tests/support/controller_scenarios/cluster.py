@@ -28,6 +28,7 @@ class Cluster:
         context.load_cert_chain(*plane.admin)
         self._connection = http.client.HTTPSConnection("127.0.0.1", plane.port, context=context)
         self._addresses: dict[str, str] = {}
+        self.plane = plane
         self.namespace = ""
         self.version = "{major}.{minor}".format(**plane.call("GET", "/version"))
         for name in NODES:

@@ -90,7 +90,7 @@ def _settle(scenario: str, ours: Cluster, theirs: Cluster, our_step: Step, step:
         if problems:
             return False
         current = _snapshot(ours, step.placed), _snapshot(theirs, step.placed)
-        found = [f"{scenario}, {step.name}: {line}" for line in _differences(*current)]
+        found = [f"{scenario}, {step.name}: {line}" for line in differences(*current)]
         problems = unexpected("controllers", found, is_complete=False, version=theirs.version)
         is_stable = current == previous
         previous = current
@@ -122,7 +122,7 @@ def _snapshot(cluster: Cluster, placed: bool) -> Json:
         text = re.sub(pattern, placeholder, text)
     snapshot: Json = {}
     for plural, items in json.loads(text).items():
-        for obj in sorted(map(_normalize, items), key=_order):
+        for obj in sorted(map(normalize, items), key=_order):
             name = f"{plural}/{obj['metadata']['name']}"
             while name in snapshot:
                 name += "'"
@@ -144,17 +144,17 @@ def _template_hashes(objects: Json) -> dict[str, str]:
     return images
 
 
-def _normalize(value: Any) -> Any:
+def normalize(value: Any) -> Any:
     if isinstance(value, list):
         if value and all(isinstance(item, dict) and {"type", "status"} <= item.keys() for item in value):
-            return {condition["type"]: _normalize(condition) for condition in value}
-        return sorted(map(_normalize, value), key=repr)
+            return {condition["type"]: normalize(condition) for condition in value}
+        return sorted(map(normalize, value), key=repr)
     if isinstance(value, dict):
         if value.get("reason") in ("NewReplicaSetCreated", "FoundNewReplicaSet"):
             # A stuck rollout keeps this reason if the controller sees all new pods at once, which depends on timing.
             name = value["message"].split()[-1]
             value = value | {"reason": "ReplicaSetUpdated", "message": f"ReplicaSet {name} is progressing."}
-        return {key: _normalize(value[key]) for key in sorted(value) if key not in COUNTERS and value[key] is not None}
+        return {key: normalize(value[key]) for key in sorted(value) if key not in COUNTERS and value[key] is not None}
     return value
 
 
@@ -167,11 +167,11 @@ def _order(obj: Json) -> str:
     return repr([spec.get("containers"), spec.get("nodeName"), obj.get("ports"), marks])
 
 
-def _differences(ours: Any, theirs: Any, path: str = "") -> Iterator[str]:
+def differences(ours: Any, theirs: Any, path: str = "") -> Iterator[str]:
     if isinstance(ours, list) and isinstance(theirs, list) and len(ours) == len(theirs):
         ours, theirs = dict(enumerate(ours)), dict(enumerate(theirs))
     if isinstance(ours, dict) and isinstance(theirs, dict):
         for key in ours | theirs:
-            yield from _differences(ours.get(key), theirs.get(key), f"{path} {key}".lstrip())
+            yield from differences(ours.get(key), theirs.get(key), f"{path} {key}".lstrip())
     elif ours != theirs:
         yield f"{path}: knarr {json.dumps(ours)[:400]}, Kubernetes {json.dumps(theirs)[:400]}"
