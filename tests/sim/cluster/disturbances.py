@@ -1,0 +1,97 @@
+"""The faults that are aimed at a moment of activity. Those of single calls are in ``transport.py`` and ``store.py``."""
+
+import asyncio
+from functools import partial
+
+from sim.cluster.user import NAMESPACE
+
+EXIT_S = 45
+"""How long a component may take to exit after SIGTERM, not counting stalls."""
+
+
+class Disturbances:
+    """Disturbs a component while it sends a write, and a watch just before the user acts."""
+
+    def __init__(self, world, plane, user, tasks):
+        self._world = world
+        self._random = world.random
+        self._plane = plane
+        self._user = user
+        self._tasks = tasks
+        self._loop = asyncio.get_running_loop()
+        self._interferences_left = self._random.choice([0, 2, 4])
+        self._blows_left = 2
+        self.end_at = 0.0
+        """The time at which the last stall or lag ends."""
+        plane.network.observers.append(self._on_write)
+
+    def _lasting(self, *choices_s):
+        seconds = self._random.choice(choices_s) * self._random.uniform(0.7, 1.3)
+        self.end_at = max(self.end_at, self._world.now + seconds)
+        return seconds
+
+    def before_operation(self):
+        """Perhaps let the clock jump, or keep some watches from showing what the user does next."""
+        happens = self._world.faults.happens
+        if happens("clock jump", 0.03):
+            self._plane.jump_clock(self._random.choice([-45, 45, 400, 4000]))
+        kinds = {*self._user.kinds, "Pod", "Node", "ReplicaSet", "Job", "PersistentVolumeClaim", "PersistentVolume"}
+        for call in [call for call in self._plane.network.calls if call.method == "Watch" and call.kind in kinds]:
+            if happens("lagging watch", 0.08):
+                call.lag(self._lasting(0.3, 2, 5))
+            elif happens("broken watch", 0.04):
+                call.lag(self._lasting(0.01, 1))
+                call.fail("UNAVAILABLE", "the watch broke")
+            elif happens("expired watch", 0.08):
+                self._world.note(f"{call} expires")
+                call.lag(self._lasting(0.3, 2, 5))
+                call.fail("OUT_OF_RANGE", "too old resource version")
+
+    def _on_write(self, call):
+        if call.actor == "user" or call.kind == "Event" or self._world.faults.have_ended:
+            return
+        self._interfere(call)
+        supervised = [each.process for each in self._plane.components]
+        is_aimed = call.peer.process in supervised and self._random.random() < 0.7
+        process = call.peer.process if is_aimed else self._random.choice(supervised)
+        blows = {"stall": self._stall, "crash": self._crash, "SIGTERM": self.terminate, "partition": self._cut_off}
+        for kind, blow in blows.items():
+            if self._blows_left and self._world.faults.happens(kind, 0.006):
+                self._blows_left -= 1
+                process.after_steps(self._random.choice([1, 1, 2, 3, 5, 8]), partial(blow, process))
+
+    def _interfere(self, call):
+        """Hold a request back while the user changes its object. Status updates are chosen less often than others."""
+        obj = self._plane.history.get(call.kind, call.name, NAMESPACE)
+        chance = {"Delete": 0.3, "Update": 0.03}.get(call.method, 0.12) / (3 if call.actor == "kubelet" else 1)
+        if obj and self._interferences_left and self._random.random() < chance:
+            self._interferences_left -= 1
+            self._world.count("interference")
+            self._world.note(f"{call} is held back")
+            call.delay_s += self._lasting(0.1, 1)
+            self._loop.deliver(lambda: self._tasks.create_task(self._user.interfere(obj)))
+
+    def _stall(self, process):
+        process.stall(self._lasting(1, 12, 20, 50))
+
+    def _crash(self, process):
+        process.kill()
+
+    def _cut_off(self, process):
+        self._plane.network.cut_off(process.name, self._lasting(0.01, 3, 20, 50))
+
+    def terminate(self, process):
+        """Send SIGTERM, and check that the process exits in time and leaves no task behind."""
+
+        def check_exit():
+            is_excused = process.stalled_until > self._world.now - EXIT_S
+            self._world.check(is_excused or not process.is_alive, f"{process.name} does not exit after SIGTERM")
+
+        def check_tasks():
+            left = [task for task in process.tasks() if task.get_name() != "handler"]
+            was_killed = any(task.get_name() == process.name for task in left)
+            self._world.check(was_killed or not left, f"tasks have outlived {process.name}: {left}")
+
+        process.on_exit.append(check_tasks)
+        process.terminate()
+        self._world.timeline.after(EXIT_S, check_exit)
