@@ -17,6 +17,8 @@ from knarr.ctl.projects.engine.images import ensure_images
 from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress
 
+UP_ON_PODS = "To build, start and update its services, run '{dev}'"
+SCALE_ON_PODS = "To scale a service, set 'scale' in the Compose file, and run '{dev}'"
 NO_DEPS = cli.option("--no-deps", is_flag=True, help="Do not start dependencies.")
 PREPARATION = cli.options(
     cli.option("--build", is_flag=True, help="Build all images, not only those that are missing."),
@@ -91,6 +93,7 @@ class Creation:
 
     def select(self, session: Session, sources: set[Path] | None = None) -> Project:
         """Load the project, select the services to start, and apply ``--scale``."""
+        session.use_answers()
         whole = session.project(self.names, sources)
         project = whole.choose(self.names, not self.no_deps)
         if not project.services:
@@ -108,10 +111,17 @@ class Creation:
         """Pull and build the images, and remove or report the orphans."""
         for name, service in project.services.items():
             container_body(project, name, service, [])  # refuses unsupported keys before the slow steps begin
+        self.ensure_images(session, project)
+        self._handle_orphans(session, project)
+
+    def ensure_images(self, session: Session, project: Project) -> None:
+        """Pull and build the images of the selected services."""
         builds = False if self.no_build else self.build or None
         quiet_pull = self.quiet_pull or session.is_quiet
         build_flags = ["--quiet"] if self.quiet_build else session.build_flags
         ensure_images(session.context, session.client, project, builds, self.pull, quiet_pull, build_flags)
+
+    def _handle_orphans(self, session: Session, project: Project) -> None:
         orphans = [c for c in containers_of(session.client, project.name) if c.is_orphan(project)]
         if self.remove_orphans:
             for orphan in orphans:
@@ -124,6 +134,8 @@ class Creation:
     def create(self, session: Session, project: Project) -> Up:
         """Create the project's images, networks, volumes and containers. Return an object that can start them."""
         check_container_names(project)
+        session.locate(project)
+        session.require_engine(SCALE_ON_PODS if self.scales else UP_ON_PODS)
         self.prepare(session, project)
         steps = Up(session.client, project, self.timeout)
         steps.create_resources(self._may_delete)

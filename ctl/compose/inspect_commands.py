@@ -4,18 +4,24 @@ import json
 import re
 from collections import Counter
 from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, cast
 
 from knarr.ctl.client.docker.container_rows import format_address, row_of
 from knarr.ctl.client.docker.prompts import parse_filters
 from knarr.ctl.compose.group import INDEX, SERVICES, Session, compose_command, of_services, print_lines
+from knarr.ctl.lib.console.prefixed_lines import PrefixedLines
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.printing import docker_format
 from knarr.ctl.projects.compose.labels import FILES, PROJECT
 from knarr.ctl.projects.compose.schema import Data
-from knarr.ctl.projects.engine.containers import Container, containers_of
+from knarr.ctl.projects.engine.containers import Container
 from knarr.ctl.projects.engine.logs import Logs
+from knarr.ctl.projects.names import object_name
+
+if TYPE_CHECKING:
+    from knarr.ctl.compose.pods.containers import PodContainer
 
 COLUMNS = {name: name.upper() for name in ("Name", "Image", "Command", "Service", "RunningFor", "Status", "Ports")}
 LISTING = cli.options(
@@ -61,7 +67,13 @@ def ps(
 
 
 def _row(session: Session, container: Container, is_full: bool) -> Data:
-    state = session.client.inspect_container(container.path)["State"]
+    if session.pods:
+        on_pods = cast("PodContainer", container)
+        health, exit_code = on_pods.health, on_pods.exit_code
+    else:
+        state = session.client.inspect_container(container.path)["State"]
+        health = checks.get("Status", "") if (checks := state.get("Health")) else ""
+        exit_code = state["ExitCode"]
     publishers = [
         {
             "URL": p.get("IP", ""),
@@ -75,8 +87,8 @@ def _row(session: Session, container: Container, is_full: bool) -> Data:
         "Name": container.name,
         "Service": container.service,
         "Project": container.labels[PROJECT],
-        "Health": health.get("Status", "") if (health := state.get("Health")) else "",
-        "ExitCode": state["ExitCode"],
+        "Health": health,
+        "ExitCode": exit_code,
         "Publishers": publishers,
     }
 
@@ -98,7 +110,7 @@ def ls(
         pattern = re.compile("|".join(parse_filters(filters, ("name",)).get("name", ())))
     except re.error as err:
         fail(f"--filter: the name is not a valid regular expression: {err}")
-    containers = [container for container in containers_of(session.client, "") if every or container.is_up]
+    containers = [container for container in session.all_containers() if every or container.is_up]
     records = []
     for name in sorted(filter(pattern.search, {container.labels[PROJECT] for container in containers})):
         members = [container for container in containers if container.labels[PROJECT] == name]
@@ -142,7 +154,7 @@ def logs(
     index: int = cli.option(
         "--index", type=cli.at_least(0), default=0, metavar="N", help="Show the logs of only this replica [all]."
     ),
-    **query: object,
+    **query: Any,
 ) -> None:
     """Print the logs of the services' containers."""
     from knarr.ctl.lib.parsing.durations import parse_since
@@ -150,9 +162,16 @@ def logs(
     query |= {"since": parse_since(since) or None, "until": parse_since(until) or None}
     if index and len(names) != 1:
         fail("--index needs the name of exactly one service")
-    containers = [container for container in session.replicas(names)[1] if index in (0, container.number)]
+    project, containers = session.replicas(names)
+    containers = [container for container in containers if index in (0, container.number)]
     if index and not containers:
         fail(f'service "{names[0]}" has no container #{index}')
+    if session.pods:
+        from knarr.ctl.compose.pods.logs import PodLogs
+
+        lines = PrefixedLines(not no_log_prefix, session.has_color and not no_color)
+        PodLogs(session.pods, lines, **query).print([*(names or (project.services if project else ()))], index)
+        return
     printer = Logs(session.client, not no_log_prefix, session.has_color and not no_color, **query)
     for container in containers:
         printer.add(container)
@@ -172,11 +191,14 @@ def port(
     ),
 ) -> None:
     """Print the host address and port of a service's published port."""
-    container = session.running(name, index)
+    _, container = session.running(name, index)
     for binding in container.summary["Ports"] or ():
         if (binding["PrivatePort"], binding["Type"]) == (inside, protocol) and binding.get("PublicPort"):
             return cli.echo(format_address(binding["IP"], binding["PublicPort"]))
-    fail(f"{container.name} does not publish the port {inside}/{protocol}")
+    problem = f"{container.name} does not publish the port {inside}/{protocol}"
+    if session.pods:
+        problem += f" on this host: see 'ctl url service/{object_name(name)} -n {session.pods.copy.namespace}'"
+    fail(problem)
 
 
 @compose_command("version")

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import fields
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -14,6 +15,7 @@ from knarr.ctl.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_c
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.interpolation import parse_env_file
 from knarr.ctl.projects.compose.merge import merge
@@ -71,6 +73,11 @@ def scale(
 def start(session: Session, names: Sequence[str], wait: bool, wait_timeout: int) -> None:
     """Start the existing containers of the services, and of those that they depend on."""
     _, project, containers = session.existing(names)
+    if session.pods:
+        from knarr.ctl.compose.pods.services import start_existing
+
+        start_existing(session.pods, project, names, wait, wait_timeout)
+        return
     replicas = [container for container in containers if not container.is_one_off]
     project = project.choose(names) if project else _project_of(replicas, names)
     if not project or (not replicas and any(map(replicas_of, project.services.values()))):
@@ -96,7 +103,12 @@ def restart(
 ) -> None:
     """Restart the services' containers, and dependents with 'restart: true'. Only 'up' applies changed files."""
     _, project, containers = session.existing(names)
-    if project := project or _project_of(containers):
+    if session.pods:
+        from knarr.ctl.compose.pods.services import restart_services
+
+        warn_ignored("on pods", {"--timeout": timeout is not None})
+        restart_services(session.pods, session.pods.deployments(project, names))
+    elif project := project or _project_of(containers):
         selected = {*names}
         while not no_deps and (dependents := {*project.restarted_with(selected)} - selected):
             selected |= dependents
@@ -146,6 +158,13 @@ def run(
     for mount in service["volumes"]:
         if mount["type"] == "volume" and mount.get("source"):
             project.model["volumes"].setdefault(mount["source"], {"name": mount["source"]})
+    if pods := session.locate(project):
+        from knarr.ctl.compose.pods.one_off import run_once
+
+        warn_ignored("on pods", {"--use-aliases": flags["use_aliases"], "--remove-orphans": flags["remove_orphans"]})
+        warn_ignored("with --detach on pods", {"--rm": flags["rm"] and flags["detach"]})
+        ensure_images = partial(creation.ensure_images, session)
+        return run_once(pods, project, name, service, flags["own"] or "", flags["detach"], ensure_images)
     creation.prepare(session, project)
     Up(session.client, project).create_resources(untouched=[name])
     others = [other for other in project.services if other != name]
@@ -227,8 +246,24 @@ def exec_(
     \b
         ctl compose exec db psql -U postgres
     """
+    project, container = session.running(name, index)
+    if session.pods:
+        from knarr.ctl.compose.pods.containers import PodContainer
+        from knarr.ctl.compose.pods.processes import Process, run_in_pod
+
+        process = Process(
+            command,
+            tty=_has_terminal(flags),
+            stdin=flags["interactive"],
+            user=flags["user"] or "",
+            directory=flags["workdir"] or "",
+            variables=parse_env(flags["variables"], ()),
+            is_privileged=flags["privileged"],
+            is_detached=flags["detach"],
+        )
+        return run_in_pod(session.context, cast(PodContainer, container).pod, process, project, name)
     config = {"Cmd": command, "Tty": _has_terminal(flags), "AttachStdin": flags["interactive"]}
     config |= {"Env": parse_env(flags["variables"], ()), "Privileged": flags["privileged"]}
     config |= {"User": flags["user"] or "", "WorkingDir": flags["workdir"] or ""}
     with errors_about(f'service "{name}"'):
-        return execute(session.client, session.running(name, index).id, config, flags["detach"])
+        return execute(session.client, container.id, config, flags["detach"])

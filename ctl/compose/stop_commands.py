@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from knarr.ctl.client.docker.prompts import confirm
 from knarr.ctl.compose.group import SERVICES, TIMEOUT, Session, compose_command, of_services
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.projects.compose.labels import PROJECT
 from knarr.ctl.projects.compose.model import (
     ResourceKind,
@@ -18,6 +19,8 @@ from knarr.ctl.projects.engine.containers import (
     stop_container,
 )
 from knarr.ctl.projects.progress import report_detail, report_progress
+
+PAUSE_ON_PODS = "Pods cannot be paused: use 'ctl compose stop' and 'ctl compose start'"
 
 
 @compose_command("down")
@@ -43,9 +46,12 @@ def down(
         ctl compose down
         ctl compose -p shop down --volumes
     """
-    client = session.client
     name, project, containers = session.existing(names)
-
+    if session.pods:
+        warn_ignored("on pods", {"--timeout": timeout is not None})
+        session.pods.down(project, names, volumes or bool(rmi), remove_orphans)
+        return
+    client = session.client
     services = names or (project.services if project else {container.service for container in containers})
     selected = [c for c in containers if c.service in services and (remove_orphans or not c.is_one_off)]
     orphans = [c for c in containers if remove_orphans and project and c.is_orphan(project) and c not in selected]
@@ -86,6 +92,10 @@ def _is_owned(project: Project | None, kind: ResourceKind, name: str) -> bool:
 def stop(session: Session, names: Sequence[str], timeout: int | None) -> None:
     """Stop the services' containers without removing them."""
     project, containers = session.replicas(names)
+    if session.pods:
+        warn_ignored("on pods", {"--timeout": timeout is not None})
+        session.pods.stop(session.pods.deployments(project, names))
+        return
     run_in_reverse_order(containers, lambda container: stop_container(session.client, container, timeout, project))
 
 
@@ -101,6 +111,7 @@ def kill(
 ) -> None:
     """Send a signal to the services' containers, including one-off containers."""
     _, project, containers = session.existing(names)
+    session.require_engine("Use 'ctl compose stop', or send a signal with 'ctl compose exec SERVICE kill -SIGNAL 1'")
     for container in of_services(containers, names):
         if container.is_up and (remove_orphans or not project or container.service in project.services):
             session.client.post(f"{container.path}/kill", signal=signal)
@@ -118,6 +129,7 @@ def rm(
 ) -> None:
     """Remove the services' stopped containers."""
     project, containers = session.replicas(names)
+    session.require_engine("'ctl compose stop' removes a service's pods, and '{dev} --reset SERVICE' deletes its data")
     containers = [container for container in containers if stops or not container.is_up]
     if containers and (force or confirm(f"This will remove {', '.join(container.name for container in containers)}.")):
         run_in_reverse_order(containers, lambda container: stop_container(session.client, container, None, project))
@@ -133,7 +145,9 @@ def pause(session: Session, names: Sequence[str]) -> None:
     \b
         ctl compose pause db
     """
-    for container in session.replicas(names)[1]:
+    _, containers = session.replicas(names)
+    session.require_engine(PAUSE_ON_PODS)
+    for container in containers:
         if container.summary["State"] == "running":
             session.client.post(f"{container.path}/pause")
             report_detail(f"Container {container.name} Paused")
@@ -147,7 +161,9 @@ def unpause(session: Session, names: Sequence[str]) -> None:
     \b
         ctl compose unpause db
     """
-    for container in session.replicas(names)[1]:
+    _, containers = session.replicas(names)
+    session.require_engine(PAUSE_ON_PODS)
+    for container in containers:
         if container.summary["State"] == "paused":
             session.client.post(f"{container.path}/unpause")
             report_detail(f"Container {container.name} Unpaused")

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from knarr.ctl.compose.creation import UP_ON_PODS
 from knarr.ctl.compose.group import SERVICES, Session, compose_command
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
@@ -44,8 +45,16 @@ def watch_target(
     if "-" in session.context.of_compose["files"]:
         fail("a Compose file on stdin cannot be watched: specify a file with -f")
 
+    session.use_answers()
+    is_located = False
+
     def load_watched(sources: set[Path]) -> Project:
+        nonlocal is_located
         project = load(sources)
+        if not is_located:
+            session.locate(project)
+            session.require_engine(UP_ON_PODS)
+            is_located = True
         if not any("build" in service or service.get("develop") for service in project.services.values()):
             fail("there is nothing to watch: no selected service has a build section or develop.watch rules")
         return project

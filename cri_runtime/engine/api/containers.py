@@ -31,6 +31,7 @@ from knarr.cri_runtime.engine.model.request_types import ContainerCreate, Contai
 from knarr.cri_runtime.engine.model.response_types import ListEntry
 from knarr.cri_runtime.engine.networks.endpoints import unsupported_options
 from knarr.cri_runtime.engine.networks.ports import wait_until_forwarded
+from knarr.cri_runtime.engine.second_copies import second_copy_warnings
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2
 from knarr.protos.knarr.pods_pb2 import ContainerLayout, InspectContainerRequest
@@ -48,6 +49,7 @@ async def create(request: web.Request) -> web.Response:
     name = request.query.get("name", "")
     platform = request.query.get("platform", "")
     container, warnings = await engine_of(request).containers.create(name, config, host, endpoints, platform)
+    warnings += second_copy_warnings(engine_of(request).state_dir, config["Labels"] or {})
     discarded_input(request).extend(
         option for endpoint in endpoints.values() for option in unsupported_options(endpoint)
     )

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 
+from knarr.containers.dev_projects import remove_record
 from knarr.control.api.meta import ApiObject, is_deleting
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.charts import Release
@@ -53,6 +54,8 @@ def take_down(
     if place != ENGINE:
         uninstall_releases = partial(uninstall, client, objects, context.layout.kubeconfig)
         on_pods = run_blocking(objects.delete_all(with_claims, uninstall_releases))
+        if with_claims or not any(map(has_data, on_pods)):
+            remove_record(context.layout.state_dir, objects.project)
     if not was_on_engine and not on_pods:
         report_progress("No objects were created by 'ctl dev' from this directory in this namespace.")
     # Pods and the Compose engine share one image store, so an image is kept if either of them uses it, regardless of

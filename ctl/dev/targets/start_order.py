@@ -71,13 +71,18 @@ def is_program_healthy(service: Service, listening: Collection[int]) -> bool:
     return not is_server or not DEBUGGER_PORTS.issuperset(listening)
 
 
-def has_failed(pods: Sequence[Pod], service: Service) -> bool:
-    """Return whether an optional dependency has exited or stayed unhealthy, so that Compose would stop waiting."""
+def unhealthy_after_s(service: Service) -> float:
+    """Return how long a new container's health check may fail before Docker calls the container unhealthy."""
     health = service.get("healthcheck", {})
     interval_s = duration_s(health.get("interval", "0")) or 30
     start_period_s = duration_s(health.get("start_period", "0"))
     retries = health.get("retries") or 3
-    limit_s = start_period_s + interval_s * retries
+    return start_period_s + interval_s * retries
+
+
+def has_failed(pods: Sequence[Pod], service: Service) -> bool:
+    """Return whether an optional dependency has exited or stayed unhealthy, so that Compose would stop waiting."""
+    limit_s = unhealthy_after_s(service)
     for pod in pods:
         for status in pod.status.containerStatuses:
             if status.restartCount or status.state.HasField("terminated"):

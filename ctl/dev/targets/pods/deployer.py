@@ -6,6 +6,7 @@ A workload whose image is not built yet is left unchanged, so that one failed bu
 from collections.abc import Collection, Sequence
 from copy import deepcopy
 
+from knarr.containers.dev_projects import Record, write_record
 from knarr.control.api.serialization.documents import Document
 from knarr.control.insight.progress import WAITING
 from knarr.ctl.client.context import Context
@@ -45,10 +46,12 @@ class Deployer:
 
     def __init__(self, context: Context, objects: Objects, pods: Pods, images: Images, versions: Versions) -> None:
         self._project = objects.project
+        self._origin = objects.origin
+        self._state_dir = context.layout.state_dir
         self._images = images
         self._versions = versions
         self._applier = Applier(objects)
-        self._compose = ComposeDeployment(context, objects.client, pods, objects.project)
+        self._compose = ComposeDeployment(context, objects.client, pods.of_revision, objects.project)
         self.releases = Releases(objects.client, objects, pods, self._prepare_release)
         self.plan: Plan | None = None
         self.applied: Progress | None = None
@@ -82,6 +85,9 @@ class Deployer:
             run_blocking(self._applier.recover(application.documents, defined))
         if plan is not self.plan:
             self.releases.reset(plan, self._applier.has_found_charts)
+            if application.is_converted:
+                record = Record(plan.project.name, str(self._origin.directory), self._origin.namespace)
+                write_record(self._state_dir, self._project, record)
         self.plan = plan
         self.held = held
         self.needs_check |= checks_all

@@ -36,7 +36,7 @@ def unnamed_volumes(service: Service, workload: Document, image: Document) -> li
 
 def add_claim(workload: Document, path: str) -> Document:
     """Mount a claim at ``path``, in place of the emptyDir if there is one. Returns the claim."""
-    claim_name = _claim_name(workload, path)
+    claim_name = unnamed_claim(workload, path)
     volume_name = _ensure_mount(workload, path, claim_name)
     pod = _pod_spec(workload)
     volumes = [volume for volume in pod.get("volumes", ()) if volume["name"] != volume_name]
@@ -96,7 +96,8 @@ def hidden_copies(workload: Document, image: Document) -> list[str]:
     return [path for path in claim_paths if any(is_below(target, [path]) for target in _copy_targets(image))]
 
 
-def _claim_name(workload: Document, path: str) -> str:
+def unnamed_claim(workload: Document, path: str) -> str:
+    """Return the name of the claim for a workload's anonymous volume at ``path``."""
     owner = f"{workload['metadata']['name']}{path}"
     prefix = object_name(owner)[:56].rstrip("-")
     # The hash tells /data of the service "db" from a named volume "db-data".

@@ -4,7 +4,7 @@ This module adjusts the manifests before each apply, based on the state of the c
 depend only on the Compose files are in ``ctl/projects/compose/local.py``.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 
 from knarr.containers import interception
@@ -23,7 +23,6 @@ from knarr.ctl.dev.targets.pods.compose import ports
 from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
 from knarr.ctl.dev.targets.pods.compose.volumes import ServiceVolumes
 from knarr.ctl.dev.targets.pods.templates import REVISION, Version, Workload
-from knarr.ctl.dev.targets.pods.tracker import Pods
 from knarr.ctl.dev.targets.start_order import (
     COMPLETED,
     HEALTHY,
@@ -35,6 +34,7 @@ from knarr.ctl.dev.targets.start_order import (
 )
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.settings_file import read_settings
+from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
@@ -57,10 +57,11 @@ class ComposeDeployment:
     methods raise ApiError and CtlError.
     """
 
-    def __init__(self, context: Context, client: Client, pods: Pods, project: str) -> None:
+    def __init__(self, context: Context, client: Client, pods_of: Callable[[str], list[Pod]], project: str) -> None:
+        """``pods_of`` returns the pods that have a given template hash."""
         self._context = context
         self._client = client
-        self._pods = pods
+        self._pods_of = pods_of
         self._project = project
         settings = read_settings(context.layout)
         self._node = settings.node_name
@@ -90,9 +91,13 @@ class ComposeDeployment:
         if checks_all or application is not self._placed:
             run_blocking(self._inspect(documents))
         self._placed = application
-        self._inodes = {}
         ports.withdraw(documents, self._taken)
-        self._volumes.add_to(documents, application.project, versions)
+        self.adjust(application.project, documents, versions)
+
+    def adjust(self, project: Project, documents: list[Document], versions: Mapping[str, Version]) -> None:
+        """Pin the pods and add their volumes. Unlike ``place``, this neither reads nor changes the cluster."""
+        self._inodes = {}
+        self._volumes.add_to(documents, project, versions)
         for document in documents:
             template = template_of(document)
             if template:
@@ -225,7 +230,7 @@ class ComposeDeployment:
 
     def _meets(self, name: str, condition: str, is_required: bool) -> bool:
         workload = self._workloads[object_name(name)]
-        pods = self._pods.of_revision(workload.revision)
+        pods = self._pods_of(workload.revision)
         if not pods and workload.key.kind == "Job":  # its pod may have been deleted
             live = self._live(name)
             return live is not None and meta.condition_is(live.status.conditions, "Complete")

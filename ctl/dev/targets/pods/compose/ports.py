@@ -109,7 +109,8 @@ def _host_port(port: Document) -> HostPort:
     return HostPort(port["protocol"], port.get("hostIP", ""), port["hostPort"])
 
 
-def _ports_of(obj: Deployment | Pod) -> list[HostPort]:
+def ports_of(obj: Deployment | Pod) -> list[HostPort]:
+    """Return the host ports that a pod, or each pod of a Deployment, asks for."""
     spec = obj.spec if isinstance(obj, Pod) else obj.spec.template.spec
     ports = [port for container in spec.containers for port in container.ports]
     return [HostPort(port.protocol or "TCP", port.hostIP, port.hostPort) for port in ports]
@@ -126,7 +127,7 @@ async def _list_users(client: Client, node: str) -> list[Deployment | Pod]:
 
 def _find_other_holder(context: Context, port: HostPort, users: Sequence[Deployment | Pod], project: str) -> str:
     """Return the reason why the project cannot use a host port, or an empty string if it can."""
-    holders = [user for user in users if any(map(port.collides, _ports_of(user)))]
+    holders = [user for user in users if any(map(port.collides, ports_of(user)))]
     for obj in holders:
         if obj.metadata.labels.get(PROJECT) != project and not meta.is_deleting(obj):
             return _describe_object(obj)

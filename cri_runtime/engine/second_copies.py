@@ -1,0 +1,24 @@
+"""Warns if a Compose client creates a container for a project that ``ctl dev`` has deployed on pods."""
+
+from collections.abc import Mapping
+from os.path import realpath
+from pathlib import Path
+
+from knarr.containers.dev_projects import PROJECT_LABEL, find_record
+
+COMPOSE_PROJECT = "com.docker.compose.project"
+
+
+def second_copy_warnings(state_dir: Path, labels: Mapping[str, str]) -> list[str]:
+    """Return the warnings for a new container that has these labels."""
+    directory = labels.get(f"{COMPOSE_PROJECT}.working_dir", "")
+    if PROJECT_LABEL in labels or not directory or not directory.isprintable():
+        return []
+    record = find_record(state_dir, labels.get(COMPOSE_PROJECT, ""), Path(realpath(directory)))
+    if not record:
+        return []
+    # docker compose prints this among its progress lines, without calling it a warning.
+    return [
+        f"Second copy with separate data: 'ctl dev' has deployed the project {record.name} on pods, "
+        f"in the namespace {record.namespace}. To work with those pods, use 'ctl compose'"
+    ]

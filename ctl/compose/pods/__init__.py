@@ -1,0 +1,1 @@
+"""Runs the commands of ``ctl compose`` on the pods that ``ctl dev`` has deployed for a project."""

@@ -1,0 +1,145 @@
+"""Decides whether a Compose command acts on the pods of ``ctl dev`` or on the engine's containers.
+
+The two places have separate volumes, so the user is told whenever a project exists in both. This module is pure (it
+does no I/O).
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
+
+from knarr.control.api.meta import is_deleting
+from knarr.ctl.dev.project.documents import PROJECT
+from knarr.ctl.dev.targets.origin import ORIGIN, Origin
+from knarr.ctl.dev.targets.ownership import Identities, Mark, Verdict, decide
+from knarr.ctl.dev.targets.pods.objects.objects import PART_OF
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.names import object_name
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.batch_v1_pb2 import Job
+
+
+class Copy(NamedTuple):
+    """A Compose project in one namespace. If it is not deployed, only its volumes are left."""
+
+    name: str
+    namespace: str
+    mark: Mark
+    is_deployed: bool
+
+    @property
+    def origin(self) -> Origin:
+        """The directory from which the project was deployed, and its namespace."""
+        return Origin(self.mark.directory, self.namespace)
+
+    @property
+    def full_name(self) -> str:
+        """The value of ``-p`` that selects this copy, even if the project exists in several namespaces."""
+        return f"{self.name}-{self.namespace}"
+
+    @property
+    def dev_command(self) -> str:
+        """The command that deploys this copy."""
+        return "ctl dev" if self.namespace == "default" else f"ctl dev -n {self.namespace}"
+
+    def has_name(self, name: str) -> bool:
+        """Return whether a Compose project name selects this copy."""
+        return object_name(name) in (self.name, object_name(self.full_name))
+
+
+class Choice(NamedTuple):
+    """The copy on pods that a command acts on, or None for the engine, with a warning for the user."""
+
+    copy: Copy | None
+    warning: str = ""
+
+
+def group_copies(objects: Iterable[Any]) -> list[Copy]:
+    """Return the Compose projects among the Deployments, Jobs and claims that ``ctl dev`` has created."""
+    groups: dict[str, list[Any]] = {}
+    for obj in objects:
+        if not is_deleting(obj):
+            groups.setdefault(obj.metadata.labels[PROJECT], []).append(obj)
+    copies = []
+    for project, members in sorted(groups.items()):
+        workloads = [obj for obj in members if isinstance(obj, Deployment | Job)]
+        metadata = (workloads or members)[0].metadata
+        mark = Mark(project, metadata.annotations.get(ORIGIN, ""))
+        if PART_OF in metadata.labels and all(map(_is_converted, workloads)):
+            copies.append(Copy(metadata.labels[PART_OF], metadata.namespace, mark, bool(workloads)))
+    return copies
+
+
+def _is_converted(workload: Deployment | Job) -> bool:
+    """Return whether a workload was converted from a Compose service, instead of being written by the user."""
+    template = workload.spec.template
+    return (
+        template.spec.HasField("enableServiceLinks") and template.metadata.labels.get("app") == workload.metadata.name
+    )
+
+
+def find_copy(
+    copies: Sequence[Copy], name: str, origins: Sequence[Origin], identities: Identities, is_by_name: bool
+) -> Choice:
+    """Find the copy of the project ``name`` on pods. Raises CtlError if it is unclear which copy is meant.
+
+    ``origins`` has the directories in which ``ctl dev`` may have run, nearest first, each with the current namespace.
+    With ``is_by_name``, the project may have been deployed from any directory.
+    """
+    namespace = origins[0].namespace
+    warning = ""
+    for directory, _ in origins:
+        is_nearest = directory == origins[0].directory
+        decisions = {copy: decide(copy.mark, Origin(directory, copy.namespace), identities) for copy in copies}
+        own = [copy for copy in copies if decisions[copy].verdict is Verdict.OURS]
+        if named := [copy for copy in own if copy.has_name(name)]:
+            return Choice(_choose_namespace(named, namespace))
+        for copy, (verdict, reason) in decisions.items():
+            # The default name of a project changes when its directory is renamed.
+            is_renamed = verdict is Verdict.MOVED and is_nearest and not is_by_name
+            if is_renamed or (copy.has_name(name) and verdict is not Verdict.FOREIGN):
+                fail(
+                    f"'ctl dev' has deployed the project {copy.name} on pods from {copy.mark.directory}, and {reason}. "
+                    f"Run '{copy.dev_command}' in {directory} first, or use 'ctl compose --run-on engine' for a "
+                    "separate copy"
+                )
+        if own and is_nearest:
+            warning = (
+                f"'ctl dev' has deployed this directory as the project {own[0].name}. "
+                f"The project {name} has separate containers and data"
+            )
+    named = [copy for copy in copies if copy.has_name(name)]
+    if named and is_by_name:
+        return Choice(_choose_namespace(named, namespace))
+    if named:
+        warning = (
+            f"'ctl dev' has deployed another project named {name} from {named[0].mark.directory}. "
+            "The project in this directory has separate containers and data"
+        )
+    return Choice(None, warning)
+
+
+def _choose_namespace(copies: Sequence[Copy], current: str) -> Copy:
+    """Prefer a deployed copy, and then the current namespace."""
+    copies = [copy for copy in copies if copy.is_deployed] or copies
+    copies = [copy for copy in copies if copy.namespace == current] or copies
+    if len(copies) > 1:
+        choices = " or ".join(f"-p {copy.full_name} (in {copy.mark.directory})" for copy in copies)
+        fail(f"'ctl dev' has deployed the project {copies[0].name} more than once: choose with {choices}")
+    return copies[0]
+
+
+def choose_place(copy: Copy, is_on_engine: bool) -> Choice:
+    """Choose between a copy on pods and the engine. ``is_on_engine`` says that it has containers or volumes there."""
+    if not is_on_engine:
+        return Choice(copy)
+    if copy.is_deployed:
+        warning = (
+            "this command acts on the pods of 'ctl dev'. The project also has separate containers or volumes on the "
+            "Compose engine, which 'ctl compose --run-on engine' acts on"
+        )
+        return Choice(copy, warning)
+    warning = (
+        "this command acts on the Compose engine. The project also has separate volumes on pods, "
+        "which 'ctl compose --run-on pods' acts on"
+    )
+    return Choice(None, warning)

@@ -1,0 +1,34 @@
+"""Lists what ``ctl dev`` has deployed. Most Compose commands load this module, so it imports nothing of ``ctl dev``."""
+
+from contextlib import ExitStack
+from typing import Any, NamedTuple
+
+from knarr.containers.dev_projects import PROJECT_LABEL
+from knarr.control.client import Client, errors
+from knarr.ctl.client.context import Context
+from knarr.ctl.lib.errors import CtlError
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
+from knarr.rpc.blocking_client import run_blocking
+
+
+class Listing(NamedTuple):
+    """A client of the local cluster, and the Deployments, Jobs and claims of all projects of ``ctl dev``."""
+
+    client: Client
+    objects: list[Any]
+
+
+def list_deployed(context: Context, cleanup: ExitStack) -> Listing | None:
+    """Ask the local cluster, or return None if it is stopped or not selected. ``cleanup`` closes the client."""
+    try:
+        if context.server or not context.is_own_cluster():
+            return None
+        client = context.client(blocking=True)
+        cleanup.callback(lambda: run_blocking(client.aclose()))
+        kinds: tuple[Any, ...] = (Deployment, Job, PersistentVolumeClaim)
+        pages = [run_blocking(client.list(kind, label_selector=PROJECT_LABEL)) for kind in kinds]
+    except (CtlError, errors.ApiError, OSError):
+        return None
+    return Listing(client, [obj for page in pages for obj in page.items])

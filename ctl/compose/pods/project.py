@@ -1,0 +1,143 @@
+"""Lists, stops and removes the pods of a Compose project that ``ctl dev`` has deployed."""
+
+import time
+from collections import Counter
+from collections.abc import Collection, Sequence
+from functools import cached_property
+from pathlib import Path
+from typing import Any, NoReturn
+
+from knarr.control.api.meta import is_deleting
+from knarr.control.client import Client
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.urls.lookup import forwarder_report_dir
+from knarr.ctl.compose.pods.choice import Copy
+from knarr.ctl.compose.pods.containers import PodContainer
+from knarr.ctl.dev.plan.placement import PODS
+from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.documents import PROJECT
+from knarr.ctl.dev.targets.pods.objects.objects import DELETION_S, Objects
+from knarr.ctl.dev.targets.pods.tracker import workload_name
+from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose import labels
+from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.progress import report_detail
+from knarr.linux.host_access import LOWEST_PORT
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
+from knarr.protos.k8s.batch_v1_pb2 import Job
+from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.rpc.blocking_client import run_blocking
+
+POLL_S = 0.1
+
+
+class PodProject:
+    """A Compose project on pods. The methods raise CtlError and ApiError."""
+
+    def __init__(self, context: Context, client: Client, copy: Copy) -> None:
+        self.context = context
+        self.client = client
+        self.copy = copy
+
+    @cached_property
+    def objects(self) -> Objects:
+        """Creates and deletes objects on behalf of the project."""
+        if not self.copy.mark.has_identity(self.copy.namespace):
+            self.refuse(f"An earlier version of knarr has deployed it, so run '{self.copy.dev_command}' first")
+        return Objects(self.client, self.copy.mark.project, self.copy.origin)
+
+    def refuse(self, advice: str) -> NoReturn:
+        """Raise CtlError for a command that does not work on pods. ``advice`` names the command that does."""
+        copy = self.copy
+        subject = "has deployed the project" if copy.is_deployed else "has kept the volumes of the project"
+        place = f", from {copy.mark.directory}" if copy.mark.origin and copy.mark.directory != Path.cwd() else ""
+        fail(
+            f"nothing was changed, because 'ctl dev' {subject} {copy.name} on pods{place}.\n{advice}.\n"
+            "For a second copy with separate data, use 'ctl compose --run-on engine'."
+        )
+
+    def find_all(self, kind: Any) -> list[Any]:
+        """Return the project's objects of one kind, including those that are being deleted."""
+        selector = f"{PROJECT}={self.copy.mark.project}"
+        return list(run_blocking(self.client.list(kind, self.copy.namespace, label_selector=selector)).items)
+
+    def workloads(self) -> dict[str, Deployment | Job]:
+        """Return the project's Deployments and Jobs by name."""
+        found = [*self.find_all(Deployment), *self.find_all(Job)]
+        return {obj.metadata.name: obj for obj in found if not is_deleting(obj)}
+
+    def pods_of(self, service: str) -> list[Pod]:
+        """Return a service's replicas, including those that are being deleted."""
+        return [pod for pod in self.find_all(Pod) if workload_name(pod) == object_name(service)]
+
+    def containers(self, services: Collection[str] = ()) -> list[PodContainer]:
+        """Return the project's containers. ``services`` has the spelling of the names in the Compose file."""
+        return self.to_containers(self.find_all(Pod), services)
+
+    def to_containers(self, pods: Sequence[Pod], services: Collection[str]) -> list[PodContainer]:
+        """Describe pods as containers. The newest replica comes first, since older ones may run outdated code."""
+        spellings = {object_name(name): name for name in services}
+        lowest_port = int(LOWEST_PORT.read_text()) if forwarder_report_dir(self.context.layout.state_dir) else 0
+        counts: Counter[str] = Counter()
+        containers = []
+        for pod in sorted(pods, key=lambda pod: (-pod.metadata.creationTimestamp.seconds, pod.metadata.name)):
+            if is_deleting(pod):
+                continue
+            service = pod.spec.containers[0].name
+            counts[workload_name(pod)] += 1
+            found = {
+                labels.PROJECT: self.copy.name if self.copy.namespace == "default" else self.copy.full_name,
+                labels.SERVICE: spellings.get(service, service),
+                labels.NUMBER: str(counts[workload_name(pod)]),
+                labels.ONE_OFF: pod.metadata.labels.get(labels.ONE_OFF, "False"),
+            }
+            containers.append(PodContainer(pod, found, lowest_port))
+        return sorted(containers, key=lambda container: (container.service, container.number))
+
+    def deployments(self, project: Project | None, names: Sequence[str]) -> list[Deployment]:
+        """Return the Deployments of the named services, or by default those of all active services."""
+        workloads = self.workloads()
+        for name in names:
+            if not isinstance(workloads.get(object_name(name)), Deployment):
+                self.refuse(f"The service {name} has no Deployment there. To run it once, use 'ctl compose run {name}'")
+        selected = {object_name(name) for name in names or (project.services if project else workloads)}
+        return [obj for name, obj in workloads.items() if name in selected and isinstance(obj, Deployment)]
+
+    def scale(self, name: str, replicas: int) -> None:
+        """Set the number of pods of a Deployment."""
+        run_blocking(self.client.patch(Deployment, name, {"spec": {"replicas": replicas}}, self.copy.namespace))
+
+    def stop(self, deployments: Sequence[Deployment]) -> None:
+        """Scale Deployments to zero, and wait until their pods have released their ports and volumes."""
+        for deployment in deployments:
+            self.scale(deployment.metadata.name, 0)
+        for deployment in deployments:
+            name = deployment.metadata.name
+            deadline = time.monotonic() + deployment.spec.template.spec.terminationGracePeriodSeconds + DELETION_S
+            while self.pods_of(name):
+                if time.monotonic() > deadline:
+                    fail(f'service "{name}" has not stopped: {self.why(f"deployment/{name}")}')
+                time.sleep(POLL_S)
+            report_detail(f"Service {name} Stopped")
+
+    def why(self, target: str) -> str:
+        """Return the advice to run ``ctl why`` for an object such as ``deployment/web``."""
+        return f"see 'ctl why {target} -n {self.copy.namespace}'"
+
+    def down(self, project: Project | None, names: Sequence[str], deletes_data: bool, removes_orphans: bool) -> None:
+        """Do what ``ctl dev --down`` does, unless the user has asked for more or for less than that."""
+        from knarr.ctl.dev.targets import down
+
+        dev = self.copy.dev_command
+        # Compose would delete only the volumes that the given files define, so the other command must be typed.
+        if deletes_data:
+            self.refuse(f"To delete it with all its volumes and builds, run '{dev} --down --volumes --run-on pods'")
+        if names:
+            self.refuse(f"To stop only some services, run 'ctl compose stop {' '.join(names)}'")
+        if not project:  # a name does not prove whose project it is
+            self.refuse(f"To delete it, run '{dev} --down' in its directory")
+        defined = {object_name(name) for name in project.services | project.inactive}
+        if not removes_orphans and (others := self.workloads().keys() - defined):
+            self.refuse(f"These files do not define its service {min(others)}. To delete it all, run '{dev} --down'")
+        down.take_down(self.context, self.objects, self.copy.origin, Selection(), False, PODS)
