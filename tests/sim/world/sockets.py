@@ -5,9 +5,11 @@ As with TCP, data arrives late but in order. The buffers have no limit, so a wri
 
 import asyncio
 import errno
+import itertools
 import os
 from collections import deque
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 from sim.world.faults import Faults
@@ -18,6 +20,11 @@ Factory = Callable[[], asyncio.BaseProtocol]
 _EOF = b""
 
 
+def _socket(address: Address) -> SimpleNamespace:
+    """Return a socket object that has no file descriptor, and that ignores options."""
+    return SimpleNamespace(getsockname=lambda: address, setsockopt=lambda *option: None, fileno=lambda: -1)
+
+
 class Network:
     """The listening and the connected sockets of all processes."""
 
@@ -26,6 +33,7 @@ class Network:
         self.faults = faults
         self.listeners: dict[Address, Listener] = {}
         self.transports: list[Transport] = []
+        self.free_ports = itertools.count(61000)
 
     def disconnect(self, loop: asyncio.AbstractEventLoop) -> None:
         """Reset all connections of a process."""
@@ -43,11 +51,10 @@ class Network:
 class Listener(asyncio.AbstractServer):
     """A listening socket."""
 
-    sockets = ()
-
     def __init__(self, loop: Any, address: Address, factory: Factory) -> None:
         self.loop = loop
         self.factory = factory
+        self.sockets = [_socket(address)]
         self._address = address
         if loop.network.listeners.setdefault(address, self) is not self:
             raise OSError(errno.EADDRINUSE, f"{address} is already in use")
@@ -69,7 +76,7 @@ class Transport(asyncio.Transport):
     peer: "Transport"
 
     def __init__(self, loop: Any, sockname: Address, peername: Address) -> None:
-        super().__init__({"sockname": sockname, "peername": peername})
+        super().__init__({"sockname": sockname, "peername": peername, "socket": _socket(sockname)})
         self.loop = loop
         self._network: Network = loop.network
         self._network.transports.append(self)
@@ -172,7 +179,7 @@ class Sockets:
     network: Network
 
     async def create_server(self, factory: Factory, host: str = "", port: int = 0, sock: Any = None, **_: Any) -> Any:
-        return Listener(self, sock or (host, port), factory)
+        return Listener(self, sock or (host, port or next(self.network.free_ports)), factory)
 
     async def create_unix_server(self, factory: Factory, path: Any = "", sock: Any = None, **_: Any) -> Any:
         return Listener(self, sock or os.fspath(path), factory)
