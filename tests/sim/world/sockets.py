@@ -22,7 +22,7 @@ _EOF = b""
 
 def _socket(address: Address) -> SimpleNamespace:
     """Return a socket object that has no file descriptor, and that ignores options."""
-    return SimpleNamespace(getsockname=lambda: address, setsockopt=lambda *option: None, fileno=lambda: -1)
+    return SimpleNamespace(family=None, getsockname=lambda: address, setsockopt=lambda *option: None, fileno=lambda: -1)
 
 
 class Network:
