@@ -37,6 +37,11 @@ controllers:
 # test_controller_histories.py reports "FAMILY: OBJECT FIELD: knarr ..., Kubernetes ... [MESSAGE]", with the messages of
 # the step's NotPortable events. An entry with "diverges" ends the history, because the later steps are not comparable.
 histories:
+- match: 'pods/\S+ metadata labels topology.kubernetes.io/zone: .*, Kubernetes null'
+  reason: Before 1.35, pods do not get the topology labels of their node.
+  versions: ['1.34']
+- match: 'kube-root-ca.crt metadata annotations kubernetes.io/description: knarr null'
+  reason: The ConfigMap with the root CA has no description.
 - match: 'status terminatingReplicas: knarr \d+, Kubernetes null'
   reason: Before 1.35, terminatingReplicas needs a feature gate.
   versions: ['1.34']
