@@ -48,13 +48,17 @@ def knarr_cluster(
 
 
 @contextmanager
-def kubernetes_cluster(programs: Path, etcd: Path, extras: Extras = NO_EXTRAS) -> Iterator[Cluster]:
-    """``programs`` is a directory with Kubernetes' three servers."""
+def kubernetes_cluster(
+    programs: Path, etcd: Path, extras: Extras = NO_EXTRAS, score_log: Path | None = None
+) -> Iterator[Cluster]:
+    """``programs`` is a directory with Kubernetes' three servers. The scheduler logs its scores to ``score_log``."""
     flags = ["--leader-elect=false", "--secure-port=0", "--kube-api-qps=500"]
     commands = [
         [programs / "kube-scheduler", *flags],
         [programs / "kube-controller-manager", *flags, f"--node-monitor-grace-period={GRACE_S}s", *extras.flags],
     ]
+    if score_log:
+        commands[0] = ["sh", "-c", 'exec "$@" 2>"$0"', score_log, *commands[0], "--vmodule=schedule_one=10"]
     with tempfile.TemporaryDirectory() as assets:
         for program in (etcd, programs / "kube-apiserver"):
             Path(assets, program.name).symlink_to(program)
