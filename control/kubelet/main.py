@@ -97,6 +97,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add("--keep-id", action="store_true", help="the runtime has this flag, which changes the owners that pods see")
     add("--root-dir", type=Path, default=Path("/var/lib/knarr/kubelet"), help="directory for volumes and logs of pods")
+    add("--host-paths-dir", type=Path, help="where to keep the hostPath volumes that may not be created on the host")
     add("--node-files", action="store_true", help="resolve hostPath volumes in the node's own tree in --root-dir")
     add(
         "--node-mount",
@@ -284,7 +285,7 @@ async def services(
                 client=client,
                 runtime=runtime,
                 images=Images(runtime, fetch=peers.fetch, records=records, is_pinned=is_pinned),
-                volumes=Volumes(root / "pods", files),
+                volumes=Volumes(root / "pods", files, args.host_paths_dir),
                 node=node,
                 read_dns=functools.partial(read_dns, args),
                 recorder=EventRecorder(client, "kubelet", args.node_name),

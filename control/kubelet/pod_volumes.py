@@ -218,7 +218,11 @@ class PodVolumes:
             mounted |= await services.mounter.mount(narrowed, sources.claimed)
         if mounted:
             return mounted[volume.name]
-        return str(await in_thread(services.volumes.mount, pod, volume, sources))
+        path = await in_thread(services.volumes.mount, pod, volume, sources)
+        is_new = volume.name not in self._subject.volume_paths
+        if is_new and (note := services.volumes.describe_location(pod, volume, sources)):
+            self._subject.event("Normal", "HostPathSubstitute", note)
+        return str(path)
 
     def _pod_dir(self) -> Path:
         return self._services.volumes.pod_dir(self._subject.uid)
@@ -232,7 +236,7 @@ def _needs_updates(pod: core.Pod, volume: core.Volume) -> bool:
 def _is_auto_created(volume: core.Volume) -> bool:
     """Return whether a volume is a hostPath of a type that is created when missing."""
     source = volume.volumeSource
-    return source.HasField("hostPath") and source.hostPath.type in ("", "DirectoryOrCreate", "FileOrCreate")
+    return source.HasField("hostPath") and source.hostPath.type in claims.CREATED_HOST_PATHS
 
 
 def _with_volumes(pod: core.Pod, volumes: Sequence[core.Volume]) -> core.Pod:

@@ -191,6 +191,20 @@ def test_a_pod_has_its_user_and_reads_its_volumes(many: User, one: User) -> None
     assert one.output("user", program, securityContext=context) == "1000 3000"
 
 
+def test_a_host_path_that_needs_root_is_kept_in_the_state_directory(one: User) -> None:
+    container = {"name": "c", "image": "python:host", "command": ["python3", "-c", "open('/data/rows', 'w')"]}
+    container["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
+    spec = {"containers": [container], "volumes": [{"name": "data", "hostPath": {"path": "/usr/node-data"}}]}
+    one.ctl("run", "kept", "--image=python:host", "--restart=Never", f"--overrides={json.dumps({'spec': spec})}")
+    one.ctl("wait", "pod/kept", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=90s")
+    until(lambda: "kubelet/host-paths/usr+node-data" in one.ctl("describe", "pod/kept"), "the event")
+    one.ctl("delete", "pod/kept")
+
+
+def test_a_quiet_start_prints_nothing_routine(one: User) -> None:
+    assert "already up" not in one.ctl("up", "--quiet")
+
+
 def test_a_pods_token_is_in_memory(one: User) -> None:
     program = "print(*(line.split()[2] for line in open('/proc/mounts') if '/serviceaccount ' in line))"
     assert one.output("token", program) == "tmpfs"

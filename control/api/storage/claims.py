@@ -22,8 +22,12 @@ SELECTED_NODE = "volume.kubernetes.io/selected-node"
 PROVISIONERS = ("volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner")
 """The current and beta PVC annotations that specify the provisioner. Some provisioners read only one of them."""
 PROVISIONER = PROVISIONERS[0]
+CREATED_HOST_PATHS = ("", "DirectoryOrCreate", "FileOrCreate")
+"""The types of hostPath volumes whose path is created if it is missing."""
 PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 BOUND = "pv.kubernetes.io/bind-completed"
+BOUND_BY_CONTROLLER = "pv.kubernetes.io/bound-by-controller"
+"""The annotation of a claim or volume whose counterpart was chosen by the cluster, and not by the user."""
 
 READ_WRITE_ONCE_POD = "ReadWriteOncePod"
 """The access mode of a claim that only one pod may use at a time."""
@@ -160,7 +164,7 @@ def mismatch_reason(volume: core.PersistentVolume, claim: core.PersistentVolumeC
         return f"it belongs to claim {spec.claimRef.namespace}/{spec.claimRef.name}"
     if has_data_source(claim) and not belongs_to(volume, claim):
         return "it was not populated from the claim's data source"
-    if spec.storageClassName != requested.storageClassName:
+    if spec.storageClassName != requested.storageClassName and not belongs_to(volume, claim):
         return f"its storage class is {spec.storageClassName or 'none'}, not {requested.storageClassName or 'none'}"
     if spec.volumeAttributesClassName != requested.volumeAttributesClassName and not belongs_to(volume, claim):
         return f"its volume attributes class is {spec.volumeAttributesClassName or 'none'}"
@@ -170,7 +174,7 @@ def mismatch_reason(volume: core.PersistentVolume, claim: core.PersistentVolumeC
         return f"it cannot be used as {', '.join(sorted(set(requested.accessModes) - set(spec.accessModes)))}"
     if size(spec.capacity) < size(requested.resources.requests):
         return f"it is too small: {spec.capacity['storage'].string or '0'}"
-    if not selectors.from_message(requested.selector).matches(volume.metadata.labels):
+    if not belongs_to(volume, claim) and not selectors.from_message(requested.selector).matches(volume.metadata.labels):
         return "its labels do not match the claim's selector"
     return ""
 
@@ -183,11 +187,36 @@ def fits(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> bo
 def best_match(
     claim: core.PersistentVolumeClaim, volumes: Iterable[core.PersistentVolume]
 ) -> core.PersistentVolume | None:
-    """Choose a suitable volume for a claim, preferring a volume reserved for the claim, and then the smallest."""
-    candidates = [volume for volume in volumes if fits(volume, claim)]
-    return min(
-        candidates, key=lambda v: (not belongs_to(v, claim), size(v.spec.capacity), v.metadata.name), default=None
+    """Choose a volume for a claim that is bound without the scheduler, or return None if no volume fits.
+
+    A binding that was already begun is completed. Otherwise, the volumes with the fewest access modes are preferred.
+    Among those, a volume that is reserved for the claim comes first, and then the smallest.
+    """
+
+    def rank(volume: core.PersistentVolume) -> tuple[bool, int, bool, int, str]:
+        spec = volume.spec
+        is_free = not belongs_to(volume, claim)
+        return not spec.claimRef.uid, len(set(spec.accessModes)), is_free, size(spec.capacity), volume.metadata.name
+
+    return min((volume for volume in volumes if fits(volume, claim)), key=rank, default=None)
+
+
+def reserved_for(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> core.PersistentVolume:
+    """Return a copy of a volume whose ``claimRef`` points to the claim. Storing it is the first step of a binding."""
+    changed = core.PersistentVolume()
+    changed.CopyFrom(volume)
+    if not belongs_to(volume, claim):
+        changed.metadata.annotations[BOUND_BY_CONTROLLER] = "yes"
+    reference = core.ObjectReference(
+        apiVersion="v1",
+        kind="PersistentVolumeClaim",
+        namespace=claim.metadata.namespace,
+        name=claim.metadata.name,
+        uid=claim.metadata.uid,
+        resourceVersion=claim.metadata.resourceVersion,
     )
+    changed.spec.claimRef.CopyFrom(reference)
+    return changed
 
 
 def size(amounts: Mapping[str, Quantity]) -> int:

@@ -11,6 +11,7 @@ import stat
 from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePosixPath
 
+from knarr.containers.host_paths import describe_substitute, find_substitute, plan_substitute
 from knarr.containers.node_files import Location, NodeFiles, NodeMount
 from knarr.control.api.formats import quantity
 from knarr.control.api.pods.references import containers_of
@@ -53,11 +54,13 @@ class Volumes:
     """Manages the volume directories of pods, at ``<root>/<pod uid>/volumes/<volume name>``.
 
     If ``node_files`` is given, hostPath volumes are resolved in the node's own directory tree instead of on the host.
+    Otherwise, the paths that the kubelet may not create are kept in the directory ``substitutes``, if that is given.
     """
 
-    def __init__(self, root: Path, node_files: NodeFiles | None = None) -> None:
+    def __init__(self, root: Path, node_files: NodeFiles | None = None, substitutes: Path | None = None) -> None:
         self.root = root
         self._node_files = node_files
+        self._substitutes = None if node_files else substitutes
 
     def uids(self) -> set[str]:
         """The uids of the pods that have a directory."""
@@ -71,7 +74,7 @@ class Volumes:
         """Set up a volume, or update its files, and return its path. Raises ConfigError, OSError."""
         source = volume.volumeSource
         if source.HasField("hostPath"):
-            return _host_path(self._locate(source.hostPath.path), source.hostPath.type)
+            return self._set_up_host_path(source.hostPath, relocates=True)
         if claim := claims.name_for(pod, volume):
             return self._claim_path(claim, sources)
         path = self.pod_dir(pod.metadata.uid) / "volumes" / volume.name
@@ -95,7 +98,7 @@ class Volumes:
             raise ConfigError(f'persistentvolumeclaim "{name}" is not bound')
         source = volume.spec.persistentVolumeSource
         if source.HasField("hostPath"):
-            return _host_path(self._locate(source.hostPath.path, relocates=False), source.hostPath.type)
+            return self._set_up_host_path(source.hostPath, relocates=False)
         if not source.HasField("local"):
             kind = source.ListFields()[0][0].name if source.ListFields() else "none"
             raise ConfigError(f"persistent volume {volume.metadata.name}: {kind} is not supported by this kubelet")
@@ -104,6 +107,22 @@ class Volumes:
             raise ConfigError(f"persistent volume {volume.metadata.name}: {path} is not on this node")
         return path
 
+    def _set_up_host_path(self, source: core.HostPathVolumeSource, relocates: bool) -> Path:
+        location = self._locate(source.path, relocates)
+        if (
+            self._substitutes
+            and source.type in claims.CREATED_HOST_PATHS
+            and (new := plan_substitute(location.host_path, self._substitutes))
+        ):
+            new.parent.mkdir(parents=True, exist_ok=True)
+            location = location._replace(host_path=new)
+        return _host_path(location, source.type)
+
+    def describe_location(self, pod: core.Pod, volume: core.Volume, sources: Sources) -> str:
+        """Return a message if some of a volume's data is in a substitute for its path, or else an empty string."""
+        path = Path(_path_on_node(pod, volume, sources.claimed))
+        return describe_substitute(path, self._substitutes) if self._substitutes else ""
+
     def _locate(self, path: str, relocates: bool = True) -> Location:
         """Translate a path on the node to a path on the host.
 
@@ -111,7 +130,10 @@ class Volumes:
         """
         if self._node_files is not None:
             return self._node_files.locate(path)
-        return Location(PurePosixPath(path), relocate(path, self.root.parent) if relocates else Path(path))
+        host_path = relocate(path, self.root.parent) if relocates else Path(path)
+        if self._substitutes:
+            host_path = find_substitute(host_path, self._substitutes) or host_path
+        return Location(PurePosixPath(path), host_path)
 
     def node_mounts(
         self, pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]
@@ -276,7 +298,7 @@ def _path_on_node(pod: core.Pod, volume: core.Volume, claimed: Mapping[str, core
 def _host_path(location: Location, kind: str) -> Path:
     """Check a hostPath volume's type, and create the path if the type allows that. Raises ConfigError or OSError."""
     path = location.host_path
-    if kind in ("DirectoryOrCreate", "FileOrCreate", "") and not path.exists():
+    if kind in claims.CREATED_HOST_PATHS and not path.exists():
         if location.is_read_only:
             raise ConfigError(f"cannot create {location.node_path}: it is in a read-only mount of the node")
         try:

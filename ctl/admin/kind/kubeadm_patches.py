@@ -33,6 +33,14 @@ OTHER_API_VERSIONS = {
     "KubeletConfiguration": "kubelet.config.k8s.io/v1beta1",
     "KubeProxyConfiguration": "kubeproxy.config.k8s.io/v1alpha1",
 }
+NODE_FIELDS = ("taints", "kubeletExtraArgs", "criSocket", "name")
+PROGRAM_FIELDS = ("extraArgs", "extraVolumes", "certSANs")
+MISPLACED_FIELDS = {
+    "InitConfiguration": NODE_FIELDS,
+    "JoinConfiguration": NODE_FIELDS,
+    "ClusterConfiguration": (*PROGRAM_FIELDS, *NODE_FIELDS, "nodeRegistration"),
+}
+"""The fields that are often put by mistake at the top of a patch. kubeadm ignores them there."""
 KUBELET_FIELDS = {setting.flag or setting.field: setting.field for setting in TABLE if setting.field}
 """Maps kubelet flags to the KubeletConfiguration fields that knarr supports."""
 

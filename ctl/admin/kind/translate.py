@@ -236,6 +236,9 @@ class _Translation:
                 kubeadm.take_cluster_requests(patch, self._cluster)
             elif patch.kind in ("InitConfiguration", "JoinConfiguration", "KubeletConfiguration"):
                 kubeadm.take_node_requests(patch, requests)
+            for name in kubeadm.MISPLACED_FIELDS.get(patch.kind, ()):
+                if patch.body.pop(name, None) is not None:
+                    self._warn(patch.key, f"as with kind, {name} is ignored at the top level of {patch.kind}")
             for path in boundary.setting_paths(patch.body):
                 warn = self._warn if boundary.is_harmless(path) else self._warn_breaking
                 warn(patch.key, f"{path} of {patch.kind or 'a patch without a kind'} has no effect in knarr")
@@ -296,7 +299,7 @@ class _Translation:
             if any(map(mount.node_path.is_relative_to, CA_PATHS)):
                 trusted = "image pulls trust the host's CAs, and those in /etc/containerd/certs.d"
                 self._warn_breaking(key, f"only pods see {mount.node_path}: {trusted}")
-            if any(key_file.is_relative_to(mount.node_path) for key_file in original_keys(self._layout)):
+            if any(key_file.is_relative_to(mount.node_path) for key_file in self._keys_without_flag()):
                 self._warn_breaking(
                     key, "the cluster creates its own keys, and uses those in the mount only if a flag names them"
                 )
@@ -305,6 +308,12 @@ class _Translation:
                     key, f"only pods see {mount.node_path}, so the kubelet finds no plugins or files there"
                 )
             yield mount
+
+    def _keys_without_flag(self) -> list[PurePosixPath]:
+        """Return the node paths of kubeadm's keys and certificates that no flag of the API server refers to."""
+        requests = self._cluster.programs.get("kube-apiserver", kubeadm.ProgramRequests())
+        named = {_path_on_node(value, requests.volumes) for _, value in requests.flags}
+        return [path for path in original_keys(self._layout) if str(path) not in named]
 
     def _mount_source(self, key: str, path: str) -> Path:
         """Resolve a mount's ``hostPath``. /var/run/docker.sock resolves to the socket of the Docker daemon in use."""
@@ -394,7 +403,8 @@ class _Translation:
         for program, requests in self._cluster.programs.items():
             for name, value in requests.flags:
                 if name == "bind-address" and program != "kube-apiserver":  # it would open a port of the host
-                    self._warn("kubeadmConfigPatches", f"{program} does not listen at the node's address")
+                    effect = "pods, such as Prometheus, cannot reach it at the node's address"
+                    self._warn("kubeadmConfigPatches", f"bind-address of {program} has no effect: {effect}")
                     continue
                 self._need_kubernetes(f"the flag {name} of {program} in kubeadmConfigPatches")
                 if value.startswith("/") and name.endswith(PATH_FLAGS):

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.ctl.dev.project.documents import Key
+from knarr.ctl.dev.project.offers import NO_OWN_CODE, PREBUILT
 from knarr.ctl.dev.project.questions import Flag
 from knarr.ctl.dev.targets.origin import Origin, directory_of, identity_of, read_identity
 from knarr.ctl.dev.targets.ownership import is_outdated, may_be_same
@@ -107,7 +108,8 @@ def write_answers(directory: Path, answers: Answers) -> None:
 
 def _parse_choices(item: Any) -> Choices:
     flags = [(str(flag), str(value)) for flag, value in item["flags"]]
-    refused = [str(prompt) for prompt in item["refused"]]
+    # A question is identified by its prompt, and version 0.5 worded this one differently.
+    refused = [str(prompt).replace(NO_OWN_CODE, PREBUILT) for prompt in item["refused"]]
     return Choices(flags, refused, _parse_strings(item["chart_values"]))
 
 

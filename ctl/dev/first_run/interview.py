@@ -42,6 +42,7 @@ from knarr.ctl.dev.project.questions import (
     format_problems,
     short_labels,
 )
+from knarr.ctl.dev.project.selection import refuse_subcommand
 from knarr.ctl.dev.project.startup import settle_files, silently
 from knarr.ctl.dev.targets.pods.supplies import can_supply, generate_password
 from knarr.ctl.lib.errors import CtlError, fail
@@ -71,6 +72,7 @@ class Interview:
         """Load the stored answers for this command line, or discard them if ``asks_again`` is set. Raises CtlError."""
         self._release = Release(NO_CLUSTER, namespace or current_namespace)
         self._plan: Plan | None = None
+        self._application: Application | None = None
         self._typed = typed
         self._namespace = namespace
         self._run_on = run_on
@@ -129,6 +131,8 @@ class Interview:
                 if is_final:
                     raise UnansweredError(self._with_full_commands(err.questions)) from err
                 break
+            if self._application:
+                refuse_subcommand(self._application, self._typed.services)
             if check_plan and self._plan and images_of(self._plan.application.documents):
                 check_plan(self._plan)
             open_offers = [offer for offer in offers if offer.prompt not in self._choices.refused]
@@ -189,6 +193,7 @@ class Interview:
                     application = Application(project, [], is_converted=True)
                 else:
                     application = load_application(selection, directory, read, release, self._namespace)
+                self._application = application
                 request = Request(selection, directory, Placement(PODS), release, self._namespace)
                 with suppress(CtlError):  # other files would not fix the flags
                     self._plan = plan_for_pods(application, request)

@@ -17,6 +17,7 @@ from knarr.control.api.groups import SERVED
 from knarr.control.api.meta import ApiObject
 from knarr.control.api.networking.ingress import LEGACY_CLASS
 from knarr.control.api.serialization.documents import Document
+from knarr.control.api.storage.claims import CREATED_HOST_PATHS
 from knarr.ctl.client.objects.charts import is_auxiliary
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.addons import INSTALL_COMMANDS, describe_migration, is_optional
@@ -89,6 +90,22 @@ class DataNeed(Need):
         """Whether ``ctl dev`` may ask for the missing values. It never asks for the content of files."""
         may_write = self.exists is None or self.exists.is_supplied
         return may_write and not self.is_mounted and not self.foreign_referrer
+
+
+@dataclass(frozen=True)
+class PathNeed(Need):
+    """The path of a hostPath volume."""
+
+    is_created: bool = False
+    """Whether the volume's type lets the kubelet create the path."""
+
+
+@dataclass(frozen=True)
+class VolumeNeed(Need):
+    """A storage class that only pairs a claim with the user's own PersistentVolume.
+
+    ``ctl dev`` does not create such a class, because the claim could then get an empty disk instead of that volume.
+    """
 
 
 @dataclass(frozen=True)
@@ -172,6 +189,11 @@ def describe(need: Need) -> str:
         return (
             f"{need.referrer} uses the path {key.name}, which this host lacks. If it is meant for a "
             "node, as on minikube, run: ctl down && ctl up --node-files"
+        )
+    if isinstance(need, VolumeNeed):
+        return (
+            f"{need.referrer} waits for a PersistentVolume of the class {key.name}, and none is available. Create one, "
+            f"or select its file with -f. To give all claims of that class empty disks, run: {format_remedy(need)}"
         )
     problem = f"{key} is missing, and {need.referrer} needs it."
     if isinstance(need, DataNeed) and need.exists:
@@ -389,7 +411,8 @@ def _of_pod(spec: Document, replaced: Sequence[str], referrer: Key) -> Iterator[
 def _of_volume(volume: object, referrer: Key) -> Iterator[Need]:
     path = value_at(volume, "hostPath", "path")
     if path:
-        yield Need(Key(HOST_PATH, "", path), referrer)
+        kind = value_at(volume, "hostPath", "type") or ""
+        yield PathNeed(Key(HOST_PATH, "", path), referrer, is_created=kind in CREATED_HOST_PATHS)
     claim = value_at(volume, "persistentVolumeClaim", "claimName")
     if claim:
         yield Need(Key(CLAIM, referrer.namespace, claim), referrer)
@@ -399,4 +422,7 @@ def _of_volume(volume: object, referrer: Key) -> Iterator[Need]:
 def _of_claim(claim: object, referrer: Key) -> Iterator[Need]:
     name = value_at(claim, "spec", "storageClassName")
     if name and not value_at(claim, "spec", "volumeName"):
-        yield Need(Key("StorageClass", "", name), referrer)
+        # Kubernetes' tutorial uses the name "manual" for pairing, and a selector matches only existing volumes.
+        only_pairs = name == "manual" or value_at(claim, "spec", "selector")
+        key = Key("StorageClass", "", name)
+        yield VolumeNeed(key, referrer) if only_pairs else Need(key, referrer)

@@ -5,15 +5,17 @@ from os.path import lexists, relpath
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from knarr.containers.host_paths import find_forbidden
 from knarr.containers.image_names import base_name
 from knarr.control.api.cluster import default_objects
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.plan.exposure import default_forwards, exposed_objects
-from knarr.ctl.dev.plan.needs import HOST_PATH, DataNeed, Found, describe, find_needs, join_omissions
+from knarr.ctl.dev.plan.needs import HOST_PATH, DataNeed, Found, Need, PathNeed, describe, find_needs, join_omissions
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.discovery.dockerfiles import repository
 from knarr.ctl.dev.project.documents import Key, containers_in, key_of
+from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.compose.build_order import bases_of, in_build_order
 from knarr.ctl.projects.compose.model import Service
@@ -89,9 +91,16 @@ def list_needs(plan: Plan) -> Iterator[Step]:
     keys.append(Key("StorageClass", "", default_objects.storage_class().metadata.name))
     needs = find_needs(plan, dict.fromkeys(keys, Found()))
     for need in join_omissions(needs):
-        if need.key.kind != HOST_PATH or not lexists(need.key.name):
+        if need.key.kind != HOST_PATH or is_path_missing(need):
             data_keys = need.data_keys if isinstance(need, DataNeed) else ()
             yield {**need.key._asdict(), "keys": list(data_keys), "message": describe(need)}
+
+
+def is_path_missing(need: Need) -> bool:
+    """Return whether the host lacks a volume's path, and the cluster will not use a substitute for it."""
+    path = Path(need.key.name)
+    is_created = isinstance(need, PathNeed) and need.is_created
+    return not (lexists(path) or (is_created and rootless_user() and find_forbidden(path)))
 
 
 def list_objects(application: Application) -> Iterator[Step]:

@@ -213,6 +213,17 @@ def _load_pipeline(choice: Choice, selection: Selection, directory: Path, source
     return pipeline_of(config, artifacts)
 
 
+def _require_helm_files(config: Config, releases: Sequence[Release], base: Release, sources: set[Path]) -> None:
+    """Raise UnansweredError if files in valuesFiles or setFiles are missing, as those that Git ignores often are."""
+    listed = dict.fromkeys(file for release in releases for file in release.files() if file not in base.files())
+    sources.update(listed)
+    names = dict.fromkeys(os.path.relpath(module.file) for module in config.modules)
+    reason = f"{' or '.join(names)} passes it to Helm"
+    questions = [ask_to_create(file, reason) for file in listed if not os.path.lexists(file)]
+    if questions:
+        raise UnansweredError(questions)
+
+
 def _render(
     pipeline: Pipeline, base: Release, namespace: str | None, sources: set[Path], run_hooks: HookRunner | None
 ) -> Objects:
@@ -228,6 +239,7 @@ def _render(
     try:
         modules = read_modules(config, namespace, sources)
         documents = merge_modules(modules)
+        _require_helm_files(config, releases, base, sources)
         rendered, releases = read_releases(releases, sources)
         if not documents and not rendered:
             documents, releases = _read_unlisted_manifests(config, base, sources)

@@ -87,7 +87,8 @@ def read_releases(releases: Sequence[Release], sources: set[Path]) -> Objects:
         except ChartError as err:
             missing = [file for file in release.files() if not os.path.lexists(file)]
             if missing:
-                raise err from file_not_found(missing[0])
+                problem = f"the values file {missing[0]} does not exist: create it, or correct the path after --values"
+                raise ChartError(problem) from file_not_found(missing[0])
             raise PreviewError(str(err), release.namespace) from err
         documents += definitions + objects + unknown
     return Objects(documents, named)

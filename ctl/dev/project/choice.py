@@ -22,6 +22,7 @@ from knarr.ctl.dev.project.discovery.candidates import (
 from knarr.ctl.dev.project.discovery.checkout import NO_BUILD, images_in, judge_manifests
 from knarr.ctl.dev.project.discovery.dockerfiles import find_dockerfiles, is_public, name_of
 from knarr.ctl.dev.project.discovery.files import is_compose_file, is_skaffold_file, peek_mapping
+from knarr.ctl.dev.project.discovery.parts import with_other_parts
 from knarr.ctl.dev.project.examples import offer_compose_file
 from knarr.ctl.dev.project.questions import Flag, Option, UnansweredError, format_options, option_for, require_choice
 from knarr.ctl.dev.project.skaffold.config import NAMES as SKAFFOLD_NAMES
@@ -170,8 +171,10 @@ def has_default_compose_file(directory: Path) -> bool:
     return bool(os.environ.get("COMPOSE_FILE") or first_file(directory, NAMES, warn))
 
 
-def describe_files(names: Iterable[str]) -> str:
+def describe_files(names: Sequence[str]) -> str:
     """Format paths for use in a sentence, such as "app.yaml, the directory k8s"."""
+    if len(names) > 2 and all(Path(name).is_dir() for name in names):
+        return f"the directories {', '.join(map(relpath, names))}"
     words = []
     for name in names:
         path = name if "://" in name else relpath(name)
@@ -267,10 +270,19 @@ def _search(selection: Selection, directory: Path) -> Choice:
     candidates = [item for item in find_candidates(directory) if _suits(item.format, selection)]
     options = [candidate.option for candidate in candidates]
     best = clear_choice(candidates, directory) if selection.may_search else None
+    whole = None
+    # Stored --image answers were given for the files that were chosen without the other parts.
+    if candidates and candidates[0].format is Format.MANIFESTS and not selection.images:
+        whole = None if candidates[0].rank.is_unsuitable else with_other_parts(candidates[0].paths, directory)
+    if best and best.is_combined and whole:
+        return _choose_candidate(whole, "it includes every service", options)
     if best:
         reason = explain_lead(best, candidates[1]) if options[1:] else "it is the only application in this directory"
         return _choose_candidate(best, reason, options[1:])
     if candidates:
+        if whole:
+            options = [item.option for item in candidates if set(item.paths) != set(whole.paths)]
+            options.insert(0, option_for(*whole.option.flags, note="if these are one application"))
         problem = "which application should run? Choose one:"
         require_choice(problem, options, "Which application should run?", has_favorite(candidates))
     if selection.needs_chart:

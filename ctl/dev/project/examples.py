@@ -57,10 +57,13 @@ def find_example(path: Path) -> Path | None:
     return next((example for _, example in sorted(ranked) if example.is_file()), None)
 
 
-def ask_to_create(path: Path) -> CreateFile:
-    """Return a question that offers to create a missing file, from its example if one exists."""
+def ask_to_create(path: Path, reason: str = "") -> CreateFile:
+    """Return a question that offers to create a missing file, from its example if one exists.
+
+    ``reason`` says what needs the file.
+    """
     name = relpath(path)
-    missing = f"{name} is missing."
+    missing = f"{name} is missing, and {reason}." if reason else f"{name} is missing."
     example = find_example(path)
     if example is None:
         command = shlex.join(["touch", name])

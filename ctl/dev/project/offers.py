@@ -4,9 +4,12 @@ For example, it offers to build an image from a Dockerfile that would otherwise 
 """
 
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from os.path import relpath
 from pathlib import Path
 
+from knarr.ctl.client.objects.charts import is_chart
+from knarr.ctl.client.objects.manifests import Kustomization
 from knarr.ctl.dev.project.application import Application, dockerfile_of, guessed_flags
 from knarr.ctl.dev.project.choice import Choice, Selection, describe_files
 from knarr.ctl.dev.project.compose_files import ComposeFiles
@@ -19,12 +22,15 @@ from knarr.ctl.dev.project.discovery.dockerfiles import (
     rank_pairs,
 )
 from knarr.ctl.dev.project.discovery.files import has_code, has_compose_name, peek_mapping, words_of
+from knarr.ctl.dev.project.discovery.parts import with_other_parts
 from knarr.ctl.dev.project.documents import images_of
-from knarr.ctl.dev.project.questions import Choose, Flag, Option, Question, format_options, option_for
+from knarr.ctl.dev.project.questions import CHANGE_DIRECTORY, Choose, Flag, Option, Question, format_options, option_for
 from knarr.ctl.dev.project.skaffold.config import NAMES as SKAFFOLD_NAMES
 from knarr.ctl.projects.compose.project import Project
 
 NO_OWN_CODE = "No service would run the code of this directory, so your edits would have no effect."
+PREBUILT = "These files use prebuilt images, but 'ctl dev' can run your own code instead."
+"""Introduces the questions that resolve ``NO_OWN_CODE``."""
 NO_WORKLOAD = "There is no workload in"
 OPTIONS_MAX = 9
 _DEVELOPMENT = {"dev", "devel", "develop", "development", "local"}
@@ -34,9 +40,41 @@ def find_offers(application: Application, choice: Choice, selection: Selection, 
     """Return optional questions that help run the project's own code. An answer may make later questions obsolete."""
     rivals = [] if selection.files else _offer_rivals(choice, selection, directory)
     if not application.is_converted:
-        return rivals + _for_objects(application, choice, selection, directory)
+        questions = rivals + _for_objects(application, choice, selection, directory)
+        return _offer_other_parts(questions, choice, selection, directory)
     env_files = ComposeFiles(choice, selection, directory, set()).find_offers()
     return [*rivals, *_for_compose(application.project, selection, directory), *env_files]
+
+
+def _offer_other_parts(
+    questions: list[Question], choice: Choice, selection: Selection, directory: Path
+) -> list[Question]:
+    """Return ``questions`` with an offer to deploy the project's other manifests too, if it has any.
+
+    If the first question is already about which files to run, the offer becomes one of its answers.
+    """
+    is_rendered = any(isinstance(name, Kustomization) or is_chart(Path(name)) for name in choice.manifests)
+    if selection.files or selection.images or is_rendered or not choice.manifests:
+        return questions
+    chosen = [Path(relpath(name, directory)) for name in choice.manifests]
+    whole = with_other_parts(chosen, directory)
+    if not whole:
+        return questions
+    option = whole.option
+    more = f"The project has more manifests in {', '.join(whole.files[len(chosen) :])}."
+    problem = f"{more} To deploy them too, run:{format_options([option])}"
+    first = questions[0] if questions else None
+    if isinstance(first, Choose) and first.options[0].flags[0][0] in ("-f", "-k", CHANGE_DIRECTORY):
+        others = [item for item in first.options if set(item.flags) != set(option.flags)]
+        is_listed = len(others) < len(first.options)
+        problem = first.problem if is_listed else f"{problem}\n{first.problem}".rstrip()
+        # A loose file in the top directory may be unrelated, so it alone is no reason to change the default.
+        extra = set(option.flags) - set(first.options[0].flags)
+        adds_only_files = bool(extra) and all(Path(name).is_file() for _, name in extra)
+        others.insert(1 if adds_only_files else 0, option)
+        return [replace(first, problem=problem, options=others, has_default=True), *questions[1:]]
+    refusal = f"only {describe_files(choice.files)}"
+    return [Choose(problem, f"{more} What should run?", [option], refusal, has_default=True), *questions]
 
 
 def _offer_rivals(choice: Choice, selection: Selection, directory: Path) -> list[Question]:
@@ -169,7 +207,7 @@ def _for_objects(application: Application, choice: Choice, selection: Selection,
         profiles = application.pipeline.config.inactive_profiles()
         options = [option_for(("--profile", name)) for name in profiles]
     elif len(unbuilt) > 1 and len(dockerfiles) > 1:
-        return [Question(NO_OWN_CODE, ""), *_match_images(unbuilt, dockerfiles, [], directory)]
+        return [Question(PREBUILT, ""), *_match_images(unbuilt, dockerfiles, [], directory)]
     else:
         options, has_default = _build_options(buildable(images), dockerfiles, directory)
     if not selection.files:
@@ -272,5 +310,5 @@ def _offer_own_code(options: Sequence[Option], has_default: bool) -> Choose:
     by_label = {option.label: option for option in options}
     shown = list(by_label.values())[:OPTIONS_MAX]
     problem = f"{NO_OWN_CODE} To run it, choose one:{format_options(shown)}"
-    prompt = f"{NO_OWN_CODE} What should run?"
+    prompt = f"{PREBUILT} What should run?"
     return Choose(problem, prompt, shown, "the published images", has_default or len(shown) == 1)

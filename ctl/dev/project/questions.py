@@ -14,6 +14,7 @@ from typing import NamedTuple, NoReturn
 from knarr.ctl.lib.errors import CtlError
 
 COMMANDS_SHOWN = 15
+FILES_SHOWN = 10
 LABEL_WIDTH = 74
 """The longest label that fits on one line of a menu, in a terminal of 80 columns."""
 Flag = tuple[str, str]
@@ -100,13 +101,14 @@ def short_labels(options: Sequence[Option]) -> list[str]:
     labels = [option.label for option in options]
     if max(map(len, labels)) <= LABEL_WIDTH:
         return labels
-    shared = {flag for flag in options[0].flags if all(flag in option.flags for option in options)}
+    from_top = [_without_directory_change(option.flags) for option in options]
+    shared = {flag for flag in from_top[0] if all(flag in flags for flags in from_top)}
     short = []
-    for label, flags in options:
+    for option, flags in zip(options, from_top, strict=True):
         own = [flag for flag in flags if flag not in shared] or flags
-        files = [value for flag, value in own if flag in ("-f", "-k")]
-        if len(", ".join(files)) > LABEL_WIDTH // 2 and len(files) > 2:
-            files = [f"{files[0]} and {len(files) - 1} more"]
+        files = ["this directory" if value == "." else value for flag, value in own if flag in ("-f", "-k")]
+        if len(files) > FILES_SHOWN:
+            files[FILES_SHOWN:] = [f"and {len(files) - FILES_SHOWN} more"]
         verb = "also deploy" if len(own) < len(flags) and any(flag == "-f" for flag, _ in shared) else "deploy"
         parts = [f"{verb} {', '.join(files)}"] if files else []
         for flag, value in own:
@@ -114,9 +116,16 @@ def short_labels(options: Sequence[Option]) -> list[str]:
             if flag == "--image":
                 parts.append(f"build {image.rpartition('/')[2] or image} from {dockerfile}")
             elif flag not in ("-f", "-k"):
-                parts.append(f"in {value}" if flag == CHANGE_DIRECTORY else f"{flag} {value}")
-        short.append(label.replace(format_command(flags), " ".join(parts)))
+                parts.append(f"{flag} {value}")
+        short.append(option.label.replace(format_command(option.flags), " and ".join(parts)))
     return short if len(set(short)) == len(short) else labels
+
+
+def _without_directory_change(flags: Sequence[Flag]) -> list[Flag]:
+    """Remove ``CHANGE_DIRECTORY`` from ``flags``, and add its directory to the paths of the files instead."""
+    directory = Path(dict(flags).get(CHANGE_DIRECTORY, ""))
+    kept = [item for item in flags if item[0] != CHANGE_DIRECTORY]
+    return [(flag, str(directory / value) if flag in ("-f", "-k") else value) for flag, value in kept]
 
 
 def format_options(options: Sequence[Option], limit: int = COMMANDS_SHOWN) -> str:

@@ -10,6 +10,24 @@ from knarr.ctl.dev.project.documents import containers_in, template_of, value_at
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.names import object_name
 
+_COMMANDS = {
+    **dict.fromkeys(("down", "delete", "stop", "rm"), "To delete the application, run: ctl dev --down"),
+    **dict.fromkeys(("up", "start", "."), "To start the application, run: ctl dev"),
+    **dict.fromkeys(("exec", "run"), "For a command in a service, run: ctl dev --exec SERVICE -- COMMAND"),
+    "logs": "To show the log of only one service, run: ctl dev --logs SERVICE",
+    "reset": "To delete the data of a service, run: ctl dev --reset SERVICE",
+    "help": "For help, run: ctl dev --help",
+}
+"""The advice for words that are subcommands in similar tools, but that ``ctl dev`` reads as names of services."""
+
+
+def refuse_subcommand(application: Application, names: Sequence[str]) -> None:
+    """Raise CtlError if the first of the requested services does not exist, and seems to be meant as a subcommand."""
+    known = {*application.project.services, *application.project.inactive}
+    known.update(item["metadata"].get("name", "") for item in application.documents if template_of(item))
+    if names and known and names[0] in _COMMANDS and names[0] not in known:
+        fail(f"there is no service {names[0]}, and 'ctl dev' has no subcommands. {_COMMANDS[names[0]]}")
+
 
 def select_services(application: Application, names: Collection[str]) -> Application:
     """Return the application with only the named workloads, their Compose dependencies and Helm hooks.

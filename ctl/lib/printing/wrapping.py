@@ -53,6 +53,8 @@ def _indent_after(prefix: str) -> str:
     """Return the start of the continuation lines for a line that starts with ``prefix``."""
     if prefix.endswith("# "):
         return prefix
+    if prefix.isspace():  # the line may be one item of a list without markers
+        return f"{prefix}  "
     return " " * len(re.sub(r"\w+: ", "  ", prefix))
 
 

@@ -292,7 +292,9 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
         argv += [f"--machine-ip={settings.node_ip}", f"--host-netns={files.host_netns}"]
     if settings.node_files:
         argv += ["--node-files", *(f"--node-mount={mount}" for mount in spec.mounts)]
-    elif cluster.layout.is_default and not rootless_user():  # collectors read only this one
+    elif rootless_user():
+        argv.append(f"--host-paths-dir={cluster.layout.host_paths}")
+    elif cluster.layout.is_default:  # collectors read only this one
         argv.append(f"--pod-logs-dir={POD_LOGS}")
     listens = [] if node.has_own_network else [address]  # otherwise its runtime creates that address
     return Component(node.kubelet, argv, address, Probe.GRPC_TLS, listens, needs=["apiserver", node.runtime])

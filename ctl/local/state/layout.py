@@ -171,6 +171,11 @@ class Layout:
         return self.state_dir / "kubelet"
 
     @property
+    def host_paths(self) -> Path:
+        """The data of the hostPath volumes that a rootless cluster may not create on the host."""
+        return self.kubelet / "host-paths"
+
+    @property
     def runtime_root(self) -> Path:
         """The container runtime's data directory, which contains the images."""
         return self.state_dir / "cri"

@@ -130,7 +130,7 @@ class Candidate:
 
 def find_candidates(root: Path) -> list[Candidate]:
     """Return all deployable sets of files under ``root``, with the best candidate first."""
-    files = [path for path in project_files(root) if path.suffix.lower() in (".yaml", ".yml")]
+    files = _yaml_files(root)
     charts = {path.parent for path in files if path.name == CHART_FILE}
     top_charts = [path for path in sorted(charts) if charts.isdisjoint(path.parents)]
     # The templates of a chart look like manifests, but cannot be applied without helm.
@@ -150,6 +150,28 @@ def find_candidates(root: Path) -> list[Candidate]:
     has_dockerfiles = bool(find_dockerfiles(root))
     judged = [replace(item, flaw=_find_flaw(item, root, has_dockerfiles)) for item in combined + single]
     return sorted(judged, key=lambda candidate: candidate.rank)
+
+
+def find_parts(root: Path) -> dict[Path, Path]:
+    """Map each directory whose plain manifests may be a part of the application to its group, such as k8s for k8s/db.
+
+    Directories for production, tests and examples are left out. All paths are relative to ``root``.
+    """
+    files = _yaml_files(root)
+    rendered = {path.parent for path in files if path.name in (CHART_FILE, *KUSTOMIZATIONS)}
+    parts = {}
+    for file in files:
+        directory = file.parent.relative_to(root)
+        if directory in parts or not directory.parts or _has_word(directory, _OTHER_PURPOSE):
+            continue
+        is_placed = _has_word(directory, _DEPLOYMENT) or _has_dockerfile(file.parent)
+        if is_placed and rendered.isdisjoint(file.parents) and is_manifest(file):
+            parts[directory] = _group_of(directory)
+    return parts
+
+
+def _yaml_files(root: Path) -> list[Path]:
+    return [path for path in project_files(root) if path.suffix.lower() in (".yaml", ".yml")]
 
 
 def clear_choice(candidates: Sequence[Candidate], root: Path) -> Candidate | None:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from knarr.containers.image_names import base_name
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.documents import value_at
+from knarr.ctl.dev.project.examples import file_not_found
 from knarr.ctl.dev.project.questions import format_options, option_for
 from knarr.ctl.dev.project.skaffold.profiles import active_profiles, apply_profile, is_for_local_clusters
 from knarr.ctl.dev.project.skaffold.programs import builder_of, find_problem
@@ -318,6 +319,11 @@ class _Reader:
             is_local = all(key in item or value is None for key, value in written.items())
             if is_local:
                 required = _required_file(item, file)
+                if not required.exists():
+                    self.sources.add(required)
+                    remedy = "fetch it if it is a Git submodule, or correct the path"
+                    problem = f"{where} requires {relpath(required)}, which does not exist: {remedy}"
+                    raise CtlError(problem) from file_not_found(required)
                 base = directory if required == file else required.parent
                 self.read_file(required, base, item.get("configs", ()), _required_profiles(item, active), is_used)
         if not is_used:

@@ -56,7 +56,7 @@ def add_rendered_releases(
 
 
 def _read_objects(module: Module, config: Config, namespace: str | None, sources: set[Path]) -> list[Document]:
-    files = [*_raw_files(module, sources), *_kustomizations(module, config)]
+    files = [*_raw_files(module, sources), *_kustomizations(module, config, sources)]
     deployer = module.section("deploy", "kustomize") | module.section("deploy", "kubectl")
     default = "" if namespace else config.expand(deployer.get("defaultNamespace", ""))
     documents = read_objects(files, sources) if files else []
@@ -114,12 +114,16 @@ def _is_raw_manifest(path: Path) -> bool:
     return path.suffix.lower() in SUFFIXES and path.name not in KUSTOMIZATIONS and not is_other_configuration(path)
 
 
-def _kustomizations(module: Module, config: Config) -> Iterator[Kustomization]:
+def _kustomizations(module: Module, config: Config, sources: set[Path]) -> Iterator[Kustomization]:
     for section in (module.section("manifests"), module.section("deploy")):
         settings = section.get("kustomize")
         if settings is not None:
             for path in settings.get("paths") or [settings.get("path", ".")]:
-                yield Kustomization(module.directory / config.expand(path))
+                directory = module.directory / config.expand(path)
+                if not directory.exists():
+                    sources.update(directory / name for name in KUSTOMIZATIONS)
+                    fail(f"{module.file}: there is no kustomization at {path}: create it, or correct the path")
+                yield Kustomization(directory)
 
 
 def find_releases(config: Config, images: Sequence[str], base: Release, namespace: str | None) -> list[Release]:

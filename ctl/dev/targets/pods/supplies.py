@@ -7,7 +7,6 @@ Two rules protect other projects and their data:
   nothing in the cluster shows which Secret its data needs.
 """
 
-import os
 import re
 import secrets
 from base64 import b64encode
@@ -29,6 +28,7 @@ from knarr.ctl.dev.plan.needs import (
     DataNeed,
     Found,
     Need,
+    VolumeNeed,
     describe,
     find_needs,
     format_remedy,
@@ -36,7 +36,9 @@ from knarr.ctl.dev.plan.needs import (
     new_class,
     referenced_keys,
 )
+from knarr.ctl.dev.plan.pairing import describe_released, with_pairings
 from knarr.ctl.dev.plan.plan import Plan
+from knarr.ctl.dev.plan.steps import is_path_missing
 from knarr.ctl.dev.project.custom_kinds import served_versions
 from knarr.ctl.dev.project.documents import OMITTED, SETTINGS, Key, chart_of, group_of, is_custom, key_of, value_at
 from knarr.ctl.dev.project.questions import Question, format_problems
@@ -45,6 +47,7 @@ from knarr.ctl.dev.targets.pods.objects.rules import RECREATED_KINDS, RESOURCE_P
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.markers import SUPPLIED
 from knarr.ctl.projects.progress import report_progress
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolume
 
 Values = Mapping[str, Mapping[str, str]]
 """The Secret and ConfigMap values that the user entered, keyed by object and then by data key."""
@@ -66,7 +69,20 @@ async def check_needs(objects: Objects, has_node_files: bool, plan: Plan) -> lis
             cluster[need.key] = found
     defined = {key_of(document) for document in plan.defined_objects}
     needs = find_needs(plan, cluster)
+    if any(need.key.kind == "StorageClass" for need in needs):
+        volumes = await objects.client.list(PersistentVolume)
+        needs = list(with_pairings(needs, volumes.items, plan.defined_objects))
     return [replace(need, foreign_referrer=await _find_foreign_referrer(objects, need.key, defined)) for need in needs]
+
+
+async def report_released_volumes(objects: Objects, plan: Plan) -> None:
+    """Warn about the volumes that hold the project's data, but that its claims cannot bind to. Raises ApiError."""
+    documents = [item for item in plan.defined_objects if item["kind"] in (CLAIM, "StatefulSet")]
+    if documents:
+        with suppress(errors.Forbidden):  # the user may have access to only one namespace
+            volumes = await objects.client.list(PersistentVolume)
+            for text in describe_released(volumes.items, documents):
+                _warn_once(text)
 
 
 def report_apis(plan: Plan) -> None:
@@ -126,7 +142,7 @@ def generate_password() -> str:
 def can_supply(need: Need, values: Values) -> bool:
     """Return whether a missing dependency can be created without asking the user for more input."""
     if not isinstance(need, DataNeed):
-        return need.key.kind in CREATED and not need.foreign_referrer
+        return need.key.kind in CREATED and not need.foreign_referrer and not isinstance(need, VolumeNeed)
     known = values.get(need.key.qualified, {})
     return need.takes_values and bool(known) and known.keys() >= set(need.data_keys)
 
@@ -179,7 +195,7 @@ def _find_apis(plan: Plan, needs: Sequence[Need]) -> dict[Key, Found]:
 async def _look_up(objects: Objects, has_node_files: bool, need: Need) -> Found | None:
     key = need.key
     if key.kind == HOST_PATH:
-        return Found() if has_node_files or os.path.lexists(key.name) else None
+        return Found() if has_node_files or not is_path_missing(need) else None
     live = await objects.find_by_key(by_name(key.kind).message, key)
     if live is None:
         return None

@@ -24,11 +24,18 @@ from knarr.ctl.dev.project.selection import providers
 from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
 from knarr.ctl.dev.targets.pods.deployer import Deployer, admit, objects_of
 from knarr.ctl.dev.targets.pods.helm.releases import Progress
+from knarr.ctl.dev.targets.pods.host_paths import HostPathNotes
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.pod_states import running_ids
 from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.skaffold.steps import SkaffoldSteps
-from knarr.ctl.dev.targets.pods.supplies import add_missing_password, can_supply, check_needs, report_apis
+from knarr.ctl.dev.targets.pods.supplies import (
+    add_missing_password,
+    can_supply,
+    check_needs,
+    report_apis,
+    report_released_volumes,
+)
 from knarr.ctl.dev.targets.pods.sync import Replica, Syncer
 from knarr.ctl.dev.targets.pods.tracker import PodContainer, Pods
 from knarr.ctl.dev.targets.pods.versions import Versions
@@ -53,6 +60,7 @@ class PodTarget:
 
     def __init__(self, context: Context, objects: Objects, request: Request, loop: Loop) -> None:
         self._context = context
+        self._host_paths = HostPathNotes(context.layout.host_paths)
         self._objects = objects
         self._request = request
         self._loop = loop
@@ -82,6 +90,7 @@ class PodTarget:
         for document in filter(template_of, application.documents):
             self.logs.add_source(key_of(document).name)
         note_host_paths((key_of(item).name, template_of(item) or {}) for item in application.documents)
+        self._host_paths.watch(application.documents)
         self._skaffold.configure(application)
         return application.project
 
@@ -120,6 +129,7 @@ class PodTarget:
         """Sync newly started containers, continue pending deployments, and report status changes."""
         if self._pods.error:
             raise self._pods.error.with_traceback(None)
+        self._host_paths.poll()
         self._syncer.forget_removed()
         delays = self._loop.delays()
         for name in self._versions.current():
@@ -224,6 +234,7 @@ class PodTarget:
                     raise
 
     def _warn_about_needs(self) -> None:
+        run_blocking(report_released_volumes(self._objects, self._plan))
         has_node_files = read_settings(self._context.layout).node_files
         needs = run_blocking(check_needs(self._objects, has_node_files, self._plan))
         needs = [need for need in needs if not can_supply(need, self._request.selection.object_values)]

@@ -8,17 +8,21 @@ import stat
 import sys
 from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from support.dev_plans import deployed, plan_of, pod, write
 
 from knarr.ctl.dev import prompts
-from knarr.ctl.dev.first_run.answers import Answers, path_of, write_answers
+from knarr.ctl.dev.first_run import cluster
+from knarr.ctl.dev.first_run.answers import Answers, Choices, path_of, write_answers
 from knarr.ctl.dev.first_run.interview import Interview, create_file
 from knarr.ctl.dev.plan.needs import find_needs
 from knarr.ctl.dev.project.application import load_application, load_compose_project
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.examples import ask_to_create, find_example
+from knarr.ctl.dev.project.questions import option_for, short_labels
 from knarr.ctl.lib.errors import CtlError
 
 PULLED = "services: {web: {image: me/shop}, db: {image: postgres}}"
@@ -538,3 +542,100 @@ def test_the_broken_manifest_of_a_skaffold_file_is_no_alternative(run, capsys):
     write({"skaffold.yaml": skaffold, "k8s/a.yaml": broken, "ops/a.yaml": pod("a", "x"), "Dockerfile": ""})
     run(None, is_ready=None)
     assert capsys.readouterr().err.endswith("the project also has:\n  ctl dev -f ops\n")
+
+
+def parts_in(*directories):
+    """Return a workload and a Dockerfile for each directory, such as k8s/api or api/k8s."""
+    files = {}
+    for directory in directories:
+        home = directory.removeprefix("k8s/").removesuffix("/k8s")
+        files |= {f"{directory}/a.yaml": pod(Path(home).name), f"{home}/Dockerfile": ""}
+    return files
+
+
+SPREAD = parts_in("k8s/api", "k8s/web", "mocks/bank/k8s", "mocks/post/k8s")
+WITH_DATABASE = {"k8s/db.yaml": pod("db", "mysql")}
+
+
+def objects_of(selection):
+    return " ".join(
+        sorted(item["metadata"]["name"] for item in load_application(selection, Path.cwd(), set()).documents)
+    )
+
+
+@pytest.mark.parametrize(
+    ("files", "lines", "names"),
+    [
+        (SPREAD | {"k8s/a.yaml": NAMESPACE, ".git/HEAD": ""}, [""], "a api bank post web"),
+        (SPREAD | {".git/HEAD": ""}, [], "api bank post web"),
+        (SPREAD, [""], "api bank post web"),
+        (SPREAD | WITH_DATABASE, [""], "api bank db post web"),
+        (parts_in("api/k8s") | {"k8s/a.yaml": NAMESPACE}, [""], "a api"),
+        (parts_in("api", "web") | WITH_DATABASE, [""], "api db web"),
+        (WITH_DATABASE | {"k8s/setup/a.yaml": NAMESPACE}, [""], "a db"),
+        (WITH_DATABASE | {"k8s/a.yaml": NAMESPACE, "k8s/x/a.yaml": NAMESPACE, "k8s/x/b.yaml": pod("b")}, ["2"], "a db"),
+        (WITH_DATABASE | {"k8s/prod/a.yaml": pod("a"), "examples/k8s/a.yaml": pod("b")}, [], "db"),
+        (WITH_DATABASE | {"k8s/blue/a.yaml": pod("a"), "k8s/green/a.yaml": pod("a")}, [], "db"),
+        (WITH_DATABASE | {"deploy/db/a.yaml": pod("db"), "deploy/more/a.yaml": pod("a")}, [], "db"),
+        (WITH_DATABASE | {"k8s/argo/a.yaml": "{apiVersion: a.test/v1, kind: A, metadata: {name: a}}"}, [], "db"),
+    ],
+)
+def test_enter_deploys_every_part_but_no_alternative(run, files, lines, names):
+    write(files)
+    assert objects_of(run(lines)) == names
+    assert objects_of(run([])) == names
+
+
+def test_a_stored_choice_of_some_directories_is_not_extended(run, shop):
+    write(SPREAD)
+    write_answers(shop, Answers({"": Choices([("-f", "k8s/api")])}))
+    assert objects_of(run([])) == "api"
+
+
+def test_a_refusal_that_was_stored_with_an_earlier_prompt_still_counts(run, shop):
+    write({"compose.yml": PULLED, "Dockerfile": ""})
+    prompt = "No service would run the code of this directory, so your edits would have no effect. What should run?"
+    write_answers(shop, Answers({"": Choices(refused=[prompt])}))
+    assert not run([]).images
+
+
+def test_short_labels_have_whole_paths():
+    options = [
+        option_for(("-f", "k8s"), ("-f", "x" * 70)),
+        option_for(("cd", "a"), ("-f", "k8s")),
+        option_for(("cd", "b"), ("-f", ".")),
+    ]
+    assert short_labels(options)[1:] == ["deploy a/k8s", "deploy b"]
+
+
+@pytest.mark.parametrize("files", [{"compose.yml": "services: {logs: {image: a}}"}, {"a.yaml": pod("logs")}])
+def test_a_subcommand_gets_its_flag_unless_it_is_a_service(run, files):
+    write(files)
+    with pytest.raises(CtlError, match="run: ctl dev --down"):
+        run(None, services=["down"])
+    assert run(None, services=["logs"]).services == ["logs"]
+
+
+def test_all_missing_helm_files_of_a_skaffold_project_are_listed(run):
+    release = "{name: a, chartPath: chart, valuesFiles: [mine.yaml], setFiles: {key: a.pem}}"
+    write(CHART | {"skaffold.yaml": f"{{apiVersion: skaffold/v3, deploy: {{helm: {{releases: [{release}]}}}}}}"})
+    with pytest.raises(CtlError, match=r"(?s)skaffold.yaml passes it.*touch mine.yaml.*touch a.pem"):
+        run(None)
+
+
+@pytest.mark.parametrize("section", ["requires: [{path: gone}]", "manifests: {kustomize: {paths: [gone]}}"])
+def test_another_missing_path_is_traced_to_skaffolds_file(section):
+    write({"skaffold.yaml": f"{{apiVersion: skaffold/v3, {section}}}"})
+    with pytest.raises(CtlError, match=r"skaffold.yaml: .*gone.*correct the path"):
+        objects_of(Selection())
+
+
+@pytest.mark.parametrize(
+    ("is_terminal", "is_verbose", "is_quiet"), [(True, False, True), (True, True, False), (False, False, False)]
+)
+def test_the_cluster_starts_quietly_only_in_a_terminal(monkeypatch, is_terminal, is_verbose, is_quiet):
+    started = Mock(return_value=SimpleNamespace(returncode=0))
+    monkeypatch.setattr(cluster.subprocess, "run", started)
+    monkeypatch.setattr(cluster.os, "isatty", lambda _: is_terminal)
+    cluster.start_cluster(Mock(), is_verbose)
+    assert ("--quiet" in started.call_args.args[0]) == is_quiet

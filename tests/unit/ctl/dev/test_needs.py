@@ -9,16 +9,19 @@ from support.memory_cluster import MemoryCluster
 
 from knarr.control.api.networking.ingress import DEFAULT_CLASS
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release
+from knarr.ctl.dev.plan import steps
 from knarr.ctl.dev.plan.needs import describe, may_generate
+from knarr.ctl.dev.plan.pairing import describe_released
 from knarr.ctl.dev.plan.placement import PODS, Placement
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.pods import supplies
+from knarr.ctl.dev.targets.pods.host_paths import HostPathNotes
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.supplies import add_missing_password, check_needs, supply
 from knarr.ctl.lib.errors import CtlError
-from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Secret
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolume, Secret
 from knarr.protos.k8s.networking_v1_pb2 import IngressClass
 
 CHART = {"chart/Chart.yaml": "{apiVersion: v2, name: shop, version: 1.0.0}"}
@@ -87,7 +90,7 @@ STATEFUL_SET = manifest("StatefulSet", "db", "apps/v1", spec=STATEFUL | {"volume
         ([mounting(secret={"secretName": "tls"})], "tls", "Run: ctl create secret generic tls --from-file=FILE"),
         ([web(serviceAccountName="robot")], "robot", "ctl create serviceaccount robot"),
         ([mounting(persistentVolumeClaim={"claimName": "data"})], "data", "Add a manifest"),
-        ([mounting(hostPath={"path": "/no/such/data"})], "/no/such/data", "ctl up --node-files"),
+        ([mounting(hostPath={"path": "/no/such/data", "type": "Directory"})], "/no/such/data", "ctl up --node-files"),
         ([manifest("Note", "a", "shop.test/v1")], "Note of shop.test/v1", "CustomResourceDefinition"),
     ],
 )
@@ -221,8 +224,77 @@ async def test_classes_and_namespaces_are_created_and_never_deleted():
     [("/no/such", False, True), ("/no/such", True, False), ("/", False, False)],
 )
 async def test_a_host_path_is_missing_only_if_it_is_the_hosts(path, has_node_files, is_missing):
-    documents = [mounting(hostPath={"path": path})]
+    documents = [mounting(hostPath={"path": path, "type": "Directory"})]
     assert bool(await supply_for(MemoryCluster(), documents, {}, has_node_files=has_node_files)) == is_missing
+
+
+@pytest.mark.parametrize(("user", "kind", "is_missing"), [(7, "", False), (7, "Directory", True), (0, "", True)])
+async def test_a_host_path_that_gets_a_substitute_is_not_missing(user, kind, is_missing, monkeypatch):
+    monkeypatch.setattr(steps, "rootless_user", lambda: user)
+    monkeypatch.setattr(steps, "find_forbidden", lambda path: path)
+    documents = [mounting(hostPath={"path": "/no/such", "type": kind})]
+    assert bool(await supply_for(MemoryCluster(), documents, {})) == is_missing
+
+
+def test_the_location_of_each_substitute_is_printed_once_it_exists(tmp_path, capsys):
+    notes = HostPathNotes(tmp_path)
+    notes.watch(
+        [mounting(hostPath={"path": "/no-a"}), manifest("PersistentVolume", "b", spec={"hostPath": {"path": "/no-b"}})]
+    )
+    for name in ("no-a", "no-b"):
+        (tmp_path / name).mkdir()
+        notes.poll()
+        [line] = capsys.readouterr().err.splitlines()
+        assert f"its data is in {tmp_path / name}." in line
+
+
+def volume(claimed_by="", metadata=()):
+    spec = {"storageClassName": "own", "claimRef": {"namespace": "default", "name": claimed_by}}
+    return manifest("PersistentVolume", "disk", metadata=metadata, spec=spec)
+
+
+@pytest.mark.parametrize(
+    ("existing", "spec", "is_created", "waits"),
+    [
+        ([volume()], {"storageClassName": "own"}, False, False),
+        ([volume("data")], {"storageClassName": "own"}, False, False),
+        ([volume("other")], {"storageClassName": "own"}, False, True),
+        ([], {"storageClassName": "manual"}, False, True),
+        ([], {"storageClassName": "own", "selector": {"matchLabels": {"a": "b"}}}, False, True),
+        ([volume()], {"storageClassName": "gp2"}, True, False),
+        (
+            [volume("other", {"annotations": {"pv.kubernetes.io/provisioned-by": "a"}})],
+            {"storageClassName": "own"},
+            True,
+            False,
+        ),
+    ],
+)
+async def test_a_class_that_only_pairs_gets_no_provisioner(existing, spec, is_created, waits):
+    cluster = MemoryCluster(*existing)
+    messages = await supply_for(cluster, [manifest("PersistentVolumeClaim", "data", spec=spec)], {})
+    assert (spec["storageClassName"] in cluster.names()) == is_created
+    assert ["waits for a PersistentVolume" in text for text in messages] == [True] * waits
+
+
+@pytest.mark.parametrize(
+    ("namespace", "name", "phase", "count"),
+    [
+        ("a", "data", "Released", 1),
+        ("a", "rows-db-0", "Released", 1),
+        ("a", "data", "Bound", 0),
+        ("a", "data2", "Released", 0),
+        ("b", "data", "Released", 0),
+    ],
+)
+def test_only_the_projects_own_released_volumes_are_offered_again(namespace, name, phase, count):
+    templates = {"volumeClaimTemplates": [{"metadata": {"name": "rows"}}]}
+    documents = [
+        manifest("PersistentVolumeClaim", "data", metadata={"namespace": "a"}),
+        manifest("StatefulSet", "db", "apps/v1", {"namespace": "a"}, spec=templates),
+    ]
+    kept = PersistentVolume(spec={"claimRef": {"namespace": namespace, "name": name}}, status={"phase": phase})
+    assert len(list(describe_released([kept], documents))) == count
 
 
 async def test_a_config_map_gets_its_values_as_text():

@@ -1,6 +1,7 @@
 """The state that ``ctl dev`` shows for each service, and which services the command line selects."""
 
 import json
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,8 +14,10 @@ from knarr.ctl.dev.project.selection import select_services
 from knarr.ctl.dev.targets.pods.helm.releases import condense_error
 from knarr.ctl.dev.targets.remedies import find_error_line
 from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
+from knarr.ctl.lib.console.progress import Steps
+from knarr.ctl.lib.console.thread_output import LineWriter
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.watch.builder import Build, Builder
+from knarr.ctl.projects.watch.builder import Build, Builder, _Job
 from knarr.ctl.projects.watch.loop import Delay
 
 READY = [ServiceStatus("api", "ready", ["app"]), ServiceStatus("worker", "ready", ["app"])]
@@ -138,3 +141,21 @@ def test_a_workload_can_be_selected_by_any_valid_name(name, tmp_path, monkeypatc
     monkeypatch.chdir(tmp_path)
     selected = select_services(load_application(Selection(), tmp_path, set()), [name])
     assert [item["metadata"]["name"] for item in selected.documents] == [name]
+
+
+def test_a_long_build_shows_its_time_and_step():
+    build = Build(is_running=True, elapsed_s=65, step="step 2/3: RUN make     all")
+    statuses = with_builds([], {"web": build, "worker": Build(is_running=True, elapsed_s=1, step="a")}, {})
+    assert summary_lines(statuses, 80, 5) == ["1 web     building   1m05s step 2/3: RUN make all", "2 worker  building"]
+    assert summary_lines(statuses, 80, 1) == ["1 web (building 1m05s) | 2 worker (building)"]
+
+
+def test_the_step_of_a_build_outlasts_its_output():
+    builder = Builder(None, None, "", True, lambda: None)
+    job = _Job(None, "web", ["web"], started_at=time.monotonic() - 5)
+    builder._jobs.append(job)
+    output = LineWriter(lambda text: builder._log(job, text))
+    Steps(output).show(SimpleNamespace(status="running", id="2/3", text="RUN make"))
+    output.write("compiling\n" * 1000)
+    build = builder.builds()["web"]
+    assert build.step == "step 2/3: RUN make" and build.elapsed_s >= 5

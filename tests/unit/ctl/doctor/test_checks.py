@@ -33,7 +33,7 @@ from knarr.ctl.local.doctor.facts.disk import Disk
 from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, PI, WSL
 from knarr.ctl.local.doctor.facts.kernel import Cgroups
 from knarr.ctl.local.doctor.facts.parsing import mount_of, parse_config, parse_mounts
-from knarr.ctl.local.doctor.finding import Check, Finding, Level, cannot_import, ok, run_checks
+from knarr.ctl.local.doctor.finding import Check, Finding, Level, Result, cannot_import, ok, run_checks
 from knarr.ctl.local.host.port_conflicts import Conflict, forwarding_conflict
 from knarr.ctl.local.state.errors import AddressTaken, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
@@ -521,3 +521,25 @@ def test_the_facts_of_this_host_are_collected(tmp_path: Path) -> None:
     failed = [result for result in run_checks(CHECKS, facts) if result.finding.level is ERROR]
     assert [result.check for result in failed if result.check != "network-ports"] == []
     assert facts.disk.path == tmp_path and facts.threads_used > 0 and facts.now_s > facts.store_written_s == 0.0
+
+
+@pytest.mark.parametrize("installed", [[], ["pasta"]])
+def test_passt_is_recommended_only_if_it_is_not_installed(installed):
+    forwarded = {"program": "", "ports": []}
+    host = SimpleNamespace(
+        user=7, has_live_namespaces=True, forwarded=forwarded, uplink_programs=installed, logs=Path()
+    )
+    [finding] = network.port_forwarding(host)
+    assert ("outside.log" if installed else "install passt") in finding.remedy
+    assert ("install" in finding.remedy) != bool(installed)
+
+
+def test_a_terminal_shows_only_the_findings_that_need_attention():
+    findings = [Finding(ERROR, "broken"), Finding(OK, "fine"), Finding(NOTE, "odd"), Finding(NOTE, "slow", "tune it")]
+    results = [Result("disk", finding) for finding in findings]
+    assert report.as_list(results, is_verbose=False).splitlines() == [
+        *("note: disk: slow", "  What to do: tune it", "", "error: disk: broken"),
+        "This host is not ready for a cluster: 1 error, no warnings.",
+        "To see all 4 results, add --verbose.",
+    ]
+    assert all(finding.text in report.as_list(results, is_verbose=True) for finding in findings)

@@ -315,3 +315,31 @@ def test_the_options_of_docker_exec_end_at_the_container():
     )
     assert (request.container, request.argv) == ("node", ["sh", "-c", "-e"])
     assert (request.values("e", "env"), request.values("w"), request.values("i")) == (["A=b", "C=d"], ["/a"], [""])
+
+
+def test_a_signing_key_that_a_flag_names_and_a_misplaced_field_need_no_real_kind():
+    key = "/etc/kubernetes/pki/sa.key"
+    node = {"extraMounts": [{"hostPath": "sa.key", "containerPath": key}]}
+    assert plan_of(json.dumps({"nodes": [node]})).breaking
+    node["kubeadmConfigPatches"] = [
+        f"{{kind: ClusterConfiguration, apiServer: {{extraArgs: {{service-account-signing-key-file: {key}}}}}}}",
+        "{kind: InitConfiguration, nodeRegistration: null, taints: [{key: a, effect: NoSchedule}]}",
+    ]
+    plan = plan_of(json.dumps({"nodes": [node]}))
+    assert not plan.breaking
+    assert "as with kind, taints is ignored" in plan.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("patch", "name"),
+    [
+        ("kind: ClusterConfiguration, scheduler: {extraArgs: {bind-address: 0.0.0.0}}", "bind-address"),
+        ("kind: ClusterConfiguration, controllerManager: {extraArgs: {bind-address: 0.0.0.0}}", "bind-address"),
+        ("kind: ClusterConfiguration, etcd: {local: {extraArgs: {listen-metrics-urls: a}}}", "listen-metrics-urls"),
+        ("kind: KubeProxyConfiguration, metricsBindAddress: 0.0.0.0", "metricsBindAddress"),
+        ("kind: KubeletConfiguration, readOnlyPort: 10255", "readOnlyPort"),
+    ],
+)
+def test_a_setting_that_would_open_a_components_port_is_named(patch, name):
+    [warning] = plan_of(patched(f"{{{patch}}}")).warnings
+    assert name in warning and "has no effect" in warning
