@@ -26,6 +26,8 @@ class Nodes:
 
     count = 2
     patience_s = PATIENCE_S
+    make_user = User
+    make_disturbances = Disturbances
 
     def start(self, plane):
         """Start ``count`` nodes. Supervised processes that are added to ``plane.components`` get the usual faults."""
@@ -67,7 +69,7 @@ class Scenario:
         world = self._world
         await self._start()
         async with TaskGroup() as tasks:
-            self._disturbances = Disturbances(world, self._plane, self._user, tasks)
+            self._disturbances = self._nodes.make_disturbances(world, self._plane, self._user, tasks)
             for number in range(world.random.randint(2, 3)):
                 await self._play(is_first=not number)
                 await self._settle(quiet_s=1)
@@ -86,7 +88,7 @@ class Scenario:
         await self._until(
             lambda: sum(allocatable_cpu(node) > 0 for node in plane.history.all("Node")) == self._nodes.count
         )
-        self._user = User(world, plane)
+        self._user = self._nodes.make_user(world, plane)
         self._user.manifests.decorate = self._nodes.decorate
         await self._user.prepare()
 
