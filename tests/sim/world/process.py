@@ -45,7 +45,7 @@ class Process:
 
     def tasks(self) -> list[asyncio.Task[Any]]:
         """Return the unfinished tasks, ordered by their functions' names."""
-        return sorted(asyncio.all_tasks(self.loop), key=lambda task: task.get_coro().__qualname__)
+        return sorted(asyncio.all_tasks(self.loop), key=lambda task: getattr(task.get_coro(), "__qualname__", ""))
 
     def stall(self, seconds: float) -> None:
         """Stop the process and its threads for a while, as SIGSTOP does."""
