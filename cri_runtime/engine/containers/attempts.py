@@ -98,6 +98,7 @@ class Attempts:
         await self.networks.attach(container)
 
     async def _renew(self, container: Container) -> None:
+        await self.hand_over(container)  # an earlier start may have failed halfway
         layout = await self._runtime.find_layout(container.cri_id) if container.host["GroupAdd"] else None
         groups = _group_ids(container, layout.lower_dirs if layout else [])
         await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
@@ -200,6 +201,7 @@ class Attempts:
         await self.networks.detach(container)
         await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
         await self._unmount_volumes(container)
+        await self.hand_over(container)  # a failed start may have left two sandboxes
 
     async def _unmount_volumes(self, container: Container) -> None:
         for entry in container.mounts:

@@ -278,6 +278,10 @@ class Containers(Lifecycle):
             await self._finish_removal(id, entry)
 
     async def _converge(self, container: Container) -> None:
+        with self._retries.after_failure(container):
+            await self._recover(container)
+
+    async def _recover(self, container: Container) -> None:
         async with container.lock:
             if entry := self._interrupted.pop(container.id, None):
                 if container.state.started_at <= entry.started_at:

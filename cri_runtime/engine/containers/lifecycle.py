@@ -30,8 +30,9 @@ Why it is safe:
 - **Intent is saved before it takes effect.** A stop saves ``stopped_at`` before it sends a signal, so the next engine
   does not mistake the exit for a crash. A start saves its ports and restart count first. A removal first writes a
   journal entry (``journal.py``), and the next engine completes it.
-- **Cleanup is idempotent,** and a new engine repeats it for every container that has exited. Restart times are
-  computed from the record, so a scheduled restart survives a crash. The paused state is read from the cgroup freezer.
+- **Cleanup is idempotent.** It is retried if it fails, and a new engine repeats it for every container that has exited.
+  Restart times are computed from the record, so a scheduled restart survives a crash. The paused state is read from
+  the cgroup freezer.
 - **Operations run in the engine's own tasks,** so a client that disconnects cannot interrupt a transition.
 """
 
@@ -50,6 +51,7 @@ from knarr.concurrency.tasks import TaskSet, run_all
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
+from knarr.cri_runtime.engine.containers.retries import Retries
 from knarr.cri_runtime.engine.containers.tmpfs import unmount_tmpfs
 from knarr.cri_runtime.engine.containers.transitions import Transitions
 from knarr.cri_runtime.engine.errors import (
@@ -116,6 +118,9 @@ class Lifecycle:
         """An entry for each ``docker restart`` in progress. Only a forced removal may remove such a container."""
         self._is_closing = False
         self._tasks = TaskSet(_log_abandoned)
+        self._retries = Retries(self._catch_up, self._tasks)
+        self._removals: dict[Container, JournalEntry] = {}
+        """The removals that are in progress, or that have failed halfway."""
 
     async def aclose(self) -> None:
         """Cancel the operations in progress. Containers keep running, and the next engine catches up."""
@@ -152,7 +157,7 @@ class Lifecycle:
             raise Conflict("cannot start a paused container, try unpause instead")
         if container.is_running:
             raise NotModified
-        if container.id in self._pending:  # a removal has failed halfway
+        if container in self._removals or container.id in self._pending:  # a removal has failed halfway
             raise Conflict("container is marked for removal and cannot be started")
         state = container.state
         state.stopped_at = 0
@@ -274,7 +279,8 @@ class Lifecycle:
             for observer in self.observers:
                 await observer.ended(container)
             if not should_remove:
-                await self._attempts.release(container)
+                with self._retries.after_failure(container):
+                    await self._attempts.release(container)
         if should_remove:
             await self._remove(container, with_volumes=True)
         elif restart_at is not None and container not in self._restarts:
@@ -282,6 +288,15 @@ class Lifecycle:
             self._restarts[container] = asyncio.get_running_loop().call_later(
                 (restart_at - time.time_ns()) / 1e9, later
             )
+
+    async def _catch_up(self, container: Container) -> None:
+        """Complete a removal or a cleanup that has failed. The caller holds the container's lock."""
+        if entry := self._removals.get(container):
+            await self._erase(container, entry)
+            self.announce(container, "destroy")
+        elif container.id in self._table:
+            await self._attempts.hand_over(container)
+            await self._observe(container, is_recovery=not container.is_running)
 
     async def _restart(self, container: Container) -> None:
         async with container.lock:
@@ -476,7 +491,10 @@ class Lifecycle:
         await self._erase(container, entry)
 
     async def _erase(self, container: Container, entry: JournalEntry) -> None:
-        await self._attempts.remove_all(container)
+        self._removals[container] = entry
+        with self._retries.after_failure(container):
+            await self._attempts.remove_all(container)
+        del self._removals[container]
         with self._transitions.removal(container):
             for observer in self.observers:
                 observer.removed(container)

@@ -1,0 +1,56 @@
+"""What the engine does when a call to the runtime fails, when a container exits unnoticed, or when the clock jumps."""
+
+import asyncio
+import time
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from support.recording_engine import S, serve_node
+from support.waiting import until_async
+
+from knarr.cri_runtime.engine.model.record import Attempt
+from knarr.cri_runtime.engine.runtime import Process
+from knarr.protos.cri import runtime_pb2 as cri
+from knarr.rpc.blocking_client import CallFailed
+
+BUSY = CallFailed("INTERNAL", "device or resource busy")
+ALWAYS = {"Name": "always"}
+
+
+@pytest.fixture
+async def node(tmp_path):
+    async with serve_node(tmp_path) as node:
+        yield node
+
+
+@pytest.fixture
+def containers(node):
+    return node.engine.containers
+
+
+async def test_a_container_restarts_although_its_sandbox_could_not_be_stopped_at_first(node, containers):
+    container = node.add("web", "running", RestartPolicy=ALWAYS)
+    containers._start = AsyncMock()
+    node.engine.cri.StopPodSandbox.side_effect = [BUSY, None]
+    containers.spawn(container, containers.observe(container))
+    await until_async(lambda: not containers.has_work or containers._start.called)
+    assert containers._start.called
+
+
+async def test_an_automatic_removal_is_repeated_until_it_succeeds(node, containers):
+    container = node.add("web", "running", ["own"], ["data"], AutoRemove=True)
+    node.engine.cri.RemovePodSandbox.side_effect = [BUSY, None]
+    removed = containers.wait(container, "removed")
+    containers.spawn(container, containers.observe(container))
+    await until_async(lambda: not containers.has_work)
+    assert (removed.done(), node.containers, node.volumes) == (True, [], ["data"])
+
+
+async def test_a_start_first_completes_a_failed_move_of_the_writable_layer(node, containers):
+    container = node.add("web", NetworkMode="none")
+    container.attempts.insert(0, Attempt(1, "second-sandbox", "second"))
+    node.engine.cri.RunPodSandbox.return_value = cri.RunPodSandboxResponse(pod_sandbox_id="third-sandbox")
+    node.engine.cri.CreateContainer.return_value = cri.CreateContainerResponse(container_id="third")
+    await containers._attempts._renew(container)
+    moves = [call.args for call in node.engine.runtime.move_writable_layer.mock_calls]
+    assert moves == [("cri-web", "second"), ("second", "third")]
