@@ -224,14 +224,23 @@ class Containers(Lifecycle):
                 limits = translate.resources(host)
                 if "PidsLimit" in changes and not limits.unified:
                     limits.unified["pids.max"] = "max"
-                request = cri.UpdateContainerResourcesRequest(container_id=container.cri_id, linux=limits)
-                await self._runtime.cri.UpdateContainerResources(request)
+                await self._apply_limits(container, limits)
             if policy["Name"] and not container.is_running and not (container.is_restarting and has_policy(host)):
                 await self._mark_stopped(container)
             container.host = host
             container.save_settings()
         self.announce(container, "update")
         return support.discard_warnings(changes) + NodeLimits.read(self._cgroup_version).warnings(changes)
+
+    async def _apply_limits(self, container: Container, limits: cri.LinuxContainerResources) -> None:
+        """Change the limits of a running container. It is not an error if the container has just exited."""
+        request = cri.UpdateContainerResourcesRequest(container_id=container.cri_id, linux=limits)
+        try:
+            await self._runtime.cri.UpdateContainerResources(request)
+        except CallFailed:
+            status, _ = await self._status(container)
+            if status.state != cri.CONTAINER_EXITED:
+                raise
 
     async def _mark_stopped(self, container: Container) -> None:
         """Prevent a new restart policy from starting a stopped container."""

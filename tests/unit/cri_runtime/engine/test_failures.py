@@ -54,3 +54,18 @@ async def test_a_start_first_completes_a_failed_move_of_the_writable_layer(node,
     await containers._attempts._renew(container)
     moves = [call.args for call in node.engine.runtime.move_writable_layer.mock_calls]
     assert moves == [("cri-web", "second"), ("second", "third")]
+
+
+async def test_an_update_succeeds_if_the_container_has_just_exited(node):
+    container = node.add("web", "running")
+    node.engine.cri.UpdateContainerResources.side_effect = CallFailed("FAILED_PRECONDITION", "is EXITED, not RUNNING")
+    async with node.http.post("/containers/web/update", json={"CpuShares": 7}) as response:
+        assert (response.status, container.host["CpuShares"]) == (200, 7)
+
+
+async def test_an_update_fails_if_a_running_container_cannot_get_the_limits(node):
+    container = node.add("web", "running")
+    node.engine.runtime.status.return_value = cri.ContainerStatus(state=cri.CONTAINER_RUNNING), Process()
+    node.engine.cri.UpdateContainerResources.side_effect = BUSY
+    async with node.http.post("/containers/web/update", json={"CpuShares": 7}) as response:
+        assert (response.status, container.host["CpuShares"]) == (500, 0)
