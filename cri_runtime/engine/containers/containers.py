@@ -244,7 +244,7 @@ class Containers(Lifecycle):
 
     async def _mark_stopped(self, container: Container) -> None:
         """Prevent a new restart policy from starting a stopped container."""
-        container.state.stopped_at = container.state.stopped_at or time.time_ns()
+        container.state.stopped_at = container.state.stopped_at or self._now()
         await self._call_off_restart(container)
 
     # --- records and runtime

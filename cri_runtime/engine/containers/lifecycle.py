@@ -141,6 +141,10 @@ class Lifecycle:
                 raise NotFound(f"No such container: {container.id}")
             yield
 
+    def _now(self) -> int:
+        """Return the time, but none before the runtime's start, which restart policies would take for a reboot."""
+        return max(time.time_ns(), self._runtime.started_at)
+
     # --- start
 
     async def start(self, container: Container) -> None:
@@ -189,7 +193,7 @@ class Lifecycle:
                 state.exit_code = code
             self._attempts.volumes.announce(container, "unmount")
             state.error = text
-            state.finished_at = time.time_ns()
+            state.finished_at = self._now()
             raise (type(error) if code == CANNOT_START else BadRequest)(text) from err
         status, process = await self._runtime.status(container.cri_id)
         self._mark_running(container, status, process)
@@ -230,8 +234,10 @@ class Lifecycle:
             if is_recovery:
                 is_paused = bool(container.cgroup) and detect().is_frozen(container.cgroup)
                 self._mark_running(container, status, process, is_paused)
-        elif container.is_running or status.started_at > state.started_at:
+        elif container.is_running or status.started_at not in (0, state.started_at):
             self._record_exit(container, status)
+            if not is_recovery:  # it has exited under this runtime, whatever the clock says
+                state.finished_at = max(state.finished_at, self._runtime.started_at)
             await self._after_exit(container)
         elif state.finished_at:  # the previous engine may have left work, and the runtime may have restarted
             await self._after_exit(container)
@@ -285,9 +291,8 @@ class Lifecycle:
             await self._remove(container, with_volumes=True)
         elif restart_at is not None and container not in self._restarts:
             later = lambda: self.spawn(container, self._restart(container))  # noqa: E731
-            self._restarts[container] = asyncio.get_running_loop().call_later(
-                (restart_at - time.time_ns()) / 1e9, later
-            )
+            delay_ns = restart_at - max(time.time_ns(), state.finished_at)  # the clock may have been set back
+            self._restarts[container] = asyncio.get_running_loop().call_later(delay_ns / 1e9, later)
 
     async def _catch_up(self, container: Container) -> None:
         """Complete a removal or a cleanup that has failed. The caller holds the container's lock."""
@@ -361,7 +366,7 @@ class Lifecycle:
 
     async def _disable_restart(self, container: Container) -> None:
         """Disable automatic restarts, as a manual stop does."""
-        container.state.stopped_at = 0 if self._is_closing else time.time_ns()
+        container.state.stopped_at = 0 if self._is_closing else self._now()
         await self._call_off_restart(container)
 
     async def _call_off_restart(self, container: Container) -> None:

@@ -69,3 +69,23 @@ async def test_an_update_fails_if_a_running_container_cannot_get_the_limits(node
     node.engine.cri.UpdateContainerResources.side_effect = BUSY
     async with node.http.post("/containers/web/update", json={"CpuShares": 7}) as response:
         assert (response.status, container.host["CpuShares"]) == (500, 0)
+
+
+async def test_a_restart_keeps_its_backoff_when_the_clock_is_set_back(node, containers):
+    container = node.add("web", "running", RestartPolicy=ALWAYS)
+    status = cri.ContainerStatus(state=cri.CONTAINER_EXITED, finished_at=time.time_ns() + 3600 * S)
+    node.engine.runtime.status.return_value = status, Process()
+    await containers.observe(container)
+    assert containers._restarts[container].when() <= asyncio.get_running_loop().time() + 0.2
+
+
+async def test_a_stop_and_a_retry_limit_hold_when_the_clock_is_set_to_before_the_start_of_the_runtime(node, containers):
+    node.engine.runtime.started_at = time.time_ns() + 3600 * S
+    node.engine.runtime.status.return_value = cri.ContainerStatus(state=cri.CONTAINER_EXITED, exit_code=1), Process()
+    containers._start = AsyncMock()
+    stopped = node.add("web", "running", RestartPolicy=ALWAYS)
+    failing = node.add("job", "running", RestartPolicy={"Name": "on-failure", "MaximumRetryCount": 1})
+    await containers.stop(stopped, timeout_s=0)
+    await containers.observe(failing)
+    await until_async(lambda: containers._start.called)
+    assert (stopped.state.status, failing.state.restarts) == ("exited", 1)
