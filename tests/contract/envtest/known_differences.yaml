@@ -27,10 +27,6 @@ controllers:
   reason: knarr's scheduler does not add why preemption does not help.
 - match: 'PodScheduled message: knarr .*untolerated taint \{.*untolerated taint\(s\)'
   reason: knarr's scheduler names the taint.
-- match: 'PodScheduled message: knarr .*3 pod has unbound immediate.*: pod has unbound immediate'
-  reason: knarr's scheduler checks claims for each node, and so counts the nodes.
-- match: 'nodes/\S+: knarr \[\], Kubernetes \["node.kubernetes.io/unschedulable"\]'
-  reason: A cordoned node gets no taint. knarr's scheduler applies tolerations of that taint to spec.unschedulable.
 - match: 'annotations: knarr null, Kubernetes \{"endpoints.kubernetes.io/last-change-trigger-time": "TIME"\}'
   reason: The annotation is the input of a latency metric of kube-proxy, which knarr's proxy lacks.
 
@@ -47,9 +43,21 @@ histories:
   versions: ['1.34']
 - match: 'annotations endpoints.kubernetes.io/last-change-trigger-time: knarr null'
   reason: Endpoints lack the annotation for a latency metric of kube-proxy.
+- match: 'servicecidrs/\S+ (metadata finalizers: knarr null|status conditions Ready (reason|message))'
+  reason: A ServiceCIDR gets its finalizer only when it is deleted, and its condition is worded differently.
 - match: '^statefulset: .*\[.*outdated pod of a StatefulSet'
   reason: knarr replaces a stuck pod of a StatefulSet, for which Kubernetes waits.
   diverges: true
+
+# test_scheduler_situations.py reports "situation SEED, ASPECT of POD: knarr ..., Kubernetes ...".
+scheduler:
+- match: ', balance of '
+  reason: Later versions score how a pod changes the balance of CPU and memory, instead of the resulting balance.
+  versions: ['1.34']
+- match: ', message of .*untolerated taint \{.*untolerated taint\(s\)'
+  reason: knarr's scheduler names the taint.
+- match: ', message of .*Kubernetes .*satisfy plugin\(s\) \[NodeAffinity\]'
+  reason: If node affinity lists nodes by name, knarr's scheduler still gives the usual reason for each other node.
 
 # test_generated_requests.py reports "ASPECT OPERATION KIND NAME FIELD CHANGE: knarr [...], Kubernetes [...]".
 api:
