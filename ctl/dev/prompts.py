@@ -7,8 +7,8 @@ import tty
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 
-from knarr.ctl.lib.console.messages import format_message
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.messages import format_message
 from knarr.ctl.projects.progress import report_progress
 
 

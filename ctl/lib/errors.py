@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import sys
 
-from knarr.ctl.lib.console.messages import format_message
+from knarr.ctl.lib.messages import format_message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

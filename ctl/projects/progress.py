@@ -4,7 +4,7 @@ import sys
 from functools import cache
 
 from knarr.ctl.lib.console.details import shows_details
-from knarr.ctl.lib.console.messages import format_message
+from knarr.ctl.lib.messages import format_message
 from knarr.ctl.lib.sanitize import printable
 
 

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import sys
 
-from knarr.ctl.lib.console.messages import format_message
+from knarr.ctl.lib.messages import format_message
 from knarr.ctl.lib.sanitize import printable
 
 TYPE_CHECKING = False

@@ -18,8 +18,8 @@ from knarr.ctl.client.objects.discovery import KindDiscovery, discover_gateway_a
 from knarr.ctl.client.objects.explanations import explain_object
 from knarr.ctl.client.objects.pods import WORKLOADS, resolve_object
 from knarr.ctl.client.objects.resources import full_name, parse_requests
-from knarr.ctl.lib.console.messages import columns_of
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.messages import columns_of
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.verbs.insight.history import reference, url_line
 from knarr.protos.knarr import insight_pb2 as pb

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from support.emulated_terminal import COLUMNS, in_terminal
 
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.printing.wrapping import wrap
+from knarr.ctl.lib.wrapping import wrap
 
 PROSE = "the node's disk is full, and the pods' volumes cannot grow"
 

@@ -25,6 +25,6 @@ def format_message(text: str, stream: TextIO) -> str:
     columns = columns_of(stream)
     if not columns or (len(text) <= columns and text.isascii()):
         return text
-    from knarr.ctl.lib.printing.wrapping import wrap
+    from knarr.ctl.lib.wrapping import wrap
 
     return wrap(text, columns)
