@@ -211,10 +211,10 @@ class Containers(Lifecycle):
         check_policy(policy)
         changes = {name: value for name, value in update.items() if value or (name, value) == ("PidsLimit", 0)}
         del changes["RestartPolicy"]
-        if "Memory" in changes and container.host["MemorySwap"] >= 0:
-            changes.setdefault("MemorySwap", 2 * update["Memory"])
         async with self.locked(container):
             host = cast(HostConfig, {**container.host, **changes})  # the changes are fields of Resources
+            if update["Memory"] and not update["MemorySwap"]:
+                host["MemorySwap"] = settings.swap_after_update(container.host, update["Memory"])
             if policy["Name"]:
                 host["RestartPolicy"] = policy
             if host["AutoRemove"] and has_policy(host):
@@ -316,6 +316,8 @@ class Containers(Lifecycle):
         except CallFailed as err:
             if err.code == "RESOURCE_EXHAUSTED":
                 raise OSError("runtime events were lost; the next engine checks all containers") from err
+            # Calls may have taken effect without a reply, so only a new engine can safely act on the containers.
+            await self._runtime.aclose()
             return f"the runtime is gone: {err.details}"
         return "the runtime has stopped"
 

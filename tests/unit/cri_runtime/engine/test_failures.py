@@ -89,3 +89,9 @@ async def test_a_stop_and_a_retry_limit_hold_when_the_clock_is_set_to_before_the
     await containers.observe(failing)
     await until_async(lambda: containers._start.called)
     assert (stopped.state.status, failing.state.restarts) == ("exited", 1)
+
+
+async def test_an_engine_that_has_lost_its_runtime_does_not_connect_again(node, containers):
+    node.engine.cri.GetContainerEvents = Mock(side_effect=CallFailed("UNAVAILABLE", "the connection was lost"))
+    assert await containers.watch() == "the runtime is gone: the connection was lost"
+    node.engine.runtime.aclose.assert_awaited_once()
