@@ -5,4 +5,20 @@ Each function patches the product for the rest of its process, and imports what 
 
 from collections.abc import Callable
 
-RACES: dict[str, Callable[[], None]] = {}
+
+def _unlocked_remove() -> None:
+    """Let ``docker rm`` check that the container is stopped before it has taken the container's lock."""
+    from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle
+
+    remove = Lifecycle._remove_for_user
+
+    async def remove_after_early_check(self, container, force, with_volumes):
+        is_stopped = not (container.is_running or container.is_restarting)
+        await remove(self, container, force or is_stopped, with_volumes)
+
+    Lifecycle._remove_for_user = remove_after_early_check
+
+
+RACES: dict[str, Callable[[], None]] = {
+    "unlocked-remove": _unlocked_remove,
+}
