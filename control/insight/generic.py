@@ -1,7 +1,7 @@
 """Explains claims, nodes and namespaces, and has a generic explanation for all other kinds."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from knarr.control.api import meta
@@ -37,12 +37,14 @@ def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.Why
         return build_response(claim, f"{name} is bound to volume {claim.spec.volumeName}.", is_problem=False)
     volumes = list(cluster.list("persistentvolumes"))
     storage_class = cluster.get("storageclasses", claim.spec.storageClassName)
-    actions = plan(claim, volumes, storage_class, _reachability_check(claim, cluster))
+    actions = plan(claim, volumes, storage_class)
     if actions.volume is not None:
         text = f"{name} is about to be bound to volume {actions.volume.metadata.name}."
         return build_response(claim, text, is_problem=False)
     mismatches = [
-        because(f"Volume {v.metadata.name} does not match: {claims.mismatch_reason(v, claim)}.") for v in volumes
+        because(f"Volume {volume.metadata.name} does not match: {reason}.")
+        for volume in volumes
+        if claim.spec.volumeName in ("", volume.metadata.name) and (reason := claims.mismatch_reason(volume, claim))
     ]
     users = _users_of(claim, cluster)
     is_new = progress.is_new(claim, cluster) or any(progress.is_new(pod, cluster) for pod in users)
@@ -59,6 +61,10 @@ def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.Why
             return progress.report(claim, f"is waiting for {object_arg(users[0])} to be scheduled")
         return build_response(claim, f"{name} is waiting for {object_arg(users[0])} to be scheduled.", cause=users[0])
     steps = [("ctl get storageclasses", "list the storage classes; the default class provisions volumes automatically")]
+    if actions.reason == "VolumeMismatch":
+        steps = [
+            (f"ctl describe pv/{claim.spec.volumeName}", "show the volume, and create the claim again to match it")
+        ]
     class_name = claim.spec.storageClassName
     cause = sentence(actions.message)
     if actions.reason == "ProvisioningFailed" and storage_class is None:
@@ -89,15 +95,6 @@ def pinned_claim(pod: core.Pod, cluster: ClusterView) -> Finding | None:
             step = remedies.patch(pod, cluster, fields, "select the node with nodeSelector instead")
             return f"{text}selects a node (WaitForFirstConsumer)", [step]
     return None
-
-
-def _reachability_check(
-    claim: core.PersistentVolumeClaim, cluster: ClusterView
-) -> Callable[[core.PersistentVolume], bool]:
-    name = claim.metadata.annotations.get(claims.SELECTED_NODE, "")
-    node = cluster.get("nodes", name) if name else None
-    labels = dict(node.metadata.labels) if node is not None else {}
-    return lambda volume: not name or claims.is_reachable(volume, labels, name)
 
 
 def why_node(node: core.Node, cluster: ClusterView) -> pb.WhyResponse:

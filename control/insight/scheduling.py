@@ -4,7 +4,7 @@ This module is pure (it does no I/O).
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -27,11 +27,12 @@ from knarr.control.insight.formatting import (
     similar_names,
 )
 from knarr.control.scheduler.cache import Cache, NodeInfo, PodRecord, record_of
-from knarr.control.scheduler.decision import Decision, Verdict, decide, inter_pod_constraints
+from knarr.control.scheduler.decision import Decision, Verdict, decide, with_cluster_state
 from knarr.control.scheduler.filters import FILTERS, node_affinity
 from knarr.control.scheduler.preemption import plan_preemption
 from knarr.control.scheduler.scores import SCORES
-from knarr.control.scheduler.storage import NO_STORAGE, storage_of
+from knarr.control.scheduler.storage import StorageView, storage_of
+from knarr.control.scheduler.topology_spread import default_selector
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
@@ -41,10 +42,12 @@ if TYPE_CHECKING:
 SCORE_DESCRIPTIONS = {
     "NodeResourcesFit": "free CPU and memory",
     "NodeResourcesBalancedAllocation": "balanced use of CPU and memory",
-    "SelectorSpread": "few pods of the same workload",
+    "PodTopologySpread": "few pods of the same workload",
     "NodeAffinity": "the pod's preferred node affinity",
-    "InterPodAffinity": "the pod's preferred pod affinity and spread",
+    "InterPodAffinity": "preferred pod affinity and anti-affinity",
     "TaintToleration": "few PreferNoSchedule taints",
+    "ImageLocality": "having the pod's images",
+    "DynamicResources": "the pod's preferred devices",
 }
 LEGACY_FILTER_NAMES = {
     "NodeName": "node_name",
@@ -55,7 +58,9 @@ LEGACY_FILTER_NAMES = {
     "NodePorts": "ports",
     "NodeResourcesFit": "fit",
     "VolumeRestrictions": "volumes",
+    "NodeVolumeLimits": "volumes",
     "VolumeBinding": "volumes",
+    "VolumeZone": "volumes",
     "DynamicResources": "devices",
     "InterPodAffinity": "neighbours",
     "PodTopologySpread": "neighbours",
@@ -67,10 +72,12 @@ Clients depend on the exact spelling.
 LEGACY_SCORE_NAMES = {
     "NodeResourcesFit": "least-allocated",
     "NodeResourcesBalancedAllocation": "balanced",
-    "SelectorSpread": "spread",
+    "PodTopologySpread": "spread",
     "NodeAffinity": "preferred-affinity",
     "InterPodAffinity": "preferred-neighbours",
     "TaintToleration": "preferred-taints",
+    "ImageLocality": "images",
+    "DynamicResources": "preferred-devices",
 }
 """Maps scheduler score plugin names to the older names in ``Score.name``. Clients depend on the exact spelling."""
 CONDITION_TAINT_PREFIX = "node.kubernetes.io/"
@@ -86,12 +93,13 @@ class Placement:
         if pod.spec.nodeName:  # evaluate the pod as it was before it was scheduled
             self.pod = meta.copy_of(pod)
             self.pod.spec.ClearField("nodeName")
-        self.infos = {info.name: info for info in self._nodes()}
-        self.record = self._record()
+        cache = self._build_cache()
+        self.infos = cache.existing
+        self.record = self._record(cache)
         nodes = list(self.infos.values())
         self.decision: Decision = decide(self.pod, self.record, nodes, feasible_max=len(nodes) or 1)
 
-    def _nodes(self) -> Iterable[NodeInfo]:
+    def _build_cache(self) -> Cache:
         cache = Cache()
         own = meta.key(self.pod)
         for node in self.cluster.list("nodes"):
@@ -99,34 +107,32 @@ class Placement:
         for other in self.cluster.list("pods"):
             if meta.key(other) != own:
                 cache.set_pod(other)
-        return cache.nodes()
+        return cache
 
-    def _record(self) -> PodRecord:
+    def _record(self, cache: Cache) -> PodRecord:
         def labels_of(namespace: str) -> dict[str, str]:
             obj = self.cluster.get("namespaces", namespace)
             return dict(obj.metadata.labels) if obj is not None else {}
 
-        def claim_of(name: str) -> core.PersistentVolumeClaim | None:
-            return self.cluster.get("persistentvolumeclaims", f"{self.pod.metadata.namespace}/{name}")
-
-        neighbors = inter_pod_constraints(
-            self.pod, list(self.infos.values()), lambda key: self.cluster.get("pods", key), labels_of
-        )
-        storage = NO_STORAGE
-        names = claims.used_by(self.pod)
-        if names:
-            volumes = {volume.metadata.name: volume for volume in self.cluster.list("persistentvolumes")}
-            storage = storage_of(
-                names,
-                claim_of,
-                volumes,
-                lambda name: self.cluster.get("storageclasses", name),
-                lambda claim: claim.metadata.annotations.get(claims.SELECTED_NODE, ""),
-                lambda name: self.cluster.get("csidrivers", name),
-                lambda: self.cluster.list("csistoragecapacities"),
-            )
+        services = self.cluster.visible("services", self.pod.metadata.namespace) or ()
+        spread_selector = default_selector(self.pod, services, self.cluster.peek)
+        record = with_cluster_state(self.pod, record_of(self.pod), cache, labels_of, spread_selector)
         claimed = self._device_claims() if self.pod.spec.resourceClaims else None
-        return replace(record_of(self.pod), storage=storage, neighbors=neighbors, claimed=claimed)
+        return replace(record, storage=storage_of(self.pod, self._storage_view(cache)), claimed=claimed)
+
+    def _storage_view(self, cache: Cache) -> StorageView:
+        cluster = self.cluster
+        return StorageView(
+            claim=lambda key: cluster.get("persistentvolumeclaims", key),
+            volume=lambda name: cluster.get("persistentvolumes", name),
+            volumes=lambda: cluster.list("persistentvolumes"),
+            storage_class=lambda name: cluster.get("storageclasses", name),
+            driver=lambda name: cluster.get("csidrivers", name),
+            capacities=lambda: cluster.list("csistoragecapacities"),
+            csi_node=lambda name: cluster.get("csinodes", name),
+            attachments=lambda node: (item for item in cluster.list("volumeattachments") if item.spec.nodeName == node),
+            nodes_using=cache.nodes_using,
+        )
 
     def _device_claims(self) -> "PodClaims":
         from knarr.control.scheduler.devices.claims import pod_claims_of, taken_by
@@ -183,6 +189,10 @@ class Placement:
             return "; ".join(self._describe_shortage(reason, info) for reason in reasons)
         if filter_ == "NodeUnschedulable":
             return "is unschedulable (cordoned)."
+        if filter_ == "NodeVolumeLimits":
+            return "cannot attach any more volumes."
+        if filter_ == "VolumeRestrictions":
+            return "cannot run the pod, because another pod uses its ReadWriteOncePod claim."
         if filter_ == "TaintToleration":
             taint = _taint(reasons[0])
             if taint.startswith(CONDITION_TAINT_PREFIX):

@@ -7,25 +7,17 @@ This module is pure (it does no I/O).
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from operator import mul
 
-from knarr.control.scheduler.affinity import required_fits
-from knarr.control.scheduler.cache import NodeInfo, PodRecord
+from knarr.control.api.formats.selectors import NOTHING, Selector
+from knarr.control.scheduler.cache import Cache, NodeInfo, PodRecord
 from knarr.control.scheduler.filters import CACHEABLE_FILTERS, FILTERS, Filter, shape_of, uncached_filters
-from knarr.control.scheduler.pod_affinity import (
-    NO_NEIGHBORS,
-    Host,
-    LabelsOf,
-    Neighbors,
-    Placed,
-    depends_on_others,
-    neighbors_of,
-)
+from knarr.control.scheduler.pod_affinity import LabelsOf, PodAffinity
 from knarr.control.scheduler.scores import SCORES
-from knarr.control.scheduler.taints import untolerated
+from knarr.control.scheduler.topology_spread import TopologySpread
 from knarr.protos.k8s import core_v1_pb2 as core
 
 FEASIBLE_NODES_MAX = 100
@@ -65,6 +57,8 @@ class Decision:
     points: tuple[list[int], ...]
     evaluated: int = 0
     """The number of nodes that were checked, so that the next search can start where this search stopped."""
+    obstacle: str = ""
+    """A reason that applies to the pod regardless of the node, such as a missing claim."""
 
     @cached_property
     def verdicts(self) -> tuple[Verdict, ...]:
@@ -85,19 +79,52 @@ class Decision:
         """The text of a FailedScheduling event: ``0/1 nodes are available: 1 Insufficient cpu.``"""
         if not self.refused and not self.feasible:
             return "no nodes available to schedule pods"
+        if self.obstacle:
+            return f"0/{len(self.refused)} nodes are available: {self.obstacle}."
         counts = Counter(reason for verdict in self.refused for reason in verdict.reasons)
         reasons = ", ".join(sorted(f"{count} {reason}" for reason, count in counts.items()))
         return f"0/{len(self.refused) + len(self.feasible)} nodes are available: {reasons}."
 
 
+def with_cluster_state(
+    pod: core.Pod,
+    record: PodRecord,
+    cache: Cache,
+    namespace_labels: LabelsOf,
+    spread_selector: Selector = NOTHING,
+    nominated: Sequence[PodRecord] = (),
+) -> PodRecord:
+    """Add the state that the filters and scores need about other pods and nodes to the record of a new pod.
+
+    ``spread_selector`` comes from ``topology_spread.default_selector``. The result is valid until the cache changes.
+    """
+    affinity = spread = None
+    if record.profile.has_terms or cache.index.with_terms or nominated:
+        affinity = PodAffinity(record.profile, cache.index, cache.node_labels, namespace_labels)
+    if pod.spec.topologySpreadConstraints or not spread_selector.nothing:
+        spread = TopologySpread(pod, cache.index, cache.existing, spread_selector)
+    return replace(record, affinity=affinity, spread=spread, image_shares=cache.image_shares(pod))
+
+
 def decide(
-    pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo], first: int = 0, feasible_max: int = FEASIBLE_NODES_MAX
+    pod: core.Pod,
+    record: PodRecord,
+    nodes: Sequence[NodeInfo],
+    first: int = 0,
+    feasible_max: int = FEASIBLE_NODES_MAX,
+    nominated: Sequence[PodRecord] = (),
 ) -> Decision:
     """Choose the highest-scoring node for ``pod``. Ties go to the node with the fewest pods, and then by name.
 
     The search starts at index ``first``, wraps around, and stops once ``feasible_max`` nodes fit. As in Kubernetes,
-    this limit keeps scheduling fast in large clusters.
+    this limit keeps scheduling fast in large clusters. The pod must leave room for the ``nominated`` pods, which are
+    waiting for the victims of their preemption to terminate.
     """
+    for plugin, state in (("VolumeBinding", record.storage), ("DynamicResources", record.claimed)):
+        if state is not None and state.missing:
+            refused = tuple(Verdict(info.name, plugin, (state.missing,)) for info in nodes)
+            return Decision(None, refused, (), (), obstacle=state.missing)
+    nominated_nodes = {other.node for other in nominated}
     verdicts: list[Verdict] = []
     candidates: list[NodeInfo] = []
     shape = shape_of(pod)
@@ -110,47 +137,37 @@ def decide(
         evaluated = number + 1
         if shape not in info.refusals:
             info.remember(shape, _run_filters(CACHEABLE_FILTERS, pod, record, info))
-        rejection = info.refusals[shape] or _run_filters(checks, pod, record, info)
+        if info.name in nominated_nodes:
+            rejection = check_node(pod, record, info, nominated)
+        else:
+            rejection = info.refusals[shape] or _run_filters(checks, pod, record, info)
         if rejection is None:
             candidates.append(info)
         else:
             verdicts.append(rejection)
     points = tuple(score(pod, record, candidates) for score, _ in SCORES.values())
-    totals = [_total(row) for row in zip(*points, strict=True)]
+    totals = [0] * len(candidates)
+    for weight, scores in zip(WEIGHTS, points, strict=True):
+        if len(set(scores)) > 1:  # most scores are equal for all nodes, and so cannot change the ranking
+            totals = [total + weight * score for total, score in zip(totals, scores, strict=True)]
     top = max(totals, default=0)
     best = [info for info, total in zip(candidates, totals, strict=True) if total == top]
     node = min(best, key=lambda info: (len(info.pods), _natural_sort_key(info.name))).name if best else None
     return Decision(node, tuple(verdicts), tuple(info.name for info in candidates), points, evaluated)
 
 
-def inter_pod_constraints(
-    pod: core.Pod, nodes: Sequence[NodeInfo], pod_of: Callable[[str], core.Pod | None], labels_of: LabelsOf
-) -> Neighbors:
-    """Compute the affinity, anti-affinity and topology spread constraints that existing pods place on ``pod``.
+def check_node(pod: core.Pod, record: PodRecord, info: NodeInfo, nominated: Sequence[PodRecord] = ()) -> Verdict | None:
+    """Run all filters on one node, and return the rejection, or None if the pod fits.
 
-    ``pod_of`` looks up a pod by ``namespace/name``.
+    The pod must fit both with and without the node's nominated pods, because those may end up on another node.
     """
-    # If the pod has no such constraints of its own, only other pods' required anti-affinity matters.
-    needs_all_pods = depends_on_others(pod)
-    hosts = [(info, _host(pod, info)) for info in nodes if needs_all_pods or info.anti_affinity_pods]
-    if not hosts and not needs_all_pods:
-        return NO_NEIGHBORS
-    keys = ((key, host) for info, host in hosts for key in (info.pods if needs_all_pods else info.anti_affinity_pods))
-    placed = [Placed(other, host) for key, host in keys if (other := pod_of(key)) is not None]
-    return neighbors_of(pod, placed, [host for _, host in hosts], labels_of)
+    waiting = [other for other in nominated if other.node == info.name]
+    if waiting and (rejection := _run_filters(FILTERS, pod, record, info.copy_with(more=waiting))):
+        return rejection
+    return _run_filters(FILTERS, pod, record, info)
 
 
-def _host(pod: core.Pod, info: NodeInfo) -> Host:
-    is_tainted = info.taints and untolerated(info.taints, pod.spec.tolerations, ("NoSchedule", "NoExecute"))
-    return Host(info.labels, required_fits(pod, info.labels, info.name), not is_tainted)
-
-
-def fits(pod: core.Pod, record: PodRecord, info: NodeInfo) -> bool:
-    """True if no filter rejects the node."""
-    return _run_filters((*CACHEABLE_FILTERS, *uncached_filters(record)), pod, record, info) is None
-
-
-def _run_filters(checks: Sequence[Filter], pod: core.Pod, record: PodRecord, info: NodeInfo) -> Verdict | None:
+def _run_filters(checks: Iterable[Filter], pod: core.Pod, record: PodRecord, info: NodeInfo) -> Verdict | None:
     for check in checks:
         reasons = check(pod, record, info)
         if reasons:

@@ -8,12 +8,10 @@ This module is pure (it does no I/O).
 
 from collections.abc import Callable, Hashable
 
-from knarr.control.api.pods.qos import qos_class
 from knarr.control.scheduler.affinity import required_fits
 from knarr.control.scheduler.cache import NodeInfo, PodRecord, Port
-from knarr.control.scheduler.storage import NO_STORAGE
+from knarr.control.scheduler.storage import NO_STORAGE, is_in_zone
 from knarr.control.scheduler.taints import (
-    MEMORY_PRESSURE,
     NOT_READY,
     UNREACHABLE,
     UNSCHEDULABLE,
@@ -55,8 +53,6 @@ def taint_toleration(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[s
     if not info.taints:
         return []
     left = untolerated(info.taints, pod.spec.tolerations, ("NoSchedule", "NoExecute"))
-    if left and any(taint.key == MEMORY_PRESSURE for taint in left) and qos_class(pod) != "BestEffort":
-        left = [taint for taint in left if taint.key != MEMORY_PRESSURE]  # it only repels BestEffort pods
     return [f"node(s) had untolerated taint {{{left[0].key}: {left[0].value}}}"] if left else []
 
 
@@ -105,10 +101,21 @@ def volume_restrictions(pod: core.Pod, record: PodRecord, info: NodeInfo) -> lis
     ]
 
 
+def node_volume_limits(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
+    """Reject a node on which a CSI driver cannot attach the pod's volumes in addition to those of the other pods."""
+    in_use = (claim for other in info.pods.values() for claim in other.volume_claims)
+    return [] if record.storage.has_room(info.name, in_use) else ["node(s) exceed max volume count"]
+
+
 def volume_binding(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
     """Reject a node that cannot access the pod's bound volumes, or cannot get volumes for the pod's unbound claims."""
-    reason = record.storage.refusal(info.labels, info.name)
-    return [reason] if reason else []
+    return record.storage.refusals(info.labels, info.name)
+
+
+def volume_zone(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
+    """Reject a node that is outside the zones or regions in the labels of the pod's bound volumes."""
+    fits = all(is_in_zone(volume, info.labels) for volume in record.storage.bound)
+    return [] if fits else ["node(s) had no available volume zone"]
 
 
 def dynamic_resources(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
@@ -119,13 +126,13 @@ def dynamic_resources(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[
 
 def inter_pod_affinity(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
     """Reject a node if placing the pod there would violate a required pod affinity or anti-affinity."""
-    reason = record.neighbors.affinity_refusal(info.labels)
+    reason = record.affinity.refusal(info.labels, info.changes) if record.affinity is not None else ""
     return [reason] if reason else []
 
 
 def pod_topology_spread(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
     """Reject a node if placing the pod there would violate a DoNotSchedule topology spread constraint."""
-    reason = record.neighbors.spread_refusal(info.labels)
+    reason = record.spread.refusal(info, info.changes) if record.spread is not None else ""
     return [reason] if reason else []
 
 
@@ -138,10 +145,12 @@ FILTERS: dict[Filter, str] = {
     node_ports: "NodePorts",
     node_resources_fit: "NodeResourcesFit",
     volume_restrictions: "VolumeRestrictions",
+    node_volume_limits: "NodeVolumeLimits",
     volume_binding: "VolumeBinding",
-    dynamic_resources: "DynamicResources",
-    inter_pod_affinity: "InterPodAffinity",
+    volume_zone: "VolumeZone",
     pod_topology_spread: "PodTopologySpread",
+    inter_pod_affinity: "InterPodAffinity",
+    dynamic_resources: "DynamicResources",
 }
 """All filters in execution order, mapped to their kube-scheduler plugin names.
 
@@ -157,7 +166,7 @@ def shape_of(pod: core.Pod) -> Hashable:
     spec = pod.spec
     tolerations = b"".join(toleration.SerializeToString() for toleration in spec.tolerations)
     affinity = spec.affinity.SerializeToString() if spec.HasField("affinity") else b""
-    return spec.nodeName, frozenset(spec.nodeSelector.items()), tolerations, affinity, qos_class(pod)
+    return spec.nodeName, frozenset(spec.nodeSelector.items()), tolerations, affinity
 
 
 def uncached_filters(record: PodRecord) -> list[Filter]:
@@ -165,9 +174,11 @@ def uncached_filters(record: PodRecord) -> list[Filter]:
     idle: dict[Filter, bool] = {
         node_ports: not record.ports,
         volume_restrictions: not record.storage.exclusive,
-        volume_binding: record.storage == NO_STORAGE,
+        node_volume_limits: record.storage is NO_STORAGE,
+        volume_binding: record.storage is NO_STORAGE,
+        volume_zone: not record.storage.bound,
+        pod_topology_spread: record.spread is None or not record.spread.hard,
+        inter_pod_affinity: record.affinity is None or not record.affinity.has_requirements,
         dynamic_resources: record.claimed is None,
-        inter_pod_affinity: not record.neighbors.affinity_rules,
-        pod_topology_spread: not record.neighbors.spread_rules,
     }
     return [check for check in UNCACHED_FILTERS if not idle.get(check)]

@@ -1,216 +1,127 @@
-"""Evaluate pod affinity, pod anti-affinity and topology spread constraints.
+"""Evaluate pod affinity and anti-affinity, like kube-scheduler's InterPodAffinity plugin.
 
-All three work on topology domains, which are groups of nodes with the same value of a label. A required term becomes a
-rule that allows or forbids certain label values. A preferred term assigns points to label values.
+The terms work on topology domains, which are groups of nodes with the same value of a label. Before the nodes are
+filtered, the effects of all running pods are summed for each domain. A node is then checked by looking up its domains.
 
 This module is pure (it does no I/O).
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from enum import Enum, auto
 
-from knarr.control.api import meta
-from knarr.control.api.formats.selectors import Requirement, Selector, SelectorError, from_message
-from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
+from knarr.control.scheduler.pod_index import Changes, Labels, PodIndex, Profile, Term
 
-Labels = Mapping[str, str]
 LabelsOf = Callable[[str], Labels]
-"""A function that returns a namespace's labels, given its name."""
+"""A function that returns the labels of a namespace or node, given its name."""
+AFFINITY_MISMATCH = "node(s) didn't match pod affinity rules"
 
 
-class Host(NamedTuple):
-    """A node as seen by the pod that is being scheduled."""
+class Effect(Enum):
+    """What a running pod means for the new pod, if both are in the same domain."""
 
-    labels: Labels
-    is_selected: bool = True
-    """Whether the node matches the pod's node selector and required node affinity."""
-    is_tolerated: bool = True
-    """Whether the pod tolerates the node's NoSchedule and NoExecute taints."""
-
-
-class Placed(NamedTuple):
-    """A scheduled pod together with its node."""
-
-    pod: core.Pod
-    node: Host
+    SATISFIES_AFFINITY = auto()
+    VIOLATES_ANTI_AFFINITY = auto()
+    REPELS = auto()
+    """The running pod's own required anti-affinity selects the new pod."""
+    POINTS = auto()
 
 
-class Rule(NamedTuple):
-    """Requires the node label ``key`` to be in ``values``.
-
-    If ``among`` is False, the label must not be in ``values``.
-    """
-
-    key: str
-    values: frozenset[str]
-    among: bool
-    reason: str
+Totals = dict[Effect, dict[str, Counter[str]]]
+"""The sum of each effect, by topology key and then by that label's value."""
 
 
-@dataclass(frozen=True, slots=True)
-class Neighbors:
-    """A pod's inter-pod affinity and topology spread constraints, expressed in terms of node labels.
+class PodAffinity:
+    """The effects of all running pods on the placement of one new pod."""
 
-    ``points`` maps a (label, value) pair to the score that it adds to a node.
-    """
+    def __init__(self, pod: Profile, index: PodIndex, node_labels: LabelsOf, namespace_labels: LabelsOf) -> None:
+        self._pod = pod
+        self._namespace_labels = namespace_labels
+        self._totals: Totals = {effect: {} for effect in Effect}
+        relevant = set(index.with_terms)
+        for term in (*pod.required_affinity, *pod.required_anti_affinity, *pod.preferred):
+            relevant.update(index.matching(term.selector))
+        for other in relevant:
+            for effect, key, amount in self._effects(other):
+                for node, count in index.nodes[other].items():
+                    _add(self._totals[effect], node_labels(node), key, amount * count)
 
-    affinity_rules: tuple[Rule, ...] = ()
-    spread_rules: tuple[Rule, ...] = ()
-    points: Mapping[tuple[str, str], int] = field(default_factory=dict)
+    def refusal(self, labels: Labels, changes: Changes) -> str:
+        """Return the reason why the required terms rule out a node with these labels, or "" if the pod fits."""
+        totals = self._totals_after(labels, changes) if changes else self._totals
+        if self._pod.required_affinity and not self._satisfies_affinity(labels, totals[Effect.SATISFIES_AFFINITY]):
+            return AFFINITY_MISMATCH
+        if _sum_at(totals[Effect.VIOLATES_ANTI_AFFINITY], labels):
+            return "node(s) didn't match pod anti-affinity rules"
+        if _sum_at(totals[Effect.REPELS], labels):
+            return "node(s) didn't satisfy existing pods anti-affinity rules"
+        return ""
 
-    def affinity_refusal(self, labels: Labels) -> str:
-        """Return the reason why pod affinity or anti-affinity rules out a node with these labels, or "" if it fits."""
-        return _refusal(self.affinity_rules, labels)
+    @property
+    def has_requirements(self) -> bool:
+        """Whether ``refusal`` can reject a node that has no changes."""
+        is_repelled = self._totals[Effect.VIOLATES_ANTI_AFFINITY] or self._totals[Effect.REPELS]
+        return bool(self._pod.required_affinity or is_repelled)
 
-    def spread_refusal(self, labels: Labels) -> str:
-        """Return the reason why topology spread rules out a node with these labels, or "" if it fits."""
-        return _refusal(self.spread_rules, labels)
+    @property
+    def has_points(self) -> bool:
+        """Whether any node can have points."""
+        return bool(self._totals[Effect.POINTS])
 
-    def score(self, labels: Labels) -> int:
-        """Return the preference score of a node with these labels. The score can be negative."""
-        return sum(worth for (key, value), worth in self.points.items() if labels.get(key) == value)
+    def points(self, labels: Labels) -> int:
+        """Return the sum of the weights for a node with these labels. It can be negative."""
+        return _sum_at(self._totals[Effect.POINTS], labels)
 
+    def _satisfies_affinity(self, labels: Labels, matches: dict[str, Counter[str]]) -> bool:
+        terms = self._pod.required_affinity
+        keys = [term.topology_key for term in terms]
+        if not all(key in labels for key in keys):
+            return False
+        if any(any(counts.values()) for counts in matches.values()):
+            return all(key in matches and matches[key][labels[key]] for key in keys)
+        # The first pod of a group with affinity to itself may run in any domain.
+        return all(self._selects(term, self._pod) for term in terms)
 
-NO_NEIGHBORS = Neighbors()
+    def _totals_after(self, labels: Labels, changes: Changes) -> Totals:
+        totals = {effect: {key: sums[key].copy() for key in sums} for effect, sums in self._totals.items()}
+        for other, count in changes.items():
+            for effect, key, amount in self._effects(other):
+                _add(totals[effect], labels, key, amount * count)
+        return totals
 
+    def _effects(self, other: Profile) -> Iterator[tuple[Effect, str, int]]:
+        """Yield each effect of a running pod, with its topology key and amount."""
+        pod = self._pod
+        if all(self._selects(term, other) for term in pod.required_affinity):
+            for term in pod.required_affinity:
+                yield Effect.SATISFIES_AFFINITY, term.topology_key, 1
+        for effect, terms, target in (
+            (Effect.VIOLATES_ANTI_AFFINITY, pod.required_anti_affinity, other),
+            (Effect.REPELS, other.required_anti_affinity, pod),
+            (Effect.POINTS, pod.preferred, other),
+            (Effect.POINTS, other.preferred + other.required_affinity, pod),
+        ):
+            for term in terms:
+                if self._selects(term, target):
+                    yield effect, term.topology_key, term.weight
 
-def _refusal(rules: Iterable[Rule], labels: Labels) -> str:
-    return next((rule.reason for rule in rules if (labels.get(rule.key) in rule.values) != rule.among), "")
-
-
-def has_anti_affinity(pod: core.Pod) -> bool:
-    """Whether the pod has required anti-affinity, and so repels other pods."""
-    return bool(pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution)
-
-
-def depends_on_others(pod: core.Pod) -> bool:
-    """Whether the pod's own constraints depend on where other pods run."""
-    affinity = pod.spec.affinity
-    return bool(
-        affinity.HasField("podAffinity") or has_anti_affinity(pod) or pod.spec.topologySpreadConstraints
-    ) or bool(affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution)
-
-
-def neighbors_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf) -> Neighbors:
-    """Compute the constraints that the already ``placed`` pods impose on where ``pod`` can run."""
-    affinity_rules = (*_affinity_rules(pod, placed, nodes, labels_of), *_anti_affinity_rules(pod, placed, labels_of))
-    spread_rules = []
-    points: Counter[tuple[str, str]] = Counter()
-    affinity = pod.spec.affinity
-    for sign, terms in (
-        (1, affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution),
-        (-1, affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution),
-    ):
-        for weighted in terms:
-            term = weighted.podAffinityTerm
-            for other in placed:
-                if _selects(term, pod, other.pod, labels_of):
-                    points[term.topologyKey, other.node.labels.get(term.topologyKey, "")] += sign * weighted.weight
-    for constraint in pod.spec.topologySpreadConstraints:
-        key = constraint.topologyKey
-        counts = _count_by_domain(constraint, pod, placed, nodes)
-        if constraint.whenUnsatisfiable == "ScheduleAnyway":
-            points.subtract({(key, value): count for value, count in counts.items()})
-        else:
-            spread_rules.append(_spread_rule(constraint, pod, counts))
-    return Neighbors(affinity_rules, tuple(spread_rules), points)
-
-
-def _affinity_rules(
-    pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf
-) -> Iterable[Rule]:
-    """Yield the rules for required pod affinity.
-
-    If no existing pod matches the terms but the new pod itself does, every topology domain is allowed.
-    """
-    terms = pod.spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution
-    hosts = [p.node for p in placed if terms and all(_selects(term, pod, p.pod, labels_of) for term in terms)]
-    if not hosts and all(_selects(term, pod, pod, labels_of) for term in terms):
-        hosts = [*nodes]
-    for term in terms:
-        yield Rule(term.topologyKey, _values(term.topologyKey, hosts), True, "node(s) didn't match pod affinity rules")
-
-
-def _anti_affinity_rules(pod: core.Pod, placed: Sequence[Placed], labels_of: LabelsOf) -> Iterable[Rule]:
-    """Yield the rules for the required anti-affinity of both the new pod and the existing pods."""
-    for term in pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution:
-        hosts = [other.node for other in placed if _selects(term, pod, other.pod, labels_of)]
-        reason = "node(s) didn't match pod anti-affinity rules"
-        yield Rule(term.topologyKey, _values(term.topologyKey, hosts), False, reason)
-    for other in placed:
-        for term in other.pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution:
-            if _selects(term, other.pod, pod, labels_of):
-                reason = "node(s) didn't satisfy existing pods anti-affinity rules"
-                yield Rule(term.topologyKey, _values(term.topologyKey, [other.node]), False, reason)
+    def _selects(self, term: Term, target: Profile) -> bool:
+        if not term.selector.matches(dict(target.labels)):
+            return False
+        if target.namespace in term.namespaces:
+            return True
+        selector = term.namespace_selector
+        return not selector.nothing and selector.matches(self._namespace_labels(target.namespace))
 
 
-def _values(key: str, nodes: Iterable[Host]) -> frozenset[str]:
-    return frozenset(node.labels[key] for node in nodes if key in node.labels)
+def _add(sums: dict[str, Counter[str]], labels: Labels, key: str, amount: int) -> None:
+    """Add to the sum of a node's domain. A node without the label ``key`` is in no domain."""
+    if key in labels:
+        if key not in sums:
+            sums[key] = Counter()
+        sums[key][labels[key]] += amount
 
 
-def _selects(term: core.PodAffinityTerm, owner: core.Pod, other: core.Pod, labels_of: LabelsOf) -> bool:
-    """Whether ``term``, which is part of the spec of ``owner``, selects ``other``."""
-    namespace = other.metadata.namespace
-    anywhere = term.HasField("namespaceSelector")
-    named = namespace in (term.namespaces or ([] if anywhere else [owner.metadata.namespace]))
-    if not named and not (anywhere and _matches(term.namespaceSelector, labels_of(namespace))):
-        return False
-    same_labels = _label_key_requirements(owner, term.matchLabelKeys, "In") + _label_key_requirements(
-        owner, term.mismatchLabelKeys, "NotIn"
-    )
-    return term.HasField("labelSelector") and _matches(term.labelSelector, other.metadata.labels, same_labels)
-
-
-def _label_key_requirements(pod: core.Pod, keys: Iterable[str], operator: str) -> tuple[Requirement, ...]:
-    """Convert matchLabelKeys or mismatchLabelKeys to selector requirements, using the pod's own label values."""
-    labels = pod.metadata.labels
-    return tuple(Requirement(key, operator, frozenset([labels[key]])) for key in keys if key in labels)
-
-
-def _matches(selector: LabelSelector, labels: Labels, extra: tuple[Requirement, ...] = ()) -> bool:
-    try:
-        return Selector(from_message(selector).requirements + extra).matches(labels)
-    except SelectorError:  # stored by a server that did not validate it
-        return False
-
-
-def _count_by_domain(
-    constraint: core.TopologySpreadConstraint, pod: core.Pod, placed: Iterable[Placed], nodes: Iterable[Host]
-) -> dict[str, int]:
-    """The number of matching pods in each domain. Only eligible nodes form domains, and only their pods count."""
-    action = constraint.whenUnsatisfiable
-    keys = [other.topologyKey for other in pod.spec.topologySpreadConstraints if other.whenUnsatisfiable == action]
-
-    def is_eligible(node: Host) -> bool:
-        return (
-            all(key in node.labels for key in keys)
-            and (node.is_selected or constraint.nodeAffinityPolicy == "Ignore")
-            and (node.is_tolerated or constraint.nodeTaintsPolicy != "Honor")
-        )
-
-    counts = dict.fromkeys(_values(constraint.topologyKey, filter(is_eligible, nodes)), 0)
-    if not constraint.labelSelector.ListFields() and not _label_key_requirements(pod, constraint.matchLabelKeys, "In"):
-        return counts  # as in Kubernetes, an empty selector counts no pods
-    for other, node in placed:
-        same = other.metadata.namespace == pod.metadata.namespace and not meta.is_deleting(other)
-        if same and is_eligible(node) and _counts(constraint, pod, other):
-            counts[node.labels[constraint.topologyKey]] += 1
-    return counts
-
-
-def _counts(constraint: core.TopologySpreadConstraint, owner: core.Pod, other: core.Pod) -> bool:
-    same_labels = _label_key_requirements(owner, constraint.matchLabelKeys, "In")
-    return constraint.HasField("labelSelector") and _matches(
-        constraint.labelSelector, other.metadata.labels, same_labels
-    )
-
-
-def _spread_rule(constraint: core.TopologySpreadConstraint, pod: core.Pod, counts: Mapping[str, int]) -> Rule:
-    """Return a rule that allows only the topology domains in which adding the pod would not exceed maxSkew."""
-    least = min(counts.values(), default=0) if len(counts) >= constraint.minDomains else 0
-    limit = least + constraint.maxSkew - _counts(constraint, pod, pod)
-    fitting = frozenset(value for value, count in counts.items() if count <= limit)
-    return Rule(constraint.topologyKey, fitting, True, "node(s) didn't match pod topology spread constraints")
+def _sum_at(sums: dict[str, Counter[str]], labels: Labels) -> int:
+    """Return the sum over all domains that a node belongs to."""
+    return sum(counts.get(labels[key], 0) for key, counts in sums.items() if key in labels)

@@ -13,26 +13,24 @@ from knarr.control.api.storage import claims
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSIStorageCapacity, StorageClass
 
+NO_VOLUME = "node(s) didn't find available persistent volumes to bind"
+
 
 @dataclass(frozen=True, slots=True)
 class Provisioning:
     """The conditions that a node must meet to get a volume for an unbound PVC."""
 
-    existing: tuple[core.PersistentVolume, ...] = ()
-    """Existing volumes that match the claim. No provisioning is needed on a node that can access such a volume."""
     topologies: tuple[Mapping[str, frozenset[str]], ...] = ()
     """The StorageClass's allowedTopologies terms. If there are any, the node must match at least one term."""
     places: tuple[selectors.Selector, ...] | None = None
     """Selectors for the nodes with enough free storage, or None if the driver does not report capacity."""
 
-    def refusal(self, labels: Mapping[str, str], node: str) -> str:
+    def refusal(self, labels: Mapping[str, str]) -> str:
         """Return the reason why the claim cannot get a volume on a node, or "" if it can."""
-        if any(claims.is_reachable(volume, labels, node) for volume in self.existing):
-            return ""
         if self.topologies and not any(
             all(labels.get(key) in values for key, values in term.items()) for term in self.topologies
         ):
-            return "node(s) didn't find available persistent volumes to bind"
+            return NO_VOLUME
         if self.places is not None and not any(place.matches(labels) for place in self.places):
             return "node(s) did not have enough free storage"
         return ""
@@ -41,11 +39,10 @@ class Provisioning:
 def provisioning_of(
     claim: core.PersistentVolumeClaim,
     storage_class: StorageClass,
-    volumes: Iterable[core.PersistentVolume],
     driver: CSIDriver | None,
     capacities: Callable[[], Iterable[CSIStorageCapacity]],
-) -> Provisioning | None:
-    """Return the conditions that a node must meet to provision a PVC's volume, or None if any node will do."""
+) -> Provisioning:
+    """Return the conditions that a node must meet to provision a PVC's volume."""
     topologies = tuple(
         {expression.key: frozenset(expression.values) for expression in term.matchLabelExpressions}
         for term in storage_class.allowedTopologies
@@ -60,9 +57,7 @@ def provisioning_of(
             and capacity.HasField("nodeTopology")
             and _max_volume_size(capacity) >= size
         )
-    if not topologies and places is None:
-        return None
-    return Provisioning(tuple(volume for volume in volumes if claims.fits(volume, claim)), topologies, places)
+    return Provisioning(topologies, places)
 
 
 def _max_volume_size(capacity: CSIStorageCapacity) -> int:

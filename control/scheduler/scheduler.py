@@ -7,7 +7,7 @@ written in background tasks, so API latency does not limit the scheduling rate.
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -22,15 +22,15 @@ from knarr.control.client.events import EventRecorder
 from knarr.control.client.informer import latest
 from knarr.control.client.shared_informer import SharedInformer
 from knarr.control.client.watchdog import Steps
-from knarr.control.scheduler.cache import Cache, is_finished, record_of
-from knarr.control.scheduler.decision import Decision, decide, inter_pod_constraints
+from knarr.control.scheduler.cache import Cache, PodRecord, is_finished, record_of
+from knarr.control.scheduler.decision import Decision, decide, with_cluster_state
 from knarr.control.scheduler.filters import FILTERS
 from knarr.control.scheduler.metrics import SchedulerMetrics
-from knarr.control.scheduler.pod_affinity import NO_NEIGHBORS, depends_on_others
+from knarr.control.scheduler.preemption import OCCUPANCY_FILTERS, Plan
 from knarr.control.scheduler.preemptor import Preemptor
 from knarr.control.scheduler.queue import Queue
-from knarr.control.scheduler.storage import Storage
-from knarr.control.scheduler.volume_binder import VolumeBinder
+from knarr.control.scheduler.volume_binder import VolumeBinder, VolumeBinding
+from knarr.control.scheduler.workloads import Workloads
 from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
@@ -43,11 +43,8 @@ NAME = "default-scheduler"
 BINDINGS_MAX = 64
 """The maximum number of bindings in progress. Scheduling pauses while this limit is reached."""
 
-VOLUME_CAUSES = ("VolumeRestrictions", "VolumeBinding")
+VOLUME_CAUSES = ("VolumeRestrictions", "NodeVolumeLimits", "VolumeBinding", "VolumeZone")
 INTER_POD_CAUSES = ("InterPodAffinity", "PodTopologySpread")
-POD_REMOVED_CAUSES = ("NodeResourcesFit", "NodePorts", *VOLUME_CAUSES, *INTER_POD_CAUSES)
-"""The scheduler filters whose result can change when a pod is removed from a node."""
-
 NODE_CAUSES = tuple(FILTERS.values())
 
 
@@ -73,7 +70,9 @@ class Scheduler:
         self.namespaces: Informer[core.Namespace] = SharedInformer(client, core.Namespace)
         self.pods.add_handler(self._pod_changed)
         self.nodes.add_handler(self._node_changed)
-        self.binder = VolumeBinder(client, lambda: self._wake(*VOLUME_CAUSES), self._pods_on, self.cache.nodes_using)
+        self.namespaces.add_handler(self._namespace_changed)
+        self.workloads = Workloads(client)
+        self.binder = VolumeBinder(client, lambda: self._wake(*VOLUME_CAUSES), self.cache.nodes_using)
         self._devices: DeviceBinder | None = None
         self.preemptor = Preemptor(client, self.recorder, self.pods)
         self._changed = asyncio.Event()
@@ -87,8 +86,10 @@ class Scheduler:
             tasks.create_task(self.nodes.run(), name="informer-nodes")
             tasks.create_task(self.pods.run(), name="informer-pods")
             tasks.create_task(self.namespaces.run(), name="informer-namespaces")
-            for informer in (*self.binder.informers, self.preemptor.budgets):
+            others = (*self.binder.informers, *self.workloads.informers, self.preemptor.budgets)
+            for informer in others:
                 tasks.create_task(informer.run(), name="informer-more")
+            for informer in others:
                 await informer.synced()
             await self.namespaces.synced()
             await self.nodes.synced()
@@ -128,35 +129,56 @@ class Scheduler:
 
     async def _schedule_pod(self, pod: core.Pod, tasks: TaskGroup) -> None:
         started_at = time.perf_counter()
-        nodes = self.cache.nodes()
-        neighbors = NO_NEIGHBORS
-        if self.cache.anti_affinity_pods or depends_on_others(pod):
-            neighbors = inter_pod_constraints(pod, nodes, self.pods.get, self._labels_of)
         if pod.spec.volumes:
             await self.binder.prepare(pod, tasks)
         claimed = await self.devices.claimed(pod, tasks) if pod.spec.resourceClaims else None
         bare = record_of(pod)
-        record = replace(bare, storage=self.binder.storage(pod), neighbors=neighbors, claimed=claimed)
-        seen = self.preemptor.with_reservations(record, nodes)
-        decision = decide(pod, record, seen, self._first)
-        # A search may stop before the last node. The next one continues there, so that all nodes get pods.
-        self._first = (self._first + decision.evaluated) % max(len(nodes), 1)
+        nominated = self.preemptor.nominated(bare)
+        spread_selector = self.workloads.spread_selector(pod)
+        record = with_cluster_state(pod, bare, self.cache, self._labels_of, spread_selector, nominated)
+        if bare.volume_claims or claimed is not None:
+            record = replace(record, storage=self.binder.storage(pod), claimed=claimed)
+        decision = self._decide(pod, record, nominated)
         self.metrics.record_decision(decision.node is not None, time.perf_counter() - started_at)
         if decision.node is None:
-            if plan := self.preemptor.plan(pod, record, seen):
-                tasks.create_task(self.preemptor.preempt(pod, plan), name=f"displace-{record.key}")
+            self._start_preemption(pod, record, tasks)
             self._report_unschedulable(pod, decision, tasks)
             if claimed is not None and claimed.allocated:
                 tasks.create_task(self._deallocate(pod, claimed), name=f"devices-{record.key}")
             return
         # The binding runs in the background, and the next pod must not be given the same resources meanwhile.
         self.cache.assume(replace(bare, node=decision.node))
-        self.binder.assume(pod, record.storage, decision.node)
+        if self.preemptor.forget(record.key):
+            self._wake(*OCCUPANCY_FILTERS)
         if claimed is not None:
             self.devices.assume(claimed, decision.node)
+        volumes = self.binder.assume(record.storage, decision.node, self.cache.node_labels(decision.node))
         with progress.waiting():  # earlier bindings are waiting for the API server
             await self._slots.acquire()
-        tasks.create_task(self._bind(pod, decision.node, record.storage, claimed), name=f"bind-{record.key}")
+        tasks.create_task(self._bind(pod, decision.node, volumes, claimed), name=f"bind-{record.key}")
+
+    def _decide(self, pod: core.Pod, record: PodRecord, nominated: Sequence[PodRecord]) -> Decision:
+        """Choose a node. If the pod fits on the node on which it has preempted others, it gets that node."""
+        if reserved := self.cache.existing.get(self.preemptor.node_of(record.key)):
+            decision = decide(pod, record, [reserved], nominated=nominated)
+            if decision.node is not None:
+                return decision
+        nodes = self.cache.nodes()
+        decision = decide(pod, record, nodes, self._first, nominated=nominated)
+        # A search may stop before the last node. The next one continues there, so that all nodes get pods.
+        self._first = (self._first + decision.evaluated) % max(len(nodes), 1)
+        return decision
+
+    def _start_preemption(self, pod: core.Pod, record: PodRecord, tasks: TaskGroup) -> None:
+        before = self.preemptor.reservations()
+        if plan := self.preemptor.plan(pod, record, self.cache.nodes()):
+            tasks.create_task(self._preempt(pod, plan), name=f"displace-{record.key}")
+        if before - self.preemptor.reservations():
+            self._wake(*OCCUPANCY_FILTERS)
+
+    async def _preempt(self, pod: core.Pod, plan: Plan) -> None:
+        if not await self.preemptor.preempt(pod, plan):
+            self._wake(*OCCUPANCY_FILTERS)
 
     @property
     def devices(self) -> "DeviceBinder":
@@ -166,9 +188,6 @@ class Scheduler:
 
             self._devices = DeviceBinder(self.client, lambda: self._wake("DynamicResources"))
         return self._devices
-
-    def _pods_on(self, node: str) -> list[core.Pod]:
-        return [pod for key in self.cache.pods_on(node) if (pod := self.pods.get(key)) is not None]
 
     def _labels_of(self, namespace: str) -> Mapping[str, str]:
         obj = self.namespaces.get(namespace)
@@ -201,13 +220,13 @@ class Scheduler:
         except errors.ApiError as err:  # this is retried with the pod's next attempt
             log.debug("cannot deallocate devices", extra={"pod": meta.key(pod), "cause": err.message})
 
-    async def _bind(self, pod: core.Pod, node: str, storage: Storage, claimed: "PodClaims | None") -> None:
+    async def _bind(self, pod: core.Pod, node: str, volumes: VolumeBinding | None, claimed: "PodClaims | None") -> None:
         key = meta.key(pod)
         try:
             if claimed is not None:
                 await self.devices.provide(pod, claimed)
-            if storage.waiting:
-                await self.binder.provide(pod, storage, node)
+            if volumes is not None:
+                await self.binder.provide(pod, volumes)
             binding = (pod.metadata.namespace, pod.metadata.name, node, pod.metadata.uid)
             has_event = await self.client.bind(*binding, with_event=True)
         except errors.ApiError as err:
@@ -219,6 +238,8 @@ class Scheduler:
             log.debug("pod bound", extra={"pod": key, "node": node})
         finally:
             self._slots.release()
+            if volumes is not None:
+                self.binder.forget(volumes)
 
     def _binding_failed(self, pod: core.Pod, key: str, err: errors.ApiError) -> None:
         log.warning("binding failed", extra={"pod": key, "cause": err.message})
@@ -238,21 +259,28 @@ class Scheduler:
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         key = meta.key(latest(old, new))
         if new is not None and self._needs_scheduling(new):
+            if old is None and new.status.nominatedNodeName:  # an earlier leader has preempted pods for it
+                self.preemptor.reserve(new, new.status.nominatedNodeName)
             if old is None or not _same_spec(old, new) or key not in self.queue:
                 self.queue.add(key, new.spec.priority, self.now())
                 self._changed.set()
             return
         self.queue.remove(key)
         if self.preemptor.forget(key):
-            self._wake(*POD_REMOVED_CAUSES)
+            self._wake(*OCCUPANCY_FILTERS)
+        before = self.cache.record(key)
         if new is not None and new.spec.nodeName and not is_finished(new):
             self.cache.set_pod(new)
             if old is None or not old.spec.nodeName:
                 self._wake(*INTER_POD_CAUSES)
         else:
             self.cache.remove_pod(key)
-            if old is not None and old.spec.nodeName:
-                self._wake(*POD_REMOVED_CAUSES)
+        if before is not None and (causes := _affected_filters(before, self.cache.record(key))):
+            self._wake(*causes)
+
+    def _namespace_changed(self, old: core.Namespace | None, new: core.Namespace | None) -> None:
+        if new is not None and (old is None or old.metadata.labels != new.metadata.labels):
+            self._wake("InterPodAffinity")  # a term can select namespaces by their labels
 
     def _node_changed(self, old: core.Node | None, new: core.Node | None) -> None:
         if new is None:
@@ -267,6 +295,16 @@ class Scheduler:
     def _wake(self, *causes: str) -> None:
         self.queue.wake(causes, self.now())
         self._changed.set()
+
+
+def _affected_filters(before: PodRecord, after: PodRecord | None) -> Sequence[str]:
+    """Return the filters that may now accept a pending pod, because a pod on a node has changed or left."""
+    if after is None or (after.uid, after.node) != (before.uid, before.node):
+        return OCCUPANCY_FILTERS
+    causes = [*INTER_POD_CAUSES] if after.profile != before.profile else []
+    if after.requests != before.requests:
+        causes.append("NodeResourcesFit")
+    return causes
 
 
 def _same_spec(old: core.Pod, new: core.Pod) -> bool:

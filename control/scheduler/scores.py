@@ -1,35 +1,84 @@
 """Scores rank the nodes that fit. Each score is 0 (worst) to 100 (best); the highest weighted sum wins.
 
+The formulas round as those of kube-scheduler 1.36 do, because a single point often decides.
+
 This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Sequence
 
 from knarr.control.scheduler.affinity import preferred_weight
-from knarr.control.scheduler.cache import NodeInfo, PodRecord
+from knarr.control.scheduler.cache import SHAPES_MAX, NodeInfo, PodRecord
 from knarr.control.scheduler.taints import untolerated
 from knarr.protos.k8s import core_v1_pb2 as core
 
 MAX = 100
+IMAGE_BYTES_MIN = 23 << 20
+"""The size up to which a pod's images earn a node no points."""
+IMAGE_BYTES_MAX = 1000 << 20
+"""The size per container at which a pod's images earn a node all points."""
 Score = Callable[[core.Pod, PodRecord, Sequence[NodeInfo]], list[int]]
 """A function that scores all candidate nodes at once, because some scores are relative to the best node."""
 
 
 def node_resources_fit(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
     """Prefer nodes with more free CPU and memory, like kube-scheduler's LeastAllocated strategy."""
-    return [(_free(cpu) + _free(memory)) // 2 for cpu, memory in (info.share(record.expected) for info in nodes)]
+    added = record.expected
+    return [info.free_scores.get(added) or _free_score(info, added) for info in nodes]
+
+
+def _free_score(info: NodeInfo, added: tuple[int, int]) -> int:
+    cpu = info.allocatable.get("cpu", 0)
+    memory = info.allocatable.get("memory", 0)
+    free_cpu = cpu - info.expected_cpu - added[0]
+    free_memory = memory - info.expected_memory - added[1]
+    score = (MAX * free_cpu // cpu if free_cpu > 0 else 0) + (MAX * free_memory // memory if free_memory > 0 else 0)
+    return _remember(info.free_scores, added, score // 2 if cpu and memory else score)
 
 
 def balanced_allocation(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
-    """Prefer nodes whose CPU and memory would be equally utilized, so that neither runs out early."""
-    return [round(MAX * (1 - abs(cpu - memory) / 2)) for cpu, memory in (info.share(record.expected) for info in nodes)]
+    """Prefer nodes on which the pod brings the utilization of CPU and memory closer together."""
+    added = (record.requests.get("cpu", 0), record.requests.get("memory", 0))
+    if not any(added):
+        return [0] * len(nodes)
+    return [info.balance_scores.get(added) or _balance_score(info, added) for info in nodes]
 
 
-def selector_spread(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
-    """Prefer nodes with fewer pods of the same controller, similar to kube-scheduler's default spread constraints."""
-    counts = [info.groups.get(record.group, 0) if record.group else 0 for info in nodes]
-    most = max(counts, default=0)
-    return [MAX if most == 0 else MAX * (most - count) // most for count in counts]
+def _balance_score(info: NodeInfo, added: tuple[int, int]) -> int:
+    """Return 75 if the pod leaves the balance as it is, and from 50 to 100 if it changes the balance."""
+    cpu = info.allocatable.get("cpu", 0)
+    memory = info.allocatable.get("memory", 0)
+    gain = 0
+    if cpu and memory:
+        used_cpu = info.requested.get("cpu", 0)
+        used_memory = info.requested.get("memory", 0)
+        before = _balance(used_cpu / cpu, used_memory / memory)
+        gain = _balance((used_cpu + added[0]) / cpu, (used_memory + added[1]) / memory) - before
+    return _remember(info.balance_scores, added, 75 + gain // 2)
+
+
+def _balance(cpu_share: float, memory_share: float) -> int:
+    if cpu_share > 1 or memory_share > 1:
+        return _balance(min(cpu_share, 1), min(memory_share, 1))
+    return int((1 - abs(cpu_share - memory_share) / 2) * MAX)
+
+
+def _remember(scores: dict[tuple[int, int], int], added: tuple[int, int], score: int) -> int:
+    if len(scores) >= SHAPES_MAX:
+        scores.clear()
+    scores[added] = score
+    return score
+
+
+def pod_topology_spread(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
+    """Prefer nodes whose domains have fewer matching pods. A node that lacks a required label gets no points."""
+    if record.spread is None or not record.spread.soft:
+        return [0] * len(nodes)
+    penalties = record.spread.penalties(nodes)
+    least = min(penalties.values(), default=0)
+    most = max(penalties.values(), default=0)
+    scores = {penalty: MAX * (most + least - penalty) // most if most else MAX for penalty in set(penalties.values())}
+    return [scores[penalties[info.name]] if info.name in penalties else 0 for info in nodes]
 
 
 def node_affinity(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
@@ -40,15 +89,13 @@ def node_affinity(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -
 
 
 def inter_pod_affinity(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
-    """Score nodes by preferred pod affinity and anti-affinity.
-
-    Unlike in kube-scheduler, this also covers ScheduleAnyway topology spread, because both features assign points to
-    node label values.
-    """
-    if not record.neighbors.points:
+    """Score nodes by the preferred pod affinity and anti-affinity of both the new pod and the running pods."""
+    if record.affinity is None or not record.affinity.has_points:
         return [0] * len(nodes)
-    points = [record.neighbors.score(info.labels) for info in nodes]
-    return _relative([value - min(points) for value in points])
+    points = [record.affinity.points(info.labels) for info in nodes]
+    least = min(points, default=0)
+    span = max(points, default=0) - least
+    return [int(MAX * ((value - least) / span)) if span else 0 for value in points]
 
 
 def taint_toleration(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
@@ -59,8 +106,23 @@ def taint_toleration(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]
     return [MAX - score for score in _relative(counts)]
 
 
-def _free(used: float) -> int:
-    return round(MAX * (1 - used))
+def image_locality(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
+    """Prefer nodes that already have the pod's images.
+
+    An image counts less if few nodes have it, so that those nodes do not attract all of its pods.
+    """
+    if not record.image_shares:
+        return [0] * len(nodes)
+    most = IMAGE_BYTES_MAX * (len(pod.spec.initContainers) + len(pod.spec.containers))
+    sizes = (sum(int(info.images.get(image, 0) * share) for image, share in record.image_shares) for info in nodes)
+    return [MAX * max(min(size, most) - IMAGE_BYTES_MIN, 0) // (most - IMAGE_BYTES_MIN) for size in sizes]
+
+
+def dynamic_resources(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
+    """Prefer nodes that can provide earlier alternatives of the pod's ``firstAvailable`` device requests."""
+    if record.claimed is None:
+        return [0] * len(nodes)
+    return _relative([record.claimed.preference(info.name) for info in nodes])
 
 
 def _relative(values: list[int]) -> list[int]:
@@ -71,9 +133,11 @@ def _relative(values: list[int]) -> list[int]:
 SCORES: dict[str, tuple[Score, int]] = {
     "NodeResourcesFit": (node_resources_fit, 1),
     "NodeResourcesBalancedAllocation": (balanced_allocation, 1),
-    "SelectorSpread": (selector_spread, 2),
+    "PodTopologySpread": (pod_topology_spread, 2),
     "NodeAffinity": (node_affinity, 2),
     "InterPodAffinity": (inter_pod_affinity, 2),
     "TaintToleration": (taint_toleration, 3),
+    "ImageLocality": (image_locality, 1),
+    "DynamicResources": (dynamic_resources, 2),
 }
 """Maps a kube-scheduler plugin name to its scoring function and weight."""

@@ -13,29 +13,34 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSINode, StorageClass
 
 Volume = tuple[str, str]
-"""A CSI volume, as (driver, volume name). Before provisioning, the claim's key is used as the name."""
+"""A CSI volume, as (driver, volume handle). Before provisioning, the claim's key is used as the handle."""
 
 
 def volumes_of(
-    pod: core.Pod,
+    keys: Iterable[str],
     claim_of: Callable[[str], core.PersistentVolumeClaim | None],
     volume_of: Callable[[str], core.PersistentVolume | None],
     class_of: Callable[[str], StorageClass | None],
 ) -> set[Volume]:
-    """Return the CSI volumes behind a pod's PVCs. ``claim_of`` looks up a claim by ``namespace/name``."""
+    """Return the CSI volumes behind the PVCs with these ``namespace/name`` keys."""
     volumes = set()
-    for name in claims.used_by(pod):
-        key = f"{pod.metadata.namespace}/{name}"
+    for key in keys:
         claim = claim_of(key)
         if claim is None:
             continue
         volume = volume_of(claim.spec.volumeName) if claim.spec.volumeName else None
         storage_class = class_of(claim.spec.storageClassName)
-        if volume is not None and volume.spec.persistentVolumeSource.HasField("csi"):
-            volumes.add((volume.spec.persistentVolumeSource.csi.driver, volume.metadata.name))
-        elif volume is None and storage_class is not None and claims.has_external_provisioner(storage_class):
+        if volume is not None:
+            volumes |= csi_volumes([volume])
+        elif storage_class is not None and claims.has_external_provisioner(storage_class):
             volumes.add((storage_class.provisioner, key))
     return volumes
+
+
+def csi_volumes(volumes: Iterable[core.PersistentVolume]) -> set[Volume]:
+    """Return the driver and handle of each PersistentVolume that belongs to a CSI driver."""
+    sources = (volume.spec.persistentVolumeSource for volume in volumes)
+    return {(source.csi.driver, source.csi.volumeHandle) for source in sources if source.HasField("csi")}
 
 
 def has_room(node: CSINode | None, requested: set[Volume], others: Callable[[], Iterable[set[Volume]]]) -> bool:
@@ -53,5 +58,6 @@ def has_room(node: CSINode | None, requested: set[Volume], others: Callable[[], 
     }
     if not limits:
         return True
-    counts = Counter(driver for driver, _ in requested.union(*others()))
-    return all(counts[driver] <= limit for driver, limit in limits.items())
+    attached = set[Volume]().union(*others())
+    counts = Counter(driver for driver, _ in requested | attached)
+    return all(counts[driver] <= limits[driver] for driver, _ in requested - attached if driver in limits)

@@ -76,15 +76,23 @@ def enforced_limits(pod: core.Pod) -> Amounts:
     }
 
 
-def container_total(pod: core.Pod, part: Callable[[core.ResourceRequirements], Mapping[str, Quantity]]) -> Amounts:
-    """Return the effective total over a pod's containers. ``part`` selects either the requests or the limits."""
+def container_total(
+    pod: core.Pod,
+    part: Callable[[core.ResourceRequirements], Mapping[str, Quantity]],
+    defaults: Amounts | None = None,
+) -> Amounts:
+    """Return the effective total over a pod's containers. ``part`` selects either the requests or the limits.
+
+    ``defaults`` are the amounts of a container that does not specify a resource.
+    """
+    defaults = defaults or {}
     total: Amounts = {}
     for spec in pod.spec.containers:
-        _add(total, amounts(part(spec.resources)))
+        _add(total, defaults | amounts(part(spec.resources)))
     sidecars: Amounts = {}
     peak: Amounts = {}
     for spec in pod.spec.initContainers:
-        current = amounts(part(spec.resources))
+        current = defaults | amounts(part(spec.resources))
         if spec.restartPolicy == "Always":
             _add(total, current)
             _add(sidecars, current)
@@ -96,16 +104,51 @@ def container_total(pod: core.Pod, part: Callable[[core.ResourceRequirements], M
 
 def scoring_requests(pod: core.Pod) -> tuple[int, int]:
     """Return the pod's CPU millicores and memory bytes for node scoring, using defaults for missing requests."""
+    defaults = {"cpu": DEFAULT_CPU_MILLI, "memory": DEFAULT_MEMORY_BYTES}
+    pod_level: Amounts = {}
     if pod.spec.resources.requests:
-        total = pod_requests(pod)
-        count = len(pod.spec.containers)
-        return total.get("cpu", count * DEFAULT_CPU_MILLI), total.get("memory", count * DEFAULT_MEMORY_BYTES)
-    cpu = memory = 0
-    for spec in pod.spec.containers:
-        requests = amounts(spec.resources.requests)
-        cpu += requests.get("cpu", DEFAULT_CPU_MILLI)
-        memory += requests.get("memory", DEFAULT_MEMORY_BYTES)
-    return cpu, memory
+        pod_level = amounts(pod.spec.resources.requests)
+        defaults = {name: defaults[name] for name in defaults.keys() - pod_requests(pod)}
+    total = container_total(pod, lambda resources: resources.requests, defaults) | pod_level
+    if pod.spec.overhead:
+        _add(total, amounts(pod.spec.overhead))
+    return total.get("cpu", 0), total.get("memory", 0)
+
+
+def with_held_requests(pod: core.Pod) -> core.Pod:
+    """Return the pod with the requests that it occupies on its node, which differ from the spec during a resize.
+
+    The larger of the old and the new request counts, unless the kubelet has rejected the resize as infeasible.
+    """
+    if pod.metadata.generation == 1:  # the spec has never changed
+        return pod
+    held = core.Pod()
+    held.CopyFrom(pod)
+    is_infeasible = any(c.type == "PodResizePending" and c.reason == "Infeasible" for c in pod.status.conditions)
+
+    def hold(resources: core.ResourceRequirements, status: core.ContainerStatus | core.PodStatus | None) -> None:
+        if status is None or not status.HasField("resources"):
+            return
+        requests = {} if is_infeasible else amounts(resources.requests)
+        _raise_to(requests, amounts(status.resources.requests))
+        _raise_to(requests, amounts(status.allocatedResources))
+        resources.requests.clear()
+        for name, value in requests.items():
+            resources.requests[name].string = text_of(name, value)
+
+    statuses = {status.name: status for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses)}
+    for spec in long_running_containers(held):
+        hold(spec.resources, statuses.get(spec.name))
+    if held.spec.resources.requests:
+        hold(held.spec.resources, pod.status)
+        for name in set(held.spec.resources.requests) - set(pod.spec.resources.requests):
+            del held.spec.resources.requests[name]
+    return held
+
+
+def long_running_containers(pod: core.Pod) -> list[core.Container]:
+    """Return the pod's sidecars and regular containers."""
+    return [*(spec for spec in pod.spec.initContainers if spec.restartPolicy == "Always"), *pod.spec.containers]
 
 
 def _add(total: Amounts, addition: Amounts) -> None:

@@ -96,7 +96,7 @@ core.Affinity: nodeAffinity podAffinity podAntiAffinity
 core.NodeAffinity: requiredDuringSchedulingIgnoredDuringExecution preferredDuringSchedulingIgnoredDuringExecution
 core.NodeSpec: unschedulable taints
 core.PodAffinity: requiredDuringSchedulingIgnoredDuringExecution preferredDuringSchedulingIgnoredDuringExecution
-core.PodAffinityTerm: labelSelector namespaces topologyKey namespaceSelector matchLabelKeys mismatchLabelKeys
+core.PodAffinityTerm: labelSelector namespaces topologyKey namespaceSelector
 core.PodAntiAffinity: requiredDuringSchedulingIgnoredDuringExecution preferredDuringSchedulingIgnoredDuringExecution
 core.PodSpec: nodeSelector affinity schedulerName tolerations priority preemptionPolicy topologySpreadConstraints
 core.PodSpec: schedulingGates resourceClaims
@@ -108,7 +108,6 @@ core.TopologySelectorTerm: matchLabelExpressions
 core.TopologySpreadConstraint: maxSkew topologyKey whenUnsatisfiable labelSelector minDomains nodeAffinityPolicy
 core.TopologySpreadConstraint: nodeTaintsPolicy matchLabelKeys
 core.WeightedPodAffinityTerm: weight podAffinityTerm
-meta.OwnerReference: controller
 resource.CELDeviceSelector: expression
 resource.CapacityRequirements: requests
 resource.Counter: value
@@ -354,6 +353,7 @@ core.PersistentVolumeClaimSpec: accessModes selector resources volumeName storag
 core.PersistentVolumeClaimSpec: dataSourceRef volumeAttributesClassName
 core.PersistentVolumeClaimVolumeSource: claimName
 core.PersistentVolumeSpec: volumeMode volumeAttributesClassName
+core.PodAffinityTerm: matchLabelKeys mismatchLabelKeys
 core.PodResourceClaim: resourceClaimName
 core.PodSpec: priorityClassName overhead
 core.ResourceQuotaSpec: hard scopes scopeSelector
@@ -365,6 +365,7 @@ core.TypedObjectReference: apiGroup kind name namespace
 meta.LabelSelector: matchLabels matchExpressions
 meta.LabelSelectorRequirement: key operator values
 meta.ManagedFieldsEntry: fieldsV1
+meta.OwnerReference: controller
 networking.IngressClassSpec: controller
 networking.IngressSpec: ingressClassName
 policy.PodDisruptionBudgetSpec: selector

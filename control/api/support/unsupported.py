@@ -273,17 +273,7 @@ LIMITS = {
         "if the grace period is 0, containers may be killed without first receiving a stop signal"
     ),
     "core.LifecycleHandler.httpGet": "a hook whose HTTPS request fails is not retried over HTTP",
-    "core.NodeSpec.unschedulable": (
-        "a cordoned node does not get the unschedulable taint, but pods that tolerate this taint can still be "
-        "scheduled there"
-    ),
     "core.PodSecurityContext.fsGroup": "this field does not change the group of the files in a local PersistentVolume",
-    "core.Affinity.podAffinity": (
-        "the scheduler considers the preferred terms of the new pod, but ignores those of pods that are already running"
-    ),
-    "core.Affinity.podAntiAffinity": (
-        "the scheduler considers the preferred terms of the new pod, but ignores those of pods that are already running"
-    ),
     "core.PersistentVolumeClaimSpec.resources": (
         f"a volume from the built-in provisioner ({NODE_DISK}) is a directory, and its size is not enforced"
     ),

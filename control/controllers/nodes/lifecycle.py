@@ -22,6 +22,7 @@ from knarr.control.scheduler.taints import (
     NOT_READY,
     PID_PRESSURE,
     UNREACHABLE,
+    UNSCHEDULABLE,
     tolerates,
 )
 from knarr.protos.k8s import coordination_v1_pb2 as coordination
@@ -34,6 +35,7 @@ EVICTION_TIMEOUT_S = 300.0
 PRESSURES = {"MemoryPressure": MEMORY_PRESSURE, "DiskPressure": DISK_PRESSURE, "PIDPressure": PID_PRESSURE}
 """Maps each node pressure condition to the taint that keeps new pods off the node."""
 MANAGED_TAINTS = (NOT_READY, UNREACHABLE, *PRESSURES.values())
+CORDON_TAINT = (UNSCHEDULABLE, "NoSchedule")
 CONDITIONS = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
 
 
@@ -56,6 +58,8 @@ def assess(node: core.Node, last_seen: float, now: float, grace_s: float = GRACE
     if not silent:
         is_true = (type_ for type_ in PRESSURES if meta.condition_is(node.status.conditions, type_, "True"))
         taints += [(PRESSURES[type_], "NoSchedule") for type_ in is_true]
+    if node.spec.unschedulable:
+        taints.append(CORDON_TAINT)
     return Assessment(silent, tuple(taints), None if silent else last_seen + grace_s - now, not key)
 
 
@@ -69,8 +73,8 @@ def with_taints(node: core.Node, desired: Iterable[tuple[str, str]]) -> core.Nod
 
     Other taints are kept. Every NoExecute taint gets a ``timeAdded``, from which ``tolerationSeconds`` is measured.
     """
-    others = [taint for taint in node.spec.taints if taint.key not in MANAGED_TAINTS]
-    managed = {(taint.key, taint.effect): taint for taint in node.spec.taints if taint.key in MANAGED_TAINTS}
+    others = [taint for taint in node.spec.taints if not _is_managed(taint)]
+    managed = {(taint.key, taint.effect): taint for taint in node.spec.taints if _is_managed(taint)}
     if set(managed) == set(desired) and not any(_lacks_time_added(taint) for taint in node.spec.taints):
         return None
     changed: core.Node = meta.copy_of(node)
@@ -83,6 +87,10 @@ def with_taints(node: core.Node, desired: Iterable[tuple[str, str]]) -> core.Nod
     for taint in filter(_lacks_time_added, changed.spec.taints):
         taint.timeAdded.CopyFrom(times.now())
     return changed
+
+
+def _is_managed(taint: core.Taint) -> bool:
+    return taint.key in MANAGED_TAINTS or (taint.key, taint.effect) == CORDON_TAINT
 
 
 def _lacks_time_added(taint: core.Taint) -> bool:

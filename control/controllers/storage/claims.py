@@ -1,15 +1,14 @@
 """The PersistentVolumeClaim controller: binds each claim to a free volume, or waits for one. ``plan`` is pure.
 
 A binding is written on both sides: first the volume names the claim, so that no other claim can take it, then the claim
-names the volume.
+names the volume. If the claim waits for its first consumer, the scheduler or a provisioner takes the first step.
 """
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from knarr.control.api import meta
-from knarr.control.api.cluster.events import reference_to
 from knarr.control.api.storage import claims
 from knarr.control.client import errors
 from knarr.control.controllers.controller import Controller, Environment
@@ -36,31 +35,53 @@ def plan(
     claim: core.PersistentVolumeClaim,
     volumes: Iterable[core.PersistentVolume],
     storage_class: StorageClass | None,
-    reaches: Callable[[core.PersistentVolume], bool],
 ) -> Plan:
-    """Plan how to bind a claim. ``reaches(volume)`` returns whether the claim's selected node can mount a volume."""
+    """Plan how to bind a claim."""
     if claim.spec.volumeName:
         return _plan_for_named_volume(
             claim, next((v for v in volumes if v.metadata.name == claim.spec.volumeName), None)
         )
-    delayed = claims.waits_for_pod(storage_class) and claims.SELECTED_NODE not in claim.metadata.annotations
-    volume = claims.best_match(
-        claim, (v for v in volumes if claims.belongs_to(v, claim) or (not delayed and reaches(v)))
-    )
+    delayed = claims.waits_for_pod(storage_class)
+    volume = claims.best_match(claim, (v for v in volumes if not delayed or claims.belongs_to(v, claim)))
     if volume is not None:
         return Plan(volume)
-    if delayed:
+    if delayed and not claims.selected_node(claim):
         return Plan(None, "Pending", "WaitForFirstConsumer", "waiting for first consumer to be created before binding")
     return _plan_without_volume(claim.spec.storageClassName, storage_class)
 
 
 def _plan_for_named_volume(claim: core.PersistentVolumeClaim, volume: core.PersistentVolume | None) -> Plan:
-    if volume is not None and (claims.belongs_to(volume, claim) or not volume.spec.HasField("claimRef")):
-        return Plan(volume)
     name = claim.spec.volumeName
+    if volume is not None and claims.belongs_to(volume, claim):
+        return Plan(volume)
+    if volume is not None and not volume.spec.HasField("claimRef"):
+        # A claim that was bound before keeps its volume, because its data is there.
+        if not claims.is_bound(claim) and (mismatch := _named_volume_mismatch(claim, volume)):
+            return Plan(None, "Pending", "VolumeMismatch", f'Cannot bind to requested volume "{name}": {mismatch}')
+        return Plan(volume)
     if claims.is_bound(claim):
         return Plan(None, "Lost", "ClaimLost", f'volume "{name}" is gone or belongs to another claim; its data is lost')
     return Plan(None, "Pending", "FailedBinding", f'volume "{name}" does not exist or is bound to a different claim')
+
+
+def _named_volume_mismatch(claim: core.PersistentVolumeClaim, volume: core.PersistentVolume) -> str:
+    """Return why a claim cannot have the free volume in its ``volumeName``, in Kubernetes' words, or "" if it can.
+
+    Unlike in a search for a volume, the claim's selector and data source do not matter.
+    """
+    offered = volume.spec
+    requested = claim.spec
+    if meta.is_deleting(volume):
+        return f'the volume is marked for deletion "{volume.metadata.name}"'
+    if claims.size(offered.capacity) < claims.size(requested.resources.requests):
+        return "requested PV is too small"
+    if offered.storageClassName != requested.storageClassName:
+        return "storageClassName does not match"
+    if offered.volumeAttributesClassName != requested.volumeAttributesClassName:
+        return "volumeAttributesClassName does not match"
+    if (offered.volumeMode or "Filesystem") != (requested.volumeMode or "Filesystem"):
+        return "incompatible volumeMode"
+    return "" if set(requested.accessModes) <= set(offered.accessModes) else "incompatible accessMode"
 
 
 def _plan_without_volume(name: str, storage_class: StorageClass | None) -> Plan:
@@ -88,7 +109,6 @@ class ClaimController(Controller):
         self.claims = env.informer(core.PersistentVolumeClaim)
         self.volumes = env.informer(core.PersistentVolume)
         self.classes = env.informer(StorageClass)
-        self.nodes = env.informer(core.Node)
         self.claims.add_index("pending", lambda claim: [] if claims.is_bound(claim) else [""])
         self.volumes.add_index("claim", _claim_key)
         env.informer(core.Pod).add_index("claim", claims.keys_used_by)
@@ -121,13 +141,9 @@ class ClaimController(Controller):
             if meta.is_deleting(claim):
                 await self._remove_protection(claim)
             else:
-                actions = plan(
-                    claim,
-                    self._candidates(claim),
-                    self.classes.get(claim.spec.storageClassName),
-                    self._reachability_check(claim),
-                )
-                await self._carry_out(claim, self._check_data_source(claim, actions))
+                actions = plan(claim, self._candidates(claim), self.classes.get(claim.spec.storageClassName))
+                if actions.volume is not None or not await self._assign_default_class(claim):
+                    await self._carry_out(claim, self._check_data_source(claim, actions))
         except errors.NotFound:
             log.debug("claim or volume was deleted meanwhile", extra={"claim": key})
 
@@ -155,11 +171,18 @@ class ClaimController(Controller):
             return [*filter(None, [self.volumes.get(claim.spec.volumeName)])]
         return [*self.volumes.by_index("claim", meta.key(claim)), *self.volumes.by_index("claim", "")]
 
-    def _reachability_check(self, claim: core.PersistentVolumeClaim) -> Callable[[core.PersistentVolume], bool]:
-        name = claim.metadata.annotations.get(claims.SELECTED_NODE, "")
-        node = self.nodes.get(name) if name else None
-        labels = dict(node.metadata.labels) if node is not None else {}
-        return lambda volume: not name or claims.is_reachable(volume, labels, name)
+    async def _assign_default_class(self, claim: core.PersistentVolumeClaim) -> bool:
+        """Give the newest default class to a claim that was created while there was none. Return whether it did so."""
+        if claim.spec.volumeName or claim.spec.HasField("storageClassName"):
+            return False
+        classes = (storage_class.metadata for storage_class in self.classes.list())
+        defaults = [metadata for metadata in classes if metadata.annotations.get(claims.DEFAULT_CLASS) == "true"]
+        if not defaults:
+            return False
+        changed: core.PersistentVolumeClaim = meta.copy_of(claim)
+        changed.spec.storageClassName = max(defaults, key=lambda metadata: metadata.creationTimestamp.seconds).name
+        await self.client.update(changed)
+        return True
 
     async def _carry_out(self, claim: core.PersistentVolumeClaim, actions: Plan) -> None:
         changed: core.PersistentVolumeClaim = meta.copy_of(claim)
@@ -167,7 +190,7 @@ class ClaimController(Controller):
         if actions.volume is not None:
             await self._reserve(actions.volume, claim)
             if not claim.spec.volumeName:
-                changed.metadata.annotations["pv.kubernetes.io/bound-by-controller"] = "yes"
+                changed.metadata.annotations[claims.BOUND_BY_CONTROLLER] = "yes"
             changed.spec.volumeName = actions.volume.metadata.name
             changed.metadata.annotations[claims.BOUND] = "yes"
             if changed != claim:
@@ -196,11 +219,8 @@ class ClaimController(Controller):
 
     async def _reserve(self, volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> None:
         """Set the volume's ``claimRef``. Raises Conflict if another claim took the volume first."""
-        if volume.spec.claimRef.uid == claim.metadata.uid:
-            return
-        changed: core.PersistentVolume = meta.copy_of(volume)
-        changed.spec.claimRef.CopyFrom(reference_to(claim))
-        await self.client.update(changed)
+        if volume.spec.claimRef.uid != claim.metadata.uid:
+            await self.client.update(claims.reserved_for(volume, claim))
 
     async def _remove_protection(self, claim: core.PersistentVolumeClaim) -> None:
         """Remove the finalizer of a deleted claim, unless a pod that is scheduled to a node still uses it."""

@@ -31,9 +31,9 @@ class VolumeController(Controller):
         for claim in (old, new):
             if claim is not None and claim.spec.volumeName:
                 self.queue.add(claim.spec.volumeName)
-        if old is not None:  # a volume that was provisioned for it stays reserved if the claim has bound another
-            for volume in self.volumes.by_index("claim-uid", old.metadata.uid):
-                self.queue.add(volume.metadata.name)
+            if claim is not None:  # a volume can be reserved for a claim that has bound another
+                for volume in self.volumes.by_index("claim-uid", claim.metadata.uid):
+                    self.queue.add(volume.metadata.name)
 
     async def sync(self, key: str) -> None:
         """Update the phase of volume ``key``."""
@@ -42,6 +42,9 @@ class VolumeController(Controller):
             return
         phase = await self._phase(volume)
         try:
+            if self._is_surplus(volume):
+                await self._unbind(volume)
+                return
             if phase != volume.status.phase:
                 changed: core.PersistentVolume = meta.copy_of(volume)
                 changed.status.phase = phase
@@ -50,6 +53,28 @@ class VolumeController(Controller):
                 await self.drop_finalizer(volume, claims.VOLUME_PROTECTION)
         except errors.NotFound:
             log.debug("volume was deleted meanwhile", extra={"volume": key})
+
+    def _is_surplus(self, volume: core.PersistentVolume) -> bool:
+        """Whether the volume can be freed, because the claim that it is reserved for has got another volume."""
+        if (
+            claims.PROVISIONED_BY in volume.metadata.annotations
+            and volume.spec.persistentVolumeReclaimPolicy == "Delete"
+        ):
+            return False  # it is deleted together with the claim
+        reference = volume.spec.claimRef
+        claim = self.claims.get(f"{reference.namespace}/{reference.name}")
+        if claim is None or claim.metadata.uid != reference.uid:
+            return False
+        return claim.spec.volumeName not in ("", volume.metadata.name)
+
+    async def _unbind(self, volume: core.PersistentVolume) -> None:
+        """Make a volume available again. If a user reserved it for a claim's name, that reservation stays."""
+        changed: core.PersistentVolume = meta.copy_of(volume)
+        if changed.metadata.annotations.pop(claims.BOUND_BY_CONTROLLER, None):
+            changed.spec.ClearField("claimRef")
+        else:
+            changed.spec.claimRef.ClearField("uid")
+        await self.client.update(changed)
 
     async def _phase(self, volume: core.PersistentVolume) -> str:
         reference = volume.spec.claimRef

@@ -13,6 +13,8 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import resource_v1_pb2 as resource
 
 ClassOf = Callable[[str], resource.DeviceClass | None]
+ALTERNATIVES_MAX = 8
+"""The most alternatives that the API allows in ``firstAvailable``."""
 
 
 @dataclass(eq=False)
@@ -45,6 +47,22 @@ class PodClaims:
         except (CannotAllocate, SelectorFailed) as err:
             return str(err)
         return ""
+
+    def preference(self, node: str) -> int:
+        """Return more points for a node, the earlier the chosen alternatives are listed in ``firstAvailable``.
+
+        ``refusal`` must have accepted the node beforehand.
+        """
+        chosen = {(choice.claim, choice.request) for choice in self._choices.get(node, ())}
+        for number, claim in enumerate(self.allocated, len(self.unallocated)):
+            chosen.update((number, result.request) for result in claim.status.allocation.devices.results)
+        return sum(
+            ALTERNATIVES_MAX - rank
+            for number, claim in enumerate((*self.unallocated, *self.allocated))
+            for request in claim.spec.devices.requests
+            for rank, alternative in enumerate(request.firstAvailable)
+            if (number, f"{request.name}/{alternative.name}") in chosen
+        )
 
     def results(self, node: str) -> dict[str, resource.AllocationResult]:
         """Return the new allocations on ``node``, by claim key. ``refusal`` must have accepted the node beforehand."""

@@ -77,14 +77,13 @@ def test_provisioning_respects_topology_and_storage_capacity() -> None:
     claim = core.PersistentVolumeClaim(spec={"storageClassName": "fast"})
     claim.spec.resources.requests["storage"].string = "5Gi"
     anywhere = StorageClass(metadata={"name": "fast"}, provisioner=NAME)
-    assert provisioning_of(claim, anywhere, [], None, tuple) is None
+    assert provisioning_of(claim, anywhere, None, tuple).refusal({}) == ""
     limited = StorageClass(metadata={"name": "fast"}, provisioner=NAME)
     limited.allowedTopologies.add().matchLabelExpressions.add(key=ZONE, values=["a", "b"])
     reporting = CSIDriver(spec={"storageCapacity": True})
     free = [capacity("a", "1Gi"), capacity("b", "9Gi")]
-    provisioning = provisioning_of(claim, limited, [], reporting, lambda: free)
-    assert provisioning is not None
-    assert [provisioning.refusal({ZONE: zone}, zone) for zone in ("a", "b", "c")] == [
+    provisioning = provisioning_of(claim, limited, reporting, lambda: free)
+    assert [provisioning.refusal({ZONE: zone}) for zone in ("a", "b", "c")] == [
         "node(s) did not have enough free storage",
         "",
         "node(s) didn't find available persistent volumes to bind",
@@ -95,6 +94,7 @@ def test_a_node_respects_the_attach_limit_of_its_driver() -> None:
     node = CSINode(spec={"drivers": [{"name": NAME, "allocatable": {"count": 2}}, {"name": "endless.test"}]})
     others = [{(NAME, "a"), ("endless.test", "x")}, {(NAME, "a"), (NAME, "b")}]
     assert has_room(node, {(NAME, "b")}, lambda: others)  # already attached
+    assert has_room(node, {(NAME, "b")}, lambda: [*others, {(NAME, "beyond the limit")}])
     assert not has_room(node, {(NAME, "c")}, lambda: others)
     assert has_room(node, {("endless.test", "y")}, lambda: others)
     assert has_room(None, {(NAME, "c")}, lambda: others)

@@ -20,7 +20,8 @@ from knarr.control.controllers.storage.ephemeral import EphemeralVolumeControlle
 from knarr.control.controllers.storage.volumes import VolumeController
 from knarr.control.kubelet.storage.provisioner import Provisioner, volume_for
 from knarr.control.scheduler.scheduler import Scheduler
-from knarr.control.scheduler.storage import storage_of
+from knarr.control.scheduler.storage import Storage, StorageView, is_in_zone, storage_of
+from knarr.control.scheduler.volume_binder import VolumeBinder
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
@@ -42,10 +43,6 @@ def volume(name: str, storage: str = "1Gi", on: str = "", **spec: Any) -> core.P
         term = obj.spec.nodeAffinity.required.nodeSelectorTerms.add()
         term.matchExpressions.add(key="host", operator="In", values=[on])
     return obj
-
-
-def everywhere(_: core.PersistentVolume) -> bool:
-    return True
 
 
 def test_the_smallest_volume_that_fits_is_chosen() -> None:
@@ -78,14 +75,14 @@ def test_the_smallest_volume_that_fits_is_chosen() -> None:
     ],
 )
 def test_a_pending_claim_reports_the_reason(wish: Any, storage_class: Any, phase: str, reason: str) -> None:
-    actions = plan(wish, [], storage_class, everywhere)
+    actions = plan(wish, [], storage_class)
     assert (actions.volume, actions.phase, actions.reason) == (None, phase, reason)
 
 
 def test_a_claim_whose_volume_is_gone_is_lost() -> None:
     lost = claim(volumeName="gone")
     lost.metadata.annotations[claims.BOUND] = "yes"
-    assert plan(lost, [], None, everywhere).phase == "Lost"
+    assert plan(lost, [], None).phase == "Lost"
 
 
 def test_claims_restrict_the_nodes_of_a_pod() -> None:
@@ -93,23 +90,86 @@ def test_claims_restrict_the_nodes_of_a_pod() -> None:
     bound = claim("bound", volumeName="there")
     bound.metadata.annotations[claims.BOUND] = "yes"
     known = {"bound": bound, "free": claim("free", storageClassName="hand"), "new": claim("new", storageClassName="n")}
-    classes = {"hand": MANUAL, "n": ON_NODES, "": None}
 
-    def refusals(*names: str, node_of: Callable[[Any], str] = lambda claim: "") -> list[str]:
-        volumes = {"here": on_a, "there": on_b}
-        storage = storage_of(names, known.get, volumes, classes.get, node_of)
-        return [storage.refusal({"host": node}, node) for node in ("a", "b")]
+    def refusals(*names: str) -> list[list[str]]:
+        storage = storage_for(names, [*known.values()], [on_a, on_b])
+        return [storage.refusals({"host": node}, node) for node in ("a", "b")]
 
-    conflict = "node(s) had volume node affinity conflict"
-    unavailable = "node(s) didn't find available persistent volumes"
-    assert refusals("bound") == [conflict, ""]
-    assert refusals("free") == ["", f"{unavailable} to bind"]
-    assert refusals("new") == ["", ""]
-    assert refusals("new", node_of=lambda claim: "b") == [conflict, ""]  # another pod already selected that node
-    assert refusals("bound", "free") == [conflict, f"{unavailable} to bind"]
-    assert refusals("no") == ['persistentvolumeclaim "no" not found'] * 2
+    conflict = ["node(s) didn't match PersistentVolume's node affinity"]
+    unavailable = ["node(s) didn't find available persistent volumes to bind"]
+    assert refusals("bound") == [conflict, []]
+    assert refusals("free") == refusals("free", "free") == [[], unavailable]
+    assert refusals("new") == [[], []]
+    known["new"].metadata.annotations[claims.SELECTED_NODE] = "b"
+    assert refusals("new") == [unavailable, []]
+    assert refusals("bound", "new") == [conflict + unavailable, []]
+    assert refusals("bound", "free") == [conflict, unavailable]
+    assert refusals("no") == [['persistentvolumeclaim "no" not found']] * 2
     known["now"] = claim("now")
-    assert refusals("now") == ["pod has unbound immediate PersistentVolumeClaims"] * 2
+    known["named"] = claim("named", storageClassName="hand", volumeName="here")
+    assert refusals("now") == refusals("named") == [["pod has unbound immediate PersistentVolumeClaims"]] * 2
+
+
+def storage_for(names: Any, known: list[Any], volumes: list[Any]) -> Storage:
+    claim_of, volume_of = ({meta.key(obj): obj for obj in objects}.get for objects in (known, volumes))
+    return storage_of(
+        pod_with(*names), StorageView(claim_of, volume_of, lambda: volumes, {"hand": MANUAL, "n": ON_NODES}.get)
+    )
+
+
+def test_each_claim_of_a_pod_needs_its_own_volume_and_the_smallest_claim_chooses_first() -> None:
+    known = [claim("large", "2Gi", storageClassName="hand"), claim("small", storageClassName="hand")]
+    volumes = [volume(name, f"{name[1]}Gi", name[0], storageClassName="hand") for name in ("a5", "b4", "b3")]
+    storage = storage_for(["large", "small"], known, volumes)
+    assert storage.refusals({"host": "a"}, "a") and not storage.refusals({"host": "b"}, "b")
+    matches = storage.matches({"host": "b"}, "b")
+    assert {unbound.claim.metadata.name: v.metadata.name for unbound, v in matches} == {"small": "b3", "large": "b4"}
+
+
+def test_a_volume_is_not_offered_to_another_claim_while_it_is_being_bound() -> None:
+    binder = VolumeBinder(None, lambda: None)
+    binder.classes._put(StorageClass(metadata={"name": "hand"}, volumeBindingMode="WaitForFirstConsumer"))
+    binder.volumes._put(volume("only", storageClassName="hand"))
+    for name in ("first", "second"):
+        binder.claims._put(claim(name, uid=name, storageClassName="hand"))
+    binding = binder.assume(binder.storage(pod_with("first")), "a", {})
+    assert binder.storage(pod_with("second")).refusals({}, "a")
+    assert not binder.storage(pod_with("first")).refusals({}, "a")
+    binder.forget(binding)
+    assert not binder.storage(pod_with("second")).refusals({}, "a")
+
+
+@pytest.mark.parametrize("key", ["topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone"])
+def test_a_volume_can_be_used_in_its_zones_and_on_nodes_without_a_zone(key: str) -> None:
+    zonal = core.PersistentVolume(metadata={"labels": {key: "b__c"}})
+    assert [zone for zone in "abc" if is_in_zone(zonal, {"topology.kubernetes.io/zone": zone})] == ["b", "c"]
+    assert is_in_zone(zonal, {}) and not is_in_zone(zonal, {"topology.kubernetes.io/region": "north"})
+
+
+@pytest.mark.parametrize(
+    ("spec", "mismatch"),
+    [
+        ({"storage": "2Gi"}, "requested PV is too small"),
+        ({"storageClassName": "fast"}, "storageClassName does not match"),
+        ({"volumeAttributesClassName": "gold"}, "volumeAttributesClassName does not match"),
+        ({"volumeMode": "Block"}, "incompatible volumeMode"),
+        ({"accessModes": ["ReadWriteMany"]}, "incompatible accessMode"),
+    ],
+)
+def test_a_named_volume_must_fit_unless_it_is_reserved_or_was_bound(spec: Any, mismatch: str) -> None:
+    wish = claim(volumeName="v", **spec)
+    refused = plan(wish, [volume("v")], None)
+    assert (refused.volume, refused.message) == (None, f'Cannot bind to requested volume "v": {mismatch}')
+    assert plan(wish, [volume("v", claimRef={"namespace": "default", "name": "data"})], None).volume
+    wish.metadata.annotations[claims.BOUND] = "yes"
+    assert plan(wish, [volume("v")], None).volume
+
+
+def test_fewer_access_modes_matter_more_than_size_and_a_reservation_overrides_the_class() -> None:
+    volumes = [volume("versatile", accessModes=["ReadWriteOnce", "ReadWriteMany"]), volume("plain", "5Gi")]
+    assert claims.best_match(claim(), volumes) is volumes[1]
+    reserved = volume("v", storageClassName="other", claimRef={"namespace": "default", "name": "data"})
+    assert claims.fits(reserved, claim(selector={"matchLabels": {"disk": "ssd"}}))
 
 
 # -- on a real apiserver -----------------------------------------------------------------------------------------
@@ -296,7 +356,10 @@ async def test_a_volume_is_released_with_its_claim_even_if_that_was_bound_to_ano
     client: Client, cluster: Path
 ) -> None:
     uid = (await client.create(claim(uid="", volumeName="static"))).metadata.uid
-    await client.create(volume("surplus", claimRef={"namespace": "default", "name": "data", "uid": uid}))
+    surplus = volume("surplus", claimRef={"namespace": "default", "name": "data", "uid": uid})
+    surplus.metadata.annotations[claims.PROVISIONED_BY] = "example.com"
+    surplus.spec.persistentVolumeReclaimPolicy = "Delete"
+    await client.create(surplus)
 
     async def has_phase(phase: str) -> bool:
         return (await client.get(core.PersistentVolume, "surplus")).status.phase == phase
@@ -352,3 +415,51 @@ async def test_a_volume_is_not_released_while_the_cache_has_an_earlier_claim_of_
     controller.claims._put(claim(uid="earlier"))
     reference = {"namespace": "default", "name": "data", "uid": current.metadata.uid}
     assert await controller._phase(volume("v", claimRef=reference)) == "Bound"
+
+
+@pytest.mark.parametrize(("spec", "left"), [({}, ""), ({"claimRef": {"namespace": "default", "name": "data"}}, "data")])
+async def test_a_static_volume_is_freed_if_its_claim_has_another(
+    client: Client, cluster: Path, spec: Any, left: str
+) -> None:
+    await client.create(
+        claims.reserved_for(volume("v", **spec), await client.create(claim(uid="", volumeName="other")))
+    )
+
+    async def available() -> core.PersistentVolume | None:
+        current = await client.get(core.PersistentVolume, "v")
+        return current if current.status.phase == "Available" else None
+
+    assert (await until_async(available)).spec.claimRef.name == left
+
+
+async def test_a_released_volume_is_not_freed_by_a_later_claim_of_the_same_name(client: Client) -> None:
+    controller = VolumeController(Environment(client))
+    controller.claims._put(claim(uid="later", volumeName="other"))
+    assert not controller._is_surplus(claims.reserved_for(volume("v"), claim(uid="earlier")))
+
+
+async def test_the_scheduler_reserves_an_existing_volume(client: Client, cluster: Path) -> None:
+    await client.create(
+        StorageClass(
+            metadata={"name": "hand"}, provisioner=claims.NO_PROVISIONER, volumeBindingMode="WaitForFirstConsumer"
+        )
+    )
+    await client.create(volume("disk", storageClassName="hand"))
+    await client.create(claim(uid="", storageClassName="hand"))
+    await client.create(pod_with("data"))
+    await until_async(lambda: scheduled(client, "web"))
+    bound = await client.get(core.PersistentVolumeClaim, "data", "default")
+    assert (bound.spec.volumeName, claims.selected_node(bound)) == ("disk", "")
+    assert (await client.get(core.PersistentVolume, "disk")).metadata.annotations[claims.BOUND_BY_CONTROLLER] == "yes"
+
+
+async def test_a_claim_gets_a_default_class_that_is_created_later(client: Client, cluster: Path) -> None:
+    await client.delete(StorageClass, "standard")
+    assert not (await client.create(claim(uid=""))).spec.HasField("storageClassName")
+    metadata = {"name": "late", "annotations": {claims.DEFAULT_CLASS: "true"}}
+    await client.create(StorageClass(metadata=metadata, provisioner="example.com"))
+
+    async def class_name() -> str:
+        return (await client.get(core.PersistentVolumeClaim, "data", "default")).spec.storageClassName
+
+    assert await until_async(class_name) == "late"

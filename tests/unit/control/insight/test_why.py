@@ -110,7 +110,8 @@ def test_responses_keep_the_released_names_of_filters_and_scores() -> None:
         == "affinity devices fit neighbours node_name ports ready taints unschedulable volumes"
     )
     scores = " ".join(scheduling.LEGACY_SCORE_NAMES[plugin] for plugin in SCORES)
-    assert scores == "least-allocated balanced spread preferred-affinity preferred-neighbours preferred-taints"
+    added = " images preferred-devices"
+    assert scores == "least-allocated balanced spread preferred-affinity preferred-neighbours preferred-taints" + added
 
 
 # -- containers -------------------------------------------------------------------------------------------------------

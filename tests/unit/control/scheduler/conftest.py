@@ -6,8 +6,9 @@ from typing import Any
 import pytest
 
 from knarr.control.api.codec import from_json
+from knarr.control.api.formats.selectors import NOTHING, Selector
 from knarr.control.scheduler.cache import Cache, record_of
-from knarr.control.scheduler.decision import Decision, decide
+from knarr.control.scheduler.decision import Decision, decide, with_cluster_state
 from knarr.protos.k8s import core_v1_pb2 as core
 
 
@@ -47,13 +48,13 @@ def _taint(text: str) -> dict[str, str]:
 
 @pytest.fixture
 def pod() -> Callable[..., core.Pod]:
-    """``pod("web", cpu="500m", owner="uid", on="n1", ports=[80])``; the rest is spec fields."""
+    """``pod("web", cpu="500m", app="web", on="n1", ports=[80])``; the rest is spec fields."""
 
     def make(
         name: str = "web",
         cpu: str = "",
         memory: str = "",
-        owner: str = "",
+        app: str = "",
         on: str = "",
         ports: tuple[int, ...] = (),
         **spec: Any,
@@ -66,10 +67,8 @@ def pod() -> Callable[..., core.Pod]:
             "ports": [{"containerPort": port, "hostPort": port} for port in ports],
         }
         metadata: dict[str, Any] = {"name": name, "namespace": "default", "uid": f"uid-{name}"}
-        if owner:
-            metadata["ownerReferences"] = [
-                {"apiVersion": "v1", "kind": "ReplicationController", "name": "rc", "uid": owner, "controller": True}
-            ]
+        if app:
+            metadata["labels"] = {"app": app}
         body = {"containers": [container], **({"nodeName": on} if on else {}), **spec}
         obj: core.Pod = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": body})
         return obj
@@ -81,12 +80,14 @@ def pod() -> Callable[..., core.Pod]:
 def place() -> Callable[..., Decision]:
     """Decide for a pod on these nodes, with these pods on them already."""
 
-    def run(pod: core.Pod, nodes: list[core.Node], others: tuple[core.Pod, ...] = ()) -> Decision:
+    def run(
+        pod: core.Pod, nodes: list[core.Node], others: tuple[core.Pod, ...] = (), spread: Selector = NOTHING
+    ) -> Decision:
         cache = Cache()
         for node in nodes:
             cache.set_node(node)
         for other in others:
             cache.set_pod(other)
-        return decide(pod, record_of(pod), cache.nodes())
+        return decide(pod, with_cluster_state(pod, record_of(pod), cache, lambda name: {}, spread), cache.nodes())
 
     return run

@@ -2,11 +2,13 @@
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from knarr.control.api.pods.resources import pod_requests
 from knarr.control.scheduler.cache import Cache, PodRecord
+from knarr.control.scheduler.pod_index import Profile
 
 
 def test_no_nodes(pod: Any, place: Any) -> None:
@@ -87,9 +89,22 @@ def test_host_ports_clash(node: Any, pod: Any, place: Any) -> None:
     assert place(pod(ports=(81,)), [node("a")], (taken,)).node == "a"
 
 
-def test_pods_of_one_controller_are_spread(node: Any, pod: Any, place: Any) -> None:
-    nodes = [node("a"), node("b")]
-    assert place(pod(owner="rc"), nodes, (pod("x", owner="rc", on="a"),)).node == "b"
+@pytest.mark.parametrize(("policy", "expected"), [({"restartPolicy": "Always"}, None), ({}, "a")])
+def test_only_init_containers_that_keep_running_hold_host_ports(
+    node: Any, pod: Any, place: Any, policy: Any, expected: Any
+) -> None:
+    holder = pod("other", on="a", initContainers=[{"name": "i", "ports": [{"hostPort": 80}], **policy}])
+    assert place(pod(ports=(80,)), [node("a")], (holder,)).node == expected
+
+
+@pytest.mark.parametrize(("desired", "reason", "free"), [("1", "", 2), ("3", "Deferred", 1), ("9", "Infeasible", 2)])
+def test_a_pod_that_is_being_resized_holds_the_larger_feasible_request(
+    node: Any, pod: Any, place: Any, desired: str, reason: str, free: int
+) -> None:
+    resized = pod("other", cpu=desired, on="a")
+    resized.status.containerStatuses.add(name="c").resources.requests["cpu"].string = "2"
+    resized.status.conditions.add(type="PodResizePending", reason=reason)
+    assert [place(pod(cpu=str(cpu)), [node("a")], (resized,)).node for cpu in (free, free + 1)] == ["a", None]
 
 
 def test_emptier_node_wins_and_ties_go_to_the_first_by_name(node: Any, pod: Any, place: Any) -> None:
@@ -100,7 +115,7 @@ def test_emptier_node_wins_and_ties_go_to_the_first_by_name(node: Any, pod: Any,
 def test_decision_explains_every_node(node: Any, pod: Any, place: Any) -> None:
     decision = place(pod(cpu="2"), [node("a"), node("b", cpu="1")])
     fits, refused = decision.verdicts
-    assert fits.fits and set(fits.scores) >= {"NodeResourcesFit", "SelectorSpread"} and fits.total > 0
+    assert fits.fits and set(fits.scores) >= {"NodeResourcesFit", "PodTopologySpread"} and fits.total > 0
     assert (refused.refused_by, refused.reasons) == ("NodeResourcesFit", ("Insufficient cpu",))
 
 
@@ -130,7 +145,7 @@ def test_node_sums_equal_the_sums_over_its_pods(steps: list[tuple[int, str, int]
     for number, node, cpu in steps:
         key = f"default/p{number}"
         if node:
-            record = PodRecord(key, node, {"cpu": cpu}, (cpu, 0), ((("0.0.0.0"), "TCP", number),), f"g{cpu}")
+            record = PodRecord(key, node, {"cpu": cpu}, (cpu, 0), ((("0.0.0.0"), "TCP", number),), Profile(f"g{cpu}"))
             cache.assume(record)
             records[key] = record
         else:
@@ -140,4 +155,4 @@ def test_node_sums_equal_the_sums_over_its_pods(steps: list[tuple[int, str, int]
         on_node = [record for record in records.values() if record.node == info.name]
         assert info.requested.get("cpu", 0) == sum(record.requests["cpu"] for record in on_node)
         assert set(info.ports) == {port for record in on_node for port in record.ports}
-        assert sum(info.groups.values()) == len(on_node) == len(info.pods)
+        assert sum(counts.get(info.name, 0) for counts in cache.index.nodes.values()) == len(on_node) == len(info.pods)

@@ -159,3 +159,10 @@ def test_the_order_of_versions() -> None:
     mixed = ["1.10.0", "1.0.0", "1.0.0-beta.11", "1.0.0-alpha.1", "1.2.0", "1.0.0-beta.2", "1.0.0-alpha"]
     ordered = ["1.0.0-alpha", "1.0.0-alpha.1", "1.0.0-beta.2", "1.0.0-beta.11", "1.0.0", "1.2.0", "1.10.0"]
     assert sorted(mixed, key=semver.parse) == ordered
+
+
+def test_a_node_with_an_earlier_alternative_is_preferred() -> None:
+    alternatives = [{"name": name, "deviceClassName": "gpu", "count": n} for name, n in (("two", 2), ("one", 1))]
+    inventory = inventory_of([slice_(gpu("a")), slice_(gpu("a"), gpu("b"), node="n2")])
+    claimed = PodClaims("", [], [claim({"name": "any", "firstAvailable": alternatives})], inventory, gpus)
+    assert [claimed.refusal({}, node) or claimed.preference(node) for node in ("n1", "n2")] == [7, 8]

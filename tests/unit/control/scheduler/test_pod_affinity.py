@@ -1,14 +1,14 @@
 """Inter-pod affinity, anti-affinity and topology spread constraints."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from knarr.control.api.codec import from_json
-from knarr.control.scheduler.cache import Cache
-from knarr.control.scheduler.decision import inter_pod_constraints
-from knarr.control.scheduler.pod_affinity import NO_NEIGHBORS, Host, Neighbors, Placed, depends_on_others, neighbors_of
+from knarr.control.scheduler.cache import Cache, NodeInfo, PodRecord, record_of
+from knarr.control.scheduler.decision import with_cluster_state
 from knarr.protos.k8s import core_v1_pb2 as core
 
 HOST = "kubernetes.io/hostname"
@@ -38,21 +38,29 @@ def required(*terms: Any) -> dict[str, Any]:
     return {"requiredDuringSchedulingIgnoredDuringExecution": list(terms)}
 
 
-def constraints_for(incoming: core.Pod, *placed: tuple[core.Pod, dict[str, str]]) -> Neighbors:
-    others = [Placed(other, Host(labels)) for other, labels in placed]
-    return neighbors_of(incoming, others, [Host(labels) for labels in NODES], lambda name: NAMESPACES[name])
+def constraints_for(incoming: core.Pod, *placed: tuple[core.Pod, dict[str, str]]) -> PodRecord:
+    cache = Cache()
+    for labels in (*NODES, *(labels for _, labels in placed)):
+        cache.set_node(core.Node(metadata={"name": labels[HOST], "labels": labels}))
+    for number, (other, labels) in enumerate(placed):
+        cache.assume(replace(record_of(other, labels[HOST]), key=str(number)))
+    return with_cluster_state(incoming, record_of(incoming), cache, lambda name: NAMESPACES[name])
 
 
-def fitting(neighbors: Neighbors) -> list[str]:
-    return [
-        labels[HOST] for labels in NODES if not (neighbors.affinity_refusal(labels) or neighbors.spread_refusal(labels))
-    ]
+def refusal(record: PodRecord, labels: dict[str, str]) -> str:
+    if record.spread is not None:
+        return record.spread.refusal(NodeInfo("", labels=labels), {})
+    return record.affinity.refusal(labels, {})
+
+
+def fitting(record: PodRecord) -> list[str]:
+    return [labels[HOST] for labels in NODES if not refusal(record, labels)]
 
 
 def test_affinity_requires_all_terms_to_be_met() -> None:
     web = pod("web", podAffinity=required(term("store", ZONE)))
     assert fitting(constraints_for(web, (pod("store"), A1))) == ["a1", "a2"]
-    assert constraints_for(web).affinity_refusal(A1) == "node(s) didn't match pod affinity rules"
+    assert refusal(constraints_for(web), A1) == "node(s) didn't match pod affinity rules"
     both = pod("web", podAffinity=required(term("store"), term("cache")))
     assert (
         fitting(constraints_for(both, (pod("store"), A1), (pod("cache"), A1))) == []
@@ -69,10 +77,10 @@ def test_anti_affinity_holds_both_ways() -> None:
     store = pod("store", podAntiAffinity=required(term("store"), term("noisy", ZONE)))
     neighbors = constraints_for(store, (store, A2), (pod("noisy"), B1))
     assert fitting(neighbors) == ["a1"]
-    assert neighbors.affinity_refusal(A2) == "node(s) didn't match pod anti-affinity rules"
+    assert refusal(neighbors, A2) == "node(s) didn't match pod anti-affinity rules"
     repelled = constraints_for(pod("noisy"), (store, A2))
     assert fitting(repelled) == ["b1"]
-    assert repelled.affinity_refusal(A1) == "node(s) didn't satisfy existing pods anti-affinity rules"
+    assert refusal(repelled, A1) == "node(s) didn't satisfy existing pods anti-affinity rules"
 
 
 @pytest.mark.parametrize(
@@ -96,7 +104,7 @@ def test_preferred_terms_contribute_to_the_score() -> None:
     preferred = "preferredDuringSchedulingIgnoredDuringExecution"
     web = pod("web", podAffinity={preferred: [near]}, podAntiAffinity={preferred: [far]})
     neighbors = constraints_for(web, (pod("store"), A1), (web, A1))
-    assert [neighbors.score(labels) for labels in NODES] == [30, 50, 0]
+    assert [neighbors.affinity.points(labels) for labels in NODES] == [10, 50, 0]  # both web pods repel each other
 
 
 def spread(key: str, skew: int = 1, when: str = "DoNotSchedule", **more: Any) -> dict[str, Any]:
@@ -109,11 +117,11 @@ def test_topology_spread_keeps_the_skew() -> None:
     web = pod("web", spread=[spread(ZONE)])
     neighbors = constraints_for(web, (web, A1), (web, A2), (web, B1))
     assert fitting(neighbors) == ["b1"]
-    assert neighbors.spread_refusal(A1) == "node(s) didn't match pod topology spread constraints"
+    assert refusal(neighbors, A1) == "node(s) didn't match pod topology spread constraints"
     assert fitting(
         constraints_for(pod("web", spread=[spread(ZONE), spread(HOST)]), (web, A1), (web, A2), (web, B1))
     ) == ["b1"]
-    assert neighbors.spread_refusal({HOST: "c1"}) != ""  # a node without the label
+    assert refusal(neighbors, {HOST: "c1"}).endswith("(missing required label)")
     assert fitting(constraints_for(pod("web", spread=[spread(ZONE, 2)]), (web, A1), (web, A2), (web, B1))) == [
         "a1",
         "a2",
@@ -132,7 +140,8 @@ def test_schedule_anyway_spread_only_affects_the_score() -> None:
     web = pod("web", spread=[spread(ZONE, when="ScheduleAnyway")])
     neighbors = constraints_for(web, (web, A1), (web, A2), (web, B1))
     assert fitting(neighbors) == ["a1", "a2", "b1"]
-    assert neighbors.score(B1) > neighbors.score(A1)
+    nodes = [NodeInfo(labels[HOST], labels=labels) for labels in NODES]
+    assert neighbors.spread.penalties(nodes) == {"a1": 3, "a2": 3, "b1": 1}
 
 
 @pytest.mark.parametrize(
@@ -155,23 +164,26 @@ def test_spread_counts_only_eligible_nodes(
     node: Any, policies: Any, selector: Any, taints: Any, on: list[str], expected: str
 ) -> None:
     cache = Cache()
-    running = {}
     cache.set_node(node("a1", labels=A1 | {"disk": "ssd", "pool": "main"}))
     cache.set_node(node("a2", labels=A2 | {"disk": "ssd"}))
     cache.set_node(node("b1", labels=B1 | {"pool": "main"}, taints=taints))
     for name in on:
-        other = running[f"default/{name}"] = pod("web")
+        other = pod("web")
         other.metadata.name = other.spec.nodeName = name
         cache.set_pod(other)
     web = pod("web", spread=[spread(ZONE, **policies)])
     web.metadata.labels["revision"] = "2"
     web.spec.nodeSelector.update(selector)
     web.spec.tolerations.add(key="tolerated", operator="Exists")
-    neighbors = inter_pod_constraints(web, cache.nodes(), running.get, lambda name: {})
-    assert "".join(zone for zone in "ab" if not neighbors.spread_refusal({ZONE: zone})) == expected
+    neighbors = with_cluster_state(web, record_of(web), cache, lambda name: {})
+    domains = sorted(neighbors.spread._counts[0])
+    assert "".join(zone for zone in domains if not refusal(neighbors, {ZONE: zone})) == expected
 
 
 def test_pods_without_constraints_do_not_depend_on_others() -> None:
-    assert not depends_on_others(pod("web"))
-    assert depends_on_others(pod("web", spread=[spread(ZONE)]))
-    assert constraints_for(pod("web"), (pod("store"), A1)) == NO_NEIGHBORS
+    assert constraints_for(pod("web"), (pod("store"), A1)) == record_of(pod("web"))
+
+
+def test_a_match_on_a_node_without_the_topology_key_does_not_hold_back_a_self_affine_pod() -> None:
+    web = pod("web", podAffinity=required(term("web", ZONE)))
+    assert fitting(constraints_for(web, (web, {HOST: "c1"}))) == ["a1", "a2", "b1"]
