@@ -230,6 +230,11 @@ NOTES = (
         _has_relayed_registry,
         "to prevent this, run 'ctl down' and 'ctl up --registry-pushes nobody'",
     ),
+    Note(
+        "A class for your own volumes gets no provisioner",
+        _has_cluster,
+        "if 'ctl dev' has created a StorageClass such as manual, delete it, or new claims can get empty disks",
+    ),
 )
 
 
