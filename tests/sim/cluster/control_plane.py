@@ -17,6 +17,8 @@ from knarr.control.client import Client
 from knarr.control.controllers import main as controllers
 from knarr.control.scheduler import main as scheduler
 
+COMPLETE_SHARE = 0.1
+"""The share of runs in which the components also do all their bookkeeping, such as recording events."""
 _initial_events = []
 """What the first API server of this interpreter wrote to its empty store. Later runs start from there, to save time."""
 
@@ -45,9 +47,11 @@ class ControlPlane:
         self.written_at = world.now
         """The time of the last write, apart from those to events and leases."""
         edges.install(world, self.store, self.network)
+        if _initial_events and world.random.random() > COMPLETE_SHARE:
+            edges.leave_out_bookkeeping(world)
 
     def _replicas(self):
-        return 2 if self._world.random.random() < 0.25 else 1
+        return 2 if self._world.random.random() < 0.2 else 1
 
     async def start(self):
         """Start all components, and wait until an API server listens."""

@@ -65,7 +65,7 @@ class Scenario:
         self._plane = ControlPlane(world)
 
     async def run(self):
-        """Start the cluster, play some rounds, and stop the cluster."""
+        """Start the cluster, play some rounds, and sometimes stop the cluster."""
         world = self._world
         await self._start()
         async with TaskGroup() as tasks:
@@ -76,7 +76,8 @@ class Scenario:
             await self._user.suspend_cron_jobs()
             await self._settle(QUIET_S)
         self._check_watches()
-        await self._stop()
+        if world.random.random() < 0.2:
+            await self._stop()
 
     async def _start(self):
         world = self._world

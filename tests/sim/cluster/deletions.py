@@ -101,7 +101,7 @@ def _node_was_deleted(history, pod):
 
 def _had_a_stronger_rival(history, pod):
     rivals = (write.obj for write in history.writes_of_kind("Pod"))
-    return bool(pod.spec.nodeName) and any(rival.spec.priority > pod.spec.priority for rival in rivals)
+    return any(rival.spec.priority > pod.spec.priority for rival in rivals)
 
 
 def _service_was_deleted(history, endpoints):

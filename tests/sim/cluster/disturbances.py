@@ -10,7 +10,7 @@ EXIT_S = 45
 
 
 class Disturbances:
-    """Disturbs a component while it sends a write, and a watch just before the user acts."""
+    """Disturbs a component while it sends a write, and the watches that would show that write."""
 
     def __init__(self, world, plane, user, tasks):
         self._world = world
@@ -31,24 +31,30 @@ class Disturbances:
         return seconds
 
     def before_operation(self):
-        """Perhaps let the clock jump, or keep some watches from showing what the user does next."""
-        happens = self._world.faults.happens
-        if happens("clock jump", 0.03):
+        """Perhaps let the clock jump."""
+        if self._world.faults.happens("clock jump", 0.03):
             self._plane.jump_clock(self._random.choice([-45, 45, 400, 4000]))
-        kinds = {*self._user.kinds, "Pod", "Node", "ReplicaSet", "Job", "PersistentVolumeClaim", "PersistentVolume"}
-        for call in [call for call in self._plane.network.calls if call.method == "Watch" and call.kind in kinds]:
-            if happens("lagging watch", 0.08):
-                call.lag(self._lasting(0.3, 2, 5))
-            elif happens("broken watch", 0.04):
+
+    def _hide(self, write):
+        """Perhaps keep some watches from showing a write, while the watches of other kinds go on."""
+        happens = self._world.faults.happens
+        chance = 0.12 if write.actor == "user" else 0.03 if write.method == "Create" else 0.005
+        for call in [call for call in self._plane.network.calls if call.method == "Watch" and call.kind == write.kind]:
+            if happens("lagging watch", 2 * chance):
+                call.lag(self._lasting(0.1, 0.5, 3))
+            elif happens("broken watch", chance / 4):
                 call.lag(self._lasting(0.01, 1))
                 call.fail("UNAVAILABLE", "the watch broke")
-            elif happens("expired watch", 0.08):
+            elif happens("expired watch", chance):
                 self._world.note(f"{call} expires")
-                call.lag(self._lasting(0.3, 2, 5))
+                call.lag(self._lasting(0.1, 0.5, 3))
                 call.fail("OUT_OF_RANGE", "too old resource version")
 
     def _on_write(self, call):
-        if call.actor == "user" or call.kind == "Event" or self._world.faults.have_ended:
+        if call.kind == "Event" or self._world.faults.have_ended:
+            return
+        self._hide(call)
+        if call.actor == "user":
             return
         self._interfere(call)
         supervised = [each.process for each in self._plane.components]

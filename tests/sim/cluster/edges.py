@@ -2,11 +2,19 @@
 
 import socket
 
+from sim.cluster.manifests import NAMES
 from sim.cluster.store import StoreClient
 
+from knarr.concurrency import offload
 from knarr.control.apiserver import main as apiserver
+from knarr.control.apiserver.objects import ownership, writes
+from knarr.control.apiserver.store.journal import Journal
 from knarr.control.client import connection, informer, watchdog
+from knarr.control.client.events import EventRecorder
+from knarr.control.controllers.cleanup import garbage_collector
 from knarr.installation import portable
+
+USED_KINDS = {*NAMES, "ConfigMap", "ControllerRevision", "Endpoints", "EndpointSlice", "Node", "Secret"}
 
 
 def install(world, store, network):
@@ -21,3 +29,20 @@ def install(world, store, network):
     world.patch(watchdog._watchdog, "limit_s", watchdog.STEP_CPU_S)  # this keeps its timer of real CPU time off
     if world.random.random() < 0.1:
         world.patch(informer, "PAGE", 3)  # with so few objects, no list would have a second page otherwise
+
+
+def leave_out_bookkeeping(world):
+    """Skip work that takes much of a run's CPU time, and on which no decision depends."""
+
+    def skip(*args):
+        pass
+
+    async def compute_without_budget(function, run_in_thread):
+        return function()
+
+    world.patch(EventRecorder, "record", skip)
+    world.patch(Journal, "note", skip)
+    world.patch(ownership, "record_create", skip)  # objects then have no managedFields
+    world.patch(writes, "check_written", skip)
+    world.patch(offload, "_try_in_loop", compute_without_budget)
+    world.patch(garbage_collector, "KINDS", [kind for kind in garbage_collector.KINDS if kind.kind in USED_KINDS])

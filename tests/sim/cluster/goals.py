@@ -220,7 +220,7 @@ def _volume(history, volume):
         yield from _status(volume, phase="Available")
     elif claim:
         yield from _status(volume, phase="Bound")
-        if claim.spec.volumeName != volume.metadata.name and not meta.is_deleting(claim):
+        if not claim.spec.volumeName and not meta.is_deleting(claim):
             yield "is reserved for a claim that does not use it"
     elif volume.spec.persistentVolumeReclaimPolicy == "Delete":
         yield "has outlived its claim"

@@ -230,6 +230,7 @@ class Call:
         if message is END:
             raise StopAsyncIteration
         if isinstance(message, CallFailed):
+            self.cancel()
             raise message
         self.peer.learn(message, self._world.now)
         return message

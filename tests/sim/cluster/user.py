@@ -6,6 +6,7 @@ from contextlib import suppress
 from sim.cluster.history import kind_of, name_of
 from sim.cluster.manifests import NAMES, POOL, TAINT, VERSION, Manifests, build
 from sim.cluster.placement import allocatable_cpu
+from sim.world.worker import WARM_UP_SEED
 
 from knarr.control.api import errors, meta
 
@@ -50,6 +51,8 @@ class User:
         self._history = plane.history
         self._client = plane.client()
         self.kinds = rng.choice(THEMES) + [kind for kind in ("Service", "PodDisruptionBudget") if rng.random() < 0.25]
+        if world.seed == WARM_UP_SEED:  # this run loads the code for all later runs
+            self.kinds = list(NAMES)
         self._weights = [weight * rng.choice([0.1, 1, 2]) for weight in OPERATIONS.values()]
         self.manifests = Manifests(rng, NAMESPACE, self.kinds, allocatable_cpu(self._history.all("Node")[0]))
 

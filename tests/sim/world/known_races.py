@@ -19,6 +19,26 @@ def _unlocked_remove() -> None:
     Lifecycle._remove_for_user = remove_after_early_check
 
 
+def _lost_cancellation() -> None:
+    """Let a controller write its status in a ``finally`` block, whose error replaces the worker's cancellation."""
+    from contextlib import asynccontextmanager, nullcontext
+
+    from knarr.control.controllers import controller
+    from knarr.control.controllers.jobs import job
+    from knarr.control.controllers.workloads import daemonset, statefulset
+
+    @asynccontextmanager
+    async def always_followed_by(report):
+        try:
+            yield
+        finally:
+            await report()
+
+    controller.keep_cancellation = nullcontext
+    job.followed_by = daemonset.followed_by = statefulset.followed_by = always_followed_by
+
+
 RACES: dict[str, Callable[[], None]] = {
+    "lost-cancellation": _lost_cancellation,
     "unlocked-remove": _unlocked_remove,
 }
