@@ -80,6 +80,9 @@ class PodOwner(Controller):
         if not create and not delete:
             return
         key = meta.key(owner)
+        current = self.owners.get(key)
+        if current is None or current.metadata.uid != owner.metadata.uid:
+            return  # it was deleted during this sync, and the next owner of its name would inherit the expectations
         self.expectations.expect(key, len(create), [pod.metadata.uid for pod in delete], self.env.now())
         self.queue.add_after(key, TIMEOUT_S)
         deletions = (self._delete(key, owner, pod) for pod in delete)

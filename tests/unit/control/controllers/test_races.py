@@ -1,0 +1,86 @@
+"""Orders of events in which a controller or the scheduler acts on an object that has just changed or been replaced.
+
+The API server is real. Each test fills the caches itself, so that they lag exactly as the race requires.
+"""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+from support.memory_client import fill
+
+from knarr.control.api import errors, meta
+from knarr.control.api.codec import from_json
+from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector
+from knarr.control.controllers.cleanup.pod_gc import PodGCController
+from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.jobs.job import OrphanedPodController
+from knarr.control.controllers.jobs.tracking import TRACKING
+from knarr.control.controllers.network.endpointslices import EndpointSliceController
+from knarr.control.controllers.storage.claims import ClaimController
+from knarr.control.controllers.workloads.deployment import DeploymentController
+from knarr.control.controllers.workloads.replicaset import ReplicaSetController
+from knarr.control.scheduler.scheduler import Scheduler
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+
+KEY = "default/web"
+LABELS = {"app": "web"}
+POD = {"containers": [{"name": "main", "image": "box"}]}
+WORKLOAD = {"selector": {"matchLabels": LABELS}, "template": {"metadata": {"labels": LABELS}, "spec": POD}}
+SPECS = {
+    "Pod": ("v1", POD),
+    "Service": ("v1", {"selector": LABELS, "ports": [{"port": 80}]}),
+    "PersistentVolumeClaim": ("v1", {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}),
+    "ReplicaSet": ("apps/v1", WORKLOAD),
+    "Deployment": ("apps/v1", WORKLOAD),
+    "Job": ("batch/v1", {"template": {"spec": POD | {"restartPolicy": "Never"}}}),
+}
+
+
+async def create(client, kind, owner=None, finalizers=(), **more):
+    version, spec = SPECS[kind]
+    metadata = {"name": "web", "namespace": "default", "labels": LABELS, "finalizers": list(finalizers)}
+    obj = from_json({"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec | more})
+    if owner is not None:
+        obj.metadata.ownerReferences.append(meta.owner_reference(owner))
+    return await client.create(obj)
+
+
+async def delete(client, obj, propagation=""):
+    return await client.delete(type(obj), "web", "default", grace_period_seconds=0, propagation=propagation)
+
+
+async def replace(client, obj):
+    await delete(client, obj)
+    return await create(client, type(obj).__name__)
+
+
+async def stored(client, cls):
+    return (await client.list(cls, "default", label_selector="app=web")).items
+
+
+def show(controller, *objects):
+    for obj in objects:
+        fill(controller.env.informer(type(obj)), obj)
+
+
+async def work(controller):
+    """Sync each queued key once."""
+    while len(controller.queue):
+        key = await controller.queue.get()
+        with suppress(errors.Conflict):
+            await controller.sync(key)
+        controller.queue.done(key)
+
+
+async def test_a_new_owner_does_not_wait_for_the_pods_of_its_predecessor(client):
+    controller = ReplicaSetController(Environment(client))
+    old = await create(client, "ReplicaSet")
+    show(controller, old, await replace(client, old))
+
+    await controller.change(old, [core.Pod(metadata={"name": "late", "namespace": "default"}, spec=POD)], [])
+    await work(controller)
+
+    assert len(await stored(client, core.Pod)) == 1
