@@ -83,7 +83,7 @@ class DeploymentController(Controller):
             changed.status.CopyFrom(actions.status)
             await self.client.update_status(changed)
         if actions.revision and deployment.metadata.annotations.get(REVISION) != str(actions.revision):
-            patch = {"metadata": {"annotations": {REVISION: str(actions.revision)}}}
+            patch = {"metadata": {"uid": deployment.metadata.uid, "annotations": {REVISION: str(actions.revision)}}}
             name, namespace = deployment.metadata.name, deployment.metadata.namespace
             await self.client.patch(apps.Deployment, name, patch, namespace=namespace)
 

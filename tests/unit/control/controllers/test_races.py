@@ -19,6 +19,7 @@ from knarr.control.controllers.jobs.tracking import TRACKING
 from knarr.control.controllers.network.endpointslices import EndpointSliceController
 from knarr.control.controllers.storage.claims import ClaimController
 from knarr.control.controllers.workloads.deployment import DeploymentController
+from knarr.control.controllers.workloads.deployment_plan import Actions
 from knarr.control.controllers.workloads.replicaset import ReplicaSetController
 from knarr.control.scheduler.scheduler import Scheduler
 from knarr.protos.k8s import apps_v1_pb2 as apps
@@ -84,3 +85,13 @@ async def test_a_new_owner_does_not_wait_for_the_pods_of_its_predecessor(client)
     await work(controller)
 
     assert len(await stored(client, core.Pod)) == 1
+
+
+async def test_a_new_deployment_does_not_get_the_revision_of_its_predecessor(client):
+    old = await create(client, "Deployment")
+    new = await replace(client, old)
+
+    with suppress(errors.Conflict):
+        await DeploymentController(Environment(client))._apply(old, Actions(revision=7))
+
+    assert await stored(client, apps.Deployment) == [new]
