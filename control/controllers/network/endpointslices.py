@@ -205,7 +205,11 @@ class EndpointSliceController(Controller):
         pods = list_selected(self.pods, service.metadata.namespace, from_labels(service.spec.selector))
         nodes = filter(None, map(self.nodes.get, {pod.spec.nodeName for pod in pods}))
         zones = {node.metadata.name: node.metadata.labels.get(ZONE, "") for node in nodes}
-        await execute(self.client, plan_slices(service, pods, slices, zones))
+        owned = [item for item in slices if meta.is_controlled_by(item, service)]
+        plan = plan_slices(service, pods, owned, zones)
+        # The other slices were left by an earlier Service of the same name.
+        plan.delete.extend(item for item in slices if not meta.is_controlled_by(item, service))
+        await execute(self.client, plan)
 
 
 async def execute(client: Client, plan: Plan) -> None:

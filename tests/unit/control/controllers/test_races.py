@@ -95,3 +95,16 @@ async def test_a_new_deployment_does_not_get_the_revision_of_its_predecessor(cli
         await DeploymentController(Environment(client))._apply(old, Actions(revision=7))
 
     assert await stored(client, apps.Deployment) == [new]
+
+
+async def test_a_new_service_gets_its_own_endpoint_slice(client):
+    controller = EndpointSliceController(Environment(client))
+    old = await create(client, "Service")
+    show(controller, old)
+    await work(controller)
+    new = await replace(client, old)
+
+    show(controller, new, *await stored(client, EndpointSlice))
+    await work(controller)
+
+    assert [meta.is_controlled_by(item, new) for item in await stored(client, EndpointSlice)] == [True]
