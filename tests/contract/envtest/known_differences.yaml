@@ -44,7 +44,18 @@ histories:
 - match: 'annotations endpoints.kubernetes.io/last-change-trigger-time: knarr null'
   reason: Endpoints lack the annotation for a latency metric of kube-proxy.
 - match: 'servicecidrs/\S+ (metadata finalizers: knarr null|status conditions Ready (reason|message))'
-  reason: A ServiceCIDR gets its finalizer only when it is deleted, and its condition is worded differently.
+  reason: A ServiceCIDR gets its finalizer only when it is needed, and its condition is worded differently.
+- match: 'jobs/\S+ status startTime: knarr null'
+  reason: Before 1.36, a suspended Job keeps its start time.
+  versions: ['1.34', '1.35']
+- match: 'nodes/\S+ spec taints \d timeAdded: knarr "TIME", Kubernetes null'
+  reason: knarr records when a NoExecute taint was added, so that a restart does not extend tolerations.
+- match: '^(taints|lost_nodes): pods/\S+ status conditions Ready (reason|message): .*, Kubernetes null'
+  reason: knarr says why the pods of an unready node are not ready.
+- match: '^(autoscaler: .* ScalingActive|certificates: .* Approved) message:'
+  reason: Messages about metrics and about automatic approvals are worded differently.
+- match: 'status certificate (KeyUsage: knarr null|AuthorityKeyIdentifier: .*, Kubernetes null)'
+  reason: A signed certificate has no key usage extension, and always identifies the key of its CA.
 - match: '^statefulset: .*\[.*outdated pod of a StatefulSet'
   reason: knarr replaces a stuck pod of a StatefulSet, for which Kubernetes waits.
   diverges: true
