@@ -184,25 +184,30 @@ class PodWorker:
     async def run(self) -> None:
         """Reconcile the pod until it is gone, and then clean up. An unexpected exception stops the whole kubelet."""
         pod_uid.set(self.uid)
+        while True:
+            await self._reconcile()
+            while not await self._release():  # noqa: ASYNC110 - a driver does not announce its recovery
+                await asyncio.sleep(RETRY_S)
+            await in_thread(self._clean)
+            self.disk_released.set()
+            if not self._wake.is_set():  # otherwise a call of an earlier kubelet may have created a sandbox meanwhile
+                return
+
+    async def _reconcile(self) -> None:
         async with TaskGroup() as tasks:
             refreshing = tasks.create_task(self._executor.volumes.keep_updated(), name="refresh-volumes")
             wake_at: float | None = None
-            while not self._is_finished():
+            while wake_at is not None or not self._is_finished():
                 await self._sleep(wake_at)
                 with progress.Step("a pod worker"):
                     wake_at = await self._round(tasks)
             self._prober.stop()
             refreshing.cancel()
-        while True:
-            if await self._release():
-                break
-            await asyncio.sleep(RETRY_S)
-        await in_thread(self._clean)
-        self.disk_released.set()
 
     def _is_finished(self) -> bool:
         runtime = self.subject.runtime
-        return self.subject.pod is None and runtime is not None and runtime.empty and not self._busy
+        is_current = not self._busy and not self._wake.is_set()  # nothing has happened since the observation began
+        return self.subject.pod is None and runtime is not None and runtime.empty and is_current
 
     async def _sleep(self, wake_at: float | None) -> None:
         delay = None if wake_at is None else max(0.0, wake_at - self.services.now())

@@ -1,0 +1,113 @@
+"""A pod worker whose calls fail or overlap while its pod is deleted. The tests run in virtual time."""
+
+import asyncio
+from unittest.mock import AsyncMock, MagicMock
+
+import grpc
+import pytest
+from support.clocks import run_in_virtual_time
+
+from knarr.control.api import meta
+from knarr.control.kubelet.config.settings import ContainerGCPolicy
+from knarr.control.kubelet.cri.runtime import RuntimeCallError
+from knarr.control.kubelet.decisions.cri_inputs import Node
+from knarr.control.kubelet.worker import PodWorker
+
+SIDECAR = {"name": "proxy", "image": "proxy:1", "restartPolicy": "Always"}
+WITH_HOOK = {"name": "main", "image": "main:1", "lifecycle": {"preStop": {"sleep": {"seconds": 10}}}}
+DOWN = RuntimeCallError("call", grpc.StatusCode.UNAVAILABLE, "the runtime is restarting")
+
+
+class Host:
+    """A worker with a fake runtime, whose changes take a second, and with a fake API server."""
+
+    def __init__(self, state, container, log_root):
+        self._state = state
+        self._container = container
+        self.present = {}
+        self.errors = {}
+        """The errors with which the next calls fail, by the name of the call."""
+        self.stops = []
+        """The time, the container and the grace period of each StopContainer call that did not fail."""
+        self.clock_offset_s = 0
+        self.final_status = None
+        services = MagicMock(node=Node("node", log_root=log_root), runtime_name="knarr", dead=ContainerGCPolicy())
+        services.now = lambda: 1_000_000 + asyncio.get_running_loop().time() + self.clock_offset_s
+        services.runtime.observe = self.observe
+        services.runtime.call = self.call
+        services.client = self
+        self.worker = PodWorker(services, "u1")
+        self.worker._executor._create = AsyncMock(return_value="main-0")
+        self.worker._release = AsyncMock(return_value=True)
+
+    def run(self, pod, present, *steps):
+        """Run the worker until it ends. Each step is a time, a function, and the function's arguments."""
+
+        async def scenario():
+            self.pod = pod
+            self.present = {thing.id: thing for thing in present}
+            self.worker.update(pod)
+            for step in steps:
+                asyncio.get_running_loop().call_later(*step)
+            async with asyncio.timeout(600):
+                await self.worker.run()
+
+        run_in_virtual_time(scenario())
+
+    def start_deletion(self, grace_s=30):
+        self.pod = meta.copy_of(self.pod)
+        self.pod.metadata.deletionGracePeriodSeconds = grace_s
+        self.pod.metadata.deletionTimestamp.seconds = int(self.worker.services.now()) + grace_s
+        self.worker.update(self.pod)
+
+    def _fail_if_due(self, name):
+        if self.errors.get(name):
+            raise self.errors[name].pop()
+
+    async def observe(self, uid):
+        self._fail_if_due("observe")
+        observed = self._state(*self.present.values())
+        await asyncio.sleep(0.1)
+        return observed
+
+    async def call(self, name, request, timeout_s=None):
+        self._fail_if_due(name)
+        if name == "StopContainer":
+            self.stops.append((asyncio.get_running_loop().time(), request.container_id, request.timeout))
+        await asyncio.sleep(1)
+        if name == "RemovePodSandbox":
+            self.present.clear()
+        elif self.present and name.endswith("Container"):
+            state = "running" if name == "StartContainer" else "exited"
+            self.present[request.container_id] = self._container(request.container_id.removesuffix("-0"), state)
+        self._fail_if_due(f"reply of {name}")
+
+    async def update_status(self, pod):
+        self._fail_if_due("update_status")
+        self.pod = pod
+        return pod
+
+    async def get(self, *args, **options):
+        return self.pod
+
+    async def delete(self, *args, **options):
+        self.final_status = self.pod.status
+        self.worker.on_deleted()
+
+
+@pytest.fixture
+def host(state, container, tmp_path, monkeypatch):
+    monkeypatch.setattr("knarr.control.kubelet.worker.in_thread", lambda *call: asyncio.sleep(1))
+    return Host(state, container, str(tmp_path))
+
+
+@pytest.mark.parametrize("appears_at", [0.05, 0.5], ids=["during the observation", "during the cleanup"])
+@pytest.mark.parametrize("failures", [0, 1])
+def test_a_sandbox_that_appears_after_its_pod_is_gone_is_removed(host, pod, sandbox, appears_at, failures):
+    def appear():
+        host.present["s0"] = sandbox()
+        host.errors["observe"] = [DOWN] * failures
+        host.worker.wake()
+
+    host.run(pod(), [], (0, host.worker.on_deleted), (appears_at, appear))
+    assert not host.present
