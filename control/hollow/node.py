@@ -42,10 +42,9 @@ class HollowWorker(PodWorker):
         self._executor = HollowExecutor(self.subject, runtime, self.wake)
         self._prober = HollowProber(services.runtime, services.http, self.wake, self._record_probe_event)
 
-    async def _report(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float) -> None:
+    async def _report(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float) -> bool:
         """Write the status only when no action is in progress. Actions finish instantly, so steps are not reported."""
-        if not self._busy:
-            await super()._report(pod, runtime, view, now)
+        return not self._busy and await super()._report(pod, runtime, view, now)
 
     async def _unmount(self) -> None:
         """Do nothing, because a simulated pod has no mounts."""

@@ -73,6 +73,8 @@ REPLACEMENT_S = 1.0
 """How long status updates are held back while a container is replaced after a spec change, in seconds."""
 RESIZE_CONDITIONS = ("PodResizePending", "PodResizeInProgress")
 FORCED_GRACE_S = 1
+FINAL_REPORT_S = 180.0
+"""How long the removal of a deleted pod waits for its status to be stored. A full disk needs the removal first."""
 
 
 class PodWorker:
@@ -94,6 +96,7 @@ class PodWorker:
         self._prober = Prober(services.runtime, services.http, self.wake, self._record_probe_event, self._warn_probe)
         self._eviction: Eviction | None = None
         self._last_report: tuple[str, core.PodStatus] | None = None
+        self._report_deadline: float | None = None
         self.is_refused = False
         self._discard = False
         self._unmounted = False
@@ -255,11 +258,11 @@ class PodWorker:
         if not any(isinstance(action, ResizeContainer | ResizePod) for action in plan.actions):
             self._resize_error = ""
         idle = [action for action in plan.actions if action.key not in stale | self._busy]
-        fresh = [action for action in idle if self._may_try(action, now)]
         # Report before destroying: afterwards the containers' exit codes are lost.
-        destroys = any(isinstance(action, RemoveSandbox | FinishPod) for action in fresh)
-        if pod is not None and destroys:
-            await self._report(pod, runtime, view, now)
+        destroys = any(isinstance(action, RemoveSandbox | FinishPod) for action in idle)
+        if pod is not None and destroys and not await self._report(pod, runtime, view, now) and self._may_wait(pod):
+            return now + RETRY_S
+        fresh = [action for action in idle if self._may_try(action, now)]
         for action in fresh:
             self._busy.add(action.key)
             tasks.create_task(self._perform(action), name=" ".join(action.key))
@@ -270,6 +273,14 @@ class PodWorker:
         if refusal is not None:
             retry_times.append(now + RESIZE_RETRY_S)
         return self._earliest([*retry_times, *([] if plan.wake_at is None else [plan.wake_at])], now)
+
+    def _may_wait(self, pod: core.Pod) -> bool:
+        """Return whether a removal may wait for another attempt to store the status. An eviction is too urgent."""
+        if not meta.is_deleting(pod) or self._eviction is not None:
+            return False
+        now = asyncio.get_running_loop().time()
+        self._report_deadline = self._report_deadline or now + FINAL_REPORT_S
+        return now < self._report_deadline
 
     def _replacement_deadlines(self, runtime: PodRuntime, busy: set[tuple[str, ...]], now: float) -> list[float]:
         """Return the times until which status updates are held back for containers that are being replaced.
@@ -395,14 +406,14 @@ class PodWorker:
 
     # -- reporting -----------------------------------------------------------------------------------------------
 
-    async def _report(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float) -> None:
-        """Write the pod's status if it has changed. After a conflict, fetch the latest pod and start again."""
+    async def _report(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float) -> bool:
+        """Write the pod's status if it has changed. Return False after a conflict or another temporary failure."""
         services = self.services
         status = pod_status(pod, runtime, view, now, services.node.ip, services.runtime_name)
         self._record_backoff(pod, status)
         self._record_resize(pod, status)
         if status == pod.status or self._last_report == (pod.metadata.resourceVersion, status):
-            return
+            return True
         changed: core.Pod = meta.copy_of(pod)
         changed.status.CopyFrom(status)
         try:
@@ -411,11 +422,14 @@ class PodWorker:
             self._last_report = None if stored.status == status else (stored.metadata.resourceVersion, status)
         except errors.Conflict:
             await self._reread(pod)
+            return False
         except errors.NotFound:
             log.debug("pod is gone", extra={"pod": self.subject.key})
         except errors.ApiError as err:
             log.info("cannot report pod status", extra={"pod": self.subject.key, "cause": err.message})
             self._wake_after(RETRY_S)
+            return not isinstance(err, errors.Unavailable | errors.Timeout | errors.TooManyRequests)
+        return True
 
     async def _reread(self, pod: core.Pod) -> None:
         try:

@@ -7,7 +7,7 @@ import grpc
 import pytest
 from support.clocks import run_in_virtual_time
 
-from knarr.control.api import meta
+from knarr.control.api import errors, meta
 from knarr.control.kubelet.config.settings import ContainerGCPolicy
 from knarr.control.kubelet.cri.runtime import RuntimeCallError
 from knarr.control.kubelet.decisions.cri_inputs import Node
@@ -110,4 +110,21 @@ def test_a_sandbox_that_appears_after_its_pod_is_gone_is_removed(host, pod, sand
         host.worker.wake()
 
     host.run(pod(), [], (0, host.worker.on_deleted), (appears_at, appear))
+    assert not host.present
+
+
+@pytest.mark.parametrize("error", [errors.Conflict, errors.Unavailable, errors.Timeout])
+def test_exit_codes_are_stored_before_a_deleted_pod_is_removed(host, pod, sandbox, container, error):
+    failures = {"update_status": [error("try again")] * 3}
+    host.run(
+        pod(), [sandbox(), container("main", "running")], (1, host.start_deletion), (2, host.errors.update, failures)
+    )
+    assert host.final_status.phase == "Succeeded"
+    assert host.final_status.containerStatuses[0].state.terminated.reason == "Completed"
+
+
+@pytest.mark.parametrize("error", [errors.Forbidden("denied by a policy"), errors.Timeout("the disk is full")])
+def test_a_status_that_can_never_be_stored_does_not_block_the_deletion(host, pod, sandbox, container, error):
+    host.errors["update_status"] = [error] * 10_000
+    host.run(pod(), [sandbox(), container("main", "running")], (1, host.start_deletion))
     assert not host.present
