@@ -267,9 +267,9 @@ class PodWorker:
             self._busy.add(action.key)
             tasks.create_task(self._perform(action), name=" ".join(action.key))
         replacements = self._replacement_deadlines(runtime, stale | self._busy, now)
+        retry_times = [*replacements, *(self._tried[action][1] for action in idle if action not in fresh)]
         if pod is not None and not destroys and not replacements:
             await self._report(pod, runtime, view, now)
-        retry_times = [*replacements, *(self._tried[action][1] for action in idle if action not in fresh)]
         if refusal is not None:
             retry_times.append(now + RESIZE_RETRY_S)
         return self._earliest([*retry_times, *([] if plan.wake_at is None else [plan.wake_at])], now)

@@ -128,3 +128,15 @@ def test_a_status_that_can_never_be_stored_does_not_block_the_deletion(host, pod
     host.errors["update_status"] = [error] * 10_000
     host.run(pod(), [sandbox(), container("main", "running")], (1, host.start_deletion))
     assert not host.present
+
+
+def test_the_worker_survives_a_jump_of_the_clock_while_it_reports(host, pod, sandbox, container):
+    async def update_status(changed):
+        host.worker.clock_jumped()
+        raise errors.Unavailable("try again")
+
+    host.errors["StopContainer"] = [DOWN] * 3
+    host.update_status = AsyncMock(side_effect=errors.Unavailable("try again"))
+    steps = (1, host.start_deletion), (1.25, setattr, host, "update_status", update_status), (5, host.worker.on_deleted)
+    host.run(pod(), [sandbox(), container("main", "running")], *steps)
+    assert not host.present
