@@ -252,12 +252,11 @@ async def services(
     cgroup_root = args.cgroup_root or own_cgroup(root)
     runtime = Runtime(args.runtime_endpoint, cgroup_root if args.shared_runtime else "")
     try:
-        version = await _wait_for_runtime(runtime)
+        version, systemd_cgroups = await _wait_for_runtime(runtime)
         machine = with_capacity(read_machine(root), args.capacity)
         hugepages: tuple[str, ...] = ()
         if limits_hugepages():
             hugepages = tuple(size for size, total in machine.hugepages if total)
-        systemd_cgroups = await runtime.systemd_cgroups() or await uses_systemd(runtime)
         node = Node(
             name=args.node_name,
             ip=args.node_ip,
@@ -311,12 +310,13 @@ def own_cgroup(root_dir: Path) -> str:
     return f"/knarr_{hashlib.sha256(os.fsencode(root_dir)).hexdigest()[:8]}"
 
 
-async def _wait_for_runtime(runtime: Runtime) -> cri.VersionResponse:
-    """Wait for the runtime, which may start after the kubelet, and return its version."""
+async def _wait_for_runtime(runtime: Runtime) -> tuple[cri.VersionResponse, bool]:
+    """Wait for the runtime, which may be starting. Return its version, and whether systemd manages its cgroups."""
     waiting = False
     while True:
         try:
-            return await runtime.version()
+            version = await runtime.version()
+            return version, await runtime.systemd_cgroups() or await uses_systemd(runtime)
         except RuntimeCallError as err:
             if not waiting:
                 log.warning("waiting for the runtime", extra={"endpoint": runtime.endpoint, "cause": str(err)})

@@ -90,10 +90,12 @@ class PodNetwork:
 async def uses_systemd(runtime: Runtime) -> bool:
     """Return whether containerd's settings select the systemd cgroup driver.
 
-    Versions before 2.0 report the driver nowhere else.
+    Versions before 2.0 report the driver nowhere else. Raises RuntimeCallError if the runtime is down.
     """
     try:
         response = await runtime.call("Status", cri.StatusRequest(verbose=True), 10.0)
-    except RuntimeCallError:
+    except RuntimeCallError as err:
+        if err.unavailable:
+            raise
         return False
     return containerd.uses_systemd_cgroups(response.info)

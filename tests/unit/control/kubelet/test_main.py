@@ -1,12 +1,17 @@
 """Kubelet startup."""
 
 import argparse
+import json
 from pathlib import Path
 
+import grpc
 import pytest
+from support.clocks import run_in_virtual_time
 
-from knarr.control.kubelet.main import add_arguments, prepare, read_dns
+from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.main import _wait_for_runtime, add_arguments, prepare, read_dns
 from knarr.linux import resolver
+from knarr.protos.cri import runtime_pb2 as cri
 
 
 def test_pods_directories_are_for_root_only(tmp_path: Path) -> None:
@@ -33,3 +38,27 @@ def test_resolv_conf_is_reread_for_each_pod(tmp_path: Path, monkeypatch: pytest.
     assert read_dns(args).shared is None, "127.0.0.53 is not in that namespace"
     upstream.write_text("nameserver 192.0.2.2\n")  # another network
     assert read_dns(args).servers == ("192.0.2.2",)
+
+
+@pytest.mark.parametrize("failing", ["Version", "RuntimeConfig", "Status"])
+def test_the_start_survives_a_restart_of_the_runtime(failing: str) -> None:
+    settings = {
+        "containerd": {"defaultRuntimeName": "runc", "runtimes": {"runc": {"options": {"SystemdCgroup": True}}}}
+    }
+    responses = {
+        "Version": cri.VersionResponse(runtime_name="containerd"),
+        "RuntimeConfig": cri.RuntimeConfigResponse(),
+        "Status": cri.StatusResponse(info={"config": json.dumps(settings)}),
+    }
+    failures = {failing: RuntimeCallError(failing, grpc.StatusCode.UNAVAILABLE, "restarting")}
+
+    class Restarting(Runtime):
+        async def call(self, name, request, timeout_s):
+            if name in failures:
+                raise failures.pop(name)
+            return responses[name]
+
+    async def start():
+        return await _wait_for_runtime(Restarting("unix:///unused"))
+
+    assert run_in_virtual_time(start()) == (responses["Version"], True)
