@@ -2,7 +2,7 @@
 
 from knarr.control.api.custom.definitions import kinds_of
 from knarr.control.api.kind import Kind
-from knarr.control.api.kinds import KINDS, define
+from knarr.control.api.kinds import KINDS, define, defined
 from knarr.control.client import errors
 from knarr.control.controllers.controller import Environment
 from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
@@ -32,6 +32,7 @@ class ScalableKinds:
         for definition in self._definitions.list():
             if (definition.spec.group, definition.spec.names.kind) == (group, name):
                 versions = kinds_of(definition)
-                define(definition.metadata.name, versions)  # the client can only request registered kinds
+                if defined().get(definition.metadata.name) != versions:  # the client needs registered kinds
+                    define(definition.metadata.name, versions)
                 return list(versions)
         return []

@@ -50,7 +50,8 @@ def decide(
     replicas = scale.spec.replicas
     status: autoscaling.HorizontalPodAutoscalerStatus = meta.copy_of(autoscaler.status)
     status.observedGeneration = autoscaler.metadata.generation
-    status.currentReplicas = scale.status.replicas
+    status.currentReplicas = replicas
+    del status.currentMetrics[:]
     _set_condition(
         status,
         "AbleToScale",
@@ -66,15 +67,19 @@ def decide(
         return Decision(spec.maxReplicas, "Current number of replicas above Spec.MaxReplicas", status)
     if replicas < spec.minReplicas:
         return Decision(spec.minReplicas, "Current number of replicas below Spec.MinReplicas", status)
+    if not scale.status.selector:
+        _set_condition(
+            status, "ScalingActive", False, "InvalidSelector", "the HPA target's scale is missing a selector"
+        )
+        return Decision(replicas, "", status, [MetricUnavailable("SelectorRequired", "selector is required")])
     proposals: list[Proposal] = []
     metric_errors: list[MetricUnavailable] = []
-    del status.currentMetrics[:]
     for index, metric in enumerate(spec.metrics):
         measurements = (values or {}).get(index)
         try:
             if isinstance(measurements, MetricUnavailable):
                 raise measurements
-            proposals.append(propose(spec, metric, replicas, pods, usage, now, measurements))
+            proposals.append(propose(spec, metric, replicas, pods, usage, now, measurements, scale.status.replicas))
             status.currentMetrics.append(proposals[-1].measured)
         except MetricUnavailable as err:
             metric_errors.append(err)
@@ -174,7 +179,8 @@ class AutoscalerController(Controller):
         status = decision.status
         for error in decision.metric_errors:
             self.recorder.warning(autoscaler, error.reason, str(error))
-        status.desiredReplicas = decision.replicas
+        if decision.reason or not decision.metric_errors:  # after a failed evaluation, the last result stays
+            status.desiredReplicas = decision.replicas
         if decision.replicas != before:
             scale.spec.replicas = decision.replicas
             await self.client.update_scale(kind, scale)

@@ -19,8 +19,12 @@ DOWN_WINDOW_S = 300
 
 MESSAGES = {
     "ReadyForNewScale": "recommended size matches current size",
-    "ScaleUpStabilized": "recent recommendations were lower than current one, applying the lowest recent one",
-    "ScaleDownStabilized": "recent recommendations were higher than current one, applying the highest recent one",
+    "ScaleUpStabilized": (
+        "recent recommendations were lower than current one, applying the lowest recent recommendation"
+    ),
+    "ScaleDownStabilized": (
+        "recent recommendations were higher than current one, applying the highest recent recommendation"
+    ),
     "DesiredWithinRange": "the desired count is within the acceptable range",
     "ScaleUpLimit": "the desired replica count is increasing faster than the maximum scale rate",
     "ScaleDownLimit": "the desired replica count is decreasing faster than the maximum scale rate",
@@ -55,17 +59,22 @@ def apply_behavior(
     spec: autoscaling.HorizontalPodAutoscalerSpec, replicas: int, proposed: int, history: History, now: float
 ) -> Recommendation:
     """Apply the stabilization windows, scaling policies and replica bounds to the ``proposed`` replica count."""
-    behavior: autoscaling.HorizontalPodAutoscalerBehavior = copy_of(spec.behavior)
-    default_behavior(behavior)
-    stabilized = _stabilize(behavior, replicas, proposed, history, now)
+    if spec.HasField("behavior"):
+        behavior: autoscaling.HorizontalPodAutoscalerBehavior = copy_of(spec.behavior)
+        default_behavior(behavior)
+        stabilized = _stabilize(behavior, replicas, proposed, history, now)
+        up = max(replicas, _rate_limit(behavior.scaleUp, 1, replicas, history, now))
+        down = min(replicas, _rate_limit(behavior.scaleDown, -1, replicas, history, now))
+    else:  # Kubernetes keeps its older rules for this case, although its manual describes default policies
+        stabilized = max([proposed, *(number for at, number in history.proposals if now - at < DOWN_WINDOW_S)])
+        up = max(2 * replicas, 4)
+        down = 0
     if stabilized == proposed:
         window = "ReadyForNewScale"
     elif stabilized < proposed:
         window = "ScaleUpStabilized"
     else:
         window = "ScaleDownStabilized"
-    up = max(replicas, _rate_limit(behavior.scaleUp, 1, replicas, history, now))
-    down = min(replicas, _rate_limit(behavior.scaleDown, -1, replicas, history, now))
     upper, lower = min(up, spec.maxReplicas), max(down, spec.minReplicas)
     if stabilized > upper:
         return Recommendation(upper, window, "ScaleUpLimit" if up < spec.maxReplicas else "TooManyReplicas")

@@ -73,10 +73,12 @@ def propose(
     usage: Mapping[str, PodMetrics],
     now: float,
     values: Values | None = None,
+    existing: int = 0,
 ) -> Proposal:
     """The replica count that one metric of ``spec`` proposes. ``usage`` is by pod name. Raises MetricUnavailable.
 
     ``values`` is only needed for custom and external metrics, that is, types other than (Container)Resource.
+    ``existing`` is the replica count in the target's status, over which a metric of the whole workload is averaged.
     """
     active = [pod for pod in pods if is_active(pod)]
     target = _source_of(metric, metric).target
@@ -85,7 +87,8 @@ def propose(
             f"FailedGet{metric.type}Metric", f"its target has no {' or '.join(TARGETS[metric.type])}"
         )
     if metric.type in ("Object", "External"):
-        return _propose_for_total(spec.behavior, metric, replicas, active, sum((values or {}).values(), Fraction(0)))
+        count = existing if existing and target.HasField("averageValue") else replicas
+        return _propose_for_total(spec.behavior, metric, count, active, sum((values or {}).values(), Fraction(0)))
     known, starting, missing = _loads(metric, active, usage, now, values or {})
     if not known:
         message = f"no ready pod has reported its {_name(metric)} usage"
@@ -189,7 +192,7 @@ def _propose_for_total(
     if metric.type == "Object":
         part.describedObject.CopyFrom(source.describedObject)
     current = part.current.averageValue if by_pod else part.current.value
-    current.string = _format_milli(value / replicas if by_pod else value)
+    current.string = _format_milli(Fraction(math.ceil(1000 * value / replicas), 1000) if by_pod else value)
     return Proposal(proposed, status, _title(metric))
 
 
@@ -213,6 +216,8 @@ def _replicas(
     missing: Sequence[Load],
 ) -> int:
     """Return the replica count that would meet the target, making conservative assumptions for pods without metrics."""
+    if _ratio(known) == 1:
+        return replicas
     up = _ratio(known) > 1
     assumed = (
         [*starting, *missing] if up else [load._replace(used=max(load.requested, load.target)) for load in missing]
@@ -222,6 +227,8 @@ def _replicas(
     if abs(ratio - 1) <= _tolerance(behavior, up) or (ratio > 1) != up:
         return replicas
     proposed = math.ceil(ratio * len(loads))
+    if not assumed:
+        return proposed
     return max(proposed, replicas) if up else min(proposed, replicas)
 
 
@@ -231,9 +238,14 @@ def _tolerance(behavior: autoscaling.HorizontalPodAutoscalerBehavior, up: bool) 
 
 
 def _ratio(loads: Iterable[Load]) -> Fraction:
-    """The pods' usage as a fraction of their target."""
+    """The pods' usage as a fraction of their target.
+
+    As in Kubernetes, a utilization is first rounded down to a whole percentage, and an average to a thousandth.
+    """
     loads = list(loads)
-    return sum((load.used for load in loads), Fraction(0)) / sum((load.target for load in loads), Fraction(0))
+    unit = Fraction(sum(load.requested for load in loads), 100) or Fraction(len(loads), 1000)
+    used = sum((load.used for load in loads), Fraction(0))
+    return used // unit * unit / sum((load.target for load in loads), Fraction(0))
 
 
 def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscaling.MetricStatus:
@@ -241,8 +253,9 @@ def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscalin
     used = sum((load.used for load in known), Fraction(0))
     status = autoscaling.MetricStatus(type=metric.type)
     source = _source_of(metric, metric)
+    notation = "binary" if metric.type != "Pods" and source.name == "memory" else "decimal"
     reported = _source_of(metric, status)
-    reported.current.averageValue.string = _format_milli(used / len(known))
+    reported.current.averageValue.string = _format_milli(used / len(known), notation)
     if metric.type == "Pods":
         reported.metric.CopyFrom(source.metric)
         return status
@@ -254,8 +267,8 @@ def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscalin
     return status
 
 
-def _format_milli(value: Fraction) -> str:
-    return format_value(Fraction(int(value * 1000), 1000))
+def _format_milli(value: Fraction, notation: str = "decimal") -> str:
+    return format_value(Fraction(int(value * 1000), 1000), notation)
 
 
 def _name(metric: autoscaling.MetricSpec) -> str:

@@ -83,3 +83,10 @@ def test_a_rate_that_limits_is_reported() -> None:
     assert apply_behavior(spec(), 4, 50, History(), 0).limit == "ScaleUpLimit"
     slow = spec(scaleDown={"stabilizationWindowSeconds": 0, "policies": [policy("Pods", 1)]})
     assert apply_behavior(slow, 9, 2, History(), 0).limit == "ScaleDownLimit"
+
+
+def test_without_a_behavior_the_replicas_double_up_to_the_highest_recent_proposal() -> None:
+    plain = spec()
+    plain.ClearField("behavior")
+    assert run(plain, 1, 20, 4, step_s=15) == [4, 8, 16, 20]
+    assert [apply_behavior(plain, 4, 2, History([(0.0, 7)]), now).replicas for now in (299, 300)] == [7, 2]

@@ -55,12 +55,16 @@ def using(now: float, **used: str) -> dict[str, PodMetrics]:
     return usage
 
 
+def scale_of(replicas: int) -> Scale:
+    return Scale(spec={"replicas": replicas}, status={"replicas": replicas, "selector": "app=web"})
+
+
 def proposal_for(scaler: Any, pods: list[Any], usage: dict[str, PodMetrics], now: float) -> Proposal:
     return propose(scaler.spec, scaler.spec.metrics[0], len(pods), pods, usage, now)
 
 
 @pytest.mark.parametrize(
-    ("used", "replicas"), [("200m", 4), ("50m", 1), ("105m", 2), ("110m", 2), ("111m", 3), ("90m", 2)]
+    ("used", "replicas"), [("200m", 4), ("50m", 1), ("105m", 2), ("110m", 2), ("112m", 3), ("90m", 2)]
 )
 def test_replicas_follow_usage_beyond_a_tolerance(
     autoscaler: Make, web: Make, now: float, used: str, replicas: int
@@ -76,7 +80,7 @@ def test_replicas_follow_usage_beyond_a_tolerance(
 
 def test_each_direction_has_its_own_tolerance(autoscaler: Make, web: Make, now: float) -> None:
     eager = autoscaler(("cpu", HALF_REQUESTED), behavior={"scaleUp": {"tolerance": "0"}})
-    assert proposal_for(eager, [web("a"), web("b")], using(now, a="101m", b="101m"), now).replicas == 3
+    assert proposal_for(eager, [web("a"), web("b")], using(now, a="102m", b="102m"), now).replicas == 3
 
 
 def test_pods_without_metrics_count_against_a_change(autoscaler: Make, web: Make, now: float) -> None:
@@ -180,7 +184,7 @@ def test_each_metric_gets_its_own_values(autoscaler: Make, web: Make, now: float
     queues = [{"metric": {"name": name}, "target": AVERAGE} for name in ("mails", "orders")]
     scaler = autoscaler(metrics=[{"type": "External", "external": queue} for queue in queues])
     values = {0: MetricUnavailable("FailedGetExternalMetric", "no such queue"), 1: {"": Fraction(30)}}
-    decision = decide(scaler, Scale(spec={"replicas": 1}), [web("a")], {}, History(), now, values)
+    decision = decide(scaler, scale_of(1), [web("a")], {}, History(), now, values)
     assert (decision.replicas, decision.reason) == (3, "external metric orders above target")
     assert [str(error) for error in decision.metric_errors] == ["no such queue"]
 
@@ -194,7 +198,7 @@ def test_the_metric_with_the_highest_proposal_wins(autoscaler: Make, web: Make, 
     usage = using(now, a="150m")
     usage["a"].containers[0].usage["memory"].string = "140Mi"
     history = History()
-    decision = decide(scaler, Scale(spec={"replicas": 1}, status={"replicas": 1}), [web("a")], usage, history, now)
+    decision = decide(scaler, scale_of(1), [web("a")], usage, history, now)
     assert (
         decision.replicas == 3 and decision.reason == "memory resource utilization (percentage of request) above target"
     )
@@ -209,7 +213,7 @@ def test_the_metric_with_the_highest_proposal_wins(autoscaler: Make, web: Make, 
 def test_an_unavailable_metric_blocks_only_scale_down(autoscaler: Make, web: Make, pod: Make, now: float) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED), ("memory", HALF_REQUESTED))
     pods = [web("a"), web("b")]
-    scale = Scale(spec={"replicas": 2})
+    scale = scale_of(2)
     for item in pods:
         del item.spec.containers[0].resources.requests["memory"]
     assert decide(scaler, scale, pods, using(now, a="200m", b="200m"), History(), now).replicas == 4
@@ -231,3 +235,32 @@ def test_utilization_refers_to_the_pod_level_request(autoscaler: Make, web: Make
     assert proposal_for(scaler, pods, using(now, a="600m"), now).replicas == 6
     pods[0].spec.resources.requests["cpu"].string = "400m"
     assert proposal_for(scaler, pods, using(now, a="600m"), now).replicas == 3
+
+
+def test_a_utilization_is_rounded_down_to_a_whole_percentage(autoscaler: Make, web: Make, now: float) -> None:
+    amount = {"type": "AverageValue", "averageValue": "100m"}
+    for target, replicas in ((HALF_REQUESTED, 1), (amount, 2)):
+        assert proposal_for(autoscaler(("cpu", target)), [web("a")], using(now, a="111m"), now).replicas == replicas
+
+
+def test_if_all_pods_are_measured_the_current_replicas_do_not_matter(autoscaler: Make, web: Make, now: float) -> None:
+    spec = autoscaler(("memory", HALF_REQUESTED)).spec
+    proposal = propose(spec, spec.metrics[0], 7, [web("a")], using(now, a="100Mi"), now)
+    assert (proposal.replicas, proposal.measured.resource.current.averageValue.string) == (2, "100Mi")
+
+
+def test_an_external_metric_is_averaged_over_the_existing_replicas(autoscaler: Make, now: float) -> None:
+    source = {"metric": {"name": "orders"}, "target": {"type": "AverageValue", "averageValue": "5"}}
+    scaler = autoscaler(metrics=[{"type": "External", "external": source}])
+    scale = scale_of(3)
+    scale.spec.replicas = 5
+    status = decide(scaler, scale, [], {}, History(), now, {0: {"": Fraction(10)}}).status
+    assert (status.currentReplicas, status.currentMetrics[0].external.current.averageValue.string) == (5, "3334m")
+
+
+def test_a_target_without_a_selector_is_not_scaled(autoscaler: Make, web: Make, now: float) -> None:
+    scaler = autoscaler(("cpu", HALF_REQUESTED))
+    scaler.status.currentMetrics.add(type="Resource")
+    decision = decide(scaler, Scale(spec={"replicas": 1}), [web("a")], using(now, a="900m"), History(), now)
+    assert decision.replicas == 1 and not decision.status.currentMetrics
+    assert meta.find_condition(decision.status.conditions, "ScalingActive").reason == "InvalidSelector"
