@@ -26,7 +26,6 @@ from knarr.control.controllers.workloads.statefulset_identity import (
 )
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.intstr_pb2 import IntOrString
 from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 
 
@@ -67,6 +66,10 @@ def reconcile(
         return Actions(claimed, status=status, requeue_after_s=requeue_after_s)
     stored = {volume_claim.metadata.name: volume_claim for volume_claim in claims}
     missing, delete = members.next_step()
+    occupied = {ordinal_of(owner, pod) or 0 for pod in numbered}.intersection(missing)
+    if occupied:
+        missing = _before_conflict(missing, occupied, members.desired.start)
+        delete = [pod for pod in delete if meta.pod_is_finished(pod) and ordinal_of(owner, pod) in members.desired]
     # A pod can be recreated only after its predecessor, and any claims being deleted with it, are gone.
     taken = {pod.metadata.name for pod in numbered if meta.is_deleting(pod)}
     create = [
@@ -90,6 +93,16 @@ def reconcile(
         tuple(_conflicts(members, stored)),
         tuple(pod.metadata.name for pod in delete if members.blocks_kubernetes(pod)),
     )
+
+
+def _before_conflict(missing: Sequence[int], occupied: set[int], start: int) -> list[int]:
+    """Return the ordinals to create although pods of another owner, or of none, have the ``occupied`` ones.
+
+    Kubernetes goes through the ordinals in batches of 1, 2, 4 and so on, and stops after a batch in which a creation
+    fails. The occupied ordinals come last, so that their failure is reported without holding up the others.
+    """
+    end = start + 2 ** (min(occupied) - start + 1).bit_length() - 1
+    return sorted((ordinal for ordinal in missing if ordinal < end), key=lambda ordinal: ordinal in occupied)
 
 
 def _existing_claims(
@@ -143,6 +156,7 @@ class Members:
     def next_step(self) -> tuple[list[int], list[core.Pod]]:
         """Return the ordinals that need a new pod, and the pods to delete now."""
         ordered = self.owner.spec.podManagementPolicy != "Parallel"
+        has_limit = self.owner.spec.updateStrategy.rollingUpdate.HasField("maxUnavailable")
         create: list[int] = []
         delete: list[core.Pod] = []
         for ordinal in self.desired:
@@ -151,22 +165,22 @@ class Members:
                 continue
             if pod is None:
                 create.append(ordinal)
-            elif not meta.is_deleting(pod) and (meta.pod_is_finished(pod) or self._is_stuck(ordinal, pod)):
+            elif not meta.is_deleting(pod) and (
+                meta.pod_is_finished(pod) or ((ordered or has_limit) and self._is_stuck(ordinal, pod))
+            ):
                 delete.append(pod)
             if ordered:
                 return create, delete
         # With OrderedReady, an unready pod waits for lower unready ones, which may be copying data that only it has.
-        first_unhealthy = next(
-            (o for o, pod in self.pods.items() if meta.is_deleting(pod) or not meta.pod_is_ready(pod)), None
-        )
+        first_unhealthy = next((o for o, pod in self.pods.items() if not self.checker.is_available(pod)), None)
         for ordinal in reversed([ordinal for ordinal in self.pods if ordinal not in self.desired]):
             pod = self.pods[ordinal]
-            is_unready = not meta.pod_is_ready(pod) and not meta.pod_is_finished(pod)
+            is_unready = not self.checker.is_available(pod) and not meta.pod_is_finished(pod)
             waits = meta.is_deleting(pod) or (ordered and is_unready and ordinal != first_unhealthy)
             delete += [] if waits else [pod]
             if ordered:
                 return create, delete
-        return create, [*delete, *self._renew(delete)]
+        return create, [*delete, *self._renew(delete)] if has_limit else delete or self._renew_highest()
 
     def blocks_kubernetes(self, pod: core.Pod) -> bool:
         """Return whether Kubernetes would pause the StatefulSet until ``pod`` becomes ready."""
@@ -203,13 +217,22 @@ class Members:
         staying = (pod for ordinal, pod in self.pods.items() if ordinal in self.desired)
         return all(self.checker.is_available(pod) for pod in staying if self.checker.is_current(pod))
 
+    def _renew_highest(self) -> list[core.Pod]:
+        """Return the highest outdated pod if all pods above it are available. This applies without maxUnavailable."""
+        for ordinal in reversed(self.desired):
+            pod = self.pods.get(ordinal)
+            if pod is not None and self._is_outdated(ordinal, pod) and not meta.is_deleting(pod):
+                return [pod]
+            if not self.checker.is_available(pod):
+                break
+        return []
+
     def _renew(self, condemned: Sequence[core.Pod]) -> Iterable[core.Pod]:
         """Return the outdated pods to replace without exceeding maxUnavailable.
 
         Unavailable pods come first, followed by the pods with the highest ordinals.
         """
-        rolling = self.owner.spec.updateStrategy.rollingUpdate
-        missing_max = rolling.maxUnavailable if rolling.HasField("maxUnavailable") else IntOrString(intVal=1)
+        missing_max = self.owner.spec.updateStrategy.rollingUpdate.maxUnavailable
         max_unavailable = max(1, scaled_value(missing_max, len(self.desired), math.floor))
         missing = {ordinal for ordinal in self.desired if not self.checker.is_available(self.pods.get(ordinal))}
         outdated = [

@@ -377,3 +377,31 @@ def test_order_is_preserved_and_the_set_converges_after_any_sequence_of_events(
     cluster.run()
     assert cluster.images == [cluster.owner.spec.template.spec.containers[0].image] * cluster.owner.spec.replicas
     assert cluster.run() == []
+
+
+def test_a_parallel_rollout_starts_at_the_highest_pod_even_if_another_is_unready() -> None:
+    cluster = FakeCluster(stateful(podManagementPolicy="Parallel"))
+    cluster.run()
+    mark(cluster.pods["web-0"], ready=False, phase="Pending")
+    change(cluster.owner, "app:2")
+    assert [pod.metadata.name for pod in cluster.step().delete] == ["web-2"]
+    assert not cluster.step().delete
+
+
+def test_scaling_down_waits_while_several_pods_are_ready_but_not_available() -> None:
+    cluster = FakeCluster(stateful())
+    cluster.run()
+    cluster.owner.spec.replicas = 0
+    cluster.owner.spec.minReadySeconds = 30
+    assert not cluster.step().delete
+
+
+@pytest.mark.parametrize(("released", "replicas", "created"), [(1, 5, ["web-2", "web-1"]), (0, 1, ["web-0"])])
+def test_a_name_conflict_ends_the_step_after_its_batch(released: int, replicas: int, created: list[str]) -> None:
+    cluster = FakeCluster(stateful(replicas=2, podManagementPolicy="Parallel"))
+    cluster.run()
+    cluster.pods[f"web-{released}"].metadata.labels["app"] = "debug"
+    cluster.owner.spec.replicas = replicas
+    history = build_history(cluster.owner, cluster.revisions.values())
+    actions = reconcile(cluster.owner, history, list(cluster.pods.values()), (), True, NOW)
+    assert ([pod.metadata.name for pod in actions.create], actions.delete) == (created, ())
