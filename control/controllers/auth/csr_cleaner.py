@@ -12,13 +12,16 @@ from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 log = logging.getLogger(__name__)
 
 DECIDED_S, PENDING_S = 3600, 24 * 3600
-"""The seconds for which a CSR is kept after its last condition update, and after creation if it is still pending."""
+"""The seconds for which a CSR is kept once it is signed or refused, and while it waits for an approver or a signer."""
 
 
 def expires_at(request: CertificateSigningRequest) -> int:
     """When a request may be deleted, as Unix time."""
     decided = [condition.lastUpdateTime.seconds for condition in request.status.conditions]
-    return max(decided) + DECIDED_S if decided else request.metadata.creationTimestamp.seconds + PENDING_S
+    if not decided:
+        return request.metadata.creationTimestamp.seconds + PENDING_S
+    is_refused = any(condition.type in ("Denied", "Failed") for condition in request.status.conditions)
+    return max(decided) + (DECIDED_S if is_refused or request.status.certificate else PENDING_S)
 
 
 class CSRCleanerController(Controller):

@@ -135,6 +135,15 @@ def denial_reason(
     return ""
 
 
+def _node_subject_problem(request: x509.CertificateSigningRequest) -> str:
+    """Return why the kubelets' signers must refuse a subject even after an approval, or an empty string."""
+    if _subject_value(request, NameOID.ORGANIZATION_NAME) != NODES:
+        return f"subject organization is not {NODES}"
+    if not _subject_value(request, NameOID.COMMON_NAME).startswith(NODE_PREFIX):
+        return f"subject common name does not begin with {NODE_PREFIX}"
+    return ""
+
+
 def _subject_value(request: x509.CertificateSigningRequest, oid: x509.ObjectIdentifier) -> str:
     """Return the value of a subject attribute, or an empty string unless there is exactly one value."""
     values = [str(attribute.value) for attribute in request.subject.get_attributes_for_oid(oid)]
@@ -169,6 +178,8 @@ def decide(
     except (ValueError, InvalidSignature):
         return Decision("Failed", "BadRequest", "the request is not signed by its own key")
     if any(condition.type == "Approved" for condition in csr.status.conditions):
+        if csr.spec.signerName in (NODE, SERVING) and (problem := _node_subject_problem(request)):
+            return Decision("Failed", "SignerValidationFailure", problem)
         requested = timedelta(seconds=csr.spec.expirationSeconds) if csr.spec.expirationSeconds else MAX_LIFETIME
         usage = "server auth" if csr.spec.signerName == SERVING else "client auth"
         addresses = {

@@ -14,10 +14,12 @@ from knarr.control.controllers.controller import Environment
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 
-def test_a_pending_request_expires_after_a_day_and_a_decided_one_after_an_hour() -> None:
+def test_a_pending_request_expires_after_a_day_and_a_signed_one_after_an_hour() -> None:
     request = CertificateSigningRequest(metadata={"creationTimestamp": {"seconds": 1000}})
     assert expires_at(request) == 1000 + 24 * 3600
     request.status.conditions.add(type="Approved", lastUpdateTime={"seconds": 5000})
+    assert expires_at(request) == 5000 + 24 * 3600
+    request.status.certificate = b"signed"
     assert expires_at(request) == 5000 + 3600
 
 

@@ -188,6 +188,8 @@ async def after_one_sync(directory: Path, conditions: str, **fields: object) -> 
         (NODE, forged(pem_of("system:node:c")), "Approved", "Approved Failed"),
         (SERVING, pem_of("system:node:a", "192.0.2.1"), "", "Approved"),
         (SERVING, pem_of("system:node:a", "10.96.0.1"), "", "Denied"),
+        (SERVING, pem_of("webhook"), "Approved", "Approved Failed"),
+        (NODE, pem_of("ann"), "Approved", "Approved Failed"),
         (USER, pem_of("ann"), "", ""),
         (USER, pem_of("ann"), "Reviewed", "Reviewed"),
         (USER, pem_of("ann"), "Approved", "Approved signed"),
