@@ -38,6 +38,7 @@ from knarr.control.kubelet.decisions.dns import hostname_of, omitted_servers
 from knarr.control.kubelet.decisions.env import ConfigError, Sources, environment
 from knarr.control.kubelet.decisions.plan import grace_of
 from knarr.control.kubelet.decisions.resize import with_actual_pod_resources, with_actual_resources
+from knarr.control.kubelet.decisions.state import PodRuntime
 from knarr.control.kubelet.fetching import fetch
 from knarr.control.kubelet.launches import Launches
 from knarr.control.kubelet.logs.paths import link_log, link_name, remove_log
@@ -67,7 +68,7 @@ class Executor:
         self.volumes = PodVolumes(subject)
         self.launches = Launches()
         self._prefetched: set[str] = set()
-        self._hooked: set[str] = set()
+        self._hook_ended: dict[str, asyncio.Event] = {}  # for preStop hooks, by container id
         self._stopped: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)  # by container id
         self._backoffs: Backoffs = {}
 
@@ -193,6 +194,7 @@ class Executor:
                 if container.message_path:
                     Path(container.message_path).unlink(missing_ok=True)
         self._stopped.pop(container_id, None)
+        self._hook_ended.pop(container_id, None)
         await self.services.runtime.call("RemoveContainer", cri.RemoveContainerRequest(container_id=container_id))
         self.services.runtime.forget([container_id])
 
@@ -311,31 +313,23 @@ class Executor:
         grace_s = action.grace_s
         spec = self.subject.spec(action.name)
         stopped = self._stopped[action.id]
-        stopped.clear()
-        try:
-            if (
-                spec is not None
-                and spec.lifecycle.HasField("preStop")
-                and grace_s > 0
-                and action.id not in self._hooked
-            ):
-                self._hooked.add(action.id)
+        predecessors = [self._stopped[container_id] for container_id in action.after]
+        if spec is not None and spec.lifecycle.HasField("preStop") and grace_s > 0:
+            if action.id in self._hook_ended:  # an earlier stop has begun the hook
+                predecessors.append(self._hook_ended[action.id])
+            else:
                 grace_s = await self._run_pre_stop(spec, action)
-            if action.after and grace_s > 0:
-                grace_s = await self._wait_for_stops(action.after, grace_s)
-            request = cri.StopContainerRequest(container_id=action.id, timeout=grace_s)
-            await self.services.runtime.call("StopContainer", request, grace_s + STOP_MARGIN_S)
-        finally:
-            stopped.set()
+        if predecessors and grace_s > 0:
+            grace_s = await _wait_within_grace(predecessors, grace_s)
+        request = cri.StopContainerRequest(container_id=action.id, timeout=grace_s)
+        await self.services.runtime.call("StopContainer", request, grace_s + STOP_MARGIN_S)
+        stopped.set()
 
-    async def _wait_for_stops(self, container_ids: tuple[str, ...], grace_s: int) -> int:
-        """Wait until the given containers have stopped, and return the remaining grace period."""
-        started = self.services.now()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(grace_s):
-                for container_id in container_ids:
-                    await self._stopped[container_id].wait()
-        return max(grace_s - round(self.services.now() - started), min(grace_s, MIN_GRACE_S))
+    def note_exits(self, runtime: PodRuntime) -> None:
+        """Wake the sidecars that wait for a container which has exited, even if the call to stop it has failed."""
+        for container in runtime.containers:
+            if container.over and container.id in self._stopped:
+                self._stopped[container.id].set()
 
     # -- hooks ---------------------------------------------------------------------------------------------------
 
@@ -363,14 +357,18 @@ class Executor:
 
     async def _run_pre_stop(self, spec: core.Container, action: StopContainer) -> int:
         """Run the preStop hook, and return the remaining grace period."""
-        started = self.services.now()
+        clock = asyncio.get_running_loop().time
+        started = clock()
+        ended = self._hook_ended[action.id] = asyncio.Event()
         try:
             async with asyncio.timeout(action.grace_s):
                 await self._hook(spec.lifecycle.preStop, spec, action.id)
         except (HookFailed, TimeoutError) as err:
             message = f"PreStopHook failed: {str(err) or 'timed out'}"
             self.subject.event("Warning", "FailedPreStopHook", message, spec.name)
-        return max(action.grace_s - round(self.services.now() - started), MIN_GRACE_S)
+        finally:
+            ended.set()
+        return max(action.grace_s - round(clock() - started), MIN_GRACE_S)
 
     async def _hook(self, handler: core.LifecycleHandler, spec: core.Container, container_id: str) -> None:
         await run_hook(handler, spec, container_id, self._pod_ip(), self.services.runtime, self.services.http)
@@ -467,3 +465,14 @@ class Executor:
         if spec is None:
             raise ConfigError(f"the pod has no container {name}")
         return spec
+
+
+async def _wait_within_grace(events: list[asyncio.Event], grace_s: int) -> int:
+    """Wait until all events are set or the grace period ends, and return the grace period that remains."""
+    clock = asyncio.get_running_loop().time
+    started = clock()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(grace_s):
+            for event in events:
+                await event.wait()
+    return max(grace_s - round(clock() - started), min(grace_s, MIN_GRACE_S))

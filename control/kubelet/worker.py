@@ -47,6 +47,7 @@ from knarr.control.kubelet.decisions.plan import (
     plan_pod,
     should_discard,
     specs,
+    stop_order,
 )
 from knarr.control.kubelet.decisions.podstatus import pod_status
 from knarr.control.kubelet.decisions.resize import PendingResize, requests_more
@@ -237,7 +238,9 @@ class PodWorker:
         self.subject.runtime, pod = runtime, self.subject.pod
         if is_inherited:  # the tokens of an earlier kubelet may have expired
             self._executor.volumes.update_soon(repeats=True)
-        if pod is not None and self.is_active and not deadline_passed(pod, now):
+        self._executor.note_exits(runtime)
+        is_ending = pod is None or not self.is_active or deadline_passed(pod, now)
+        if pod is not None and not is_ending:
             starting = {key[1] for key in stale | self._busy if key[0] == "start"}
             runtime = before_hooks(pod, runtime, starting | self._executor.unfinished_hooks())
         self._sync_probes(pod, runtime, tasks)
@@ -253,6 +256,8 @@ class PodWorker:
             await self._unmount()
         plan = plan_pod(pod, runtime, view, now)
         stopping = [action.id for action in plan.actions if isinstance(action, StopSandbox | RemoveSandbox)]
+        if pod is not None and is_ending:  # a sidecar must also wait for a container that is just starting
+            stopping += [c.sandbox_id for c in runtime.containers if c.running and c.name in stop_order(pod)]
         if stopping and not self._executor.launches.close(stopping, launched):
             return now + RETRY_S  # no status is reported either, because it would say that the pod has terminated
         if not any(isinstance(action, ResizeContainer | ResizePod) for action in plan.actions):

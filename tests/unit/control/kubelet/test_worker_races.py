@@ -140,3 +140,32 @@ def test_the_worker_survives_a_jump_of_the_clock_while_it_reports(host, pod, san
     steps = (1, host.start_deletion), (1.25, setattr, host, "update_status", update_status), (5, host.worker.on_deleted)
     host.run(pod(), [sandbox(), container("main", "running")], *steps)
     assert not host.present
+
+
+@pytest.mark.parametrize("failing", ["StopContainer", "reply of StopContainer"])
+def test_a_sidecar_stops_right_after_a_container_whose_stop_has_failed(host, pod, sandbox, container, failing):
+    host.errors[failing] = [DOWN]
+    running = [container("proxy", "running"), container("main", "running")]
+    host.run(pod(init=[SIDECAR]), [sandbox(), *running], (1, host.start_deletion))
+    stopped_at = {name: at for at, name, _ in host.stops}
+    assert stopped_at["proxy-0"] - stopped_at["main-0"] == pytest.approx(1, abs=0.5)
+
+
+def test_a_sidecar_stops_after_a_container_that_was_just_starting(host, pod, sandbox, container):
+    host.run(pod(init=[SIDECAR]), [sandbox(), container("proxy", "running")], (0.5, host.start_deletion))
+    assert [name for _, name, _ in host.stops] == ["main-0", "proxy-0"]
+
+
+@pytest.mark.parametrize(("grace_s", "signaled_at"), [(20, 11), (3, 5)])
+def test_a_second_stop_waits_for_the_hook_within_its_grace_period(host, pod, sandbox, container, grace_s, signaled_at):
+    deletions = (1, host.start_deletion), (2, host.start_deletion, grace_s)
+    host.run(pod(WITH_HOOK), [sandbox(), container("main", "running")], *deletions)
+    assert round(host.stops[0][0]) == signaled_at
+
+
+@pytest.mark.parametrize("jump_s", [-3600, 3600])
+def test_a_jump_of_the_clock_during_a_stop_does_not_change_the_grace_period(host, pod, sandbox, container, jump_s):
+    running = [container("proxy", "running"), container("main", "running")]
+    jump = (5, setattr, host, "clock_offset_s", jump_s)
+    host.run(pod(WITH_HOOK, init=[SIDECAR]), [sandbox(), *running], (1, host.start_deletion), jump)
+    assert [grace_s for _, _, grace_s in host.stops] == [20, 19]
