@@ -4,7 +4,6 @@ Results include the texts of errors, and the states of all sandboxes and contain
 ``KNARR_CRI_SEEDS`` sets the number of random sequences.
 """
 
-import asyncio
 import json
 import os
 import random
@@ -77,7 +76,7 @@ class Driver:
     def kill_supervisor(self, pod: int, container: int) -> None:
         if self._is_simulated:
             supervisor = self.runtime.model.state.sandbox(self._sandboxes[pod]).supervisor
-            asyncio.run_coroutine_threadsafe(supervisor.die(), self.runtime.loop).result()
+            self.runtime.loop.call_soon_threadsafe(supervisor.die)
         else:
             os.kill(self.runtime.supervisor_of(self._sandboxes[pod]), signal.SIGKILL)
         self.runtime.exited(self._containers[container])

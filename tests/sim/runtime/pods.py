@@ -90,11 +90,14 @@ class Supervisor:
     async def quit(self) -> None:
         self.closed = True
 
-    async def die(self) -> None:
+    def die(self) -> None:
         """End unexpectedly, which makes the kernel kill the pod's containers."""
         self.closed = True
         for process in self._processes.values():
             process.crash(KILLED)
+        self._state.spawn(self._report_death())
+
+    async def _report_death(self) -> None:
         await self._wait_for_containers()
         self._on_death()
 
