@@ -19,7 +19,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from knarr.concurrency.tasks import TaskGroup
 from knarr.containers import interception
 from knarr.control.api import meta
-from knarr.control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.control.kubelet.cri.runtime import CALL_TIMEOUT_S, Runtime, RuntimeCallError
 from knarr.control.kubelet.decisions.env import probe_command
 from knarr.control.kubelet.decisions.plan import ProbeState
 from knarr.control.kubelet.decisions.state import Container
@@ -203,9 +203,9 @@ class Prober:
         timeout_s = probe.timeoutSeconds or 1
         handler = probe.handler
         try:
-            async with asyncio.timeout(timeout_s + (1 if handler.HasField("exec") else 0)):
-                if handler.HasField("exec"):
-                    return await self._exec(container, probe_command(spec, probe), timeout_s)
+            if handler.HasField("exec"):
+                return await self._exec(container, probe_command(spec, probe), timeout_s)
+            async with asyncio.timeout(timeout_s):
                 if handler.HasField("httpGet"):
                     return await self._http_get(spec, handler.httpGet, ip)
                 if handler.HasField("tcpSocket"):
@@ -220,7 +220,8 @@ class Prober:
     async def _exec(self, container: Container, command: list[str], timeout_s: int) -> ProbeResult:
         request = cri.ExecSyncRequest(container_id=container.id, cmd=command, timeout=timeout_s)
         try:
-            response = await self._runtime.call("ExecSync", request, timeout_s + 1)
+            # The runtime enforces the probe's timeout. Its own delays must not get a healthy container killed.
+            response = await self._runtime.call("ExecSync", request, timeout_s + CALL_TIMEOUT_S)
         except RuntimeCallError as err:
             if err.unavailable or err.missing:  # the runtime is restarting, or the container has just been removed
                 return ProbeResult(True, is_unknown=True)

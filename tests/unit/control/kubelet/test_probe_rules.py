@@ -7,11 +7,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 from grpc import StatusCode
+from support.clocks import run_in_virtual_time
 
 from knarr.control.kubelet.cri.runtime import RuntimeCallError
 from knarr.control.kubelet.decisions.cri_mounts import subpath_of
 from knarr.control.kubelet.decisions.env import ConfigError, expand, probe_command
 from knarr.control.kubelet.probing.probes import Prober, http_headers
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 
 
@@ -78,3 +80,23 @@ async def test_a_command_that_cannot_start_restarts_nothing_but_one_that_times_o
         prober.sync(pod({"name": "main", "livenessProbe": probe}), {"main": container("main", "running")}, "", tasks)
         assert (await messages.get(), prober.results["main-0"].failed) == (f"{verdict}: why", failed)
         prober.stop()
+
+
+def test_the_time_that_a_slow_runtime_needs_to_start_a_command_does_not_fail_the_probe(pod, container):
+    async def call(method, request, timeout_s):
+        assert request.timeout == 1  # the runtime limits the command itself
+        async with asyncio.timeout(timeout_s):
+            await asyncio.sleep(60)
+        return cri.ExecSyncResponse()
+
+    prober = Prober(SimpleNamespace(call=call), None, lambda: None, lambda *args: None)
+    spec = {"name": "main", "livenessProbe": {"exec": {"command": ["check"]}, "failureThreshold": 1}}
+
+    async def probe():
+        async with asyncio.TaskGroup() as tasks:
+            prober.sync(pod(spec), {"main": container("main", "running")}, "", tasks)
+            await asyncio.sleep(61)
+            prober.stop()
+
+    run_in_virtual_time(probe())
+    assert prober.result_counts == {("main", "Liveness", "successful"): 1}
