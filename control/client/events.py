@@ -12,6 +12,8 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
+from knarr.concurrency.backoff import Backoff
+from knarr.concurrency.tasks import race
 from knarr.containers import leniencies
 from knarr.control.api import errors
 from knarr.control.api.cluster.events import new_event, reference_to
@@ -27,6 +29,10 @@ log = logging.getLogger(__name__)
 
 QUEUE_MAX = 2000
 CACHE_MAX = 4096
+ATTEMPTS = 12
+"""How often an event is sent while the API server is unavailable, as in Kubernetes."""
+RETRIES = Backoff(0.2, 2.0)
+TEMPORARY = (errors.Unavailable, errors.Timeout, errors.TooManyRequests)
 NORMAL = "Normal"
 WARNING = "Warning"
 MESSAGE_MAX = 11 << 10
@@ -106,27 +112,31 @@ class EventRecorder:
             while True:
                 await self._wake.wait()
                 self._wake.clear()
-                while self._queue:
-                    await self._send(self._queue.popleft())
+                await self._send_queue(ATTEMPTS)
         finally:
-            await self._drain()
+            if self._queue:
+                await race(self._send_queue(attempts=1), asyncio.sleep(1.0))
 
-    async def _drain(self) -> None:
-        try:
-            async with asyncio.timeout(1.0):
-                while self._queue:
-                    await self._send(self._queue.popleft())
-        except TimeoutError:
-            log.debug("events not sent", extra={"count": len(self._queue)})
+    async def _send_queue(self, attempts: int) -> None:
+        """Send the events in order. Each stays in the queue meanwhile, so that a cancellation does not lose it."""
+        failures = 0
+        while self._queue:
+            recorded = self._queue[0]
+            try:
+                await self._send(recorded)
+            except errors.ApiError as err:
+                failures += 1
+                if isinstance(err, TEMPORARY) and failures < attempts:
+                    await asyncio.sleep(RETRIES.delay_s(failures))
+                    continue
+                self._sent.pop(recorded.identity, None)
+                log.debug("event not recorded", extra={"reason": recorded.reason, "cause": err.message})
+            failures = 0
+            self._queue.popleft()
 
     async def _send(self, recorded: _QueuedEvent) -> None:
         known = self._sent.get(recorded.identity)
-        try:
-            event = await (self._increment(known, recorded) if known is not None else self._create(recorded))
-        except errors.ApiError as err:
-            self._sent.pop(recorded.identity, None)
-            log.debug("event not recorded", extra={"reason": recorded.reason, "cause": err.message})
-            return
+        event = await (self._increment(known, recorded) if known is not None else self._create(recorded))
         self._sent[recorded.identity] = _StoredEvent(event.metadata.namespace, event.metadata.name, event.count)
         self._sent.move_to_end(recorded.identity)
         while len(self._sent) > CACHE_MAX:
@@ -137,7 +147,10 @@ class EventRecorder:
         event = new_event(recorded.reference, *fields)
         if self._host:
             event.source.host = event.reportingInstance = self._host
-        return await self._client.create(event)
+        try:
+            return await self._client.create(event)
+        except errors.AlreadyExists:  # an earlier attempt has stored it, but its reply was lost
+            return event
 
     async def _increment(self, known: _StoredEvent, recorded: _QueuedEvent) -> core.Event:
         patch = {"count": known.times + 1, "lastTimestamp": times.format_seconds(int(recorded.at))}
