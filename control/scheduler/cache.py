@@ -21,7 +21,8 @@ from knarr.control.api.storage import claims
 from knarr.control.scheduler.pod_affinity import PodAffinity
 from knarr.control.scheduler.pod_index import NO_PROFILE, Labels, PodIndex, Profile, profile_of, tally
 from knarr.control.scheduler.storage import NO_STORAGE, Storage
-from knarr.control.scheduler.topology_spread import TopologySpread
+from knarr.control.scheduler.topology_spread import Domains, TopologySpread
+from knarr.control.scheduler.usage import NO_USAGE, Usage, cpu_and_memory, usage_of
 from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
@@ -92,7 +93,7 @@ def host_ports(pod: core.Pod) -> tuple[Port, ...]:
     return tuple(ports)
 
 
-@dataclass
+@dataclass(slots=True)
 class NodeInfo:
     """A node, its pods, and running totals of the resources that those pods use."""
 
@@ -118,10 +119,8 @@ class NodeInfo:
     """Cached filter results, keyed by a pod's placement constraints. The cache is cleared when the node changes."""
     is_avoided: bool = False
     """Whether the node has a PreferNoSchedule taint."""
-    free_scores: dict[tuple[int, int], int] = field(default_factory=dict)
-    """Cached NodeResourcesFit scores, keyed by a new pod's CPU and memory. Any change to the node clears them."""
-    balance_scores: dict[tuple[int, int], int] = field(default_factory=dict)
-    """Cached NodeResourcesBalancedAllocation scores, which are kept in the same way."""
+    usage: Usage = NO_USAGE
+    """A summary of the fields above for the resource scores. It is renewed on every change."""
 
     def set_node(self, node: core.Node) -> None:
         """Read the fields of a new or changed node."""
@@ -133,9 +132,8 @@ class NodeInfo:
         self.taints = tuple(node.spec.taints)
         self.images = {name: image.sizeBytes for image in node.status.images for name in image.names}
         self.is_avoided = any(taint.effect == "PreferNoSchedule" for taint in self.taints)
-        self.free_scores.clear()
-        self.balance_scores.clear()
         self.refusals.clear()
+        self._update_usage()
 
     def remember(self, shape: Hashable, refusal: object) -> None:
         """Cache a filter result for later pods with the same placement constraints (``shape``)."""
@@ -161,8 +159,6 @@ class NodeInfo:
             ports=dict(self.ports),
             changes=dict(self.changes),
             is_copy=True,
-            free_scores={},
-            balance_scores={},
         )
         for key in self.pods:
             if key in without:
@@ -172,8 +168,6 @@ class NodeInfo:
         return other
 
     def _count(self, pod: PodRecord, sign: int) -> None:
-        self.free_scores.clear()
-        self.balance_scores.clear()
         for name, value in pod.requests.items():
             self.requested[name] = self.requested.get(name, 0) + sign * value
         self.expected_cpu += sign * pod.expected[0]
@@ -182,6 +176,11 @@ class NodeInfo:
             tally(self.ports, port, sign)
         if self.is_copy:
             tally(self.changes, pod.profile, sign)
+        self._update_usage()
+
+    def _update_usage(self) -> None:
+        expected = (self.expected_cpu, self.expected_memory)
+        self.usage = usage_of(cpu_and_memory(self.allocatable), cpu_and_memory(self.requested), expected)
 
 
 class Cache:
@@ -194,6 +193,7 @@ class Cache:
         self.index = PodIndex()
         self.existing: dict[str, NodeInfo] = {}
         """The nodes that currently exist, by name."""
+        self.domains = Domains(self.existing)
         self._image_counts: dict[str, int] = {}
         """The number of nodes that have each image."""
         self._claim_users: dict[str, dict[str, int]] = {}
@@ -236,6 +236,8 @@ class Cache:
         info = self._info(node.metadata.name)
         if info.node is None:
             self._nodes = None
+        if info.node is None or info.labels != dict(node.metadata.labels) or info.taints != tuple(node.spec.taints):
+            self.domains.clear()
         self._count_images(info, -1)
         info.set_node(node)
         self._count_images(info, 1)
@@ -248,6 +250,7 @@ class Cache:
         self._count_images(info, -1)
         info.images = {}
         self.existing.pop(name, None)
+        self.domains.clear()
         self._nodes = None
         self._drop_if_empty(info)
 

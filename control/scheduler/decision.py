@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
+from itertools import chain
 from operator import mul
 
 from knarr.control.api.formats.selectors import NOTHING, Selector
@@ -53,7 +54,7 @@ class Decision:
 
     node: str | None
     refused: tuple[Verdict, ...]
-    feasible: tuple[str, ...]
+    feasible: Sequence[str]
     points: tuple[list[int], ...]
     evaluated: int = 0
     """The number of nodes that were checked, so that the next search can start where this search stopped."""
@@ -102,7 +103,7 @@ def with_cluster_state(
     if record.profile.has_terms or cache.index.with_terms or nominated:
         affinity = PodAffinity(record.profile, cache.index, cache.node_labels, namespace_labels)
     if pod.spec.topologySpreadConstraints or not spread_selector.nothing:
-        spread = TopologySpread(pod, cache.index, cache.existing, spread_selector)
+        spread = TopologySpread(pod, cache.index, cache.domains, spread_selector)
     return replace(record, affinity=affinity, spread=spread, image_shares=cache.image_shares(pod))
 
 
@@ -129,31 +130,33 @@ def decide(
     candidates: list[NodeInfo] = []
     shape = shape_of(pod)
     checks = uncached_filters(record)
-    evaluated = 0
-    for number in range(len(nodes)):
-        if len(candidates) >= feasible_max:
-            break
-        info = nodes[(first + number) % len(nodes)]
-        evaluated = number + 1
+    for info in chain(nodes[first:], nodes[:first]):
         if shape not in info.refusals:
             info.remember(shape, _run_filters(CACHEABLE_FILTERS, pod, record, info))
         if info.name in nominated_nodes:
             rejection = check_node(pod, record, info, nominated)
         else:
             rejection = info.refusals[shape] or _run_filters(checks, pod, record, info)
-        if rejection is None:
-            candidates.append(info)
-        else:
+        if rejection is not None:
             verdicts.append(rejection)
+            continue
+        candidates.append(info)
+        if len(candidates) >= feasible_max:
+            break
     points = tuple(score(pod, record, candidates) for score, _ in SCORES.values())
+    node = _best_node(candidates, points) if candidates else None
+    return Decision(node, tuple(verdicts), [info.name for info in candidates], points, len(verdicts) + len(candidates))
+
+
+def _best_node(candidates: Sequence[NodeInfo], points: Iterable[list[int]]) -> str:
     totals = [0] * len(candidates)
     for weight, scores in zip(WEIGHTS, points, strict=True):
-        if len(set(scores)) > 1:  # most scores are equal for all nodes, and so cannot change the ranking
+        if scores.count(scores[0]) < len(scores):  # most plugins give all nodes the same score, which changes nothing
             totals = [total + weight * score for total, score in zip(totals, scores, strict=True)]
-    top = max(totals, default=0)
+    top = max(totals)
     best = [info for info, total in zip(candidates, totals, strict=True) if total == top]
-    node = min(best, key=lambda info: (len(info.pods), _natural_sort_key(info.name))).name if best else None
-    return Decision(node, tuple(verdicts), tuple(info.name for info in candidates), points, evaluated)
+    fewest = min([len(info.pods) for info in best])
+    return min([info.name for info in best if len(info.pods) == fewest], key=_natural_sort_key)
 
 
 def check_node(pod: core.Pod, record: PodRecord, info: NodeInfo, nominated: Sequence[PodRecord] = ()) -> Verdict | None:
@@ -180,6 +183,6 @@ def _total(points: Iterable[int]) -> int:
 
 
 @lru_cache(8192)
-def _natural_sort_key(name: str) -> tuple[tuple[int, str], ...]:
+def _natural_sort_key(name: str) -> str:
     """Sort key that puts node-2 before node-10."""
-    return tuple((int(part), "") if part.isdigit() else (0, part) for part in re.split(r"(\d+)", name))
+    return re.sub(r"\d+", lambda digits: digits[0].zfill(20), name)

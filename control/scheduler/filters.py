@@ -166,7 +166,8 @@ def shape_of(pod: core.Pod) -> Hashable:
     spec = pod.spec
     tolerations = b"".join(toleration.SerializeToString() for toleration in spec.tolerations)
     affinity = spec.affinity.SerializeToString() if spec.HasField("affinity") else b""
-    return spec.nodeName, frozenset(spec.nodeSelector.items()), tolerations, affinity
+    # The key is looked up for every node, and a string computes its hash only once.
+    return repr((spec.nodeName, sorted(spec.nodeSelector.items()), tolerations, affinity))
 
 
 def uncached_filters(record: PodRecord) -> list[Filter]:

@@ -5,11 +5,14 @@ The formulas round as those of kube-scheduler 1.36 do, because a single point of
 This module is pure (it does no I/O).
 """
 
+import math
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 
 from knarr.control.scheduler.affinity import preferred_weight
-from knarr.control.scheduler.cache import SHAPES_MAX, NodeInfo, PodRecord
+from knarr.control.scheduler.cache import NodeInfo, PodRecord
 from knarr.control.scheduler.taints import untolerated
+from knarr.control.scheduler.usage import Pair, Usage, cpu_and_memory
 from knarr.protos.k8s import core_v1_pb2 as core
 
 MAX = 100
@@ -23,51 +26,20 @@ Score = Callable[[core.Pod, PodRecord, Sequence[NodeInfo]], list[int]]
 
 def node_resources_fit(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
     """Prefer nodes with more free CPU and memory, like kube-scheduler's LeastAllocated strategy."""
-    added = record.expected
-    return [info.free_scores.get(added) or _free_score(info, added) for info in nodes]
-
-
-def _free_score(info: NodeInfo, added: tuple[int, int]) -> int:
-    cpu = info.allocatable.get("cpu", 0)
-    memory = info.allocatable.get("memory", 0)
-    free_cpu = cpu - info.expected_cpu - added[0]
-    free_memory = memory - info.expected_memory - added[1]
-    score = (MAX * free_cpu // cpu if free_cpu > 0 else 0) + (MAX * free_memory // memory if free_memory > 0 else 0)
-    return _remember(info.free_scores, added, score // 2 if cpu and memory else score)
+    return _by_usage(Usage.free_score, record.expected, nodes)
 
 
 def balanced_allocation(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
     """Prefer nodes on which the pod brings the utilization of CPU and memory closer together."""
-    added = (record.requests.get("cpu", 0), record.requests.get("memory", 0))
-    if not any(added):
-        return [0] * len(nodes)
-    return [info.balance_scores.get(added) or _balance_score(info, added) for info in nodes]
+    requests = cpu_and_memory(record.requests)
+    return _by_usage(Usage.balance_score, requests, nodes) if any(requests) else [0] * len(nodes)
 
 
-def _balance_score(info: NodeInfo, added: tuple[int, int]) -> int:
-    """Return 75 if the pod leaves the balance as it is, and from 50 to 100 if it changes the balance."""
-    cpu = info.allocatable.get("cpu", 0)
-    memory = info.allocatable.get("memory", 0)
-    gain = 0
-    if cpu and memory:
-        used_cpu = info.requested.get("cpu", 0)
-        used_memory = info.requested.get("memory", 0)
-        before = _balance(used_cpu / cpu, used_memory / memory)
-        gain = _balance((used_cpu + added[0]) / cpu, (used_memory + added[1]) / memory) - before
-    return _remember(info.balance_scores, added, 75 + gain // 2)
-
-
-def _balance(cpu_share: float, memory_share: float) -> int:
-    if cpu_share > 1 or memory_share > 1:
-        return _balance(min(cpu_share, 1), min(memory_share, 1))
-    return int((1 - abs(cpu_share - memory_share) / 2) * MAX)
-
-
-def _remember(scores: dict[tuple[int, int], int], added: tuple[int, int], score: int) -> int:
-    if len(scores) >= SHAPES_MAX:
-        scores.clear()
-    scores[added] = score
-    return score
+def _by_usage(score: Callable[[Usage, int, int], int], requests: Pair, nodes: Sequence[NodeInfo]) -> list[int]:
+    cpu, memory = requests
+    usages = [info.usage for info in nodes]
+    scores = {usage: score(usage, cpu, memory) for usage in set(usages)}
+    return [scores[usage] for usage in usages]
 
 
 def pod_topology_spread(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
@@ -75,10 +47,11 @@ def pod_topology_spread(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeIn
     if record.spread is None or not record.spread.soft:
         return [0] * len(nodes)
     penalties = record.spread.penalties(nodes)
-    least = min(penalties.values(), default=0)
-    most = max(penalties.values(), default=0)
-    scores = {penalty: MAX * (most + least - penalty) // most if most else MAX for penalty in set(penalties.values())}
-    return [scores[penalties[info.name]] if info.name in penalties else 0 for info in nodes]
+    distinct = {penalty: round(penalty) for penalty in set(penalties) if penalty != math.inf}
+    least = min(distinct.values(), default=0)
+    most = max(distinct.values(), default=0)
+    scores = {exact: MAX * (most + least - rounded) // most if most else MAX for exact, rounded in distinct.items()}
+    return [scores.get(penalty, 0) for penalty in penalties]
 
 
 def node_affinity(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
@@ -100,7 +73,7 @@ def inter_pod_affinity(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInf
 
 def taint_toleration(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
     """Prefer nodes with fewer untolerated PreferNoSchedule taints."""
-    if not any(info.is_avoided for info in nodes):
+    if not any(map(attrgetter("is_avoided"), nodes)):
         return [MAX] * len(nodes)
     counts = [len(untolerated(info.taints, pod.spec.tolerations, ("PreferNoSchedule",))) for info in nodes]
     return [MAX - score for score in _relative(counts)]

@@ -9,7 +9,9 @@ This module is pure (it does no I/O).
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from itertools import repeat
+from operator import add
 from typing import Any, NamedTuple, Protocol
 
 from knarr.control.api import meta
@@ -27,6 +29,8 @@ SPREAD_CONTROLLERS = {
     ("apps/v1", "StatefulSet"): "statefulsets",
 }
 """The controllers whose pods are spread by default, with their resource names."""
+GROUPINGS_MAX = 64
+"""The maximum number of cached results in ``Domains``."""
 TOO_SKEWED = "node(s) didn't match pod topology spread constraints"
 
 
@@ -92,21 +96,56 @@ def _selector_of(spec: core.TopologySpreadConstraint, pod: core.Pod) -> Selector
     return Selector(selector.requirements + same_values.requirements, selector.nothing)
 
 
+class Domains:
+    """Groups the nodes into topology domains, and caches the results."""
+
+    def __init__(self, nodes: Mapping[str, Node]) -> None:
+        self._nodes = nodes
+        self._groupings: dict[Hashable, dict[str, list[str]]] = {}
+
+    def clear(self) -> None:
+        """Discard the cached results. Call this when a node comes or goes, or its labels or taints change."""
+        self._groupings.clear()
+
+    def of(self, constraint: Constraint, pod: core.Pod) -> Mapping[str, Sequence[str]]:
+        """Return the names of the nodes that take part in a pod's constraint, by their value of the topology key."""
+        spec = pod.spec
+        tolerations = [item.SerializeToString() for item in spec.tolerations] if constraint.honors_taints else []
+        node_affinity = spec.affinity.nodeAffinity.SerializeToString()
+        inputs = (constraint._replace(selector=NOTHING), node_affinity, *spec.nodeSelector.items(), *tolerations)
+        if inputs not in self._groupings:
+            if len(self._groupings) >= GROUPINGS_MAX:
+                self.clear()
+            domains = self._groupings[inputs] = {}
+            for node in self._nodes.values():
+                if _takes_part(node, constraint, pod):
+                    domains.setdefault(node.labels[constraint.key], []).append(node.name)
+        return self._groupings[inputs]
+
+
+def _takes_part(node: Node, constraint: Constraint, pod: core.Pod) -> bool:
+    if constraint.key not in node.labels or not node.labels.keys() >= constraint.required_keys:
+        return False
+    if constraint.honors_taints and untolerated(node.taints, pod.spec.tolerations, ("NoSchedule", "NoExecute")):
+        return False
+    return not constraint.honors_affinity or required_fits(pod, node.labels, node.name)
+
+
 class TopologySpread:
     """The spread constraints of one new pod. ``default`` is the result of ``default_selector``."""
 
-    def __init__(self, pod: core.Pod, index: PodIndex, nodes: Mapping[str, Node], default: Selector) -> None:
+    def __init__(self, pod: core.Pod, index: PodIndex, domains: Domains, default: Selector) -> None:
         self._pod = pod
         self._namespace = pod.metadata.namespace
-        self._node_selector = dict(pod.spec.nodeSelector)
-        self._has_node_affinity = pod.spec.affinity.HasField("nodeAffinity")
         self._index = index
-        self._nodes = nodes
-        self.hard = _parse_constraints(pod, "DoNotSchedule")
-        self.soft = _parse_constraints(pod, "ScheduleAnyway")
-        if not pod.spec.topologySpreadConstraints:
+        self._domains = domains
+        if pod.spec.topologySpreadConstraints:
+            self.hard = _parse_constraints(pod, "DoNotSchedule")
+            self.soft = _parse_constraints(pod, "ScheduleAnyway")
+        else:
+            self.hard = []
             self.soft = [Constraint(key, max_skew, default) for key, max_skew in DEFAULT_MAX_SKEWS.items()]
-        self._counts = [self._count_by_domain(constraint, nodes) for constraint in self.hard]
+        self._counts = [self._count_by_domain(constraint) for constraint in self.hard]
         self._limits = list(map(self._limit, self.hard, self._counts))
 
     def refusal(self, node: Node, changes: Changes) -> str:
@@ -116,76 +155,65 @@ class TopologySpread:
             if domain is None:
                 return f"{TOO_SKEWED} (missing required label)"
             count = counts.get(domain, 0)
-            if changes:
-                count += sum(change for other, change in changes.items() if self._is_counted(constraint, other))
+            for other, change in changes.items():
+                if self._is_counted(constraint, other) and constraint.selector.matches(dict(other.labels)):
+                    count += change
             if count > (self._limit(constraint, counts | {domain: count}) if changes else limit):
                 return TOO_SKEWED
         return ""
 
-    def penalties(self, feasible: Sequence[Node]) -> dict[str, int]:
+    def penalties(self, feasible: Sequence[Node]) -> list[float]:
         """Return how crowded the domains of each node are, for the ScheduleAnyway constraints.
 
-        Nodes that lack a required label are omitted.
+        The penalty is infinite for a node that lacks a required label.
         """
         required_keys = self.soft[0].required_keys
         nodes = [node for node in feasible if node.labels.keys() >= required_keys] if required_keys else feasible
-        penalties = {node.name: 0.0 for node in nodes}
+        totals = [0.0] * len(nodes)
         for constraint in self.soft:
-            key = constraint.key
-            if key == HOSTNAME:
-                domains = {node.name: node.name for node in nodes if key in node.labels}
-                counts = self._count_by_node(constraint)
-                domain_count = len(nodes)
-            else:
-                domains = {node.name: node.labels[key] for node in nodes if key in node.labels}
-                counts = self._count_by_domain(constraint) if domains else {}
-                # The nodes without the label count as one more domain.
-                domain_count = len(set(domains.values())) + (len(domains) < len(nodes))
-            # A pod weighs more if there are many domains. The offset makes differences matter less if maxSkew is large.
-            weight = math.log(domain_count + 2)
-            offset = constraint.max_skew - 1
-            for name, domain in domains.items():
-                penalties[name] += counts.get(domain, 0) * weight + offset
-        return {name: round(penalty) for name, penalty in penalties.items()}
+            totals = list(map(add, totals, self._penalties_of(constraint, nodes)))
+        if len(nodes) == len(feasible):
+            return totals
+        by_name = {node.name: total for node, total in zip(nodes, totals, strict=True)}
+        return [by_name.get(node.name, math.inf) for node in feasible]
+
+    def _penalties_of(self, constraint: Constraint, nodes: Sequence[Node]) -> list[float]:
+        # A pod weighs more if there are many domains. The offset makes differences matter less if maxSkew is large.
+        key = constraint.key
+        offset = constraint.max_skew - 1.0
+        if key == HOSTNAME:
+            counts = self._count_by_node(constraint)
+            weight = math.log(len(nodes) + 2)
+            return [counts.get(node.name, 0.0) * weight + offset if key in node.labels else 0.0 for node in nodes]
+        values = [node.labels.get(key) for node in nodes]
+        domains = set(values)  # the nodes without the label count as one more domain
+        if domains == {None}:
+            return [0.0] * len(nodes)
+        counts = self._count_by_domain(constraint)
+        weight = math.log(len(domains) + 2)
+        penalties = {domain: 0.0 if domain is None else counts.get(domain, 0) * weight + offset for domain in domains}
+        return [penalties[value] for value in values]
 
     def _limit(self, constraint: Constraint, counts: Mapping[str, int]) -> int:
         """Return the most matching pods that a domain may have before the new pod joins them."""
         least = min(counts.values(), default=0) if len(counts) >= constraint.min_domains else 0
         return least + constraint.max_skew - constraint.selector.matches(self._pod.metadata.labels)
 
-    def _count_by_domain(self, constraint: Constraint, names: Iterable[str] = ()) -> dict[str, int]:
-        """Count the matching pods in the domains of these nodes, or by default of all nodes that have such pods."""
+    def _count_by_domain(self, constraint: Constraint) -> dict[str, int]:
         by_node = self._count_by_node(constraint)
-        counts: dict[str, int] = {}
-        for name in names or by_node:
-            node = self._nodes.get(name)
-            if node is not None and constraint.key in node.labels and self._is_eligible(constraint, node):
-                domain = node.labels[constraint.key]
-                counts[domain] = counts.get(domain, 0) + by_node.get(name, 0)
-        return counts
+        domains = self._domains.of(constraint, self._pod)
+        return {value: sum(map(by_node.get, names, repeat(0))) for value, names in domains.items()}
 
     def _count_by_node(self, constraint: Constraint) -> Mapping[str, int]:
+        profiles = (other for other in self._index.matching(constraint.selector) if self._is_counted(constraint, other))
+        parts = [self._index.nodes[other] for other in profiles]
+        if len(parts) == 1:
+            return parts[0]
         counts: Counter[str] = Counter()
-        for other in self._index.matching(constraint.selector):
-            if self._is_counted(constraint, other):
-                counts.update(self._index.nodes[other])
+        for part in parts:
+            counts.update(part)
         return counts
 
     def _is_counted(self, constraint: Constraint, other: Profile) -> bool:
-        # As in Kubernetes, an empty selector counts no pods.
-        if other.namespace != self._namespace or other.is_terminating or constraint.selector.everything:
-            return False
-        return constraint.selector.matches(dict(other.labels))
-
-    def _is_eligible(self, constraint: Constraint, node: Node) -> bool:
-        """Whether a node and its pods take part in a constraint."""
-        if not node.labels.keys() >= constraint.required_keys:
-            return False
-        pod = self._pod
-        if constraint.honors_taints and untolerated(node.taints, pod.spec.tolerations, ("NoSchedule", "NoExecute")):
-            return False
-        if not constraint.honors_affinity:
-            return True
-        if self._has_node_affinity:
-            return required_fits(pod, node.labels, node.name)
-        return node.labels.items() >= self._node_selector.items()
+        """Whether a pod counts if its labels match. As in Kubernetes, an empty selector counts no pods."""
+        return other.namespace == self._namespace and not other.is_terminating and not constraint.selector.everything

@@ -7,8 +7,10 @@ from typing import Any
 import pytest
 
 from knarr.control.api.codec import from_json
+from knarr.control.api.formats.selectors import NOTHING
 from knarr.control.scheduler.cache import Cache, NodeInfo, PodRecord, record_of
 from knarr.control.scheduler.decision import with_cluster_state
+from knarr.control.scheduler.topology_spread import Constraint
 from knarr.protos.k8s import core_v1_pb2 as core
 
 HOST = "kubernetes.io/hostname"
@@ -141,7 +143,7 @@ def test_schedule_anyway_spread_only_affects_the_score() -> None:
     neighbors = constraints_for(web, (web, A1), (web, A2), (web, B1))
     assert fitting(neighbors) == ["a1", "a2", "b1"]
     nodes = [NodeInfo(labels[HOST], labels=labels) for labels in NODES]
-    assert neighbors.spread.penalties(nodes) == {"a1": 3, "a2": 3, "b1": 1}
+    assert [round(penalty) for penalty in neighbors.spread.penalties(nodes)] == [3, 3, 1]
 
 
 @pytest.mark.parametrize(
@@ -176,7 +178,7 @@ def test_spread_counts_only_eligible_nodes(
     web.spec.nodeSelector.update(selector)
     web.spec.tolerations.add(key="tolerated", operator="Exists")
     neighbors = with_cluster_state(web, record_of(web), cache, lambda name: {})
-    domains = sorted(neighbors.spread._counts[0])
+    domains = sorted(cache.domains.of(neighbors.spread.hard[0], web))
     assert "".join(zone for zone in domains if not refusal(neighbors, {ZONE: zone})) == expected
 
 
@@ -187,3 +189,13 @@ def test_pods_without_constraints_do_not_depend_on_others() -> None:
 def test_a_match_on_a_node_without_the_topology_key_does_not_hold_back_a_self_affine_pod() -> None:
     web = pod("web", podAffinity=required(term("web", ZONE)))
     assert fitting(constraints_for(web, (web, {HOST: "c1"}))) == ["a1", "a2", "b1"]
+
+
+def test_cached_domains_follow_the_nodes(node: Any) -> None:
+    cache = Cache()
+    arguments = Constraint(ZONE, 1, NOTHING, honors_taints=True), pod("web")
+    for labels, taints, zones in ((A1, (), "a"), (B1, (), "b"), (B1, ("x:NoSchedule",), ""), (B1, (), "b")):
+        cache.set_node(node("n", labels=labels, taints=taints))
+        assert "".join(cache.domains.of(*arguments)) == zones
+    cache.remove_node("n")
+    assert not cache.domains.of(*arguments)
