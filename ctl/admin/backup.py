@@ -107,7 +107,7 @@ def _write_automatic(context: Context, settings: Settings) -> None:
         raise NotWritable(layout.state_dir, err) from err
     file = layout.backups / time.strftime("auto-%Y%m%d-%H%M%SZ.tar", time.gmtime())
     _write(context, settings, file, file)
-    for old in sorted(layout.backups.glob("auto-*.tar"))[:-BACKUPS_MAX]:
+    for old in sorted(layout.backups.glob("auto-????????-??????Z.tar"))[:-BACKUPS_MAX]:
         old.unlink(missing_ok=True)
 
 

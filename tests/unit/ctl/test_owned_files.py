@@ -1,16 +1,23 @@
 """Cleanup removes only what knarr created, and knarr refuses a directory whose files it would overwrite."""
 
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
 import pytest
 
+from knarr.ctl.admin import backup, down
 from knarr.ctl.admin.down import purge_state
 from knarr.ctl.lab.lab import Lab
-from knarr.ctl.local.state import owned_files, reservations
+from knarr.ctl.local.host import cleanup
+from knarr.ctl.local.state import owned_files, reservations, staging
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import write_settings
 
+SETTINGS_FILE = Layout(Path("/state")).settings.name
 USER_FILES = ["photos/1.jpg", ".profile", "notes.new", "certs.d/example.test/ca.crt", "store.txt"]
 
 
@@ -105,3 +112,70 @@ def test_only_an_empty_lock_file_shows_that_knarr_has_used_a_directory(layout):
         owned_files.check_unused(layout)
     layout.lock.touch()
     owned_files.check_unused(layout)
+
+
+@pytest.mark.parametrize(("names", "left"), [(["lock"], []), (["lock", "notes"], ["lock", "notes"])])
+def test_the_lock_of_an_unfinished_lab_is_removed_only_if_nothing_else_is_there(tmp_path, names, left):
+    write(tmp_path, *names)
+    Lab(tmp_path).remove()
+    assert files_in(tmp_path) == left
+
+
+def test_a_lab_is_stopped_but_not_deleted_while_something_is_mounted_in_it(tmp_path, monkeypatch):
+    write(tmp_path, "a/disk/rows")
+    (tmp_path / "lab.json").write_text('{"network": "198.18.0.0/24"}')
+    killed = []
+    monkeypatch.setattr("knarr.ctl.lab.lab.kill_orphaned_machine", killed.append)
+    monkeypatch.setattr(cleanup, "mounts_below", lambda _: [tmp_path / "a/disk"])
+    with pytest.raises(LocalClusterError, match="a/disk"):
+        Lab(tmp_path).remove()
+    assert tmp_path / "a" in killed and "a/disk/rows" in files_in(tmp_path)
+
+
+@pytest.mark.parametrize("was_up", [False, True])
+def test_an_interrupted_purge_of_a_cluster_leaves_a_marker(layout, monkeypatch, was_up):
+    layout.state_dir.mkdir()
+    if was_up:
+        use(layout)
+    monkeypatch.setattr(down, "remove_tree", MagicMock(side_effect=InterruptedError))
+    with pytest.raises(InterruptedError):
+        purge_state(layout)
+    assert layout.purging.exists() is was_up
+
+
+def test_only_the_oldest_automatic_backups_are_deleted(layout, monkeypatch, capsys):
+    automatic = [f"auto-{2000 + number}0101-000000Z.tar" for number in range(backup.BACKUPS_MAX)]
+    manual = ["auto-1-before-upgrade.tar", "auto-keep.tar", "mine.tar"]
+    write(layout.backups, *automatic, *manual)
+    monkeypatch.setattr(backup, "_write_archive", lambda context, settings, file, scratch: file.touch())
+    backup._write_automatic(SimpleNamespace(layout=layout), None)
+    assert {*automatic, *manual} - set(files_in(layout.backups)) == {automatic[0]}
+    assert "--full" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("staged", "present", "stays"),
+    [
+        ([SETTINGS_FILE], [], False),
+        ([SETTINGS_FILE, "rows"], [], True),  # the restore had not moved it yet
+        ([SETTINGS_FILE], [SETTINGS_FILE], True),
+        ([], [], True),
+    ],
+)
+def test_a_rollback_removes_only_what_an_incomplete_restore_has_moved(layout, staged, present, stays):
+    stage = layout.state_dir / staging.STAGE
+    write(stage, staging.JOURNAL, *staged)
+    (stage / staging.JOURNAL).write_text("rows\n")
+    write(layout.state_dir, "rows", *present)
+    staging.roll_back(layout)
+    assert (layout.state_dir / "rows").exists() is stays
+
+
+@pytest.mark.parametrize(("source", "expected"), [("tmpfs", ["/cgroup"]), (cleanup.NO_CGROUPS, [])])
+def test_pod_cgroups_are_looked_for_only_in_visible_hierarchies(monkeypatch, source, expected):
+    table = [
+        SimpleNamespace(source="none", target="/cgroup", filesystem="cgroup2"),
+        SimpleNamespace(source=source, target="/other", filesystem="tmpfs"),
+    ]
+    monkeypatch.setattr(cleanup.procfs, "mounts", lambda: table)
+    assert [*map(str, cleanup._hierarchies())] == expected
