@@ -1,7 +1,10 @@
 """The ConfigMap in which ``ctl up`` publishes the local registry, against a real API server."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 import yaml
+from support.memory_client import MemoryClient
 
 from knarr.control.api.errors import NotFound
 from knarr.control.client import Client
@@ -25,3 +28,13 @@ async def test_the_config_map_follows_the_settings_unless_it_is_the_users_own(cl
         await hosting_after(pushes="nobody")
     await client.create(ConfigMap(metadata={"name": NAME, "namespace": NAMESPACE}, data={KEY: "host: mine:1"}))
     assert await hosting_after() == await hosting_after(pushes="nobody") == {"host": "mine:1"}
+
+
+async def test_nothing_is_written_if_there_is_nothing_new_to_advertise() -> None:
+    server = MemoryClient()
+    server.update = AsyncMock()
+    await publish(server, Settings("node", "192.0.2.1", pushes="nobody"))
+    assert not server.objects
+    for _ in range(2):
+        await publish(server, Settings("node", "192.0.2.1"))
+    server.update.assert_not_called()

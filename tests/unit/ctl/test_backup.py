@@ -11,11 +11,13 @@ import tarfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from knarr.control.api.codec import from_envelope, from_json, to_envelope
 from knarr.control.kubelet.storage.provisioner import volume_for
+from knarr.ctl.admin import backup as backup_command
 from knarr.ctl.local.backup import archive as backup
 from knarr.ctl.local.backup.archive import FORMAT, settings_of, unpack
 from knarr.ctl.local.backup.restore import populate
@@ -253,3 +255,15 @@ def test_a_snapshot_is_not_restored_over_a_store(backup_file: Path, tmp_path: Pa
     with pytest.raises(StorageError, match="is not empty"):
         snapshot.restore(tmp_path / "store", member)
     assert {path: path.read_bytes() for path in before} == before
+
+
+@pytest.mark.parametrize(
+    ("etcd", "is_stopped", "expected"),
+    [("", False, "save_to"), ("", True, "_copy_store"), ("http://etcd", True, "_save_objects")],
+)
+def test_the_stores_files_are_copied_only_while_it_is_stopped(tmp_path, monkeypatch, etcd, is_stopped, expected):
+    steps = {"save_to": AsyncMock(), "_copy_store": MagicMock(), "_save_objects": MagicMock(), "pack": MagicMock()}
+    for name, step in steps.items():
+        monkeypatch.setattr(backup_command, name, step)
+    backup_command._write_archive(MagicMock(), MagicMock(store=etcd), tmp_path / "a.tar", tmp_path, is_stopped)
+    assert [name for name, step in steps.items() if step.called] == [expected, "pack"]

@@ -239,3 +239,21 @@ def test_the_user_has_their_own_id_again() -> None:
     assert id_map("0 1000 1\n", 1000) == "1000 0 1\n"
     assert id_map("0 70000 1\n1 100000 65536\n", 70000) == "70000 0 1\n1 1 65536\n"
     assert id_map("0 9 1\n1 100000 20\n", 9) == "0 9 1\n1 1 8\n9 0 1\n10 10 11\n"
+
+
+def test_only_tcp_has_debugger_ports_and_a_requested_port_excludes_the_others() -> None:
+    assert rules.gets_traffic(Port(UDP, "127.0.0.1", min(rules.DEBUGGER_PORTS)), [], [])
+    assert not rules.gets_traffic(Port(TCP, "127.0.0.1", 8000), [], [(TCP, 80)])
+    assert not rules.gets_traffic(Port(TCP, "127.0.0.1", rules.FIRST_EPHEMERAL), [], [])
+
+
+def test_a_daemon_pod_without_a_node_has_no_identity() -> None:
+    assert identity_of(apps.DaemonSet(), core.Pod()) is None
+
+
+def test_the_kubeconfig_works_with_ipv6_and_without_a_namespace() -> None:
+    config = cluster_access.build_kubeconfig(
+        CLUSTER._replace(namespace=""), {"KUBERNETES_SERVICE_HOST": "fd00::1"}, True
+    )
+    assert config["clusters"][0]["cluster"]["server"] == "https://[fd00::1]:443"
+    assert config["contexts"][0]["context"]["namespace"] == "default"

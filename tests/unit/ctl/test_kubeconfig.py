@@ -21,7 +21,7 @@ from knarr.control.client.kubeconfig import entries, extension
 from knarr.ctl.client import cluster_kubeconfig
 from knarr.ctl.client.config import NoCluster, render_config
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.kubeconfig import change, parse, render
+from knarr.ctl.client.kubeconfig import change, parse, put, render
 from knarr.ctl.lib import sudo
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.local.host.http_api import decide
@@ -458,3 +458,11 @@ def test_a_config_in_yaml_flow_style_is_read(tmp_path: Path) -> None:
         timeout=60,
     )
     assert "127.0.0.1:1" in result.stderr and "Traceback" not in result.stderr
+
+
+def test_a_removal_leaves_incomplete_entries_and_missing_sections_alone():
+    config = {"users": [{"name": "empty"}]}
+    cluster_kubeconfig.remove(config, "/state")
+    put(config, "clusters", "a", {"server": "b"})
+    put(config, "clusters", "a", None)
+    assert config == {"users": [{"name": "empty"}], "clusters": []}

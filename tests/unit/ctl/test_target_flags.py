@@ -223,3 +223,54 @@ def test_a_variable_may_select_a_node_of_the_flags_cluster(run, monkeypatch, tmp
     monkeypatch.setenv("CONTAINER_RUNTIME_ENDPOINT", endpoint)
     context, _ = run("--state-dir a image prune")
     assert context.runtime_endpoint == endpoint
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("--kubeconfig a/config kind delete cluster", "has its own --kubeconfig"),
+        ("--cluster b kind delete cluster", "with its own flags"),
+        ("--as viewer down", "with --cluster or --state-dir"),
+        (
+            "--cluster a container rm web --runtime-endpoint unix:///b",
+            "--cluster has no effect with --runtime-endpoint",
+        ),
+        ("down --kubeconfig {}/a/config --context b", "does not support"),
+        ("--state-dir {}/a delete pod web --kubeconfig {}/a/config --context b", "select different clusters"),
+    ],
+)
+def test_a_refusal_says_what_to_change(run, tmp_path, line, message):
+    with pytest.raises(UsageError, match=message):
+        run(line.replace("{}", str(tmp_path)))
+
+
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        ("--kubeconfig b/config kind get clusters", "--kubeconfig has no effect on 'ctl kind get clusters'"),
+        (
+            "--kubeconfig b/config kind create cluster",
+            "--kubeconfig has no effect on 'ctl kind create cluster' here: write the flag in full, after the command",
+        ),
+        ("--cluster a --kubeconfig b/config up", "--kubeconfig has no effect on 'ctl up'"),
+        ("down -n ''", ""),
+        ("undo", ""),
+        ("undo pod/web -n other", ""),
+        ("delete --raw /api/v1/namespaces/other -n other", ""),
+        ("--cluster a delete pod web --context other", ""),
+        ("--cluster a config use-context b --kubeconfig b/config", ""),
+        ("--cluster a delete pod web --kubeconfig b/../a/config", ""),
+        ("--state-dir unused delete pod web --kubeconfig b/config", ""),
+    ],
+)
+def test_flags_that_cannot_select_the_wrong_data_cause_at_most_a_warning(run, capsys, line, warning):
+    run(line)
+    assert capsys.readouterr().err.removeprefix("Warning: ").strip() == warning
+
+
+@pytest.mark.parametrize("ca", ["own", "none", "no TLS"])
+def test_a_config_without_a_ca_does_not_select_the_local_cluster(run, tmp_path, ca):
+    layout = Layout(tmp_path / "a")
+    tls = {"own": layout.admin_tls(), "none": SimpleNamespace(ca=None), "no TLS": None}[ca]
+    context = SimpleNamespace(layout=layout, config="copy", target=lambda: SimpleNamespace(tls=tls, login=None))
+    assert target_flags._selects_local_cluster(context) is (ca == "own")

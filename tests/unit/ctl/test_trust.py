@@ -13,14 +13,15 @@ from types import SimpleNamespace
 import pytest
 from support.local_ca import create_legacy_ca
 
+from knarr.ctl.admin import trust as trust_command
 from knarr.ctl.admin.trust import _add, _select_ca, add_everywhere, remove_everywhere
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.local_https import ca_directory, link_local_ca
-from knarr.ctl.local.trust import stores
+from knarr.ctl.local.trust import browsers, stores
 from knarr.ctl.local.trust.browsers import find_databases
 from knarr.ctl.local.trust.record import BROWSER, SYSTEM, Entry, fingerprint_of, is_trusted, read_record, record_path
-from knarr.ctl.local.trust.replacement import describe_outdated, may_activate
+from knarr.ctl.local.trust.replacement import describe_outdated, may_activate, superseded_entries
 from knarr.network.local_ca import ensure_ca
 
 LAYOUTS = dict(stores.SYSTEM_LAYOUTS)
@@ -368,3 +369,44 @@ def test_a_browser_trusts_the_ca_only_for_servers_and_loses_no_other_entry(machi
     store.remove(fingerprint)
     changes = (machine.root / "changes").read_text().splitlines()
     assert changes == [f"-A -n {stores.name_of(fingerprint)} -t C,, -a", "-D -n ca"]
+
+
+@pytest.mark.parametrize("is_recorded", [False, True])
+def test_the_previous_ca_is_removed_from_java_exactly_once(machine, monkeypatch, is_recorded):
+    ca = SimpleNamespace(pem=machine.pem, previous_pem=machine.other_pem, is_legacy=False)
+    old, new = (Entry(SYSTEM, stores.DEBIAN_ANCHORS, fingerprint_of(pem)) for pem in (ca.previous_pem, ca.pem))
+    record = [new, Entry(BROWSER, "profile", old.fingerprint), *([old] if is_recorded else [])]
+    monkeypatch.setattr(trust_command, "read_ca", lambda _: ca)
+    monkeypatch.setattr(trust_command, "read_record", record.copy)
+    monkeypatch.setattr(stores, "is_left_in_java", lambda _: True)
+    assert trust_command._removable_entries(machine.ca, [SYSTEM]) == [new, old]
+    assert superseded_entries(ca, [new, old]) == [old]
+    ca.previous_pem = ""
+    assert trust_command._removable_entries(machine.ca, [SYSTEM, BROWSER]) == record
+
+
+@pytest.mark.parametrize(("dry_run", "verb"), [(True, "Would remove"), (False, "Removing")])
+def test_an_undo_says_whether_it_removes_the_certificate(machine, capsys, dry_run, verb):
+    machine.anchors()
+    machine.trust(SYSTEM)
+    machine.undo(SYSTEM, dry_run)
+    assert verb in capsys.readouterr().out and bool(trusted_by_system()) is dry_run
+
+
+@pytest.mark.parametrize(("uid", "expected"), [(0, ".config"), (1000, "custom")])
+def test_under_sudo_the_environment_does_not_select_firefox_profiles(tmp_path, monkeypatch, uid, expected):
+    for name in (".config", "custom"):
+        profile = add_profile(tmp_path / name / "mozilla/firefox/a")
+        with suppress(OSError):
+            os.chown(profile, os.getuid() or 1000, -1)
+    monkeypatch.setenv("SUDO_UID", str(os.getuid() or 1000))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "custom"))
+    monkeypatch.setattr(os, "geteuid", lambda: uid)
+    assert browsers._find_firefox(tmp_path).directories == [tmp_path / expected / "mozilla/firefox/a"]
+
+
+def test_nothing_is_found_or_reported_for_browsers_that_were_never_used(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    (tmp_path / browsers.SANDBOXED_CHROMIUM[0].replace("*", "a")).mkdir(parents=True)
+    assert browsers._find_chromium(tmp_path) == []
+    assert browsers._find_firefox(tmp_path) == browsers.Databases([], [])

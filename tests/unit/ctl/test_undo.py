@@ -6,7 +6,7 @@ from support.memory_client import MemoryClient
 from knarr.control.api.kinds import by_name
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.verbs.insight.undo import _execute, plan_undo
-from knarr.protos.k8s.core_v1_pb2 import ConfigMap
+from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim
 from knarr.protos.knarr.insight_pb2 import HistoryResponse, ObjectRef, Version
 
 CONTROLLER = "system:kube-controller-manager"
@@ -105,3 +105,41 @@ async def test_a_deleted_object_is_created_only_to_undo_its_deletion(command, ex
     client = MemoryClient()
     await _execute(client, REF, plan_for([write("create", a="1"), write("delete")], command))
     assert [obj.data for obj in client.all(ConfigMap)] == expected
+
+
+def test_a_change_is_reverted_although_the_creation_is_no_longer_in_the_history():
+    assert undo(write("update", a="1"), write("update", a="2")) == ("reverted", {"a": "1"})
+
+
+def test_a_controllers_later_write_does_not_prevent_a_deletion():
+    assert undo(write("create"), write("update", CONTROLLER, a="1")) == ("deleted", None)
+
+
+def test_a_collected_object_is_recreated_unless_a_controller_owns_it():
+    def collected(**owner):
+        return write("create", metadata={"ownerReferences": [owner]}, a="1"), write("delete", CONTROLLER)
+
+    assert undo(*collected(controller=False)) == ("created", {"a": "1"})
+    with pytest.raises(CtlError, match="configmap/web belonged to"):
+        undo(*collected(controller=True))
+
+
+def undo_claim(*writes):
+    """Revert all writes but the first. Each write is a verb and a UID."""
+    past = []
+    for index, (verb, uid) in enumerate(writes):
+        claim = PersistentVolumeClaim(metadata={"uid": uid, "labels": {"a": str(index)}}, spec={"volumeName": "mine"})
+        past.append(Version(verb=verb, resource_version=str(index), content={"value": claim.SerializeToString()}))
+    return plan_undo(by_name("pvc"), "data", past, {version.resource_version for version in past[1:]}).desired
+
+
+def test_a_replacement_is_reverted_unless_it_has_emptied_a_claim():
+    replaced = write("create", a="1"), write("delete"), write("create", uid="2", a="2")
+    assert undo(*replaced, command=[1, 2]) == ("reverted", {"a": "1"})
+    assert undo_claim(("create", "1"), ("update", "1")).metadata.labels == {"a": "0"}
+    with pytest.raises(CtlError, match="its data cannot be restored"):
+        undo_claim(("create", "1"), ("delete", "1"), ("create", "2"))
+
+
+def test_a_recreated_claim_keeps_the_volume_that_the_user_chose():
+    assert undo_claim(("create", "1"), ("delete", "1")).spec.volumeName == "mine"

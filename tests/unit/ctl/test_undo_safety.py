@@ -7,11 +7,13 @@ from support.dev_histories.projects import manifest
 from support.memory_cluster import RecordingCluster
 
 from knarr.control.api.codec import from_json
+from knarr.control.api.kinds import KNOWN
+from knarr.ctl.dev.project.custom_kinds import _in_usual_versions
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.markers import SUPPLIED
 from knarr.ctl.projects.watch import images
 from knarr.ctl.verbs.insight import undo
-from knarr.ctl.verbs.insight.undo_safety import reason_to_keep
+from knarr.ctl.verbs.insight.undo_safety import find_survivor, list_contents, reason_to_keep
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Secret
 
 STATUS = "ctl-dev-shop-0123abcd"
@@ -115,3 +117,51 @@ async def test_nothing_is_reverted_if_an_earlier_build_is_gone(monkeypatch):
     with pytest.raises(CtlError, match="has removed since"):
         await revert(cluster)
     assert "added" in cluster.names()
+
+
+def test_an_object_goes_with_its_owners_only_if_all_of_them_go():
+    owners = [new("Secret", name, metadata={"uid": name}) for name in "ab"]
+    shared = new("ConfigMap", "shared", metadata={"ownerReferences": [{"uid": "a"}, {"uid": "b"}]})
+    assert find_survivor([shared], owners[:1]) == "configmap/shared"
+    assert find_survivor([shared], owners) == ""
+
+
+def test_endpoints_without_a_service_are_the_users():
+    assert find_survivor([new("Endpoints", "db")], []) == "endpoints/db"
+
+
+def test_a_change_that_deletes_no_data_may_be_reverted():
+    claim = new("PersistentVolumeClaim", "data", spec={"volumeName": "a"})
+    assert not reason_to_keep(claim, claim)
+    assert not reason_to_keep(new("StatefulSet", "db", "apps/v1"), None)
+    assert not reason_to_keep(new("PersistentVolume", "unused"), None)
+
+
+async def test_a_definition_contains_only_its_custom_resources(request):
+    name = "issuers.example.com"
+    KNOWN.define(name, [kind for kind in _in_usual_versions("Issuer", "example.com") if kind.version == "v1"])
+    request.addfinalizer(lambda: KNOWN.define(name, ()))
+    cluster = RecordingCluster()
+    issuer = cluster.add(new("Issuer", "a", "example.com/v1"))
+    namesake = cluster.add(new("Secret", name))
+    assert await list_contents(cluster, new("CustomResourceDefinition", name, "apiextensions.k8s.io/v1")) == [issuer]
+    assert await list_contents(cluster, namesake) == []
+
+
+async def test_a_namespace_contains_no_cluster_scoped_object():
+    cluster = RecordingCluster()
+    cluster.add(new("Node", "a"))
+    assert await list_contents(cluster, new("Namespace", "shop")) == []
+
+
+async def test_an_object_that_is_kept_also_keeps_its_namespace():
+    cluster = RecordingCluster()
+    await create(
+        cluster,
+        "apply",
+        new("Namespace", "shop"),
+        new("Service", "web"),
+        new("PersistentVolumeClaim", "data", spec={"volumeName": "a"}),
+    )
+    await revert(cluster)
+    assert cluster.names() == {"shop", "data"}

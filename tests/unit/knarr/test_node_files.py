@@ -97,3 +97,9 @@ def test_mounts_of_a_pod_propagate_only_to_the_node_and_to_the_paths_that_allow_
 
     assert shared("/") == ["/v", "/v/run/containerd/containerd.sock", "/v/shared", "/v/var/lib/kubelet"]
     assert shared("/sys/fs/bpf") == shared("/", "dev") == shared("/given/part") == []
+
+
+def test_a_private_volume_stays_private():
+    mount = cri.Mount(container_path="/v")
+    found = with_node_mounts(mount, [NodeMount.parse("/a:/given:rslave")], "/")
+    assert [item.propagation for item in found] == [cri.PROPAGATION_PRIVATE] * 2

@@ -1,6 +1,8 @@
 """Mounting and unmounting in a bind mount leave its source alone, also if all mounts are shared as under systemd."""
 
+import errno
 import os
+from unittest.mock import MagicMock
 
 import pytest
 from support.forked import in_child
@@ -8,6 +10,7 @@ from support.forked import in_child
 from knarr.cri_runtime.linux.namespace import unshare
 from knarr.cri_runtime.shim.propagation import contained
 from knarr.linux import constants as linux
+from knarr.linux import unmounting
 from knarr.linux.mount import mount
 from knarr.linux.paths import Held
 from knarr.linux.unmounting import mounts_below, unmount
@@ -81,3 +84,37 @@ def test_only_the_mounts_of_the_runtime_stay_in_a_container(tmp_path):
         assert mounts_below(source) == [source / "of-the-container"]
 
     with_bind_mount(tmp_path, check)
+
+
+@pytest.mark.parametrize("content", ["", "mine"])
+def test_a_file_below_stacked_mounts_keeps_its_content(tmp_path, content):
+    def check(*_):
+        for name, text in {"point": content, "first": "1", "second": "2"}.items():
+            (tmp_path / name).write_text(text)
+        mount(str(tmp_path / "first"), str(tmp_path / "point"), "", linux.MS_BIND)
+        mount(str(tmp_path / "second"), str(tmp_path / "first"), "", linux.MS_BIND)
+        unmount(tmp_path / "point")
+        assert (tmp_path / "point").read_text() == content
+        assert content or (tmp_path / "first").read_text() == "2"
+
+    with_bind_mount(tmp_path, check)
+
+
+@pytest.mark.parametrize(("count", "propagation"), [(1, linux.MS_SHARED), (2, linux.MS_PRIVATE)])
+def test_the_mount_point_itself_stays_unless_shared_mounts_are_stacked_on_it(tmp_path, count, propagation):
+    def check(*_):
+        mount("", "/", "", linux.MS_REC | propagation)
+        (point := tmp_path / "point").mkdir()
+        os.utime(point, (1, 1))
+        for _ in range(count):
+            mount_disk(point)
+        unmount(point)
+        assert point.stat().st_mtime == 1
+
+    with_bind_mount(tmp_path, check)
+
+
+def test_a_mount_that_stays_is_an_error(tmp_path, monkeypatch):
+    monkeypatch.setattr(unmounting, "umount2", MagicMock(side_effect=OSError(errno.EPERM, "refused")))
+    with pytest.raises(PermissionError):
+        unmount(tmp_path)

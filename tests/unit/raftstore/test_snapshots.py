@@ -5,6 +5,7 @@ import os
 import threading
 from pathlib import Path
 from tempfile import TemporaryFile
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from knarr.raftstore import snapshot
 from knarr.raftstore.command import Kind
 from knarr.raftstore.config import Config
 from knarr.raftstore.member import Member, open_member
+from knarr.raftstore.peer_tracker import PeerTracker
 
 
 async def make_snapshots(member: Member, directory: Path, count: int) -> list[Path]:
@@ -99,3 +101,12 @@ def test_a_snapshot_is_written_from_the_pairs_of_another_store(tmp_path: Path) -
     snapshot.write(file, tmp_path / "one", pairs)
     assert [(pair.key, pair.value) for pair in snapshot.pairs(file, tmp_path / "two")] == pairs
     assert snapshot.restore(file, Config(tmp_path / "new")) > snapshot.BUMP_REVISION
+
+
+def test_a_received_snapshot_is_deleted_only_once_its_index_is_applied(tmp_path) -> None:
+    files = {index: tmp_path / str(index) for index in (4, 5, 6)}
+    files[5].touch()
+    files[6].touch()
+    tracker = SimpleNamespace(_received_snapshots=files, _state_machine=SimpleNamespace(applied_index=5))
+    PeerTracker.delete_old_snapshots(tracker)
+    assert [path.name for path in tmp_path.iterdir()] == ["6"]

@@ -1,13 +1,15 @@
 """The write-ahead log: recovery after a crash, and corruption that must not be mistaken for a crash."""
 
+import errno
 import random
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
-from knarr.raftstore.errors import StorageError
+from knarr.raftstore.errors import DiskFull, StorageError
 from knarr.raftstore.raft.types import Entry, EntryKind, HardState
 from knarr.raftstore.wal.fs import OSFS
 from knarr.raftstore.wal.record import Kind, encode_batch, entry_payload, scan_segment
@@ -311,3 +313,21 @@ def test_an_entry_below_a_trimmed_segment_replaces_what_follows(memory_fs: Any) 
     first = Wal(memory_fs, DIRECTORY, IDENTITY, 512).recovered.entries[0].index
     wal.append(HardState(2, 0, 1), [Entry(first - 1, 2, b"y")])
     assert Wal(memory_fs, DIRECTORY, IDENTITY, 512).recovered.entries == [Entry(first - 1, 2, b"y")]
+
+
+@pytest.mark.parametrize(
+    ("error", "kind"), [(OSError(errno.ENOSPC, "cause"), DiskFull), (OSError("cause"), StorageError)]
+)
+def test_a_segment_is_removed_once_its_last_entry_is_covered_and_a_failure_is_reported(
+    open_wal: Callable[..., Wal], memory_fs: Any, error: OSError, kind: type
+) -> None:
+    wal = open_wal(512)
+    index = 0
+    while len(memory_fs.files) < 2:
+        index += 1
+        wal.append(None, entries(index, 1))
+    memory_fs.remove = MagicMock(side_effect=error)
+    wal.trim(index - 2)
+    with pytest.raises(StorageError, match=r"cannot trim .*: cause") as raised:
+        wal.trim(index - 1)
+    assert raised.type is kind

@@ -2,10 +2,12 @@
 
 import asyncio
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from support.waiting import until_async
 
+from knarr.control.api import errors
 from knarr.control.apiserver.background import namespace_deletion
 from knarr.control.client import Client
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Namespace
@@ -88,3 +90,10 @@ async def _wait_until_deleted(client: Client, name: str) -> None:
         return not (await client.list(Namespace, field_selector=f"metadata.name={name}")).items
 
     await until_async(is_deleted, f"the deletion of namespace {name}")
+
+
+@pytest.mark.parametrize("current", [errors.NotFound("gone"), Namespace(metadata={"name": "a", "uid": "new"})])
+async def test_the_deletion_of_a_namespace_does_not_continue_in_its_successor(current) -> None:
+    old = Namespace(metadata={"name": "a", "uid": "old", "deletionTimestamp": {"seconds": 1}})
+    assert [key for key, _ in namespace_deletion._terminating(old)] == [("a", "old")]
+    assert not await namespace_deletion._still_exists(AsyncMock(get=AsyncMock(side_effect=[current])), old)

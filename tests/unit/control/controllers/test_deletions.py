@@ -1,6 +1,7 @@
 """What one ``sync`` of each controller deletes, also when its cache is behind the API server."""
 
 from contextlib import suppress
+from unittest.mock import AsyncMock
 
 import pytest
 from support.memory_client import NOW, environment, fill
@@ -12,7 +13,7 @@ from knarr.control.api.security import jointokens
 from knarr.control.api.storage import claims as claim_rules
 from knarr.control.controllers.auth.bootstrap_tokens import JoinTokenController
 from knarr.control.controllers.auth.csr_cleaner import CSRCleanerController
-from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector
+from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector, classify
 from knarr.control.controllers.cleanup.pod_gc import PodGCController, plan_garbage
 from knarr.control.controllers.devices.resource_claims import ResourceClaimController
 from knarr.control.controllers.jobs.job import JobController
@@ -21,6 +22,7 @@ from knarr.control.controllers.storage.claims import ClaimController
 from knarr.control.controllers.storage.volumes import VolumeController
 from knarr.control.controllers.workloads import ownership, statefulset_identity
 from knarr.control.controllers.workloads.deployment_plan import _surplus_history
+from knarr.control.controllers.workloads.replicaset import ReplicationManager
 from knarr.protos.k8s import core_v1_pb2 as core
 
 DELETING = {"deletionTimestamp": format_seconds(int(NOW))}
@@ -311,3 +313,26 @@ def test_only_when_scaled_lets_a_claim_go_with_its_pod(when_scaled, when_deleted
     owners = statefulset_identity.owners_of(owner, make("persistentvolumeclaims", "a/data-db-1"), member, leaving=True)
     expected = ["Pod"] if when_scaled == "Delete" else ["StatefulSet"] * (when_deleted == "Delete")
     assert [reference.kind for reference in owners] == expected
+
+
+REPLICATOR = make("replicationcontrollers", "a/rc", "spec: {template: {metadata: {labels: {app: web}}}}")
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_surplus_pod_is_deleted_but_its_namesake_is_neither_deleted_nor_awaited(is_replaced):
+    controller = ReplicationManager(environment(stored=[pod(uid="new") if is_replaced else pod()]))
+    await controller.change(REPLICATOR, [], [pod()])
+    assert bool(controller.client.deleted) is not is_replaced
+    assert controller.settled("a/rc") is is_replaced
+
+
+async def test_a_pod_that_no_longer_matches_is_released_and_keeps_its_other_owners():
+    relabeled = pod(ownerReferences=[owner("rc", "ReplicationController", controller=True), owner("other")])
+    controller = ReplicationManager(environment(REPLICATOR, relabeled))
+    controller.write_owners = AsyncMock()
+    await controller.claim(REPLICATOR, ownership.claim(REPLICATOR, [relabeled]))
+    assert [reference.name for reference in controller.write_owners.call_args.args[1]] == ["other"]
+
+
+def test_a_terminating_dependent_is_not_deleted_again_with_another_policy():
+    assert not classify(dependent(owner("gone"), **DELETING), lambda _: None).delete

@@ -1,11 +1,13 @@
 """What the kubelet removes from its disk, and what it must leave there."""
 
-from unittest.mock import MagicMock
+from contextlib import suppress
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from support.memory_client import MemoryClient, fill
 from support.watch_caches import make
 
+from knarr.control.api import errors
 from knarr.control.api.storage.claims import DataSourceError, clone_source
 from knarr.control.kubelet import kubelet as kubelet_module
 from knarr.control.kubelet.logs.paths import remove_log, remove_logs
@@ -132,3 +134,54 @@ async def test_a_pod_is_torn_down_only_if_it_is_deleted_or_replaced(kubelet, uid
     worker = kubelet._worker("u1")
     kubelet._pod_changed(pod("u1"), uid and pod(uid))
     assert worker.on_deleted.called is is_deleted
+
+
+async def test_a_volume_outlasts_its_directory_and_its_successor_is_not_deleted(tmp_path):
+    volume = volume_for(CLAIM, StorageClass(reclaimPolicy="Delete"), "n1", tmp_path)
+    volume.status.phase = "Released"
+    volume.metadata.uid = "old"
+    provisioner = Provisioner(client := MemoryClient(volume), None, "n1", tmp_path)
+    fill(provisioner.volumes, volume)
+
+    async def replace(path):
+        [stored] = client.objects.values()
+        stored.metadata.uid = "new"
+
+    provisioner._remove_storage = replace
+    await provisioner._remove("unknown")
+    with suppress(errors.Conflict):
+        await provisioner._remove(volume.metadata.name)
+    assert not client.deleted
+
+
+async def test_a_known_pod_is_synced_before_the_pods_of_the_api_are_listed(kubelet, caplog):
+    caplog.set_level("INFO")
+    kubelet.workers["static"] = MagicMock()
+    kubelet._sync_pod("static")
+    kubelet.workers["static"].wake.assert_called_once()
+    assert "removing" not in caplog.text
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_finished_worker_is_forgotten_but_its_successor_is_not(kubelet, is_replaced):
+    finished = AsyncMock(uid="u1")
+    kubelet.workers["u1"] = MagicMock() if is_replaced else finished
+    await kubelet._run_worker(finished)
+    assert bool(kubelet.workers) is is_replaced
+
+
+async def test_each_pod_has_one_worker(kubelet, monkeypatch):
+    monkeypatch.setattr(kubelet_module, "PodWorker", lambda services, uid: MagicMock(services=services, uid=uid))
+    del kubelet._worker
+    kubelet._tasks = kubelet._run_worker = MagicMock()
+    worker = kubelet._worker("u1")
+    assert (worker.uid, worker.services) == ("u1", kubelet.services)
+    assert kubelet._worker("u1") is worker
+    assert kubelet._worker("static", services := MagicMock()).services is services
+
+
+async def test_leftover_and_finished_pods_take_no_room_from_others(kubelet):
+    for name in ("new", "running", "finished", "refused", "leftover"):
+        worker = kubelet.workers[name] = MagicMock(is_over=name == "finished", is_refused=name == "refused")
+        worker.subject.pod = None if name == "leftover" else make("pods", f"a/{name}", uid=name)
+    assert kubelet._others(kubelet.workers["new"].subject.pod) == [kubelet.workers["running"].subject.pod]

@@ -4,14 +4,14 @@ Source: Docker's references of these commands.
 """
 
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from support.recording_engine import IMAGE_ID, S, container_of, host_of, serve_node
 
 from knarr.cri_runtime.engine.containers.journal import JournalEntry
 from knarr.cri_runtime.engine.containers.lifecycle import anonymous_volumes
-from knarr.cri_runtime.engine.errors import Conflict
+from knarr.cri_runtime.engine.errors import Conflict, NotFound
 from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.go_json import decode
 from knarr.cri_runtime.engine.images import listing
@@ -277,3 +277,78 @@ async def test_only_an_unused_network_that_a_user_has_created_is_removed(node):
     assert [await node.send(f"DELETE /networks/{name}") for name in ("used", "bridge")] == [403, 403]
     await node.send("POST /networks/prune", **{"label!": ["keep"]})
     assert before - {network.name for network in catalog.all()} == {"unused"}
+
+
+async def test_a_prune_reports_the_containers_that_were_older_than_its_limit(node):
+    node.add("old", created_s=49)
+    node.add("running", "running")
+    node.add("new", created_s=50)
+    for expected in (["id-old"], None):
+        async with node.http.post("/containers/prune", params={"filters": '{"until": ["50"]}'}) as response:
+            assert (await response.json())["ContainersDeleted"] == expected
+    node.engine.cri.ContainerStats.assert_called_once_with(cri.ContainerStatsRequest(container_id="cri-old"))
+    node.engine.images.Inspect.assert_called_once_with(pb.InspectRequest(image=IMAGE_ID))
+
+
+@pytest.mark.parametrize(("deleted", "rows"), [(["old", "layer"], [{"Deleted": "old"}]), ([], None)])
+async def test_an_image_prune_spares_artifacts_and_reports_only_images(node, deleted, rows):
+    service = node.engine.images
+    service.List.return_value = pb.ListResponse(images=[{"id": "old"}, {"id": "chart", "artifact_type": "helm"}])
+    service.Prune.return_value = pb.PruneResponse(deleted=deleted)
+    assert (await listing.prune(node.engine, Filters({})))["ImagesDeleted"] == rows
+    assert service.Prune.call_args.args[0].images == ["old"]
+
+
+async def test_a_volume_that_is_replaced_while_a_prune_measures_it_stays(node, monkeypatch):
+    volumes = node.engine.volumes
+    measured = []
+
+    async def replace(volume):
+        measured.append(volume.name)
+        await volumes.remove(volume.name)
+        volumes.create(volume.name, {}, {})
+        return 0
+
+    node.add("stopped", anonymous=["used"])
+    volumes.create("named", {}, {})
+    volumes.create("replaced", {ANONYMOUS: ""}, {})
+    monkeypatch.setattr(Volume, "size_bytes", replace)
+    assert await volumes.prune(Filters({}), with_named=False) == ([], 0)
+    assert measured == ["replaced"]
+
+
+async def test_other_files_among_the_volumes_are_neither_listed_nor_removed(node):
+    (node.engine.state_dir / "volumes/~copy/_data").mkdir(parents=True)
+    (node.engine.state_dir / "volumes/notes").touch()
+    await node.engine.volumes.recover()
+    assert node.volumes == []
+    with pytest.raises(NotFound):
+        await node.engine.volumes.remove("~copy")
+
+
+async def test_the_removal_of_a_volume_is_announced(node, monkeypatch):
+    node.engine.volumes.create("data", {}, {})
+    monkeypatch.setattr(node.engine.events, "publish", publish := MagicMock())
+    await node.engine.volumes.remove("data")
+    publish.assert_called_once_with("volume", "destroy", "data", {"driver": "local"})
+
+
+async def test_a_volume_is_unmounted_only_when_its_last_user_has_stopped(node, monkeypatch):
+    unmounted = []
+    monkeypatch.setattr("knarr.cri_runtime.engine.volumes._mount", lambda *_: None)
+    monkeypatch.setattr("knarr.cri_runtime.engine.volumes.unmount", lambda path: unmounted.append(path.parent.name))
+    volumes = node.engine.volumes
+    for name in ("idle", "starting", "used"):
+        volumes.create(name, {}, {"type": "tmpfs", "device": "tmpfs"})
+    node.add("stopped", named=["idle", "used", "plain"])
+    running = node.add("running", "running", named=["used"])
+    await volumes.mount("starting", "id-starting")
+    await volumes.mount("used", running.id)
+    await volumes.recover()
+    assert unmounted == ["idle"]
+    other = node.add("other", "running", named=["used"])
+    await volumes.unmount("used", running.id)
+    assert unmounted == ["idle"]
+    running.state.status = "exited"
+    await volumes.unmount("used", other.id)
+    assert unmounted == ["idle", "used"]

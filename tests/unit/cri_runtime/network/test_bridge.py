@@ -465,3 +465,21 @@ async def test_the_first_datagram_reaches_a_new_pod(network: BridgeNetwork, make
             client.sendto(b"first", ("10.250.1.7", 53))
             assert server.recv(16) == b"first"
         await network.detach(pod.sandbox_id)
+
+
+async def test_a_recreated_bridge_gets_back_its_own_ports_with_their_restrictions(
+    make_pod: Callable[[], Pod], tmp_path: Path
+) -> None:
+    user = UserNetwork((Subnet("172.18.0.0/24"), Subnet("fd00:1::/64")), has_icc=False)
+    published, private = make_pod(), make_pod()
+    async with aclosing(BridgeNetwork("ktestuser", "", tmp_path, user=user)) as network:
+        for pod in (published, private):
+            await network.join(pod.sandbox_id, pod.netns)
+        await network.publish(published.sandbox_id, [Mapping(80, 8080)])
+        run("ip", "link", "del", "ktestuser")
+        await network.setup()
+        assert "fd00:1::1/64" in run("ip", "address", "show", "ktestuser")
+        for pod in (published, private):
+            port = run("ip", "-details", "link", "show", device_of(pod.sandbox_id))
+            assert "master ktestuser" in port and "isolated on" in port
+            assert ("hairpin on" in port) is (pod is published)

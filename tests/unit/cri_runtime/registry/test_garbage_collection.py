@@ -158,3 +158,12 @@ async def test_the_images_of_a_tagged_index_are_not_untagged(served: RunningRegi
     assert await pushes.status("PUT", url, data=json.dumps(index), headers={"Content-Type": index_type}) == 201
     assert (await served.collector.collect()).manifests == 0
     assert served.blobs >= {child, Digest.of(b"amd64")}
+
+
+async def test_a_repository_that_contains_another_keeps_its_blobs(served: RunningRegistry, pushes: Any) -> None:
+    await pushes.image(served.base, "kept", b"layer")
+    before = served.blobs
+    [directory] = served.root.glob("*/r")
+    (directory / "nested").mkdir()
+    await served.collector.collect()
+    assert served.blobs == before

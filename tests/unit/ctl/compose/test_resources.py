@@ -71,3 +71,18 @@ def test_the_edit_loop_never_recreates_a_volume(project, creator):
 def test_down_keeps_a_volume_that_has_become_external(project, declaration, is_kept):
     loaded = project(f"{{services: {{db: {{image: db, volumes: ['rows:/rows']}}}}, volumes: {{rows: {declaration}}}}}")
     assert _is_owned(loaded, "volumes", "shop_rows") is not is_kept
+
+
+@pytest.mark.parametrize(
+    ("settings", "existing"),
+    [
+        ({"Internal": True}, {}),
+        ({"IPAM": {"Config": [{"Subnet": "10.1.0.0/24"}]}}, {"IPAM": {"Config": None}}),
+        ({"Options": {"a": "1", "b": "2"}}, {"Options": {"a": "1"}}),
+        ({"Options": {"a": "1"}}, {"Options": None}),
+    ],
+)
+def test_a_network_differs_if_it_lacks_any_setting(settings, existing):
+    desired = {"Labels": {PROJECT: "shop"}, **settings}
+    assert find_drift("network", desired, existing) is Drift.FOREIGN
+    assert find_drift("network", desired, settings) is Drift.NONE

@@ -10,6 +10,7 @@ from support.dev_plans import pod, write
 
 from knarr.ctl.dev.project.application import load_application
 from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.targets.copy_back import transfer
 from knarr.ctl.dev.targets.copy_back.paths import find_synced_paths
 from knarr.ctl.dev.targets.copy_back.transfer import Container, Result, copying_back
 from knarr.ctl.projects.progress import warn
@@ -117,3 +118,8 @@ def test_the_sync_rules_of_skaffold_apply(execute, sync, copy, generated):
     files = {"skaffold.yaml": json.dumps(config), "a.yaml": pod("web"), "Dockerfile": f"FROM a\nCOPY {copy}"}
     execute(files | {"src/a.py": ""}, {}, f"mkdir app/src srv; printf new >{generated}")
     assert files_in("src") == {"src/a.py": "", "src/b": "new"}
+
+
+@pytest.mark.parametrize("in_container", ["old", "edited"])
+def test_an_edit_on_the_host_is_no_conflict_if_the_command_changed_nothing_or_made_the_same_edit(in_container):
+    assert transfer.decide(transfer.Version("old", True), in_container, "edited") is transfer.Action.NOTHING

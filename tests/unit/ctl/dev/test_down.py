@@ -8,8 +8,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 from support.dev_plans import pod, write
+from support.memory_cluster import MemoryCluster
 
 from knarr.ctl.dev.project.choice import Selection
+from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets import down
 from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation
 from knarr.ctl.dev.targets.ownership import Mark
@@ -42,6 +44,11 @@ SETTINGS = ConfigMap(metadata={"name": "settings-5f2"})
         ("compose.dev.yaml", COMPOSED, "", ""),
         ("compose.yaml", [], "shop", ""),
         ("k8s", [WEB, DATA, SETTINGS], "", ""),
+        ("compose.yaml", [SETTINGS], "shop", ""),
+        ("k8s", [ConfigMap(metadata={"name": "ctl-dev-shop"})], "", ""),
+        ("k8s", [Pod(metadata={"name": "generated", "ownerReferences": [{}]})], "", ""),
+        ("compose.yaml", [WEB, SETTINGS], "shop", "does not define pod/web"),
+        ("../copy/compose.yaml", [], "blog", "is outside this directory"),
         ("compose.test.yaml", COMPOSED, "", "does not define deployment/web"),
         ("compose.test.yaml", [], "shop", "does not define the Compose project shop"),
         ("k8s", [], "shop", "does not define the Compose project shop"),
@@ -109,3 +116,47 @@ def test_down_has_one_deadline_and_names_all_that_is_left(monkeypatch, capsys):
     run_blocking(down._wait_for_deletion(objects, [StatefulSet(metadata={"name": name}) for name in ("slow", "stuck")]))
     assert waits == [down.WAIT_S, 0]
     assert re.findall(r"Warning: (\S+) is still", capsys.readouterr().err) == ["slow-0", "stuck-0"]
+
+
+@pytest.mark.parametrize(
+    ("file", "problem"),
+    [
+        ("../a.yaml", "is outside this directory"),
+        ("inner/a.yaml", "belongs to the application in /shop/inner"),
+        ("https://a.test/../../../a.yaml", ""),
+    ],
+)
+def test_one_file_of_another_directory_is_enough_for_a_refusal(file, problem):
+    assert down.find_other_directory(["own.yaml", file], Path("/shop"), [Path("/shop/inner")]) == problem
+
+
+@pytest.mark.parametrize(
+    ("deployed", "is_defined"),
+    [
+        ([ConfigMap(metadata={"name": "plain"}), SETTINGS], True),
+        ([Pod(metadata={"name": "hook", "annotations": {"meta.helm.sh/release-name": "shop"}})], True),
+        ([PersistentVolumeClaim(metadata={"name": "data-plain-0"})], False),
+        ([Pod(metadata={"name": "data-db-0"})], False),
+    ],
+)
+def test_which_objects_count_as_defined_without_being_in_the_files(deployed, is_defined):
+    documents = [
+        {"kind": "ConfigMap", "metadata": {"name": "plain"}},
+        {"kind": "StatefulSet", "metadata": {"name": "db"}},
+    ]
+    application = SimpleNamespace(is_converted=False, documents=documents, releases=[SimpleNamespace(name="shop")])
+    assert (down.find_undefined(application, deployed) == "") is is_defined
+
+
+async def test_down_waits_for_terminating_pods_and_workloads_of_this_project_only(capsys):
+    objects = cluster_with([], [])
+    await down._wait_for_deletion(objects, [])
+    assert not capsys.readouterr().err
+    db = StatefulSet(metadata={"name": "db", "deletionTimestamp": {"seconds": 1}})
+    objects = cluster_with([], [db])
+    objects.client = MemoryCluster()
+    objects.client.add(replica("db")).metadata.labels[PROJECT] = "shop"
+    for name in ("shop", "blog"):
+        objects.client.add(Pod(metadata={"name": name, "labels": {PROJECT: name}, "deletionTimestamp": {"seconds": 1}}))
+    await down._wait_for_deletion(objects, [db])
+    assert "for pod/db-0, pod/shop, statefulset/db." in capsys.readouterr().err

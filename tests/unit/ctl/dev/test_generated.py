@@ -85,3 +85,43 @@ def test_the_inputs_are_the_templates_and_values_but_not_the_code():
 
     assert inputs(files=[{"name": "app.py"}]) == inputs()
     assert len({inputs(), inputs("b"), inputs(config={"a": 1}), inputs(values={"a": 1})}) == 4
+
+
+def secret(**data):
+    return [manifest("Secret", "login", stringData=data)]
+
+
+@pytest.mark.parametrize(("added", "expected"), [("word", "-----BEGIN 1"), ("-----BEGIN KEY", "-----BEGIN 2")])
+def test_a_certificate_is_kept_unless_the_chart_needs_a_new_key(added, expected):
+    first, second = (secret(crt=f"-----BEGIN {seed}", added=f"{added}{seed}") for seed in (2, 3))
+    assert login(keep_values(first, second, deployed(secret(crt="-----BEGIN 1"), "same"), "same"))["crt"] == expected
+
+
+def test_a_replaced_value_outside_of_a_secret_causes_no_warning():
+    old, first, second = ([manifest("ConfigMap", "a", data={"hash": text})] for text in ("$1", "$22", "$33"))
+    result = keep_values(first, second, deployed(old, ""), "new")
+    assert result.documents == first and not result.kept and not result.changed
+
+
+def test_values_are_kept_although_the_number_of_objects_is_random():
+    first = [manifest("ConfigMap", "fixed"), manifest("ConfigMap", "sometimes"), *secret(a="word2")]
+    result = keep_values(first, [*secret(a="word3"), first[0]], deployed(secret(a="word1"), "same"), "same")
+    assert {key.name for key in result.random} == {key.name for key in result.kept} == {"login"}
+
+
+def test_a_binary_value_is_kept():
+    old, first, second = ([manifest("Secret", "a", data={"key": text})] for text in ("/w==", "/g==", "/Q=="))
+    assert keep_values(first, second, deployed(old, "same"), "same").documents == old
+
+
+def test_a_first_deployment_uses_the_first_values():
+    assert login(keep_values(secret(a="word2"), secret(a="word3"), {}, "new")) == {"a": "word2"}
+
+
+def test_a_variable_is_recognized_by_its_name_and_an_argument_by_its_position():
+    def pod(seed, *variables):
+        env = [*variables, {"name": "TOKEN", "value": f"abc{seed}"}]
+        return [manifest("Pod", "a", env=env, args=[{"key": f"xyz{seed}"}, "serve"])]
+
+    added = {"name": "MODE", "value": "test"}
+    assert keep_values(pod(2, added), pod(3, added), deployed(pod(1), "old"), "new").documents == pod(1, added)

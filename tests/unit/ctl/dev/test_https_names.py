@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from support.local_ca import create_legacy_ca
@@ -152,3 +153,38 @@ def test_the_plain_url_is_preferred_until_the_other_is_trusted() -> None:
     urls = ["http://127.0.0.1:8080", "https://web.shop.localhost"]
     assert ServiceStatus("web", urls=urls, untrusted_urls=urls[1:]).url == urls[0]
     assert ServiceStatus("web", urls=urls).url == urls[1]
+
+
+async def test_a_service_that_has_replaced_an_alias_is_not_deleted() -> None:
+    alias = service("web", "p", "web.shop.localhost", type="ExternalName")
+    alias.metadata.uid = "old"
+    cluster = Cluster(service("web", "other"))
+    cluster.list = AsyncMock(return_value=SimpleNamespace(items=[alias]))
+    await https.delete_aliases(cluster, "p")
+    assert not cluster.deleted
+
+
+def test_an_alias_is_created_only_for_a_web_port_with_an_address(project: str) -> None:
+    names = names_in(cluster := Cluster())
+    cluster.patch = AsyncMock(wraps=cluster.patch)
+    names.expect_container("db", "172.18.0.3", [])
+    names.expect_container("stopped", "", [WebPort("stopped", 80, "http")])
+    names.expect_container("web", "172.18.0.2", PORTS)
+    names.poll({})
+    [alias] = cluster.all(Service)
+    assert (alias.spec.externalName, names_of(alias)[0].host) == ("172.18.0.2", "web.shop.localhost")
+    cluster.patch.assert_not_called()
+
+
+def test_a_service_without_web_ports_loses_its_names_and_nothing_else(project: str) -> None:
+    names = names_in(cluster := Cluster())
+    key = names.expect_container("web", "172.18.0.2", PORTS)
+    names.poll({})
+    cluster.patch = AsyncMock(wraps=cluster.patch)
+    names.expect_container("web", "", PORTS)
+    names.poll({})
+    names.expect_container("web", "", [])
+    names.poll({})
+    cluster.patch.assert_called_once_with(
+        Service, key.name, {"metadata": {"annotations": {ANNOTATION: None}}}, "default"
+    )

@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from support.dev_plans import plan_of, pod, write
@@ -422,3 +423,51 @@ def test_only_database_passwords_and_signing_keys_are_generated():
     settings = "app/AUTH_BYPASS db/ALLOW_EMPTY_PASSWORD db/MYSQL_RANDOM_ROOT_PASSWORD db/PWD db/DB_PASSWORD_FILE"
     names = f"{generated} {issued} {settings}".split()
     assert [name for name in names if may_generate(*name.split("/"))] == generated.split()
+
+
+async def test_no_password_is_added_for_another_error_or_once_another_workload_reads_the_secret():
+    cluster = MemoryCluster()
+    await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+    assert not await add_missing_password(Objects(cluster, "shop"), "default", CtlError("invalid template"))
+    cluster.objects |= MemoryCluster(other_reader("Pod")).objects
+    with pytest.raises(CtlError, match="has no key password"):
+        await complete(cluster, "password")
+    assert await secret_of(cluster) == {"a": b"1"}
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        other_reader("Pod", namespace="elsewhere"),
+        other_reader("Pod", deletionTimestamp="2024-01-01T00:00:00Z"),
+        other_reader("Pod", ownerReferences=[{"apiVersion": "apps/v1"}]),
+        web(metadata={"name": "unrelated", "namespace": "default"}),
+    ],
+)
+async def test_only_a_lasting_reader_in_the_same_namespace_prevents_a_secret(other, capsys):
+    supplies._warn_once.cache_clear()
+    cluster = MemoryCluster(other)
+    await supply_for(cluster, [reading("a")], {"secret/db": {"a": "1"}})
+    assert await secret_of(cluster) == {"a": b"1"}
+    assert "already exists" not in capsys.readouterr().err
+
+
+async def test_a_secret_that_the_user_creates_during_the_questions_is_not_changed():
+    cluster = MemoryCluster(manifest("Secret", "db", metadata={"namespace": "default"}))
+    await supplies._supply_values(Objects(cluster, "shop"), supplies.Key("Secret", "default", "db"), {"a": "1"})
+    assert await secret_of(cluster) == {}
+
+
+async def test_a_missing_claim_is_reported_and_not_created():
+    cluster = MemoryCluster()
+    [message] = await supply_for(cluster, [mounting(persistentVolumeClaim={"claimName": "rows"})], {})
+    assert "rows" in message and "rows" not in cluster.names()
+
+
+@pytest.mark.parametrize("needs_api", [False, True])
+async def test_the_clusters_kinds_are_read_only_if_an_api_seems_to_be_missing(needs_api):
+    cluster = MemoryCluster()
+    cluster.learn = AsyncMock()
+    custom = [manifest("Issuer", "a", "cert-manager.io/v1")] if needs_api else []
+    await supply_for(cluster, [reading("a"), *custom], {})
+    assert cluster.learn.called is needs_api

@@ -19,7 +19,7 @@ from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import key_of
 from knarr.ctl.dev.targets.engine.resources import LabeledUp, Resources
 from knarr.ctl.dev.targets.origin import Identity, Origin, project_id, read_identity
-from knarr.ctl.dev.targets.ownership import Mark, Verdict, decide, format_choice, plan_takeover
+from knarr.ctl.dev.targets.ownership import Mark, Verdict, decide, format_choice, may_be_same, plan_takeover
 from knarr.ctl.dev.targets.pods.objects.applier import Applier
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.takeover import settle_ownership
@@ -263,3 +263,21 @@ async def test_no_history_lets_a_project_use_or_delete_the_data_of_another(tmp_p
             await run_command(world, rng, seen)
         shutil.rmtree(world.root)
     assert min(seen[name] for name in ("reused", "stopped", "deleted", "taken over")) >= 5, seen
+
+
+@pytest.mark.parametrize("complete", ["7.a.", "7..1"])
+def test_an_inode_alone_does_not_prove_a_move_to_a_file_system_that_reports_nothing_else(complete):
+    identities = {Path("/old"): Identity(), HERE.directory: Identity("7")}
+    assert decide(mark("/old", complete), HERE, identities).verdict is Verdict.NAMESAKE
+
+
+@pytest.mark.parametrize("other", [Identity("8", birth="1"), Identity("8", fingerprints="b")])
+def test_a_creation_time_replaces_the_inode_only_if_both_directories_are_shared_and_have_one(other):
+    shared = Identity("7", birth="1", fingerprints="a")
+    assert not may_be_same(shared, other) and not may_be_same(other, shared)
+
+
+@pytest.mark.parametrize(("fingerprints", "reason"), [("a", "nothing proves"), ("", "another directory")])
+def test_a_shared_directory_with_a_new_inode_is_not_said_to_be_another(fingerprints, reason):
+    identities = {HERE.directory: Identity("8", fingerprints=fingerprints)}
+    assert decide(mark("/shop/api", "7"), HERE, identities).reason.startswith(reason)

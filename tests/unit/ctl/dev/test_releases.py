@@ -13,8 +13,17 @@ from knarr.control.api.serialization.decode import from_json
 from knarr.ctl.client.helm.history import RELEASE_NAME, RELEASE_NAMESPACE, History, record_of
 from knarr.ctl.client.objects.charts import DELETE_POLICY, HOOK, NO_CLUSTER, Release
 from knarr.ctl.dev.project.documents import CHART, PROJECT, key_of
+from knarr.ctl.dev.targets.origin import ORIGIN
 from knarr.ctl.dev.targets.pods.helm import ownership
-from knarr.ctl.dev.targets.pods.helm.decisions import Action, hooks_that_ran, is_of_release, plan_object
+from knarr.ctl.dev.targets.pods.helm.decisions import (
+    Action,
+    hooks_that_ran,
+    is_of_release,
+    is_pruned,
+    is_spared,
+    plan_object,
+    without,
+)
 from knarr.ctl.dev.targets.pods.helm.rendered import objects_of
 from knarr.ctl.dev.targets.pods.helm.revision import Request, prepare_revision
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
@@ -171,3 +180,44 @@ async def test_a_password_is_kept_with_the_claims_and_a_new_one_is_reported(monk
     assert (await prepare(monkeypatch, MemoryCluster(secret, claim), render))[0]["data"] == secret["data"]
     await prepare(monkeypatch, MemoryCluster(claim), render)
     assert "secret/db is generated again" in capsys.readouterr().err
+
+
+async def test_a_foreign_release_is_refused_with_its_directory_until_it_is_uninstalled():
+    stored = revision(record([]))
+    others = [manifest("Secret", "a", "q", {ORIGIN: "1:/wiki"}), manifest("Secret", "b", "p", {ORIGIN: "2:/blog"})]
+    cluster = MemoryCluster(stored, *others)
+    history = await History.read(cluster, "n", "shop")
+    with pytest.raises(CtlError, match=r"\(/blog\)"):
+        await ownership.require_own(history, Objects(cluster, "new"))
+    history.revisions[-1].metadata.labels["status"] = "uninstalled"
+    await ownership.require_own(history, Objects(cluster, "new"))
+
+
+def test_an_own_object_is_upgraded_and_a_hook_that_would_later_delete_a_foreign_one_is_omitted():
+    own = manifest("Service", "a", "p")
+    assert is_of_release(None, "p", ("n", "shop"), ())
+    assert plan_object(own, from_json(own), is_own=True, is_deployed=True, is_upgrade=True) is Action.DEPLOY
+    hook = manifest("Service", "a", hook="pre-install,pre-delete")
+    assert plan_object(hook, from_json(hook), is_own=False, is_deployed=False, is_upgrade=True) is Action.OMIT
+
+
+@pytest.mark.parametrize(
+    ("kind", "policy", "expected"), [("Secret", "keep", True), ("Secret", "", False), ("Service", "keep", False)]
+)
+def test_of_the_own_objects_without_data_only_a_kept_secret_is_hidden_from_helm(kind, policy, expected):
+    document = manifest(kind, "a", "p", {RESOURCE_POLICY: policy})
+    assert is_spared(document, from_json(document), is_own=True) is expected
+
+
+def test_an_object_from_a_plain_manifest_is_not_pruned_with_the_charts():
+    assert not is_pruned(from_json(manifest("Service", "a", "p", {}) | {"metadata": {"name": "a"}}), (), True)
+
+
+def test_a_record_with_nothing_to_spare_is_unchanged():
+    content = record([manifest("Service", "a")]) | {"hooks": None}
+    assert without(content, set()) == content
+
+
+@pytest.mark.parametrize("hooks", [None, [{"kind": "Pod", "manifest": json.dumps(manifest("Pod", "a"))}]])
+def test_a_hook_that_never_ran_owns_no_object(hooks):
+    assert hooks_that_ran(record([]) | {"hooks": hooks}) == set()

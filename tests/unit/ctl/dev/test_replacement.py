@@ -1,8 +1,10 @@
 """When ``ctl dev`` replaces a Service whose update is invalid. No error here has a text."""
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
+from support.memory_cluster import RecordingCluster
 
 from knarr.control.api.serialization.decode import from_json
 from knarr.control.client import errors
@@ -87,3 +89,13 @@ async def test_a_service_keeps_its_port_if_it_could_not_be_created_again(documen
 async def test_a_service_of_another_owner_keeps_its_port():
     rival = service(OWN_PORT) | {"metadata": {"name": "rival"}}
     assert not await free_allocations(Objects(Kubernetes(), "p"), [from_json(service(OWN_PORT))], [rival])
+
+
+async def test_a_service_frees_its_port_and_may_keep_its_address():
+    objects = Objects(cluster := RecordingCluster(), "p")
+    objects.wait_until_gone = AsyncMock()
+    live = cluster.add(objects.to_manifest(service(OWN_PORT, clusterIP="10.96.0.9"), None).obj)
+    secret = objects.to_manifest({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}}, None).obj
+    rival = service(OWN_PORT, futureField=1) | {"metadata": {"name": "rival"}}
+    [key] = await free_allocations(objects, [live, secret], [service(30003, clusterIP="10.96.0.9"), rival])
+    assert key.name == "web" and not cluster.names()

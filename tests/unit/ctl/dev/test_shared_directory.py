@@ -12,7 +12,7 @@ from support.memory_engine import MemoryEngine
 from support.shared_directory import shared_directory
 from support.waiting import until
 
-from knarr.ctl.dev.first_run.answers import Answers, read_answers, write_answers
+from knarr.ctl.dev.first_run.answers import Answers, path_of, read_answers, write_answers
 from knarr.ctl.dev.targets import origin
 from knarr.ctl.dev.targets.engine.resources import Resources
 from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation, identity_of, project_id, read_identity
@@ -297,3 +297,19 @@ def test_a_test_cluster_with_containers_is_refused_before_anything_is_created(tm
     assert [*tmp_path.iterdir()] == []
     keeper.start(Options(1, False, [], ""), tmp_path)
     assert (tmp_path / "started").exists()
+
+
+@pytest.mark.parametrize(("variable", "base"), [("{}/state", "state"), ("relative", ".local/state")])
+def test_answers_are_private_and_are_read_only_for_the_path_that_they_name(tmp_path, monkeypatch, variable, base):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", variable.format(tmp_path))
+    (directory := tmp_path / "first").mkdir()
+    write_answers(directory, given := Answers(variables={"PASSWORD": "a"}))
+    [file] = (tmp_path / base).glob("knarr/projects/*")
+    assert file.parent.stat().st_mode & 0o077 == 0
+    inode = file.stat().st_ino
+    assert read_answers(directory) == given and file.stat().st_ino == inode
+    moved = directory.rename(tmp_path / "second")
+    file.rename(path_of(moved))
+    assert read_answers(moved) == Answers()

@@ -12,6 +12,7 @@ from support.dev_plans import deployed, plan_of, write
 
 from knarr.ctl.client.helm.program import run_helm
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, preview
+from knarr.ctl.dev.project import subcharts
 from knarr.ctl.dev.project.charts import sources_of
 from knarr.ctl.dev.project.subcharts import refresh_subcharts
 from knarr.ctl.dev.targets.pods.helm.changes import hash_sources, renders_the_same
@@ -207,3 +208,29 @@ def test_only_generated_values_may_differ_in_an_unchanged_release(new, again, is
     old = [settings("a", a="1", random="x")]
     deployed = [settings("a", a="1", random="deployed")]
     assert renders_the_same(old, [settings("a", **new)], deployed, lambda: [settings("a", **again)]) is is_same
+
+
+@pytest.mark.parametrize(
+    ("existing", "repository_url", "may_change", "has_one_source", "expected"),
+    [
+        ("part-1.0.0.tgz part-2.0.0.tgz", "file://../part", True, True, "part-2.0.0.tgz"),
+        ("part-1.0.0.tgz", "file://../part", True, False, "part-1.0.0.tgz part-2.0.0.tgz"),
+        ("part-1.0.0.tgz", "file://../part", False, True, "part-1.0.0.tgz"),
+        ("part-1.0.0.tgz", "https://charts.test", True, True, "part-1.0.0.tgz"),
+        ("part-db-1.0.0.tgz", "file://../part", True, True, "part-2.0.0.tgz part-db-1.0.0.tgz"),
+        ("part/Chart.yaml", "file://../part", True, True, "part"),
+    ],
+)
+def test_only_older_archives_of_the_same_local_chart_are_replaced(
+    monkeypatch, capsys, existing, repository_url, may_change, has_one_source, expected
+):
+    def package(words, _cluster):
+        Path(words[1].removeprefix("--destination="), "part-2.0.0.tgz").touch()
+
+    monkeypatch.setattr(subcharts, "run_helm", package)
+    monkeypatch.setattr(subcharts, "read_archive", Path.exists)
+    chart("part", version="2.0.0")
+    write({f"top/charts/{name}": "" for name in existing.split()})
+    subcharts._package(Path("top"), subcharts.Dependency("part", "*", repository_url, ""), may_change, has_one_source)
+    assert archives() == expected.split()
+    assert ("run helm dependency update top" in capsys.readouterr().err) is not may_change

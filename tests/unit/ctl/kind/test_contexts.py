@@ -1,11 +1,13 @@
 """When ``kind create`` replaces a context that kind itself has written."""
 
 import json
+from unittest.mock import MagicMock
 
 import pytest
 from support.reservations import reserve_port
 
-from knarr.ctl.admin.kind.contexts import check_replaceable
+from knarr.ctl.admin.kind.contexts import check_replaceable, foreign_server
+from knarr.ctl.client.cluster_kubeconfig import extension
 from knarr.ctl.lib.errors import CtlError
 
 
@@ -22,3 +24,22 @@ def test_a_foreign_context_is_replaced_only_if_its_server_refuses_connections(tm
             check_replaceable("a", str(kubeconfig), warnings.append)
     [warning] = warnings
     assert 'replacing the context "kind-a"' in warning
+
+
+@pytest.mark.parametrize(
+    ("host", "error", "probed"),
+    [("remote.test", ConnectionRefusedError, []), ("localhost", PermissionError, [("localhost", 443)])],
+)
+def test_a_context_stays_if_its_server_is_remote_or_cannot_be_probed(tmp_path, monkeypatch, host, error, probed):
+    monkeypatch.setattr("socket.create_connection", connect := MagicMock(side_effect=error))
+    (tmp_path / "config").write_text(
+        json.dumps({"clusters": [{"name": "kind-a", "cluster": {"server": f"https://{host}"}}]})
+    )
+    with pytest.raises(CtlError, match="belongs to another cluster"):
+        check_replaceable("a", str(tmp_path / "config"), print)
+    assert [call.args[0] for call in connect.mock_calls] == probed
+
+
+def test_a_context_of_knarr_is_not_foreign(tmp_path):
+    cluster = {"server": "https://127.0.0.1:1", "extensions": extension("", tmp_path)}
+    assert foreign_server({"clusters": [{"name": "kind-a", "cluster": cluster}]}, "kind-a") == ""

@@ -4,6 +4,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 from ipaddress import IPv4Network
 from itertools import combinations
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -11,10 +12,11 @@ from knarr.containers.kind import REAL_KIND, differences
 from knarr.ctl.admin.kind import deletion, docker_wrapper, lifecycle
 from knarr.ctl.admin.kind.deletion import delete
 from knarr.ctl.admin.kind.node_containers import print_list
+from knarr.ctl.admin.kind.translate import Plan
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.local.membership.cluster_info import read_shared, write_shared
 from knarr.ctl.local.state import named_clusters, topology
-from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.errors import AddressTaken, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.ranges import NETWORKS, pod_range, service_range
@@ -224,3 +226,120 @@ def test_a_container_of_dockers_own_daemon_gets_the_names_of_the_nodes(parent, m
     monkeypatch.setattr(docker_wrapper, "_run_docker", lambda docker, words: executed.extend(words))
     docker_wrapper.run("docker", line.split())
     assert executed == expected.split()
+
+
+def test_a_name_of_the_greatest_length_keeps_its_directory_and_an_empty_one_has_no_cluster(parent):
+    name = "a" * named_clusters.DIRECTORY_NAME_MAX
+    assert named_clusters.directory_name(name) == name
+    assert not named_clusters.is_cluster_of("", lifecycle.LocalCluster(named_clusters.layout_of(""), PLAIN))
+
+
+@pytest.mark.parametrize("rival", ["has the name", "has finished", "finishes meanwhile"])
+def test_a_creation_never_purges_the_cluster_of_a_concurrent_one(commands, parent, monkeypatch, capsys, rival):
+    def finish(*_):
+        (parent / "kind").mkdir(parents=True, exist_ok=True)
+        write_settings(Layout(parent / "kind"), PLAIN)
+        return nullcontext()
+
+    step = "inside" if rival == "finishes meanwhile" else "claim_cluster"
+    monkeypatch.setattr(lifecycle, step, (lambda _: None) if rival == "has the name" else finish)
+    with pytest.raises(Failure):
+        run(["kind", "create", "cluster"])
+    printed = capsys.readouterr().err
+    assert commands == [] and "already exist" in printed
+    assert ("Creating cluster" in printed) is (rival == "finishes meanwhile")
+
+
+def test_nothing_starts_if_the_context_belongs_to_another_cluster(commands, tmp_path, monkeypatch):
+    monkeypatch.setattr(lifecycle.contexts, "_may_be_running", lambda _: True)
+    (tmp_path / "config").write_text("clusters: [{name: kind-kind, cluster: {server: 'https://remote.test'}}]")
+    with pytest.raises(Failure):
+        run(["kind", "create", "cluster", "--kubeconfig", str(tmp_path / "config")])
+    assert commands == []
+
+
+@pytest.mark.parametrize("breaking", [[], ["no CNI"]])
+def test_a_creation_carries_out_its_plan_and_prints_each_warning_once(
+    commands, tmp_path, monkeypatch, capsys, breaking
+):
+    files = {tmp_path / "a/b/one": "1", tmp_path / "a/b/two": "2"}
+    plan = Plan(
+        flags=["--node-ip=192.0.2.1"],
+        files=files,
+        directories=[tmp_path, tmp_path / "c/d"],
+        warnings=["minor", *breaking],
+        breaking=breaking,
+    )
+    monkeypatch.setattr(lifecycle, "translate", lambda *_: plan)
+    monkeypatch.setattr(lifecycle, "rootless_user", lambda: 1000)
+    monkeypatch.setattr(lifecycle, "run_command", lambda command, layout, flags, _: commands.extend(flags))
+    monkeypatch.setattr(lifecycle.system_objects, "install", AsyncMock())
+    monkeypatch.setattr(lifecycle.cluster_kubeconfig, "export", export := MagicMock())
+    run(["kind", "create", "cluster"])
+    assert "--node-ip=192.0.2.1" in commands and "--purge" not in commands
+    assert "127.0.0.1" not in export.call_args.args[2]
+    assert {path: path.read_text() for path in files} == files and (tmp_path / "c/d").is_dir()
+    printed = capsys.readouterr().err
+    assert printed.count("minor") == 1
+    assert printed.count("no CNI") == printed.count("Without root, the real kind") == len(breaking)
+
+
+@pytest.mark.parametrize(
+    ("error", "message"),
+    [
+        (AddressTaken("apiserver", ":80", "nginx"), "taken by nginx: .*apiServerPort"),
+        (AddressTaken("proxy", ":80"), "taken: .*extraPortMappings"),
+        (None, "containers"),
+    ],
+)
+def test_a_start_fails_without_its_ports_or_without_a_node(tmp_path, monkeypatch, error, message):
+    monkeypatch.setattr(lifecycle, "run_command", MagicMock(side_effect=error))
+    monkeypatch.setattr(lifecycle, "read_settings", lambda _: MagicMock(has_node=False))
+    with pytest.raises(CtlError, match=message):
+        lifecycle._start(Layout(tmp_path), [], MagicMock())
+
+
+def test_a_new_cluster_records_its_name_and_avoids_the_ranges_and_ports_of_others(parent, monkeypatch):
+    other = replace(PLAIN, network=lifecycle.FIRST_NETWORKS)
+    monkeypatch.setattr(named_clusters, "find_all", lambda: [MagicMock(settings=other)])
+    monkeypatch.setattr(lifecycle.reservations, "offsets", list)
+    monkeypatch.setattr(lifecycle, "node_address", lambda: PLAIN.node_ip)
+    monkeypatch.setattr(lifecycle, "free_offset", lambda layout, offsets: offsets[0])
+    monkeypatch.setattr(lifecycle, "free_network", lambda networks, avoided: networks[0])
+    settings = lifecycle._place("a", Layout(parent), Plan(["vm"]), "/docker.sock")
+    assert (settings.cluster_name, settings.docker_socket) == ("a", "/docker.sock")
+    assert (settings.network, settings.port_offset) == (other.network + 1, lifecycle.PREFERRED_OFFSET)
+
+
+@pytest.mark.parametrize(("uid", "lowest_port", "shares_ranges"), [(0, 0, True), (1000, 1024, False)])
+def test_only_the_clusters_of_root_compete_for_ranges(parent, monkeypatch, uid, lowest_port, shares_ranges):
+    store(parent / "other", "other")
+    monkeypatch.setattr(lifecycle.reservations, "reserving_clusters", lambda: [parent / "other"])
+    monkeypatch.setattr(topology, "host_networks", dict)
+    monkeypatch.setattr(lifecycle, "LOWEST_PORT", MagicMock(read_text=lambda: "1024"))
+    monkeypatch.setattr("os.geteuid", lambda: uid)
+    host = lifecycle._inspect_host(Layout(parent / "new"), str(parent))
+    assert (host.lowest_port, bool(host.taken), host.docker_socket) == (lowest_port, shares_ranges, str(parent))
+    assert lifecycle._inspect_host(Layout(parent / "new"), str(parent / "missing")).docker_socket == ""
+
+
+@pytest.mark.parametrize(
+    ("uid", "daemon", "expected"),
+    [(1000, "", ["Without"]), (0, "dockerd", ["Docker's"]), (0, "knarr", []), (0, "", [])],
+)
+def test_a_creation_says_what_pods_cannot_reach(monkeypatch, uid, daemon, expected):
+    monkeypatch.setattr("os.geteuid", lambda: uid)
+    monkeypatch.setattr("pathlib.Path.is_socket", lambda _: bool(daemon))
+    monkeypatch.setattr(lifecycle, "engine_of", lambda cluster: cluster if daemon == "knarr" else None)
+    notes = []
+    lifecycle._describe_network(MagicMock(settings=PLAIN), lifecycle.Output(notes.append, print))
+    assert [note.split()[1] for note in notes] == expected
+
+
+@pytest.mark.parametrize("text", ["", "[a]"])
+def test_a_file_that_the_config_refers_to_must_be_a_mapping(tmp_path, text):
+    (file := tmp_path / "a.yaml").write_text("{a: 1, a: 2}")
+    assert lifecycle._read_yaml(file) == {"a": 2}
+    file.write_text(text)
+    with pytest.raises(ValueError, match="must be a YAML mapping"):
+        lifecycle._read_yaml(file)

@@ -1,10 +1,13 @@
 """The image garbage collector removes only unused images, and no more of them than the disk needs."""
 
+from contextlib import suppress
+
+import grpc
 import pytest
 
 from knarr.control.kubelet.config.settings import ImagePolicy
 from knarr.control.kubelet.decisions.eviction.pressure import Level
-from knarr.control.kubelet.housekeeping.image_gc import ImageCollector
+from knarr.control.kubelet.housekeeping.image_gc import ImageCollector, RuntimeCallError
 from knarr.protos.cri import runtime_pb2 as cri
 
 
@@ -64,3 +67,29 @@ async def test_an_image_that_comes_into_use_during_the_collection_is_kept():
     node = Busy(1)
     await node.collect()
     assert node.stored == ["c"]
+
+
+async def test_no_more_images_are_removed_once_the_disk_cannot_be_measured(caplog):
+    class Unmeasurable(Node):
+        @property
+        def images(self):
+            return super().images if "a" in self.stored else None
+
+    caplog.set_level("INFO")
+    await (node := Unmeasurable(0)).collect()
+    assert (node.stored, node.warnings) == (["b", "c"], [])
+    assert [(record.image, record.reason) for record in caplog.records] == [("a:1", "the disk is too full")]
+
+
+@pytest.mark.parametrize(("code", "kept"), [("UNAVAILABLE", "abc"), ("UNKNOWN", "ac")])
+async def test_an_image_that_cannot_be_removed_is_skipped_unless_the_runtime_is_down(code, kept):
+    class Failing(Node):
+        async def call(self, name, request):
+            if name == "RemoveImage" and request.image.image == "a":
+                raise RuntimeCallError(name, grpc.StatusCode[code], "failed")
+            return await super().call(name, request)
+
+    node = Failing(15)
+    with suppress(RuntimeCallError):
+        await node.collect()
+    assert node.stored == [*kept]
