@@ -91,7 +91,7 @@ async def test_a_new_deployment_does_not_get_the_revision_of_its_predecessor(cli
     old = await create(client, "Deployment")
     new = await replace(client, old)
 
-    with suppress(errors.Conflict):
+    with pytest.raises(errors.Invalid, match="uid"):
         await DeploymentController(Environment(client))._apply(old, Actions(revision=7))
 
     assert await stored(client, apps.Deployment) == [new]
