@@ -155,7 +155,7 @@ class VolumeBinder:
         return volume if volume.spec.claimRef.uid else await self.client.update(claims.reserved_for(volume, claim))
 
     async def _select(self, claim: core.PersistentVolumeClaim, node: str | None) -> core.PersistentVolumeClaim:
-        patch = {"metadata": {"annotations": {claims.SELECTED_NODE: node}}}
+        patch = {"metadata": {"uid": claim.metadata.uid, "annotations": {claims.SELECTED_NODE: node}}}
         namespace = claim.metadata.namespace
         return await self.client.patch(core.PersistentVolumeClaim, claim.metadata.name, patch, namespace=namespace)
 

@@ -108,3 +108,13 @@ async def test_a_new_service_gets_its_own_endpoint_slice(client):
     await work(controller)
 
     assert [meta.is_controlled_by(item, new) for item in await stored(client, EndpointSlice)] == [True]
+
+
+async def test_the_scheduler_selects_no_node_for_a_new_claim_of_the_same_name(client):
+    old = await create(client, "PersistentVolumeClaim")
+    new = await replace(client, old)
+
+    with pytest.raises(errors.Invalid, match="uid"):
+        await Scheduler(client).binder._select(old, "n1")
+
+    assert await stored(client, core.PersistentVolumeClaim) == [new]
