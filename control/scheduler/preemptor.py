@@ -111,8 +111,7 @@ class Preemptor:
         changed: core.Pod = meta.copy_of(victim)
         message = f"{victim.spec.schedulerName}: preempting to accommodate a higher priority pod"
         meta.set_pod_condition(changed, "DisruptionTarget", "True", PREEMPTED, message)
-        changed.metadata.resourceVersion = ""  # avoid conflicts: the kubelet writes this status too
-        await self.client.update_status(changed)
+        await self.client.update_status(changed)  # after a conflict with the kubelet, the preemption is planned again
         name, namespace = victim.metadata.name, victim.metadata.namespace
         await self.client.delete(core.Pod, name, namespace=namespace, uid=victim.metadata.uid)
 

@@ -134,15 +134,14 @@ class PodGCController(Controller):
                 grace_period_seconds=0,
                 uid=pod.metadata.uid,
             )
-        except (errors.NotFound, errors.Conflict):
-            log.debug("pod already gone", extra={"pod": meta.key(pod)})
+        except (errors.NotFound, errors.Conflict):  # a pod's new version starts another sweep
+            log.debug("pod is gone or has changed", extra={"pod": meta.key(pod)})
 
     async def _fail(self, garbage: Garbage) -> None:
         """Mark an unfinished pod as Failed. A Job only counts and releases a pod that has a terminal phase."""
         if not meta.pod_is_finished(garbage.pod):
             failed: core.Pod = meta.copy_of(garbage.pod)
             failed.status.phase = "Failed"
-            failed.metadata.ClearField("resourceVersion")
             # A Job's podFailurePolicy can match this condition, so that a lost node does not use up its retries.
             if garbage.is_disruption:
                 message = "PodGC: node no longer exists"

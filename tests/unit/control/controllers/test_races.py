@@ -118,3 +118,16 @@ async def test_the_scheduler_selects_no_node_for_a_new_claim_of_the_same_name(cl
         await Scheduler(client).binder._select(old, "n1")
 
     assert await stored(client, core.PersistentVolumeClaim) == [new]
+
+
+@pytest.mark.parametrize("component", ["scheduler", "podgc"])
+async def test_a_pod_that_has_just_succeeded_keeps_its_status(client, component):
+    cached = await create(client, "Pod", finalizers=[TRACKING], nodeName="gone")
+    await client.patch(core.Pod, "web", {"status": {"phase": "Succeeded"}}, "default", subresource="status")
+    collector = PodGCController(Environment(client), quarantine_s=0)
+    show(collector, cached)
+
+    with suppress(errors.Conflict):
+        await (work(collector) if component == "podgc" else Scheduler(client).preemptor._delete(cached))
+
+    assert [pod.status.phase for pod in await stored(client, core.Pod)] == ["Succeeded"]
