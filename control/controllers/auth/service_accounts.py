@@ -51,4 +51,5 @@ class AccountController(Controller):
             with suppress(errors.AlreadyExists):
                 await self.client.create(desired)
         elif config_map.data != desired.data:
+            desired.metadata.CopyFrom(config_map.metadata)
             await self.client.update(desired)

@@ -56,7 +56,10 @@ def classify(obj: ApiObject, find: Callable[[OwnerReference], ApiObject | None])
         return Verdict(drop=(*gone, *waiting))
     if waiting:
         return Verdict(delete=True, propagation="Foreground")
-    return Verdict(delete=True)
+    # A finalizer that was set in advance chooses the policy. A background deletion would remove that finalizer.
+    if ORPHAN in obj.metadata.finalizers:
+        return Verdict(delete=True, propagation="Orphan")
+    return Verdict(delete=True, propagation="Foreground" if FOREGROUND in obj.metadata.finalizers else "Background")
 
 
 def waits_for_dependents(owner: ApiObject) -> bool:

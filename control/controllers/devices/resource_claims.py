@@ -30,6 +30,10 @@ def claim_for(pod: core.Pod, name: str, template: ResourceClaimTemplate) -> Reso
     return claim
 
 
+def _claim_keys(pod: core.Pod) -> list[str]:
+    return [f"{pod.metadata.namespace}/{name}" for name in devices.claim_names(pod).values() if name]
+
+
 class ResourceClaimController(Controller):
     """Creates ResourceClaims for pods from templates, and releases claims that are no longer used."""
 
@@ -39,6 +43,7 @@ class ResourceClaimController(Controller):
         super().__init__(env)
         self.pods = env.informer(core.Pod)
         self.claims = env.informer(ResourceClaim)
+        self.pods.add_index("resource-claim", _claim_keys)
         self.pods.add_handler(self._pod_changed)
         self.claims.add_handler(self._claim_changed)
 
@@ -47,22 +52,43 @@ class ResourceClaimController(Controller):
         assert pod is not None
         if not pod.spec.resourceClaims:
             return
-        if new is not None and devices.lacks_claims(new):
+        if new is not None and (devices.lacks_claims(new) or self._unreserved(new)):
             self.queue.add(POD + meta.key(new))
         if new is None or meta.pod_is_finished(new):
-            for name in filter(None, devices.claim_names(pod).values()):
-                self.queue.add(f"{CLAIM}{pod.metadata.namespace}/{name}")
+            for key in _claim_keys(pod):
+                self.queue.add(CLAIM + key)
 
     def _claim_changed(self, old: ResourceClaim | None, new: ResourceClaim | None) -> None:
         if new is not None:
             self.queue.add(CLAIM + meta.key(new))
+            for pod in self.pods.by_index("resource-claim", meta.key(new)):
+                self.queue.add(POD + meta.key(pod))
+
+    def _unreserved(self, pod: core.Pod) -> list[ResourceClaim]:
+        """Return the allocated claims of a pod that has a node, but has bypassed the scheduler's reservation."""
+        claims = filter(None, map(self.claims.get, _claim_keys(pod))) if pod.spec.nodeName else ()
+        return [
+            claim
+            for claim in claims
+            if claim.status.HasField("allocation")
+            and not meta.is_deleting(claim)
+            and all(user.uid != pod.metadata.uid for user in claim.status.reservedFor)
+        ]
+
+    async def _reserve(self, pod: core.Pod) -> None:
+        for claim in self._unreserved(pod):
+            changed: ResourceClaim = meta.copy_of(claim)
+            changed.status.reservedFor.add(resource="pods", name=pod.metadata.name, uid=pod.metadata.uid)
+            await self.client.update_status(changed)
 
     async def sync(self, key: str) -> None:
-        """Create the missing claims of a pod, or check the consumers of a claim."""
+        """Create and reserve the claims of a pod, or check the consumers of a claim."""
         if key.startswith(POD):
             pod = self.pods.get(key.removeprefix(POD))
             if pod is not None and not meta.is_deleting(pod) and not meta.pod_is_finished(pod):
-                await self._create_claims(pod)
+                if devices.lacks_claims(pod):
+                    await self._create_claims(pod)
+                await self._reserve(pod)
             return
         claim = self.claims.get(key.removeprefix(CLAIM))
         try:
@@ -107,21 +133,21 @@ class ResourceClaimController(Controller):
     async def _check(self, claim: ResourceClaim) -> None:
         """Release a claim's devices if no pod uses them. Delete a generated claim once its pod has finished."""
         consumers = [user for user in claim.status.reservedFor if await self._uses(claim.metadata.namespace, user)]
-        if len(consumers) < len(claim.status.reservedFor):
-            changed: ResourceClaim = meta.copy_of(claim)
-            changed.status.ClearField("reservedFor")
-            changed.status.reservedFor.extend(consumers)
-            if not consumers:
-                changed.status.ClearField("allocation")
-                changed.status.ClearField("devices")
-            claim = await self.client.update_status(changed)
-        elif meta.is_deleting(claim) and not consumers and claim.status.HasField("allocation"):
-            changed = meta.copy_of(claim)
+        has_lost_consumers = len(consumers) < len(claim.status.reservedFor)
+        # The finalizer shows that the scheduler has made the allocation. Any other allocation is left alone.
+        is_unused = devices.PROTECTION in claim.metadata.finalizers and not consumers
+        should_release = is_unused and (has_lost_consumers or meta.is_deleting(claim))
+        changed: ResourceClaim = meta.copy_of(claim)
+        changed.status.ClearField("reservedFor")
+        changed.status.reservedFor.extend(consumers)
+        if should_release:
             changed.status.ClearField("allocation")
+            changed.status.ClearField("devices")
+        if changed.status != claim.status:
             claim = await self.client.update_status(changed)
-        if not claim.status.HasField("allocation") and not consumers and meta.is_deleting(claim):
+        if should_release:
             await self.drop_finalizer(claim, devices.PROTECTION)
-        elif devices.POD_CLAIM in claim.metadata.annotations and not consumers and not meta.is_deleting(claim):
+        if devices.POD_CLAIM in claim.metadata.annotations and not consumers and not meta.is_deleting(claim):
             owner = next((reference for reference in claim.metadata.ownerReferences if reference.kind == "Pod"), None)
             pod = self.pods.get(f"{claim.metadata.namespace}/{owner.name}") if owner is not None else None
             if pod is not None and owner is not None and pod.metadata.uid == owner.uid and meta.pod_is_finished(pod):

@@ -32,8 +32,13 @@ log = logging.getLogger(__name__)
 
 GRACE_S = 40.0
 EVICTION_TIMEOUT_S = 300.0
-PRESSURES = {"MemoryPressure": MEMORY_PRESSURE, "DiskPressure": DISK_PRESSURE, "PIDPressure": PID_PRESSURE}
-"""Maps each node pressure condition to the taint that keeps new pods off the node."""
+PRESSURES = {
+    "MemoryPressure": MEMORY_PRESSURE,
+    "DiskPressure": DISK_PRESSURE,
+    "PIDPressure": PID_PRESSURE,
+    "NetworkUnavailable": "node.kubernetes.io/network-unavailable",
+}
+"""Maps each node condition that reports a problem to the taint that keeps new pods off the node."""
 MANAGED_TAINTS = (NOT_READY, UNREACHABLE, *PRESSURES.values())
 CORDON_TAINT = (UNSCHEDULABLE, "NoSchedule")
 CONDITIONS = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
@@ -142,14 +147,16 @@ def evictions(
 
 def _deadline(pod: core.Pod, taint: core.Taint, now: float, timeout_s: float) -> float | None:
     """Return the time at which ``taint`` evicts ``pod``, or None if the pod tolerates it forever."""
-    matching = [toleration for toleration in pod.spec.tolerations if tolerates(toleration, taint)]
+    # As in Kubernetes, only the first toleration that matches counts.
+    toleration = next((entry for entry in pod.spec.tolerations if tolerates(entry, taint)), None)
     since = float(taint.timeAdded.seconds) if taint.HasField("timeAdded") else now
-    if not matching:
+    if toleration is None:
         return since + timeout_s if taint.key in MANAGED_TAINTS else since
-    limits = [toleration.tolerationSeconds for toleration in matching if toleration.HasField("tolerationSeconds")]
+    if not toleration.HasField("tolerationSeconds"):
+        return None
     scheduled = meta.find_condition(pod.status.conditions, "PodScheduled")
     arrival = scheduled.lastTransitionTime if scheduled is not None else pod.metadata.creationTimestamp
-    return max(since, float(arrival.seconds)) + max(min(limits), 0) if limits else None
+    return max(since, float(arrival.seconds)) + max(toleration.tolerationSeconds, 0)
 
 
 def _eviction_fields(pod: core.Pod) -> tuple[str, Sequence[core.Toleration]]:

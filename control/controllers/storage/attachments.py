@@ -85,6 +85,8 @@ def plan(
     ]
     held = {attachment_of(name, node) for name in mounted}
     left = [attachment.metadata.name for attachment in surplus if not meta.is_deleting(attachment)]
+    still_attached = {name for name in left if on_node[name].status.attached}
+    attached += [volume for volume in mounted if attachment_of(volume, node) in still_attached]
     return Plan(
         tuple(attach), tuple(name for name in left if name not in held), tuple(name for name in left if name in held),
         refused, tuple(sorted(attached)),

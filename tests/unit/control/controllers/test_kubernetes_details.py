@@ -1,0 +1,75 @@
+"""Details of single syncs in which the controllers follow kube-controller-manager."""
+
+import pytest
+from support.memory_client import NOW, environment
+from support.watch_caches import make
+
+from knarr.control.api.pods.devices import PROTECTION
+from knarr.control.api.storage.attachments import attachment_name, name_on_node
+from knarr.control.controllers.auth.service_accounts import AccountController
+from knarr.control.controllers.cleanup.garbage_collector import classify
+from knarr.control.controllers.devices.resource_claims import ResourceClaimController
+from knarr.control.controllers.nodes.lifecycle import assess, evictions
+from knarr.control.controllers.storage import attachments
+from knarr.protos.k8s import core_v1_pb2 as core
+
+
+async def after_sync(cls, key, obj, *others):
+    """Run one sync, and return the stored version of ``obj``, or None if it was deleted."""
+    env = environment(obj, *others)
+    await cls(env).sync(key)
+    return next(iter(env.client.all(type(obj))), None)
+
+
+@pytest.mark.parametrize(
+    ("finalizer", "policy"), [("orphan", "Orphan"), ("foregroundDeletion", "Foreground"), ("a/b", "Background")]
+)
+def test_the_finalizer_of_a_collected_object_decides_about_its_dependents(finalizer, policy):
+    obj = make("secrets", "a/b", finalizers=[finalizer], ownerReferences=[{"uid": "gone"}])
+    assert classify(obj, lambda _: None).propagation == policy
+
+
+@pytest.mark.parametrize(("seconds", "is_evicted"), [((None, 0), False), ((60, 0), False), ((0, None), True)])
+def test_only_the_first_matching_toleration_counts(seconds, is_evicted):
+    pod = core.Pod(spec={"tolerations": [{"operator": "Exists", "tolerationSeconds": limit} for limit in seconds]})
+    assert bool(evictions([core.Taint(key="repair", effect="NoExecute")], [pod], NOW).now) is is_evicted
+
+
+def test_a_node_without_a_network_is_tainted():
+    node = core.Node(
+        status={"conditions": [{"type": name, "status": "True"} for name in ("Ready", "NetworkUnavailable")]}
+    )
+    assert assess(node, NOW, NOW).taints == (("node.kubernetes.io/network-unavailable", "NoSchedule"),)
+
+
+def test_a_volume_is_reported_as_attached_until_it_is_unmounted():
+    name = attachment_name("driver", "disk", "n1")
+    attachment = make("volumeattachments", name, "spec: {nodeName: n1}, status: {attached: true}")
+    volume = name_on_node("driver", "disk")
+    assert attachments.plan("n1", {}, [attachment], [volume]).attached == (volume,)
+    assert attachments.plan("n1", {}, [attachment], []).attached == ()
+
+
+@pytest.mark.parametrize(("finalizers", "stays_allocated"), [([PROTECTION], False), ([], True)])
+async def test_only_the_schedulers_allocation_ends_with_its_last_pod(finalizers, stays_allocated):
+    status = "status: {allocation: {}, reservedFor: [{resource: pods, name: gone, uid: gone}]}"
+    claim = make("resourceclaims", "a/gpu", status, finalizers=finalizers)
+    claim = await after_sync(ResourceClaimController, "claim a/gpu", claim)
+    assert claim.status.HasField("allocation") is stays_allocated
+    assert not claim.status.reservedFor and not claim.metadata.finalizers
+
+
+@pytest.mark.parametrize(
+    ("node", "status", "users"), [("n1", "allocation: {}", ["web"]), ("", "allocation: {}", []), ("n1", "", [])]
+)
+async def test_an_allocated_claim_is_reserved_for_a_pod_that_bypassed_the_scheduler(node, status, users):
+    pod = make("pods", "a/web", f"spec: {{nodeName: '{node}', resourceClaims: [{{name: x, resourceClaimName: gpu}}]}}")
+    claim = make("resourceclaims", "a/gpu", f"status: {{{status}}}")
+    claim = await after_sync(ResourceClaimController, "pod a/web", claim, pod)
+    assert [user.name for user in claim.status.reservedFor] == users
+
+
+async def test_restoring_the_root_ca_keeps_the_labels():
+    edited = make("configmaps", "a/kube-root-ca.crt", labels={"team": "a"})
+    restored = await after_sync(lambda env: AccountController(env, "PEM"), "a", edited, make("namespaces", "a"))
+    assert (restored.data, restored.metadata.labels) == ({"ca.crt": "PEM"}, {"team": "a"})
