@@ -274,6 +274,8 @@ class GarbageCollector(Controller):
                 current = (await self.client.get(kind.message, name, namespace=namespace)).metadata
                 if current.ownerReferences != obj.metadata.ownerReferences:
                     raise
+                if current.finalizers != obj.metadata.finalizers:  # a user may have chosen another propagation policy
+                    raise
                 await delete(resource_version=current.resourceVersion)
 
     async def _drop_references(self, kind: Kind, obj: ApiObject, uids: tuple[str, ...]) -> None:

@@ -131,3 +131,16 @@ async def test_a_pod_that_has_just_succeeded_keeps_its_status(client, component)
         await (work(collector) if component == "podgc" else Scheduler(client).preemptor._delete(cached))
 
     assert [pod.status.phase for pod in await stored(client, core.Pod)] == ["Succeeded"]
+
+
+async def test_the_garbage_collector_does_not_override_a_deletion_that_orphans(client):
+    collector = GarbageCollector(Environment(client))
+    owner = await create(client, "Deployment")
+    dependent = await create(client, "ReplicaSet", owner)
+    await delete(client, owner)
+    show(collector, dependent)
+    orphaning = await delete(client, dependent, "Orphan")
+
+    await work(collector)
+
+    assert await stored(client, apps.ReplicaSet) == [orphaning]
