@@ -166,8 +166,12 @@ class GarbageCollector(Controller):
             self._enqueue_dependents(obj.metadata.uid)
             if waits_for_dependents(obj) or orphans_dependents(obj):
                 self.queue.add(key)
-        elif any(self._uids.get(reference.uid) is None for reference in obj.metadata.ownerReferences):
+        elif any(self._is_gone_or_waiting(reference.uid) for reference in obj.metadata.ownerReferences):
             self.queue.add(key)
+
+    def _is_gone_or_waiting(self, uid: str) -> bool:
+        _, owner = self._lookup(self._uids.get(uid, ""))
+        return owner is None or waits_for_dependents(owner)
 
     def _forget(self, kind: Kind, obj: ApiObject, successor: ApiObject | None) -> None:
         """Remove an object's owner references from the graph, and queue any former owners that may be waiting for it.

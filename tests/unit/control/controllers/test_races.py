@@ -144,3 +144,16 @@ async def test_the_garbage_collector_does_not_override_a_deletion_that_orphans(c
     await work(collector)
 
     assert await stored(client, apps.ReplicaSet) == [orphaning]
+
+
+async def test_a_dependent_that_appears_during_a_foreground_deletion_is_deleted(client):
+    collector = GarbageCollector(Environment(client))
+    owner = await create(client, "ReplicaSet")
+    blocker = await create(client, "Service", owner, finalizers=["example.com/slow"])
+    show(collector, await delete(client, blocker), await delete(client, owner, "Foreground"))
+    await work(collector)
+
+    show(collector, await create(client, "Pod", owner))
+    await work(collector)
+
+    assert meta.is_deleting(*await stored(client, core.Pod))
