@@ -3,6 +3,7 @@
 import asyncio
 from functools import partial
 
+from sim.cluster.transport import metadata_of
 from sim.cluster.user import NAMESPACE
 
 EXIT_S = 45
@@ -38,17 +39,20 @@ class Disturbances:
     def _hide(self, write):
         """Perhaps keep some watches from showing a write, while the watches of other kinds go on."""
         happens = self._world.faults.happens
-        chance = 0.12 if write.actor == "user" else 0.03 if write.method == "Create" else 0.005
+        if write.actor == "user":
+            chance = 0.25 if write.method == "Delete" else 0.08
+        else:
+            chance = 0.03 if write.method in ("Create", "Bind") else 0.005
         for call in [call for call in self._plane.network.calls if call.method == "Watch" and call.kind == write.kind]:
-            if happens("lagging watch", 2 * chance):
+            if happens("expired watch", chance):
+                self._world.note(f"{call} expires")
+                call.lag(self._lasting(0.1, 0.5, 3))
+                call.fail("OUT_OF_RANGE", "too old resource version")
+            elif happens("lagging watch", 2 * chance):
                 call.lag(self._lasting(0.1, 0.5, 3))
             elif happens("broken watch", chance / 4):
                 call.lag(self._lasting(0.01, 1))
                 call.fail("UNAVAILABLE", "the watch broke")
-            elif happens("expired watch", chance):
-                self._world.note(f"{call} expires")
-                call.lag(self._lasting(0.1, 0.5, 3))
-                call.fail("OUT_OF_RANGE", "too old resource version")
 
     def _on_write(self, call):
         if call.kind == "Event" or self._world.faults.have_ended:
@@ -60,21 +64,29 @@ class Disturbances:
         supervised = [each.process for each in self._plane.components]
         is_aimed = call.peer.process in supervised and self._random.random() < 0.7
         process = call.peer.process if is_aimed else self._random.choice(supervised)
+        chance = 0.003 if call.method == "Update" else 0.015  # most updates are only the last step of some work
         blows = {"stall": self._stall, "crash": self._crash, "SIGTERM": self.terminate, "partition": self._cut_off}
         for kind, blow in blows.items():
-            if self._blows_left and self._world.faults.happens(kind, 0.006):
+            if self._blows_left and self._world.faults.happens(kind, chance):
                 self._blows_left -= 1
                 process.after_steps(self._random.choice([1, 1, 2, 3, 5, 8]), partial(blow, process))
 
     def _interfere(self, call):
-        """Hold a request back while the user changes its object. Status updates are chosen less often than others."""
+        """Hold a request or its reply back while the user changes its object, or the owner of a new object."""
         obj = self._plane.history.get(call.kind, call.name, NAMESPACE)
-        chance = {"Delete": 0.3, "Update": 0.03}.get(call.method, 0.12) / (3 if call.actor == "kubelet" else 1)
+        if call.method == "Create" and (owners := metadata_of(call.request.object).ownerReferences):
+            obj = self._plane.history.current(owners[0].uid)
+        chance = {"Delete": 0.3, "Create": 0.05, "Update": 0.03}.get(call.method, 0.12) / (
+            3 if call.actor == "kubelet" else 1
+        )
         if obj and self._interferences_left and self._random.random() < chance:
             self._interferences_left -= 1
             self._world.count("interference")
             self._world.note(f"{call} is held back")
-            call.delay_s += self._lasting(0.1, 1)
+            if self._random.random() < 0.75:
+                call.delay_s += self._lasting(0.1, 1)
+            else:
+                call.reply_at = self._world.now + self._lasting(0.1, 1)
             self._loop.deliver(lambda: self._tasks.create_task(self._user.interfere(obj)))
 
     def _stall(self, process):

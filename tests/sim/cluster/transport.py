@@ -23,7 +23,8 @@ ROLES = {"controllers": "controllers", "scheduler": "scheduler", "scenario": "us
 END = object()
 
 
-def _metadata(packed):
+def metadata_of(packed):
+    """Return the metadata of an object that is packed into a message."""
     return PartialObjectMetadata.FromString(packed.value).metadata
 
 
@@ -44,7 +45,7 @@ class Peer:
         """Record the objects in a response."""
         objects = [message.object] if hasattr(message, "object") else getattr(message, "items", ())
         for packed in objects:
-            metadata = _metadata(packed)
+            metadata = metadata_of(packed)
             uid = metadata.uid
             self.known_at.setdefault(uid, now)
             if isinstance(message, pb.WatchEvent | pb.ListResponse) and uid not in self.cached_at:
@@ -126,11 +127,12 @@ class Call:
         self.actor = step.name.split()[1] if step else peer.role  # a step is named like "the job controller"
         self.sent_at = world.now
         self.delay_s = world.faults.delay("slow request")
+        self.reply_at = 0.0
+        """The earliest time at which the next response can arrive."""
         self.is_unconfirmed = False
         """Whether the component cannot know that the call has taken effect."""
         self._context = _Context(metadata)
         self._handler = None
-        self._arrives_at = 0.0
         self._inbox = deque()
         self._arrived = asyncio.Event()
         self._is_broken = False
@@ -157,7 +159,7 @@ class Call:
     def lag(self, seconds):
         """Hold back the responses for a while."""
         self._world.note(f"{self} lags for {seconds:.2f} s")
-        self._arrives_at = max(self._arrives_at, self._world.now + seconds)
+        self.reply_at = max(self.reply_at, self._world.now + seconds)
 
     def fail(self, code, details):
         """End the call with an error. Responses that are under way are lost, but a request still arrives."""
@@ -209,8 +211,8 @@ class Call:
 
     def _reply(self, message):
         delay_s = self._world.faults.delay("slow watch event" if self.method == "Watch" else "slow reply")
-        self._arrives_at = max(self._arrives_at, self._world.now + delay_s)
-        self._world.timeline.at(self._arrives_at, self.peer.process.loop.deliver, self._receive, message)
+        self.reply_at = max(self.reply_at, self._world.now + delay_s)
+        self._world.timeline.at(self.reply_at, self.peer.process.loop.deliver, self._receive, message)
 
     # -- the client's side -----------------------------------------------------------------------------------------
 
@@ -250,7 +252,7 @@ def _target(request):
     if isinstance(request, pb.BindRequest | pb.EvictRequest):
         return "Pod", request.namespace, request.pod
     if isinstance(request, pb.CreateRequest | pb.UpdateRequest):
-        metadata = _metadata(request.object)
+        metadata = metadata_of(request.object)
         return request.object.type_url.rpartition(".")[2], metadata.namespace, metadata.name
     kind = request.type.kind if hasattr(request, "type") else ""
     return kind, getattr(request, "namespace", ""), getattr(request, "name", "")
