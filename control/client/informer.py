@@ -36,7 +36,8 @@ class Informer(Generic[T]):
 
     Handlers are called as ``handler(old, new)``. ``old`` is None for an added object, and ``new`` is None for a deleted
     object. A handler must not block, and usually just adds a key to a WorkQueue. After a reconnection, handlers are
-    called only for objects that have changed.
+    called only for objects that have changed. If an object was deleted and created again in the meantime, they are
+    called for both steps, so ``old`` and ``new`` always have the same UID.
 
     If ``is_selector_optional`` is true, ``field_selector`` is dropped when the server does not support it.
     """
@@ -175,6 +176,9 @@ class Informer(Generic[T]):
             self._notify(event.object, None)
 
     def _put(self, obj: T) -> None:
+        key = meta.key(obj)
+        if (cached := self._store.get(key)) is not None and cached.metadata.uid != obj.metadata.uid:
+            self._notify(self._store.remove(key), None)
         old = self._store.put(obj)
         if old is None or _version(old) != _version(obj):
             self._notify(old, obj)

@@ -120,14 +120,11 @@ class PodOwner(Controller):
     # -- event handlers ------------------------------------------------------------------------------------------
 
     def _owner_changed(self, old: Owner | None, new: Owner | None) -> None:
-        if old is not None and (new is None or new.metadata.uid != old.metadata.uid):
+        if old is not None and new is None:
             self.expectations.forget(meta.key(old))
         self.enqueue_object(old, new)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
-        if old is not None and new is not None and old.metadata.uid != new.metadata.uid:
-            self._pod_changed(old, None)
-            old = None
         pod = new if new is not None else old
         assert pod is not None
         gone = new is None or (meta.is_deleting(new) and (old is None or not meta.is_deleting(old)))

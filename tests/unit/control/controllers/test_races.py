@@ -157,3 +157,16 @@ async def test_a_dependent_that_appears_during_a_foreground_deletion_is_deleted(
     await work(collector)
 
     assert meta.is_deleting(*await stored(client, core.Pod))
+
+
+async def test_the_scheduler_frees_the_room_of_a_pod_that_was_replaced_between_two_lists(client):
+    scheduler = Scheduler(client)
+    old = await create(client, "Pod", nodeName="n1")
+    await scheduler.pods._list()
+    assert scheduler.cache.record(KEY).node == "n1"
+
+    await replace(client, old)
+    await scheduler.pods._list()
+
+    assert scheduler.cache.record(KEY) is None
+    assert KEY in scheduler.queue
