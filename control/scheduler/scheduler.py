@@ -132,6 +132,8 @@ class Scheduler:
         if pod.spec.volumes:
             await self.binder.prepare(pod, tasks)
         claimed = await self.devices.claimed(pod, tasks) if pod.spec.resourceClaims else None
+        if not self._is_current(pod):  # it was deleted while further informers were starting
+            return
         bare = record_of(pod)
         nominated = self.preemptor.nominated(bare)
         spread_selector = self.workloads.spread_selector(pod)
@@ -232,7 +234,8 @@ class Scheduler:
         except errors.ApiError as err:
             self._binding_failed(pod, key, err)
         else:
-            self.queue.remove(key)
+            if self._is_current(pod):
+                self.queue.remove(key)
             if not has_event:
                 self.recorder.normal(pod, events.SCHEDULED, f"Successfully assigned {key} to {node}")
             log.debug("pod bound", extra={"pod": key, "node": node})
@@ -241,10 +244,16 @@ class Scheduler:
             if volumes is not None:
                 self.binder.forget(volumes)
 
+    def _is_current(self, pod: core.Pod) -> bool:
+        """Whether the pod still exists. If not, its key in the queue and the cache may belong to a new pod."""
+        current = self.pods.get(meta.key(pod))
+        return current is not None and current.metadata.uid == pod.metadata.uid
+
     def _binding_failed(self, pod: core.Pod, key: str, err: errors.ApiError) -> None:
         log.warning("binding failed", extra={"pod": key, "cause": err.message})
-        self.cache.unassume(key)
-        self.queue.rest(key, (), self.now())
+        if self._is_current(pod):
+            self.cache.unassume(key)
+            self.queue.rest(key, (), self.now())
         self._wake("*")
         if not isinstance(err, errors.NotFound | errors.Unavailable):
             self.recorder.warning(pod, "FailedScheduling", f"binding rejected: {err.message}")

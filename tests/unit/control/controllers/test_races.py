@@ -21,6 +21,7 @@ from knarr.control.controllers.storage.claims import ClaimController
 from knarr.control.controllers.workloads.deployment import DeploymentController
 from knarr.control.controllers.workloads.deployment_plan import Actions
 from knarr.control.controllers.workloads.replicaset import ReplicaSetController
+from knarr.control.scheduler.cache import record_of
 from knarr.control.scheduler.scheduler import Scheduler
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -170,3 +171,22 @@ async def test_the_scheduler_frees_the_room_of_a_pod_that_was_replaced_between_t
 
     assert scheduler.cache.record(KEY) is None
     assert KEY in scheduler.queue
+
+
+@pytest.mark.parametrize("succeeds", [True, False])
+async def test_a_late_binding_does_not_affect_a_new_pod_of_the_same_name(client, monkeypatch, succeeds):
+    scheduler = Scheduler(client)
+    old = await create(client, "Pod")
+
+    async def bind_slowly(*args, **options):
+        new = await replace(client, old)
+        fill(scheduler.pods, new)
+        scheduler.cache.assume(record_of(new, "n2"))
+        if not succeeds:
+            raise errors.Conflict("the UID differs")
+
+    monkeypatch.setattr(client, "bind", bind_slowly)
+    await scheduler._bind(old, "n1", None, None)
+
+    assert KEY in scheduler.queue
+    assert scheduler.cache.record(KEY).node == "n2"
