@@ -128,6 +128,19 @@ class Controller(ABC):
             changed.metadata.finalizers.remove(finalizer)
             await self.client.update(changed)
 
+    async def adopt(self, owner: ApiObject, obj: ApiObject, finalizers: Iterable[str] = ()) -> None:
+        """Make ``owner`` the controller of an orphan, and add ``finalizers`` to the orphan. Raises ApiError.
+
+        The owner is read from the server first, because the garbage collector deletes what a deleted owner adopts.
+        """
+        try:
+            current = await self.client.get(type(owner), owner.metadata.name, owner.metadata.namespace)
+        except errors.NotFound:
+            current = None
+        if current is None or current.metadata.uid != owner.metadata.uid or meta.is_deleting(current):
+            raise errors.Conflict(f"{meta.describe(owner)} was deleted, so it cannot adopt {meta.describe(obj)}")
+        await self.write_owners(obj, [*obj.metadata.ownerReferences, meta.owner_reference(owner)], finalizers)
+
     async def write_owners(
         self, obj: ApiObject, owners: Iterable[OwnerReference], finalizers: Iterable[str] = ()
     ) -> None:

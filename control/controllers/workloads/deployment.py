@@ -53,7 +53,7 @@ class DeploymentController(Controller):
         candidates = list_selected(self.sets, deployment.metadata.namespace, selector)
         if adopted := orphans(deployment, candidates):
             for rs in adopted:
-                await self.write_owners(rs, [*rs.metadata.ownerReferences, meta.owner_reference(deployment)])
+                await self.adopt(deployment, rs)
             return  # the updates queue this deployment again
         owned = list_controlled(self.sets, deployment)
         for rs in owned:

@@ -67,13 +67,9 @@ class PodOwner(Controller):
     async def claim(self, owner: Owner, claim: Claim) -> None:
         """Write the owner references of adopted and released pods. Raises ApiError."""
         for pod in claim.adopt:
-            await self.adopt(owner, pod)
+            await self.adopt(owner, pod, self.finalizers)
         for pod in claim.release:
             await self.write_owners(pod, [o for o in pod.metadata.ownerReferences if o.uid != owner.metadata.uid])
-
-    async def adopt(self, owner: Owner, obj: ApiObject) -> None:
-        """Make ``owner`` the controller of an orphaned object. Raises ApiError."""
-        await self.write_owners(obj, [*obj.metadata.ownerReferences, meta.owner_reference(owner)], self.finalizers)
 
     async def change(self, owner: Owner, create: Sequence[core.Pod], delete: Collection[core.Pod]) -> None:
         """Create and delete pods of ``owner``. Tries all of them, then raises the first ApiError."""

@@ -190,3 +190,20 @@ async def test_a_late_binding_does_not_affect_a_new_pod_of_the_same_name(client,
 
     assert KEY in scheduler.queue
     assert scheduler.cache.record(KEY).node == "n2"
+
+
+@pytest.mark.parametrize("change", ["none", "Background", "Foreground", "replaced"])
+@pytest.mark.parametrize(
+    ("cls", "kinds"),
+    [(ReplicaSetController, ("ReplicaSet", "Pod")), (DeploymentController, ("Deployment", "ReplicaSet"))],
+)
+async def test_an_owner_that_has_just_been_deleted_adopts_nothing(client, cls, kinds, change):
+    controller = cls(Environment(client))
+    owner, orphan = [await create(client, kind) for kind in kinds]
+    show(controller, owner, orphan)
+    if change != "none":
+        await (replace(client, owner) if change == "replaced" else delete(client, owner, change))
+
+    await work(controller)
+
+    assert [meta.is_controlled_by(obj, owner) for obj in await stored(client, type(orphan))] == [change == "none"]
