@@ -224,10 +224,19 @@ class ClaimController(Controller):
 
     async def _remove_protection(self, claim: core.PersistentVolumeClaim) -> None:
         """Remove the finalizer of a deleted claim, unless a pod that is scheduled to a node still uses it."""
-        for pod in self.env.informer(core.Pod).by_index("claim", meta.key(claim)):
-            if pod.spec.nodeName and not meta.pod_is_finished(pod) and not claims.ownership_error(pod, claim):
-                return
+        cached = self.env.informer(core.Pod).by_index("claim", meta.key(claim))
+        if claims.CLAIM_PROTECTION not in claim.metadata.finalizers or _is_in_use(claim, cached):
+            return
+        # The volume may be deleted next, so do not rely on the cache. The error causes a retry, because a short-lived
+        # pod may never appear in the cache.
+        if _is_in_use(claim, (await self.client.list(core.Pod, claim.metadata.namespace)).items):
+            raise errors.Conflict(f"a pod has just started to use claim {meta.key(claim)}")
         await self.drop_finalizer(claim, claims.CLAIM_PROTECTION)
+
+
+def _is_in_use(claim: core.PersistentVolumeClaim, pods: Iterable[core.Pod]) -> bool:
+    running = (pod for pod in pods if pod.spec.nodeName and not meta.pod_is_finished(pod))
+    return any(claim.metadata.name in claims.used_by(pod) and not claims.ownership_error(pod, claim) for pod in running)
 
 
 def _claim_key(volume: core.PersistentVolume) -> list[str]:

@@ -207,3 +207,17 @@ async def test_an_owner_that_has_just_been_deleted_adopts_nothing(client, cls, k
     await work(controller)
 
     assert [meta.is_controlled_by(obj, owner) for obj in await stored(client, type(orphan))] == [change == "none"]
+
+
+@pytest.mark.parametrize("node", ["n1", ""])
+async def test_a_claim_is_protected_by_a_pod_that_the_cache_does_not_show_yet(client, node):
+    controller = ClaimController(Environment(client))
+    claim = await create(client, "PersistentVolumeClaim")
+    await create(
+        client, "Pod", nodeName=node, volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "web"}}]
+    )
+    show(controller, await delete(client, claim))
+
+    await work(controller)
+
+    assert bool(await stored(client, core.PersistentVolumeClaim)) == bool(node)
