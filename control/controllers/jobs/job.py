@@ -5,7 +5,9 @@ import logging
 from knarr.concurrency.tasks import run_all
 from knarr.control.api import meta
 from knarr.control.client import Client, errors
+from knarr.control.client.informer import latest
 from knarr.control.controllers.controller import Controller, Environment
+from knarr.control.controllers.indexers import list_controlled
 from knarr.control.controllers.jobs.job_plan import expires_in, finished_condition, is_managed, reconcile
 from knarr.control.controllers.jobs.tracking import TRACKING, is_tracked
 from knarr.control.controllers.workloads.pod_owner import PodOwner, followed_by
@@ -98,16 +100,22 @@ class OrphanedPodController(Controller):
         self.pods = env.informer(core.Pod)
         self.jobs = env.informer(batch.Job)
         self.pods.add_handler(self._pod_changed)
+        self.jobs.add_handler(self._job_changed)
+
+    def _job_changed(self, old: batch.Job | None, new: batch.Job | None) -> None:
+        if new is None or finished_condition(new):
+            for pod in list_controlled(self.pods, latest(old, new)):
+                self._pod_changed(None, pod)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         if new is not None and is_tracked(new):
             controller = meta.controller_of(new)
             job = self.jobs.get(f"{new.metadata.namespace}/{controller.name}") if controller is not None else None
-            if job is None or not meta.is_controlled_by(new, job):
+            if job is None or not _will_count(job, new):
                 self.queue.add(meta.key(new))
 
     async def sync(self, key: str) -> None:
-        """Remove the tracking finalizer from pod ``key`` if its Job is gone.
+        """Remove the tracking finalizer from pod ``key`` if its Job is gone or has ended.
 
         The Job is read from the server, because the cache may be stale.
         """
@@ -121,11 +129,16 @@ class OrphanedPodController(Controller):
             except errors.NotFound:
                 log.debug("job is gone", extra={"pod": key})
             else:
-                if meta.is_controlled_by(pod, job):
+                if _will_count(job, pod):
                     return
         await remove_tracking_finalizer(
             self.client, pod, pod.metadata.resourceVersion
         )  # unless a job adopts it meanwhile
+
+
+def _will_count(job: batch.Job, pod: core.Pod) -> bool:
+    """Whether the Job still needs the pod's finalizer. A slow request can create a pod after its Job has ended."""
+    return meta.is_controlled_by(pod, job) and not (is_managed(job) and finished_condition(job))
 
 
 async def remove_tracking_finalizer(client: Client, pod: core.Pod, version: str = "") -> None:

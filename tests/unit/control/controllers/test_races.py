@@ -221,3 +221,22 @@ async def test_a_claim_is_protected_by_a_pod_that_the_cache_does_not_show_yet(cl
     await work(controller)
 
     assert bool(await stored(client, core.PersistentVolumeClaim)) == bool(node)
+
+
+@pytest.mark.parametrize("change", ["none", "deleted", "ended"])
+async def test_a_deleted_pod_is_released_when_its_job_no_longer_counts_it(client, change):
+    controller = OrphanedPodController(Environment(client))
+    job = await create(client, "Job")
+    show(controller, job, await delete(client, await create(client, "Pod", job, finalizers=[TRACKING])))
+    if change == "deleted":
+        await delete(client, job)
+    elif change == "ended":
+        job.status.startTime.seconds = 1
+        for condition in ("FailureTarget", "Failed"):
+            meta.set_condition(job.status.conditions, condition, "True", "DeadlineExceeded")
+        await client.update_status(job)
+
+    await controller.jobs._list()
+    await work(controller)
+
+    assert bool(await stored(client, core.Pod)) == (change == "none")
