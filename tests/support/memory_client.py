@@ -5,6 +5,7 @@ from typing import Any
 from knarr.control.api import errors, meta
 from knarr.control.api.kinds import by_message
 from knarr.control.client import Informer
+from knarr.control.client.messages import Page
 from knarr.control.controllers.controller import Environment
 
 NOW = 1_000_000.0
@@ -61,6 +62,9 @@ class MemoryClient:
             del self.objects[cls, meta.key(obj)]
             self.deleted[name] = {"grace_s": grace_period_seconds, "propagation": propagation}
         return obj
+
+    async def list(self, cls: type, namespace: str) -> Page[Any]:
+        return Page([meta.copy_of(obj) for obj in self.all(cls) if obj.metadata.namespace == namespace], "")
 
 
 def fill(informer: Informer[Any], *objects: Any) -> None:

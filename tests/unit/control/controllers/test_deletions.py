@@ -320,7 +320,7 @@ REPLICATOR = make("replicationcontrollers", "a/rc", "spec: {template: {metadata:
 
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_surplus_pod_is_deleted_but_its_namesake_is_neither_deleted_nor_awaited(is_replaced):
-    controller = ReplicationManager(environment(stored=[pod(uid="new") if is_replaced else pod()]))
+    controller = ReplicationManager(environment(REPLICATOR, stored=[pod(uid="new") if is_replaced else pod()]))
     await controller.change(REPLICATOR, [], [pod()])
     assert bool(controller.client.deleted) is not is_replaced
     assert controller.settled("a/rc") is is_replaced

@@ -55,6 +55,7 @@ async def delete(client, obj, propagation=""):
 
 
 async def replace(client, obj):
+    await client.patch(type(obj), "web", {"metadata": {"finalizers": None}}, "default")
     await delete(client, obj)
     return await create(client, type(obj).__name__)
 
