@@ -7,7 +7,7 @@ from collections import Counter
 from sim.cluster import goals
 from sim.cluster.control_plane import ControlPlane
 from sim.cluster.disturbances import Disturbances
-from sim.cluster.invariants import Invariants
+from sim.cluster.invariants import ELECTIONS, Invariants
 from sim.cluster.placement import allocatable_cpu
 from sim.cluster.user import User
 
@@ -17,6 +17,8 @@ from knarr.control.hollow import main as hollow
 
 PATIENCE_S = 180
 """How long the cluster may take to settle. The retries after five minutes must not hide a missing wake-up."""
+SCHEDULING_S = 40
+"""How long scheduling may take in a run without faults. This is less than the timeout for provisioning a volume."""
 QUIET_S = 12
 """For how long nothing may be written at the end of a run."""
 
@@ -75,6 +77,7 @@ class Scenario:
                 await self._settle(quiet_s=1)
             await self._user.suspend_cron_jobs()
             await self._settle(QUIET_S)
+        await self._until(lambda: not any(self._stopping_tasks()))
         self._check_watches()
         if world.random.random() < 0.2:
             await self._stop()
@@ -118,13 +121,16 @@ class Scenario:
         """Wait until all goals are met, and nothing has been written for ``quiet_s`` seconds."""
         world = self._world
         started_at = world.now
+        pending = {}
         while True:
             noisy_s = self._plane.written_at + quiet_s - world.now
             problems = ["it keeps writing"] if noisy_s > 0 else self._unmet()
             if not problems:
                 return
+            pending = {each: pending.get(each, world.now) for each in problems if each.endswith(goals.UNSCHEDULED)}
+            is_slow = world.faults.is_calm and any(world.now - since > SCHEDULING_S for since in pending.values())
             waited_s = world.now - started_at
-            if waited_s > self._patience_s():
+            if is_slow or waited_s > self._patience_s():
                 world.fail(
                     f"the cluster has not settled after {waited_s:.0f} s: {'; '.join(self._unmet() or problems)}"
                 )
@@ -149,10 +155,17 @@ class Scenario:
             return False
         return write.new.metadata.uid not in write.call.peer.seen_owned
 
+    def _stopping_tasks(self):
+        """Yield the canceled work of leaders. The run waits for it, so that a missed deadline is logged in time."""
+        for component in self._plane.components:
+            if component.process.is_alive and component.process.name.startswith(tuple(ELECTIONS)):
+                tasks = component.process.tasks()
+                yield from (task for task in tasks if task.get_name().startswith("lead-") and task.cancelling())
+
     def _check_watches(self):
         """The informers of an earlier term as the leader must have stopped."""
         calls = [call for call in self._plane.network.calls if call.method == "Watch" and call.kind == "Pod"]
-        watches = Counter(call.peer.name for call in calls if call.peer.role in ("controllers", "scheduler"))
+        watches = Counter(call.peer.name for call in calls if call.peer.role in ELECTIONS)
         self._world.check(max(watches.values(), default=0) <= 1, f"watches of pods have leaked: {dict(watches)}")
 
     async def _stop(self):

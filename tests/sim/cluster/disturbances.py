@@ -59,6 +59,8 @@ class Disturbances:
             return
         self._hide(call)
         if call.actor == "user":
+            if (call.method, call.kind) == ("Delete", "Node") and self._world.faults.happens("absent node", 0.3):
+                self._keep_kubelets_away()
             return
         self._interfere(call)
         supervised = [each.process for each in self._plane.components]
@@ -88,6 +90,12 @@ class Disturbances:
             else:
                 call.reply_at = self._world.now + self._lasting(0.1, 1)
             self._loop.deliver(lambda: self._tasks.create_task(self._user.interfere(obj)))
+
+    def _keep_kubelets_away(self):
+        """Keep a deleted node from registering again, usually until its pods have been collected."""
+        network = self._plane.network
+        for name in sorted({call.peer.name for call in network.calls if call.peer.role == "kubelet"}):
+            network.cut_off(name, self._lasting(50))
 
     def _stall(self, process):
         process.stall(self._lasting(1, 12, 20, 50))

@@ -10,6 +10,8 @@ from sim.cluster.manifests import TAINT, VERSION
 
 from knarr.control.api import meta
 
+UNSCHEDULED = "is not scheduled, although it fits on a node"
+
 
 def unmet(history):
     """Yield a sentence for each way in which the cluster differs from its desired state."""
@@ -83,7 +85,7 @@ def _pod(history, pod):
     node = history.get("Node", pod.spec.nodeName)
     if not pod.spec.nodeName:
         if any(placement.fits(history, pod, node) for node in history.all("Node")):
-            yield "is not scheduled, although it fits on a node"
+            yield UNSCHEDULED
         is_ephemeral = any(volume.volumeSource.HasField("ephemeral") for volume in pod.spec.volumes)
         if is_ephemeral and not any(placement.claims_of(history, pod)):
             yield "has no claim for its ephemeral volume"
