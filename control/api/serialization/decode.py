@@ -69,7 +69,27 @@ def from_json(
     return result
 
 
+def _other_format(data: dict[str, JSON]) -> str:
+    """Return advice if a document is another tool's file that is easily mistaken for a manifest, and otherwise ""."""
+    version = str(data.get("apiVersion") or "")
+    if version.startswith("skaffold/"):
+        return "this is a Skaffold configuration, not a manifest: run it with 'ctl dev -f FILE'"
+    if version.startswith("kind.x-k8s.io/"):
+        return "this is a kind configuration, not a manifest: use 'ctl kind create cluster --config FILE'"
+    if "kind" in data:
+        return ""
+    if not version and (isinstance(data.get("services"), dict) or isinstance(data.get("include"), list)):
+        return "this is a Compose file, not a manifest: use 'ctl dev', 'ctl compose up' or 'ctl compose convert'"
+    if not version and isinstance(data.get("resources"), list):
+        return "this is a kustomization, not a manifest: specify its directory with -k"
+    if version in ("v1", "v2") and {"name", "version"} <= data.keys():
+        return "this is a Helm chart's Chart.yaml, not a manifest: run the chart with 'ctl dev -f DIRECTORY'"
+    return ""
+
+
 def _named_type(data: dict[str, JSON]) -> type[Any]:
+    if advice := _other_format(data):
+        raise DecodeError([("", advice)])
     missing = [
         (name, f"required: specify the {name}, for example {example}")
         for name, example in (("apiVersion", "v1"), ("kind", "Pod"))

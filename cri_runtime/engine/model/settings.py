@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from knarr.cri_runtime.cgroups.limits import DeviceRule
-from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.cri_runtime.engine.errors import BadRequest, Conflict
 from knarr.cri_runtime.engine.go_json import decode, schema_of
 from knarr.cri_runtime.engine.model.docker_types import (
     Config,
@@ -189,6 +189,21 @@ def check_resources(host: HostConfig) -> None:
         raise BadRequest("CPU cfs quota can not be less than 1ms (i.e. 1000)")
     if host["CpuShares"] < 0:
         raise BadRequest(f"invalid CPU shares ({host['CpuShares']}): value must be a positive integer")
+
+
+def swap_after_update(host: HostConfig, memory: int) -> int:
+    """Return the limit of memory plus swap, after an update that sets only the memory limit. Raises Conflict.
+
+    As in Docker, the limit is kept. Docker refuses a memory limit above it, whereas knarr raises a default limit.
+    """
+    swap = host["MemorySwap"]
+    if swap < 0 or memory <= swap:
+        return swap
+    if swap == 2 * host["Memory"]:
+        return 2 * memory
+    raise Conflict(
+        "Memory limit should be smaller than already set memoryswap limit, update the memoryswap at the same time"
+    )
 
 
 def with_log_defaults(host: HostConfig, size: str, files: str) -> HostConfig:

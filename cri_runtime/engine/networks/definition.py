@@ -213,15 +213,22 @@ def _pool_errors(pool: Pool) -> Iterator[str]:
         yield f"invalid subnet {text}: it should be {subnet}"
     if subnet.num_addresses < 4 or subnet.prefixlen < 8 or subnet.is_loopback or subnet.is_multicast:
         yield f"invalid subnet {text}: it needs a prefix of 8 bits or more, and at least 4 unicast addresses"
+    elif subnet.network_address.is_unspecified:
+        yield f"invalid subnet {text}: a size alone is not supported: specify an address too, or omit the subnet"
+    part = None
     if dynamic := pool.get("IPRange"):
         part = try_parse(ip_network, dynamic)
         if part is None or part.version != subnet.version or not part.subnet_of(subnet):
             yield f"invalid ip-range {dynamic}: parent subnet {text} doesn't contain ip-range"
     named = {f"gateway {pool['Gateway']}": pool["Gateway"]} if "Gateway" in pool else {}
     named |= {f"auxiliary address {name}": value for name, value in pool.get("AuxiliaryAddresses", {}).items()}
+    used = {subnet[0], subnet[-1]} if subnet.version == 4 else set()
     for label, value in named.items():
         if (address := try_parse(ip_address, value)) is None or address not in subnet:
             yield f"invalid {label}: parent subnet {text} doesn't contain this address"
+        elif address in used and (not part or address in part or label.startswith("gateway")):
+            yield f"invalid {label}: Address already in use: choose another address inside {text}"
+        used.add(address)
 
 
 def _auxiliary(pool: Pool) -> list[str]:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class MisspelledType(CtlError):
-    """There is no such resource type, and the message suggests a similar one."""
+    """There is no such resource type, and the message suggests a similar type or another command."""
 
 
 class Request(NamedTuple):
@@ -83,6 +83,10 @@ def resolve_kind(word: str) -> Kind:
         text = f'the server doesn\'t have a resource type "{word}"'
         if install := missing_crd_hint(word):
             raise CtlError(f"{text}: {install}") from err
+        from knarr.ctl.lib.parsing.docker_hints import TYPES
+
+        if hint := TYPES.get(word.lower().removesuffix("s")):
+            raise MisspelledType(f"{text}: {hint}") from err
         if err.suggestion:
             raise MisspelledType(f"{text} (did you mean {err.suggestion}?)") from err
         raise CtlError(text) from err

@@ -1,6 +1,6 @@
 """Hints for docker commands and flags that ctl has under another name, or does not support.
 
-Only the error message for an unknown command or option needs it, so nothing else imports it.
+Only the error message for an unknown command, option or type needs it, so nothing else imports it.
 
 This module is pure (it does no I/O).
 """
@@ -35,6 +35,13 @@ COMMANDS: dict[str, str] = {
     "version": "use 'ctl container system version'",
 }
 """Maps Docker command names to hints about their equivalents in ctl."""
+TYPES = {
+    "container": "'ctl container ps' lists Docker containers, and 'ctl get pods' lists pods",
+    "image": "'ctl image ls' lists images",
+    "network": "'ctl container network ls' lists Docker networks",
+    "volume": "'ctl container volume ls' lists Docker volumes, and 'ctl get pvc' lists those of pods",
+}
+"""Maps Docker's kinds of objects, which are not resource types of a cluster, to hints."""
 
 _BLOCK = "CRI has no limits for block devices"
 _REALTIME = "CRI has no real-time scheduling: use --cpus and --cpu-shares"

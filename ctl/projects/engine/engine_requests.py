@@ -111,6 +111,13 @@ def container_body(project: Project, name: str, service: Service, aliases: list[
     for field in REFUSED:
         if service.get(field):
             fail(f'service "{name}": ctl compose does not support {field}: remove it, or use docker compose')
+    for kind in FILE_KINDS if service.get("read_only") else ():
+        for use in service.get(kind, ()):
+            if project.model[kind][use["source"]].keys() & {"environment", "content"}:
+                fail(
+                    f'service "{name}" is read-only, so the {kind[:-1]} {use["source"]} cannot be copied into it: '
+                    f"define the {kind[:-1]} with 'file', or remove read_only"
+                )
     bindings: Data = {}
     for port in service.get("ports", ()):
         binding = {"HostIp": port.get("host_ip", ""), "HostPort": port.get("published", "")}

@@ -329,3 +329,17 @@ def test_duplicate_keys_are_reported_or_rejected() -> None:
     duplicates.clear()
     assert codec.yaml_documents('{"a": 1,\n"a": 2}', duplicates) == [{"a": 2}]
     assert duplicates == ['line 2: key "a" already set in map']
+
+
+@pytest.mark.parametrize(
+    ("document", "advice"),
+    [
+        ({"services": {"web": {}}}, "ctl compose up"),
+        ({"resources": ["web.yaml"]}, "with -k"),
+        ({"apiVersion": "v2", "name": "shop", "version": "1.0.0"}, "ctl dev -f DIRECTORY"),
+        ({"apiVersion": "skaffold/v4beta11", "kind": "Config"}, "ctl dev -f FILE"),
+        ({"apiVersion": "kind.x-k8s.io/v1alpha4", "kind": "Cluster"}, "ctl kind create"),
+    ],
+)
+def test_the_file_of_another_tool_is_recognized(document: dict, advice: str) -> None:
+    assert advice in errors_of(document)[""]

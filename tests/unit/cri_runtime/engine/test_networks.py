@@ -211,3 +211,18 @@ async def test_a_container_takes_over_only_a_port_that_the_proxy_has_on_localhos
         port = Port(80, server.getsockname()[1], "", "tcp")
         with nullcontext() if is_lent else pytest.raises(OSError, match="in use"):
             assert ports._bind(port, sockets) == port.host_port
+
+
+@pytest.mark.parametrize(
+    ("pool", "problem"),
+    [
+        ({"Subnet": "0.0.0.0/24"}, "a size alone"),
+        ({"Subnet": "::/64"}, "a size alone"),
+        ({"Gateway": "10.9.0.0"}, "Address already in use"),
+        ({"Gateway": "10.9.0.255"}, "Address already in use"),
+        ({"Gateway": "10.9.0.1", "AuxiliaryAddresses": {"a": "10.9.0.1"}}, "Address already in use"),
+    ],
+)
+def test_a_pool_that_does_not_work_with_dockerd_28_is_refused(pool: dict[str, Any], problem: str) -> None:
+    with pytest.raises(BadRequest, match=problem):
+        define({"Subnet": "10.9.0.0/24"} | pool)

@@ -3,6 +3,8 @@
 import pytest
 
 from knarr.cri_runtime.engine.containers.limits import NodeLimits, available_controllers
+from knarr.cri_runtime.engine.errors import Conflict
+from knarr.cri_runtime.engine.model.settings import swap_after_update
 
 ULIMITS = {"memlock": 8192, "core": -1}
 ROOT = NodeLimits(available_controllers("v1"), False, ULIMITS, 0)
@@ -41,3 +43,15 @@ def test_only_the_limits_of_a_missing_controller_cause_a_warning() -> None:
         {"CpuShares": 512, "PidsLimit": 5, "Memory": 1}
     )
     assert "controller cpu " in warning
+
+
+def test_an_update_of_the_memory_limit_keeps_the_swap_limit() -> None:
+    def swap_after(memory: int, swap: int, new_memory: int) -> int:
+        return swap_after_update({"Memory": memory, "MemorySwap": swap}, new_memory)
+
+    # These are the results of dockerd 28.5.2.
+    assert [swap_after(64, 256, 100), swap_after(64, 128, 100), swap_after(64, 128, 32)] == [256, 128, 128]
+    with pytest.raises(Conflict, match="update the memoryswap at the same time"):
+        swap_after(64, 256, 300)
+    # dockerd refuses these updates, but released versions of knarr accept them.
+    assert [swap_after(0, 0, 64), swap_after(64, 128, 200), swap_after(64, -1, 100)] == [128, 400, -1]

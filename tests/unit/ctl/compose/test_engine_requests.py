@@ -44,3 +44,11 @@ def test_gpus_and_cdi_names_are_requests_and_paths_are_devices(body):
 def test_a_field_without_a_translation_is_refused(body):
     with pytest.raises(CtlError, match="does not support blkio_config"):
         body("blkio_config: {weight: 300}")
+
+
+@pytest.mark.parametrize(("kind", "source"), [("secret", "environment: WORD"), ("config", "content: text")])
+def test_a_read_only_service_can_get_secrets_and_configs_only_from_files(body, kind, source):
+    fields = f"read_only: true, {kind}s: [key]"
+    with pytest.raises(CtlError, match=f'service "app" is read-only, so the {kind} key .* with .file.'):
+        body(fields, f"{kind}s: {{key: {{{source}}}}}")
+    assert body(fields, f"{kind}s: {{key: {{file: compose.yaml}}}}")["HostConfig"]["ReadonlyRootfs"]
