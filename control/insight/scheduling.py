@@ -28,7 +28,7 @@ from knarr.control.insight.formatting import (
 )
 from knarr.control.scheduler.cache import Cache, NodeInfo, PodRecord, record_of
 from knarr.control.scheduler.decision import Decision, Verdict, decide, with_cluster_state
-from knarr.control.scheduler.filters import FILTERS, node_affinity
+from knarr.control.scheduler.filters import FILTERS, node_affinity, node_ports
 from knarr.control.scheduler.preemption import plan_preemption
 from knarr.control.scheduler.scores import SCORES
 from knarr.control.scheduler.storage import StorageView, storage_of
@@ -189,6 +189,11 @@ class Placement:
             return "; ".join(self._describe_shortage(reason, info) for reason in reasons)
         if filter_ == "NodeUnschedulable":
             return "is unschedulable (cordoned)."
+        if filter_ == "NodePorts":
+            for other in info.pods.values():
+                for port in other.ports:
+                    if node_ports(self.pod, self.record, replace(info, ports={port: 1})):
+                        return f"cannot give the pod the host port {port[2]}, because the pod {other.key} has it."
         if filter_ == "NodeVolumeLimits":
             return "cannot attach any more volumes."
         if filter_ == "VolumeRestrictions":

@@ -26,6 +26,11 @@ class AddressTaken(NetworkError):
 class HostPortTaken(NetworkError):
     """Another pod on this node already uses the host port."""
 
+    def __init__(self, message: str, endpoint: tuple[int, str, int] | None = None) -> None:
+        """``endpoint`` has the port's IP protocol, address and number, if they are known."""
+        super().__init__(message)
+        self.endpoint = endpoint
+
 
 class DeviceConflict(NetworkError):
     """The bridge's name belongs to a device that is not a bridge, or another device has the bridge's route."""

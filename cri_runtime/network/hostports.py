@@ -54,6 +54,11 @@ class HostPort:
         """The nftables map value, made of the pod's address and port."""
         return nft.ipv4(self.pod_ip) + nft.port(self.container_port)
 
+    @property
+    def endpoint(self) -> tuple[int, str, int]:
+        """The IP protocol, the host's address and the host port."""
+        return self.protocol, self.host_ip or "0.0.0.0", self.host_port
+
     def collides(self, other: "HostPort") -> bool:
         """Whether both mappings match the same connections."""
         share_address = not (self.host_ip and other.host_ip) or self.host_ip == other.host_ip
@@ -185,7 +190,9 @@ class HostPorts:
         holders = {(port.map, port.key): owner for owner, held in self._held.items() for port in held}
         for port in ports:
             if (port.map, port.key) in holders:
-                raise HostPortTaken(f"host port {port} belongs to sandbox {holders[port.map, port.key][:13]}")
+                raise HostPortTaken(
+                    f"host port {port} belongs to sandbox {holders[port.map, port.key][:13]}", port.endpoint
+                )
         self._refuse_published(ports, kernel)
 
     def _refuse_published(self, ports: list[HostPort], kernel: Netlink, except_table: str = "") -> None:
@@ -196,7 +203,7 @@ class HostPorts:
                 if other.host_port in numbers and any(map(other.collides, ports)):
                     if self._is_user_defined:
                         raise HostPortTaken(f"host port {other} is published by a pod or a container: choose another")
-                    raise HostPortTaken(f"host port {other} is published by a container: 'ctl container ls' shows it")
+                    raise HostPortTaken(f"host port {other} is published by a container", other.endpoint)
 
     def _write(self, owner: str, ports: list[HostPort]) -> None:
         replace_file(self._directory / f"{owner}.json", json.dumps([asdict(port) for port in ports]), durable=False)

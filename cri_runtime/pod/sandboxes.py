@@ -1,5 +1,6 @@
 """Creates, stops and removes pod sandboxes."""
 
+import asyncio
 import functools
 import logging
 import secrets
@@ -11,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.concurrency.tasks import run_all, shielded
-from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.network.errors import HostPortTaken, NetworkError
 from knarr.cri_runtime.network.types import HostNetwork, PodIdentity
 from knarr.cri_runtime.pod import extensions, files, lifecycle, spec
 from knarr.cri_runtime.pod.containers import Containers
@@ -183,7 +184,14 @@ class Sandboxes:
             config.annotations.get(extensions.LINEAGE, ""),
         )
         netns = self._runtime.sandbox_state(record.id) / NETNS
-        network = await self._runtime.network.attach(record.id, netns, identity, config.port_mappings)
+        try:
+            network = await self._runtime.network.attach(record.id, netns, identity, config.port_mappings)
+        except HostPortTaken as err:
+            from knarr.containers.port_users import find_user
+
+            if err.endpoint and (user := await asyncio.to_thread(find_user, *err.endpoint)) and not user.pid:
+                raise HostPortTaken(f"{err} ({user.name}): choose another port, or {user.remedy}") from err
+            raise
         sandbox.record = replace(sandbox.record, ips=tuple(network.ips))
 
     async def protect(self, record: SandboxRecord) -> None:

@@ -49,7 +49,9 @@ def down(
     name, project, containers = session.existing(names)
     if session.pods:
         warn_ignored("on pods", {"--timeout": timeout is not None})
-        session.pods.down(project, names, volumes or bool(rmi), remove_orphans)
+        if rmi:
+            session.pods.refuse("To delete its pods, omit --rmi. Then remove images with 'ctl image rm'")
+        session.pods.down(project, names, volumes, remove_orphans)
         return
     client = session.client
     services = names or (project.services if project else {container.service for container in containers})

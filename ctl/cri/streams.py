@@ -208,7 +208,12 @@ async def _listen(
             cli.echo(f"error: {err}", err=True)
 
     accept = accept_into(connections, handle)
-    servers = [await asyncio.start_server(accept, "127.0.0.1", local)]
+    try:
+        servers = [await asyncio.start_server(accept, "127.0.0.1", local)]
+    except OSError as err:
+        from knarr.containers.port_users import explain_listen_error
+
+        raise CtlError(f"unable to listen on port {local}: {explain_listen_error(err, '127.0.0.1', local)}") from err
     port = servers[0].sockets[0].getsockname()[1]
     cli.echo(f"Forwarding from 127.0.0.1:{port} -> {remote}")
     with suppress(OSError):  # there may be no IPv6 here

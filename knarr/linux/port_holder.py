@@ -1,4 +1,7 @@
-"""Find the process that holds a port, and describe it for error messages."""
+"""Find the process that holds a port, and describe it for error messages.
+
+``knarr/containers/port_users.py`` also finds the container or pod for which a process holds a port.
+"""
 
 import socket
 from collections.abc import Iterator
@@ -51,6 +54,7 @@ class Holder(NamedTuple):
     name: str
     remedy: str = STOP
     module: str = ""
+    pid: int = 0
 
 
 def servers(protocol: int, process: str = "thread-self") -> Iterator[Server]:
@@ -107,7 +111,7 @@ def find_holder(protocol: int, address: str, port: int) -> Holder | None:
     except OSError:
         return Holder("another program", search)
     name, remedy = COMPONENTS.get(module, (program, STOP))
-    return Holder(f"{name} (pid {pid})", remedy, module)
+    return Holder(f"{name} (pid {pid})", remedy, module, pid)
 
 
 def process_of(inodes: set[int]) -> int:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from knarr.control.api.cluster.events import LISTEN_FAILED, LISTENING, PORT_IN_USE
 from knarr.control.client.events import EventRecorder
-from knarr.linux.port_holder import Holder, find_holder
+from knarr.linux.port_holder import Holder
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.proxy.userspace.redirects import PROTOCOLS
 from knarr.proxy.userspace.sockets import host_port
@@ -26,8 +26,10 @@ def explain(endpoint: tuple[str, str, int], cause: str) -> str:
     """Expand an "address in use" error to say which process uses the port and what to do. This call blocks."""
     if cause != IN_USE:
         return cause
+    from knarr.containers.port_users import find_user
+
     protocol, address, port = endpoint
-    holder = find_holder(PROTOCOLS[protocol], address, port) or Holder("another Service, a container or a program")
+    holder = find_user(PROTOCOLS[protocol], address, port) or Holder("another Service, a container or a program")
     field = "nodePort" if address == "0.0.0.0" else "port"
     return f"the port is in use by {holder.name}; {holder.remedy}, or choose another {field} for this Service"
 

@@ -223,16 +223,16 @@ def test_the_holder_of_a_taken_port_is_named(project: Directory) -> None:
     project.save("compose.yaml", json.dumps({"services": {"web": server("dev", *ports)}}))
     for _ in range(2):  # the second run must not take its own port for another's
         with project.running(f"ctl dev -n {name}") as output:
-            output.expect(f"port 8410 .* {name}-web-1 of the Compose project {name} .*'ctl compose -p {name} stop'")
+            output.expect(f"port 8410 .* {name}-web-1 of the Compose project {name} .* engine -p {name} stop'")
             output.expect(f"port 8411 .* deployment/web in namespace {name}-other has it")
             output.expect(r"port 8412 .* python3 \(pid \d+\) has it")
             project.expect_page(output.expect(r"service/web-published: (\S+)")[1], "dev")
             for port, text in {8410: "compose", 8411: "other", 8413: "dev"}.items():
                 project.expect_page(f"127.0.0.1:{port}", text)
             assert "port 8413" not in output.path.read_text()
-    assert "to a pod" in other.sh("ctl compose up -d", check=False)
-    other.sh(f"ctl compose down && ctl dev --down -n {name}-other")
-    project.sh(f"ctl compose down && ctl dev --down -n {name}")
+    assert f"to deployment/web in namespace {name}-other" in other.sh("ctl compose --run-on engine up -d", check=False)
+    other.sh(f"ctl compose --run-on engine down && ctl dev --down -n {name}-other")
+    project.sh(f"ctl compose --run-on engine down && ctl dev --down -n {name}")
 
 
 @pytest.mark.long

@@ -104,9 +104,10 @@ def test_user_1000_writes_to_a_bind_mount(project: Directory) -> None:
     with project.running(f"env APP_USER=1000:0 ctl dev -n {project.path.name}") as output:
         output.expect("deployment/app has completed")
     assert project.sh("cat data/file && rm -rf data") == "written\n"
+    project.sh(f"ctl dev --down -n {project.path.name}")
     check_page(shell_in(project), DOCS / "operate/bind-mounts.md")
     assert not (project.path / "data").exists()
-    project.sh(f"ctl compose down && ctl dev --down -n {project.path.name}")
+    project.sh("ctl compose down")
 
 
 def test_uninstalling_leaves_nothing(project: Directory) -> None:

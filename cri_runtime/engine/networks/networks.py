@@ -1,5 +1,6 @@
 """Connects containers to networks: the container lifecycle hooks, and the API operations that involve both."""
 
+import asyncio
 import json
 import logging
 from collections.abc import Iterator
@@ -144,7 +145,7 @@ class Networks:
         ]
         container.state.ports = []
         if self._uses_cni and not network:
-            self._choose_ports(container, None)
+            await self._choose_ports(container, None)
         return SandboxConnections(
             network, ports.nat_ports(container.state.ports), files=_etc_mounts(container), env=env
         )
@@ -220,7 +221,7 @@ class Networks:
             container.state.ports = []
             self._reserved.release(container.id)
         elif member.netns and not container.state.ports:
-            self._choose_ports(container, member.gateway)
+            await self._choose_ports(container, member.gateway)
         await member.publish(ports.nat_ports(container.state.ports))
         if member.netns and not member.dns and any(map(endpoints.has_dns, networks)):
             await self._serve_names(member, member.netns)
@@ -241,7 +242,7 @@ class Networks:
             program = await find_program(self._runtime, container, "iptables")
             await in_thread(iptables.add_dns_rules, container, netns, program)
 
-    def _choose_ports(self, container: Container, gateway: Network | None) -> None:
+    async def _choose_ports(self, container: Container, gateway: Network | None) -> None:
         requested = ports.requested_ports(
             container.config, container.host, gateway.options.get(HOST_BINDING, "") if gateway else ""
         )
@@ -251,7 +252,8 @@ class Networks:
             holder = self._table.get(self._reserved.holder(err.port)) if isinstance(err, ports.PortAllocated) else None
             cause = f'{err}, to container "{holder.name}"' if holder else str(err)
             if isinstance(err, ports.PortAllocated) and not holder:
-                cause += ", to a pod, such as one of 'ctl dev', or to a container of another engine"
+                user = await asyncio.to_thread(ports.find_other_user, self._runtime.endpoint, err.port)
+                cause += f", to {user.name}: publish another port, or {user.remedy}"
             text = f"driver failed programming external connectivity on endpoint {container.name} ({container.id})"
             raise EngineError(f"{text}: {cause}") from err
         if requested:

@@ -17,6 +17,7 @@ from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
+from knarr.containers.port_users import find_pod, find_user
 from knarr.cri_runtime.engine.errors import BadRequest, EngineError
 from knarr.cri_runtime.engine.go_json import zero_value
 from knarr.cri_runtime.engine.model.docker_types import Config, HostConfig, PortBinding
@@ -30,7 +31,7 @@ from knarr.cri_runtime.network.relay import Hop, Relay, Side
 from knarr.cri_runtime.network.reservation import SOCKETS_MAX, ReservedPort
 from knarr.linux import host_access
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
-from knarr.linux.port_holder import find_holder, servers
+from knarr.linux.port_holder import Holder, find_holder, servers
 
 ANYWHERE = "0.0.0.0"
 IPV6_LOOPBACK = "::1"
@@ -53,6 +54,12 @@ class PortAllocated(EngineError):
     def __init__(self, port: Port) -> None:
         super().__init__(f"Bind for {_format_address(port)} failed: port is already allocated")
         self.port = port
+
+
+def find_other_user(endpoint: str, port: Port) -> Holder:
+    """Describe what has published a port, if it is not a container of this engine. This call blocks."""
+    key = to_host_port(port).endpoint
+    return find_pod(endpoint, *key) or find_user(*key) or Holder("a pod or a container of another node")
 
 
 def exposed(names: Iterable[str] | None) -> list[Port]:

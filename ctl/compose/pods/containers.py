@@ -3,8 +3,9 @@
 import time
 
 from knarr.containers.docker_responses import ContainerSummary, Port
-from knarr.ctl.lib.printing.formatting import ago, human_duration
+from knarr.ctl.lib.printing.formatting import ago
 from knarr.ctl.projects.engine.containers import Container
+from knarr.formats.units import human_duration
 from knarr.linux.host_access import shift_port
 from knarr.protos.k8s.core_v1_pb2 import ContainerStatus, Pod
 

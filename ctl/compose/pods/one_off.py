@@ -112,7 +112,8 @@ def _prepare_objects(pods: PodProject, project: Project, name: str, pod_name: st
     services.new_deployment(pods).adjust(project, [workload], {})
     isolated = {policy.metadata.name for policy in pods.find_all(NetworkPolicy)}
     whole = project.with_services(project.services | project.inactive)
-    specs = [network_policy(whole, other, object_name) for other in whole.services]
+    relevant = [other for other in whole.services if other == name or object_name(other) in isolated]
+    specs = [network_policy(whole, other, object_name) for other in relevant]
     policies = manifests.one_off_policies(pod_name, object_name(name), filter(None, specs), isolated)
     return [*manifests.one_off_objects(pod_name, workload, others), *policies]
 

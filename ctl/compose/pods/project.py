@@ -132,7 +132,7 @@ class PodProject:
         dev = self.copy.dev_command
         # Compose would delete only the volumes that the given files define, so the other command must be typed.
         if deletes_data:
-            self.refuse(f"To delete it with all its volumes and builds, run '{dev} --down --volumes --run-on pods'")
+            self.refuse(f"To delete it with all its volumes, run '{dev} --down --volumes --run-on pods'")
         if names:
             self.refuse(f"To stop only some services, run 'ctl compose stop {' '.join(names)}'")
         if not project:  # a name does not prove whose project it is

@@ -103,9 +103,12 @@ def start_services(pods: PodProject, project: Project, names: Collection[str], t
             pods.scale(live.metadata.name, replicas_of(project.services[name]))
         else:
             documents = convert(pods, project, name)
-            new_deployment(pods).place(Application(project, documents, is_converted=True), documents, {}, True)
-            prepare(documents, pods.copy.mark.project, lambda _: None, {})
-            create_missing(pods, documents)
+            application = Application(project, documents, is_converted=True)
+            deployment = new_deployment(pods)
+            with deployment.claiming_ports(application):
+                deployment.place(application, documents, {}, checks_all=True)
+                prepare(documents, pods.copy.mark.project, lambda _: None, {})
+                create_missing(pods, documents)
         report_detail(f"Service {name} Starting")
 
 

@@ -6,12 +6,13 @@ from typing import NamedTuple
 
 import grpc
 
+from knarr.containers.port_users import find_user
 from knarr.ctl.lib.sudo import as_typed
 from knarr.ctl.local.host import firewall
 from knarr.ctl.local.host.health import CHECK_TIMEOUT_S
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.settings import Settings
-from knarr.linux.port_holder import find_holder, is_free
+from knarr.linux.port_holder import is_free
 from knarr.protos.knarr import proxy_pb2, proxy_pb2_grpc
 from knarr.rpc.serving import open_channel
 
@@ -71,7 +72,7 @@ def forwarding_conflict(port: dict[str, str]) -> Conflict:
 def explain(message: str, address: str, is_udp: bool) -> Conflict:
     """Build a Conflict from ``message``, naming the program that is using ``address`` if it can be found."""
     host, _, port = address.rpartition(":")
-    holder = find_holder(socket.IPPROTO_UDP if is_udp else socket.IPPROTO_TCP, host.strip("[]"), int(port))
+    holder = find_user(socket.IPPROTO_UDP if is_udp else socket.IPPROTO_TCP, host.strip("[]"), int(port))
     if holder is None:
         return Conflict(message, "stop the container or program that is using the port, or choose another port")
     return Conflict(f"{message} by {holder.name}", f"{holder.remedy}, or choose another port")

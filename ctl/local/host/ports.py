@@ -9,6 +9,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.containers.port_users import find_user
 from knarr.ctl.lib.sudo import as_typed
 from knarr.ctl.local.host.processes import command_line, parent_of
 from knarr.ctl.local.state.components import Component
@@ -17,7 +18,7 @@ from knarr.ctl.local.state.reservations import offsets
 from knarr.ctl.local.state.settings import PORTS
 from knarr.installation.aliases import full_name
 from knarr.linux import compat, procfs
-from knarr.linux.port_holder import WILDCARDS, find_holder, process_of, servers
+from knarr.linux.port_holder import WILDCARDS, process_of, servers
 
 TEARDOWN_DEADLINE_S = 60.0
 TCP = socket.IPPROTO_TCP
@@ -157,8 +158,8 @@ def free_shift() -> int:
 
 
 def find_listener(port: int) -> str:
-    """Describe the process that listens on a TCP port as ``program (pid N)``, or return "" if there is none."""
-    holder = find_holder(TCP, ANY, port)
+    """Name the container, workload or program that listens on a TCP port, or return "" if there is none."""
+    holder = find_user(TCP, ANY, port)
     return holder.name if holder else ""
 
 
@@ -177,7 +178,7 @@ def is_shadowed(address: str, port: int) -> bool:
 def find_node_port_conflict(port: int) -> str:
     """Return the name of a non-proxy process that listens on a TCP node port, or "" if none is visible."""
     inodes = {server.inode for server in servers(TCP) if server.port == port and server.address in WILDCARDS}
-    holder = find_holder(TCP, ANY, port) if process_of(inodes) else None
+    holder = find_user(TCP, ANY, port) if process_of(inodes) else None
     return holder.name if holder and not holder.module.startswith("knarr.proxy.") else ""
 
 

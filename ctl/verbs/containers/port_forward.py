@@ -7,11 +7,13 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass
 from functools import partial
+from socket import IPPROTO_TCP
 
 import grpc
 
 from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskGroup, TaskSet
+from knarr.containers.port_users import explain_listen_error, find_user
 from knarr.control.client import Client, errors
 from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
@@ -20,6 +22,7 @@ from knarr.ctl.client.objects.generators import check_port
 from knarr.ctl.client.objects.pods import resolve_pod
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
+from knarr.linux.port_holder import Holder
 
 LOOPBACK = ("127.0.0.1", "::1")
 
@@ -88,9 +91,11 @@ async def _listen(
                 server = stack.enter_context(closing(await asyncio.start_server(accept, host, local)))
             except OSError as err:
                 if host != "::1" or host in addresses:
-                    raise CtlError(f"unable to listen on port {local} of {host}: {err.strerror}") from err
+                    cause = explain_listen_error(err, host, local)
+                    raise CtlError(f"unable to listen on port {local} of {host}: {cause}") from err
                 if err.errno == errno.EADDRINUSE:
-                    cli.echo(f"Warning: another program listens on [::1]:{local}, so use 127.0.0.1", err=True)
+                    holder = find_user(IPPROTO_TCP, host, local) or Holder("another program")
+                    cli.echo(f"Warning: {holder.name} listens on [::1]:{local}, so use 127.0.0.1", err=True)
                 continue
             for socket in server.sockets:
                 bound, local = socket.getsockname()[:2]

@@ -422,8 +422,8 @@ def test_a_port_belongs_to_one_container_pod_or_program(client: Any, node: Any, 
         causes = {
             8000: 'Bind for 127.0.0.1:8000 failed: port is already allocated, to container "first"',
             8001: 'port is already allocated, to container "plain"',
-            8002: "Bind for 127.0.0.1:8002 failed: port is already allocated, to a pod, such as one of 'ctl dev', or "
-            "to a container of another engine",
+            8002: "Bind for 127.0.0.1:8002 failed: port is already allocated, to pod/p in namespace n: "
+            "publish another port, or run 'ctl delete pod/p -n n'",
             8003: "failed to bind host port 127.0.0.1:8003/tcp: address already in use by "
             f"{Path('/proc/self/comm').read_text().strip()} (pid {os.getpid()}): publish another port, or stop it",
         }

@@ -159,8 +159,13 @@ class Reporter:
         service.next_check = time.monotonic() + CHECK_S
         with suppress(DaemonError):  # a container was removed meanwhile
             inspected = [why.inspect(self._client, container.id) for container in containers]
-            service.observe(inspected)
+            has_crashed = service.observe(inspected) and service.state is State.READY
             self._update_state(service, replicas, is_outdated)
+            # The first restart is so quick that the container is rarely seen while it is down.
+            if has_crashed and not service.has_failed:
+                crashed = min(inspected, key=lambda container: container.uptime_s)
+                advice = f"\n  For details, run: ctl why container/{crashed.name}"
+                report_failure(service, "Its container exited, and was restarted.", advice)
         self._announce_urls(service)
         self._name_container(service)
         self._announce_https(service)

@@ -96,14 +96,17 @@ class EngineService(ServiceStatus):
         self.lacks_service = False
         self.last_run_s = 0
 
-    def observe(self, containers: Sequence[Container]) -> None:
-        """Record the current state of the service's containers."""
+    def observe(self, containers: Sequence[Container]) -> bool:
+        """Record the current state of the service's containers. Return whether one has exited and been restarted."""
+        has_crashed = False
         restarts = {item.details["Id"]: item.details["RestartCount"] for item in containers}
         for old in self.inspected:
             has_restarted = restarts.get(old.details["Id"], 0) > old.details["RestartCount"]
             if old.is_running and has_restarted:
+                has_crashed = True
                 self.last_run_s = old.uptime_s + CHECK_S if old.uptime_s < EARLY_CRASH_S else 0
         self.inspected = containers
+        return has_crashed
 
     def schedule(self, restarts: bool = False) -> None:
         """Mark the service for deployment. If ``restarts`` is set, even up-to-date containers will be restarted."""

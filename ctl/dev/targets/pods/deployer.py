@@ -95,6 +95,10 @@ class Deployer:
     def apply(self) -> bool:
         """Apply the manifests and schedule the Helm releases. Return False if everything must wait for a build."""
         plan = self._require_plan()
+        with self._compose.claiming_ports(plan.application):
+            return self._apply(plan)
+
+    def _apply(self, plan: Plan) -> bool:
         versions = self._versions.current()
         application = plan.application
         documents = deepcopy(application.documents)

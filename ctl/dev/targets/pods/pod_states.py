@@ -7,7 +7,7 @@ from knarr.control.api import meta
 from knarr.control.api.pods import crash_loops
 from knarr.control.api.pods.waiting import CRASHED, start_failure
 from knarr.ctl.dev.targets.status import STABLE_S
-from knarr.protos.k8s.core_v1_pb2 import ContainerPort, ContainerStatus, Pod
+from knarr.protos.k8s.core_v1_pb2 import ContainerPort, ContainerStateTerminated, ContainerStatus, Pod
 
 
 def is_initializing(pod: Pod) -> bool:
@@ -47,6 +47,13 @@ def _may_crash(pod: Pod, status: ContainerStatus, now: float) -> bool:
     if has_probe(pod):
         return crash_loops.is_crash_looping(pod, status, now)
     return crash_loops.is_failing(pod, status, now)
+
+
+def last_crash(status: ContainerStatus) -> ContainerStateTerminated | None:
+    """Return how a container's previous run ended, unless it succeeded or was stopped from outside."""
+    end = status.lastState.terminated
+    is_stop = end.exitCode in (0, 137, 143) or end.reason.endswith("Unknown")
+    return None if is_stop and end.reason != "OOMKilled" else end
 
 
 def has_probe(pod: Pod) -> bool:

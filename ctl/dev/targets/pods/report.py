@@ -6,9 +6,10 @@ It also deletes a StatefulSet's failed old pods, which would otherwise block its
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from knarr.control.api import meta
+from knarr.control.api.pods.crash_loops import EARLY_CRASH_S
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
@@ -21,15 +22,16 @@ from knarr.ctl.dev.targets.pods.pod_states import (
     is_crashing,
     is_initializing,
     is_ready,
+    last_crash,
     probe_delay_s,
     runs_of,
 )
-from knarr.ctl.dev.targets.pods.readiness import judge
+from knarr.ctl.dev.targets.pods.readiness import judge, published_ports
 from knarr.ctl.dev.targets.pods.templates import REVISION, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods, workload_name
 from knarr.ctl.dev.targets.pods.urls import Health, Urls
 from knarr.ctl.dev.targets.remedies import advise_on_crash, find_error_line
-from knarr.ctl.dev.targets.status import CHECK_S, STARTUP_S, ServiceStatus, State, format_ports
+from knarr.ctl.dev.targets.status import CHECK_S, STABLE_S, STARTUP_S, ServiceStatus, State, format_ports
 from knarr.ctl.projects.progress import report_detail, report_progress
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import Pod
@@ -56,6 +58,13 @@ class PodService(ServiceStatus):
     """Whether the previous revision was failing, which makes the readiness check stricter."""
     exposed: Collection[int] | None = None
     """The ports that the workload's images and Compose service expose, or None until they are looked up."""
+    published: Collection[int] = ()
+    restarts: dict[tuple[str, str], int] = field(default_factory=dict)
+    """The restart count of each container at the last check, keyed by the pod's UID and the container's name."""
+    was_ready: bool = False
+    """Whether the workload was called ready after its last reported crash."""
+    stable_at: float = 0
+    """The time before which the workload is not called ready again, because it has crashed."""
 
     @property
     def key(self) -> Key:
@@ -120,6 +129,7 @@ class Reporter:
             if workload.replicas > service.desired.replicas:
                 service.unsettle()
             service.desired = workload
+            service.published = published_ports(workload.key.name, documents)
             service.images = [slot.service for slot in workload.slots]
             self._services[workload.revision] = service
         self._one_shots = one_shots
@@ -176,6 +186,7 @@ class Reporter:
     def _check(self, service: PodService, is_outdated: bool) -> None:
         workload = service.desired
         pods = self._pods.of_revision(workload.revision)
+        self._notice_crashes(service, pods)
         state = self._judge(service, pods)
         if state is State.STARTING:
             service.unsettle()
@@ -183,12 +194,36 @@ class Reporter:
             return
         if state is State.COMPLETED:
             service.settle(state)
-        elif service.state is not State.READY:
+        elif service.state is not State.READY and time.monotonic() >= service.stable_at:
             self._verify(service, pods)
         if service.is_settled:
             service.unready_since = time.monotonic()
         if pods and not is_outdated and (outcome := service.announce()):
             report_progress(f"{workload.key} {outcome}")
+
+    def _notice_crashes(self, service: PodService, pods: Sequence[Pod]) -> None:
+        """Report the crash of a workload that was called ready.
+
+        The kubelet restarts a container at once after its first crash, so only the restart count may show that crash.
+        """
+        known = service.restarts
+        service.restarts = {}
+        for pod in pods:
+            for status in pod.status.containerStatuses:
+                identity = (pod.metadata.uid, status.name)
+                service.restarts[identity] = status.restartCount
+                crash = last_crash(status)
+                if crash is None or not service.was_ready or status.restartCount <= known.get(identity, 0):
+                    continue
+                service.was_ready = False
+                run_s = crash.finishedAt.seconds - crash.startedAt.seconds
+                service.stable_at = time.monotonic() + STABLE_S + (1.5 * run_s if run_s < EARLY_CRASH_S else 0)
+                if service.state is not State.FAILED:
+                    service.unsettle()
+                    key = Key("Pod", service.key.namespace, pod.metadata.name)
+                    cause = "ran out of memory" if crash.reason == "OOMKilled" else f"exited with code {crash.exitCode}"
+                    summary = f"Container {status.name} {cause}, and was restarted."
+                    self._report_problem(service, key, pb.WhyResponse(is_problem=True, summary=summary))
 
     def _verify(self, service: PodService, pods: Sequence[Pod]) -> None:
         """Run additional checks on a workload's Ready pods, and mark the workload as ready if they pass."""
@@ -202,7 +237,9 @@ class Reporter:
         verdicts = []
         for pod in pods:
             observed = self._observe(pod)
-            verdict = judge(pod, observed, running_s, service.follows_failure, must_serve, service.exposed or ())
+            verdict = judge(
+                pod, observed, running_s, service.follows_failure, must_serve, service.exposed or (), service.published
+            )
             verdicts.append(verdict)
             if verdict.closed_ports and now - service.unready_since > STARTUP_S:
                 self._report_closed_ports(service, verdict.closed_ports, observed)
@@ -211,6 +248,7 @@ class Reporter:
             caveats = [verdict.caveat for verdict in verdicts]
             service.settle(State.READY, max(caveats, default=""))
             service.follows_failure = False
+            service.was_ready = True
 
     def _report_closed_ports(self, service: PodService, ports: Collection[int], observed: Observation) -> None:
         if on_loopback := observed.loopback_ports.intersection(ports):

@@ -198,3 +198,25 @@ def test_a_crash_is_not_explained_by_a_newer_status_and_its_successor_must_prove
     for now in (1, 3, 7):
         reporter.poll()
         assert capsys.readouterr().err.startswith("deployment/web is ready (nothing was checked") == (now == 7)
+
+
+def test_a_published_port_must_be_open_even_without_a_host_port():
+    assert judge(READY, Observation(ports=set()), 60, False, True, published={80}) == (False, "", {80})
+    assert judge(READY, Observation(ports={80}), 60, False, True, published={80}).is_ready
+
+
+@pytest.mark.parametrize(("code", "state"), [(1, "failed"), (255, "failed"), (143, "ready")])
+def test_a_first_crash_is_reported_even_if_the_container_was_never_seen_down(capsys, monkeypatch, code, state):
+    now = 0
+    monkeypatch.setattr(report, "time", SimpleNamespace(monotonic=lambda: now))
+    pod = Pod(spec=READY.spec, status=READY.status)
+    reporter = reporter_of([pod])
+    reporter.expect(workload("Pod"), [])
+    reporter.poll()
+    last = {"terminated": {"exitCode": code, "finishedAt": {"seconds": 20}}}
+    pod.status.containerStatuses.add(name="web", restartCount=1, state={"running": {}}, lastState=last)
+    for seconds, expected in (1, state), (25, state), (40, "ready"):
+        now = seconds
+        reporter.poll()
+        assert [status.state for status in reporter.statuses()] == [expected]
+    assert capsys.readouterr().err.count(f"exited with code {code}") == (state == "failed")

@@ -134,7 +134,7 @@ def test_a_container_that_crashes_late_is_not_ready_between_its_crashes():
     for restarts, uptime_s, expected in (0, 12, "ready"), (1, 12, "starting"), (1, 30, "ready"):
         inspected = container(restarts=restarts, uptime_s=uptime_s)
         inspected.details["Id"] = "1"
-        service.observe([inspected])
+        assert service.observe([inspected]) == (expected == "starting")
         assert state_of(inspected, last_run_s=service.last_run_s) == expected
 
 

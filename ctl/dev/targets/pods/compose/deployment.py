@@ -5,7 +5,7 @@ depend only on the Compose files are in ``ctl/projects/compose/local.py``.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 
 from knarr.containers import interception
 from knarr.control.api import meta
@@ -68,6 +68,9 @@ class ComposeDeployment:
         self._has_node_files = settings.node_files
         self._placed: Application | None = None
         self._taken: ports.Taken = {}
+        self._unclaimed: set[str] = set()
+        """The workloads whose host ports another project may still take, because they have not been applied yet."""
+        self._unbuilt: set[str] = set()
         self._remote_claims: set[str] = set()
         self._inodes: dict[str, int] = {}
         self._workloads: dict[str, Workload] = {}
@@ -76,6 +79,11 @@ class ComposeDeployment:
         self._volumes = ServiceVolumes(images, settings.keep_id)
         self._blocked: dict[str, str] = {}
         self._is_due = False
+
+    def claiming_ports(self, application: Application) -> AbstractContextManager[None]:
+        """Return the lock to hold from ``place`` until the apply, so that two projects cannot take one host port."""
+        has_ports = application.is_converted and ports.publishers(application.documents)
+        return ports.exclusive() if has_ports else nullcontext()
 
     def place(
         self,
@@ -89,7 +97,13 @@ class ComposeDeployment:
             self._placed = None
             return
         if checks_all or application is not self._placed:
+            self._unclaimed = ports.publishers(documents)
+            self._taken = {
+                request: cause for request, cause in self._taken.items() if request.workload in self._unclaimed
+            }
             run_blocking(self._inspect(documents))
+        if self._unclaimed:
+            run_blocking(self._check_ports(documents))
         self._placed = application
         ports.withdraw(documents, self._taken)
         self.adjust(application.project, documents, versions)
@@ -107,6 +121,7 @@ class ComposeDeployment:
     def hold(self, documents: Sequence[Document], workloads: Sequence[Workload], unbuilt: Collection[Key]) -> None:
         """Pause the workloads whose dependencies are not met. ``unbuilt`` lists workloads that still lack an image."""
         self._workloads = {workload.key.name: workload for workload in workloads}
+        self._unbuilt = {key.name for key in unbuilt}
         applied = [workload for workload in workloads if workload.key not in unbuilt]
         blocked = self._volumes.find_blocked(applied) if self._placed else {}
         self._blocked = blocked | {key.name: WAITING_FOR_BUILD for key in unbuilt}
@@ -121,6 +136,7 @@ class ComposeDeployment:
     def confirm(self) -> dict[Key, str]:
         """Record that the documents were applied, and return why each paused workload waits."""
         self._is_due = False
+        self._unclaimed &= self._unbuilt
         return {self._workloads[name].key: reason for name, reason in self._waiting.items()}
 
     def needs_apply(self, application: Application) -> bool:
@@ -168,7 +184,6 @@ class ComposeDeployment:
             self._inodes |= inodes
 
     async def _inspect(self, documents: Sequence[Document]) -> None:
-        await self._check_ports(documents)
         self._remote_claims = set()
         for document in documents:
             key = key_of(document)
@@ -182,6 +197,7 @@ class ComposeDeployment:
 
     async def _check_ports(self, documents: Sequence[Document]) -> None:
         taken = await ports.find_taken(self._context, self._client, documents, self._project, self._node)
+        taken = {request: cause for request, cause in taken.items() if request.workload in self._unclaimed}
         for request, cause in taken.items():
             if self._taken.get(request) != cause:
                 name = request.workload
@@ -190,7 +206,8 @@ class ComposeDeployment:
                     f"because {cause}, and start 'ctl dev' again. "
                     f"Until then, 'ctl url service/{name}' prints another address."
                 )
-        self._taken = taken
+        settled = {request: cause for request, cause in self._taken.items() if request.workload not in self._unclaimed}
+        self._taken = settled | taken
 
     async def _check_claim(self, key: Key) -> None:
         """Record and warn about a claim whose volume is on another node, because its pods must run there."""

@@ -6,31 +6,31 @@ the application is still reachable through its Service, so two checkouts can run
 
 import json
 import socket
-from collections.abc import Sequence
-from contextlib import suppress
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
-from knarr.containers.docker_responses import ContainerSummary
+from knarr.containers.port_users import describe_workload, find_user
 from knarr.control.api import meta
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.docker.engine import Client as Engine
 from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.client.urls.published import HOST_PORTS, service_name, service_port_name
 from knarr.ctl.client.urls.reach import is_local
 from knarr.ctl.dev.project.documents import PROJECT, key_of, template_of
-from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_forwarder.plan import ANY, LOAD_BALANCERS, LOCALHOST, LOCALHOST6
 from knarr.ctl.local.host.port_forwarder.start import borrowed_ports, forwarded_ports
 from knarr.ctl.local.state.local_https import HTTPS_PORT
-from knarr.ctl.projects.compose import labels
+from knarr.ctl.local.state.lock import claim
 from knarr.linux.host_access import LOWEST_PORT, shift_port
-from knarr.linux.port_holder import find_holder, servers
+from knarr.linux.port_holder import servers
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.core_v1_pb2 import Pod
 
+LOCK_S = 30.0
 PROTOCOLS = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP}
 
 
@@ -62,6 +62,24 @@ class PortRequest(NamedTuple):
 
 Taken = dict[PortRequest, str]
 """Maps each unavailable host port to a message that explains the conflict and how to fix it."""
+
+
+@contextmanager
+def exclusive() -> Iterator[None]:
+    """Keep other ``ctl dev`` processes from checking and claiming host ports during the block.
+
+    The block runs anyway after ``LOCK_S``, because the other process may have been suspended.
+    """
+    deadline = time.monotonic() + LOCK_S
+    while not (lock := claim("dev host ports")) and time.monotonic() < deadline:
+        time.sleep(0.05)
+    with lock or nullcontext():
+        yield
+
+
+def publishers(documents: Sequence[Document]) -> set[str]:
+    """Return the names of the workloads that ask for a host port."""
+    return {key_of(document).name for document in documents if _container_ports(document)}
 
 
 async def find_taken(context: Context, client: Client, documents: Sequence[Document], project: str, node: str) -> Taken:
@@ -138,13 +156,8 @@ def _find_other_holder(context: Context, port: HostPort, users: Sequence[Deploym
 
 def _describe_object(obj: Deployment | Pod) -> str:
     metadata = obj.metadata
-    kind = type(obj).__name__.lower()
-    if PROJECT in metadata.labels:
-        remedy = f"run 'ctl dev --down -n {metadata.namespace}' in that project's directory"
-    else:
-        remedy = "delete that pod"
-    holder = f"{kind}/{metadata.name} in namespace {metadata.namespace}"
-    return f"{holder} has it: change the port, or {remedy}"
+    holder = describe_workload(type(obj).__name__.lower(), metadata.name, metadata.namespace, metadata.labels)
+    return f"{holder.name} has it: change the port, or {holder.remedy}"
 
 
 def _find_on_host(context: Context, port: HostPort) -> str:
@@ -163,9 +176,9 @@ def _find_on_host(context: Context, port: HostPort) -> str:
         held = HostPort(port.protocol, address, server.port)
         if not held.collides(shifted) or str(held) in borrowed:
             continue
-        holder = find_holder(protocol, server.address, shifted.number)
+        holder = find_user(protocol, server.address, shifted.number)
         if holder and holder.module != "knarr.proxy.worker":
-            return _find_container(context, shifted) or f"{holder.name} has it: {holder.remedy}"
+            return f"{holder.name} has it: {holder.remedy}"
     return ""
 
 
@@ -181,31 +194,3 @@ def _find_borrowed(report_dir: Path) -> set[str]:
         if is_load_balancer or is_for_https_names:
             borrowed.add(forward["machine"])
     return borrowed
-
-
-def _find_container(context: Context, port: HostPort) -> str:
-    """Describe the Docker-style container that publishes a port, or return an empty string."""
-    with suppress(CtlError, OSError):
-        # The engine runs for as long as a container publishes a port, so it need not be started.
-        path = context.listening_engine_socket()
-        if not path:
-            return ""
-        for container in Engine(path).list_containers():
-            if _publishes(container, port):
-                return _describe_container(container)
-    return ""
-
-
-def _publishes(container: ContainerSummary, port: HostPort) -> bool:
-    entries = [entry for entry in container["Ports"] or () if entry.get("PublicPort")]
-    return any(port.collides(HostPort(entry["Type"].upper(), entry["IP"], entry["PublicPort"])) for entry in entries)
-
-
-def _describe_container(container: ContainerSummary) -> str:
-    name = container["Names"][0].lstrip("/")
-    container_labels = container["Labels"] or {}
-    project = container_labels.get(labels.PROJECT)
-    if project:
-        remedy = f"run 'ctl compose -p {project} stop'"
-        return f"the container {name} of the Compose project {project} has it: {remedy}"
-    return f"the container {name} has it: run 'ctl container stop {name}'"

@@ -10,12 +10,14 @@ import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
+from socket import IPPROTO_TCP
 from typing import NamedTuple
 
 import grpc
 
 from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskSet
+from knarr.containers.port_users import find_user
 from knarr.control.api.meta import is_deleting
 from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.forwarding import find_port, service_of, splice
@@ -63,7 +65,9 @@ class Forwarder:
             server = await _listen(self._connections, client, forward, requested_ports)
             host, port = server.sockets[0].getsockname()[:2]
             if forward.local_port not in (0, port):
-                warn(f"port {forward.local_port} is not available, so {forward.resource} gets port {port}")
+                holder = await asyncio.to_thread(find_user, IPPROTO_TCP, host, forward.local_port)
+                user = f". Port {forward.local_port} is in use by {holder.name}" if holder else ""
+                warn(f"port {forward.local_port} is not available, so {forward.resource} gets port {port}{user}")
             url = _format_url(forward, host, port)
             self._listeners[forward] = _Listener(server, url)
             report_progress(f"Forwarding {url} to port {forward.port} of {forward.resource}")

@@ -1,0 +1,200 @@
+"""Which copy of a project ``ctl compose`` acts on, and what it may create and delete on pods."""
+
+from contextlib import nullcontext
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import pytest
+
+from knarr.containers.dev_projects import Record, remove_record, write_record
+from knarr.control.api.serialization.decode import from_json
+from knarr.control.api.serialization.encode import to_json
+from knarr.cri_runtime.engine.second_copies import second_copy_warnings
+from knarr.ctl.compose import group
+from knarr.ctl.compose.pods import manifests
+from knarr.ctl.compose.pods.choice import Copy, choose_place, find_copy, group_copies
+from knarr.ctl.compose.pods.project import PodProject
+from knarr.ctl.compose.pods.services import require_same_data
+from knarr.ctl.dev.project.documents import PROJECT
+from knarr.ctl.dev.targets import down
+from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation, project_id
+from knarr.ctl.dev.targets.ownership import Mark
+from knarr.ctl.dev.targets.pods.compose.continuity import add_claim
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.parsing import cli, parser
+from knarr.ctl.projects.compose import labels
+from knarr.ctl.projects.compose.local import LocalConversion
+from knarr.ctl.projects.compose.security import network_policy
+
+HERE, OTHER, GONE = Path("/a/shop"), Path("/b/shop"), Path("/c/old")
+IDENTITIES = {HERE: Identity("1", "1"), OTHER: Identity("2", "2"), GONE: Identity(), HERE / "ops": Identity("3", "3")}
+
+
+def copy_of(directory=HERE, namespace="default", is_deployed=True, identity=None):
+    mark = Mark(project_id(directory, namespace), format_annotation(directory, identity or IDENTITIES[directory]))
+    return Copy(directory.name, namespace, mark, is_deployed)
+
+
+def find(copies, name="shop", directories=(HERE,), is_by_name=False):
+    return find_copy(copies, name, [Origin(path, "default") for path in directories], IDENTITIES, is_by_name)
+
+
+def test_a_project_is_found_by_its_directory_and_name():
+    own, other, staging = copy_of(), copy_of(OTHER, "b"), copy_of(namespace="staging")
+    assert find([other, staging, own]) == (own, "")
+    assert find([own], directories=[HERE / "ops", HERE]) == (own, "")
+    assert find([own, staging], "shop-staging") == (staging, "")
+    assert find([copy_of(is_deployed=False), staging]) == (staging, "")
+    assert find([other], is_by_name=True) == (other, "")
+    assert find([other], "blog") == (None, "")
+    for choice in (find([other]), find([own], "tests")):
+        assert choice.copy is None and "separate containers and data" in choice.warning
+
+
+@pytest.mark.parametrize(
+    ("copies", "problem"),
+    [
+        ([copy_of(namespace="a"), copy_of(namespace="b")], "-p shop-a .* or -p shop-b"),
+        ([copy_of(identity=Identity("9", "9"))], "another directory was at this path"),
+        ([copy_of(GONE, identity=IDENTITIES[HERE])], "was renamed"),
+    ],
+)
+def test_no_copy_is_guessed(copies, problem):
+    with pytest.raises(CtlError, match=problem):
+        find(copies)
+
+
+@pytest.mark.parametrize(
+    ("is_deployed", "is_on_engine", "uses_pods"),
+    [(True, False, True), (False, False, True), (True, True, True), (False, True, False)],
+)
+def test_data_in_both_places_causes_a_warning(is_deployed, is_on_engine, uses_pods):
+    copy, warning = choose_place(copy_of(is_deployed=is_deployed), is_on_engine)
+    assert (bool(copy), "--run-on" in warning) == (uses_pods, is_on_engine)
+
+
+@pytest.fixture
+def converted(project):
+    def objects(fields):
+        text = f"services: {{db: {{image: db, {fields}}}}}\nvolumes: {{data: , scratch: }}"
+        return manifests.objects_of("db", [*LocalConversion(project(text, {"conf": "x"})).objects.values()])
+
+    return objects
+
+
+def test_only_converted_workloads_make_a_compose_project(converted):
+    workload, claim = map(from_json, converted("volumes: ['data:/data']")[:2])
+    workload.metadata.labels[PROJECT] = claim.metadata.labels[PROJECT] = "id"
+    assert [copy.is_deployed for copy in group_copies([workload, claim]) + group_copies([claim])] == [True, False]
+    workload.spec.template.spec.ClearField("enableServiceLinks")
+    assert group_copies([workload, claim]) == []
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_refused"),
+    [("volumes: ['data:/data']", False), ("volumes: ['scratch:/data']", True), ("tmpfs: /data", True), ("", True)],
+)
+def test_a_dependency_with_other_volumes_is_not_used(converted, fields, is_refused):
+    live = converted("volumes: ['data:/data']")[0]
+    add_claim(live, "/declared-by-the-image")
+    with pytest.raises(CtlError, match="other data at /data") if is_refused else nullcontext():
+        require_same_data("db", converted(fields)[0], to_json(from_json(live)), "ctl dev")
+
+
+def test_a_one_off_pod_shares_only_the_named_volumes(converted):
+    workload, *others = converted("volumes: ['data:/data', './conf:/conf:ro', /anonymous]")
+    add_claim(workload, "/anonymous")
+    pod, file = manifests.one_off_objects("db-run", workload, others)
+    assert pod["metadata"]["labels"]["app"] == "db-run"
+    assert (file["metadata"]["name"], file["data"]) == ("db-run-1", {"content": "x"})
+    assert pod["spec"]["volumes"] == [
+        {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
+        {"name": "conf", "configMap": {"name": "db-run-1"}},
+        {"name": "anonymous", "emptyDir": {}},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("service", "expected"),
+    [
+        ({}, "init serve"),
+        ({"command": ["a"]}, "init a"),
+        ({"entrypoint": ["b"]}, "b"),
+        ({"entrypoint": [], "command": ["a"]}, "a"),
+    ],
+)
+def test_the_command_is_combined_with_that_of_the_image(service, expected):
+    assert manifests.command_of(service, {"config": {"Entrypoint": ["init"], "Cmd": ["serve"]}}) == expected.split()
+
+
+@pytest.mark.parametrize(
+    ("service", "isolated", "selected"),
+    [("web", ["db"], ["db"]), ("web", [], []), ("db", ["db"], ["run", "db"]), ("outsider", ["db"], [])],
+)
+def test_a_one_off_pod_has_the_network_access_of_its_service(project, service, isolated, selected):
+    loaded = project(
+        "services: {db: {image: a, networks: [back]}, web: {image: a, networks: [back, default]}, outsider: {image: a}}"
+        "\nnetworks: {back: {internal: true}}"
+    )
+    policies = manifests.one_off_policies("run", service, [network_policy(loaded, "db", str)], isolated)
+    assert [policy["spec"]["podSelector"]["matchLabels"]["app"] for policy in policies] == selected
+    for policy in policies[-1:]:
+        assert policy["spec"]["ingress"] == [{"from": [{"podSelector": {"matchLabels": {"app": "run"}}}]}]
+
+
+@pytest.fixture
+def compose(project, monkeypatch, tmp_path):
+    """Run a command for a project whose services db and worker are on pods, although its file defines only db."""
+    monkeypatch.chdir(project("services: {db: {build: .}}").directory)
+    pods = PodProject(MagicMock(), None, copy_of())
+    pods.workloads = lambda: {"db": None, "worker": None}
+    pods.containers = lambda _: []
+    monkeypatch.setattr(group.Session, "locate", lambda self, _: vars(self).update(pods=pods) or pods)
+    monkeypatch.setattr(group.Session, "client", None)
+    monkeypatch.setattr(group.Session, "_listing", None)
+    monkeypatch.setattr(down, "take_down", MagicMock())
+
+    def run(line, project_name=""):
+        context = MagicMock(of_compose={"files": (), "project_name": project_name})
+        command, _, values = parser.read(cli.Group("", group.compose.commands), line.split(), lambda: context)
+        command.run(context, **values)
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        *((line, "run 'ctl dev'") for line in ("up", "up -d db", "up --watch", "watch", "create", "scale db=2")),
+        *((line, "'ctl compose stop") for line in ("kill", "rm -fsv", "pause", "unpause", "down db")),
+        ("down --remove-orphans -v", "ctl dev --down --volumes --run-on pods"),
+        ("down --remove-orphans --rmi all", "omit --rmi"),
+        ("down", "do not define its service worker"),
+    ],
+)
+def test_a_command_that_cannot_act_on_pods_names_one_that_can(compose, line, advice):
+    with pytest.raises(CtlError, match=advice):
+        compose(line)
+    down.take_down.assert_not_called()
+
+
+def test_down_needs_the_directory_and_keeps_all_data(compose):
+    with pytest.raises(CtlError, match="in its directory"):
+        compose("down --remove-orphans", project_name="shop")
+    compose("down --remove-orphans")
+    assert [call.args[-2:] for call in down.take_down.call_args_list] == [(False, "pods")]
+
+
+def test_the_record_of_a_project_is_used_when_the_cluster_cannot_be_asked(tmp_path, project):
+    loaded = project("services: {db: {image: db}}")
+    own = {labels.PROJECT: "shop", labels.DIRECTORY: str(loaded.directory)}
+    context = MagicMock(of_compose={}, **{"layout.state_dir": tmp_path, "layout.config": tmp_path / "config"})
+    (tmp_path / "kubelet").mkdir()
+    write_record(tmp_path, "id", Record("shop", str(loaded.directory), "default"))
+    assert "Second copy" in second_copy_warnings(tmp_path, own)[0]
+    for change in ({labels.PROJECT: "tests"}, {labels.DIRECTORY: "/other/shop"}, {PROJECT: "id"}):
+        assert second_copy_warnings(tmp_path, own | change) == []
+    with pytest.raises(CtlError, match="run 'ctl up'"):
+        group.Session(context).locate(loaded)
+    remove_record(tmp_path, "id")
+    assert (group.Session(context).locate(loaded), second_copy_warnings(tmp_path, own)) == (None, [])
