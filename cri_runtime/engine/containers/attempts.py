@@ -208,16 +208,17 @@ class Attempts:
             if entry.kind == "volume":
                 await self.volumes.unmount(entry.name, container.id)
 
-    async def adopt_orphans(self, container: Container) -> None:
+    async def _adopt_orphans(self, container: Container) -> None:
         """Adopt the sandboxes that the runtime created for a container even though the call failed."""
         selector = cri.PodSandboxFilter(label_selector={translate.ID_LABEL: container.id})
-        known = {attempt.sandbox_id for attempt in container.attempts}
         sandboxes = (await self._cri.ListPodSandbox(cri.ListPodSandboxRequest(filter=selector))).items
-        container.attempts += [Attempt(pod.metadata.attempt, pod.id) for pod in sandboxes if pod.id not in known]
+        container.attempts = [Attempt(pod.metadata.attempt, pod.id) for pod in sandboxes]
 
     async def remove_all(self, container: Container) -> None:
         """Remove all pod sandboxes of a stopped container, and release its networks and volumes."""
         await self.networks.detach(container)
+        if not container.attempts:  # its creation has failed
+            await self._adopt_orphans(container)
         for attempt in reversed(list(container.attempts)):
             await self._remove(container, attempt)
         await self._unmount_volumes(container)

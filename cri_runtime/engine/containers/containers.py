@@ -160,8 +160,7 @@ class Containers(Lifecycle):
             await self._attempts.create_first(container)
             await container.on_disk(self._pending.commit, container.id)
         except BaseException:
-            with suppress(CallFailed):  # the runtime is gone: the journal leaves the removal to the next engine
-                await self._attempts.adopt_orphans(container)
+            with suppress(CallFailed):  # a retry or the next engine completes the removal
                 await self.discard(container, with_volumes=True)
             raise
         self.announce(container, "create")

@@ -95,3 +95,11 @@ async def test_an_engine_that_has_lost_its_runtime_does_not_connect_again(node, 
     node.engine.cri.GetContainerEvents = Mock(side_effect=CallFailed("UNAVAILABLE", "the connection was lost"))
     assert await containers.watch() == "the runtime is gone: the connection was lost"
     node.engine.runtime.aclose.assert_awaited_once()
+
+
+async def test_a_removal_includes_a_sandbox_whose_creation_got_no_reply(node, containers):
+    container = node.add("web", "created")
+    container.attempts.clear()
+    node.engine.cri.ListPodSandbox.return_value = cri.ListPodSandboxResponse(items=[cri.PodSandbox(id="orphan")])
+    await containers.remove(container)
+    node.engine.cri.RemovePodSandbox.assert_awaited_once_with(cri.RemovePodSandboxRequest(pod_sandbox_id="orphan"))
