@@ -63,9 +63,7 @@ class Audit:
         for key, container in history.containers.items():
             container.id = ids.get(key, container.id)
             if key in ids or not container.is_gone:
-                inspections[key] = await self._get(
-                    Request("inspect", key), f"/containers/{container.id or key + '-'}/json"
-                )
+                inspections[key] = await self._get(Request("inspect", key), f"/containers/{container.id or key}/json")
                 container.is_gone = not inspections[key].has_succeeded
         self.containers = {key: request.document for key, request in inspections.items() if request.has_succeeded}
         if (self._daemon.directory / "volumes").exists():

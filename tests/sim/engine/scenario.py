@@ -18,7 +18,7 @@ from sim.runtime.daemon import SimulatedRuntime
 from sim.world.world import World
 
 from knarr.concurrency.stacks import format_tasks
-from knarr.concurrency.tasks import TaskSet, gather
+from knarr.concurrency.tasks import TaskSet
 
 DEADLINE_S = 600
 """The time after which a run counts as stuck."""
@@ -39,7 +39,7 @@ async def run(world: World) -> None:
             await workload.prepare()
             for _ in range(world.random.choice([1, 1, 1, 2])):
                 world.faults.have_ended = False
-                await gather([workload.run_client() for _ in range(world.random.randint(2, 5))])
+                await workload.run_round()
                 await asyncio.sleep(0.5)  # faults also hit the work that follows the requests
                 world.faults.stop()
                 await audit.run()

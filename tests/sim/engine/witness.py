@@ -50,6 +50,8 @@ class Witness(Observer):
         world.note(f"{container.key} gets {name}")
         if number == signal.SIGTERM:
             run.stop_signals.append(world.now)
+        elif number == signal.SIGKILL:  # with cgroup v1, a frozen process does not die
+            world.check(not self._host.is_frozen(process.record.cgroup), f"{container.key} is killed while frozen")
         requests = self._history.requests_for(container.key, "stop", "restart", "kill", "signal", "rm")
         is_requested = any(request.ended_at >= world.now and self._allows(request, run, number) for request in requests)
         world.check(

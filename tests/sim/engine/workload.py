@@ -13,15 +13,15 @@ from sim.runtime.processes import KILLED
 from sim.runtime.programs import MISSING, Program
 from sim.world.world import World
 
-from knarr.concurrency.tasks import TaskSet
+from knarr.concurrency.tasks import TaskSet, gather
 
 LIFECYCLE = ("create", "run", "start", "start", "stop", "restart", "kill", "rm", "rm", "exit", "prune", "inspect")
 TOPICS = {
-    "pauses": ("pause", "pause", "unpause", "signal"),
+    "pauses": ("pause", "pause", "unpause", "signal", "kill"),
     "names": ("rename", "rename", "create"),
     "updates": ("update", "update", "exit"),
-    "waits": ("wait", "wait", "wait", "events"),
-    "streams": ("logs", "attach", "exec"),
+    "waits": ("wait", "wait", "wait", "events", "stop"),
+    "streams": ("logs", "attach", "attach", "exec", "rm"),
     "volumes": ("volume create", "volume rm", "volume prune", "create", "rm"),
     "networks": ("network create", "network rm", "network prune", "connect", "connect", "disconnect"),
 }
@@ -55,15 +55,22 @@ class Workload:
     async def prepare(self) -> None:
         """Create something to act on."""
         for name in self._networks:
-            await self._act_on_resource("network", "create", name)
+            if self._random.random() < 0.7:
+                await self._act_on_resource("network", "create", name)
         if not self._volume or self._random.random() < 0.5:
             await self.act(self._random.choice(["create", "run", "run"]))
 
-    async def run_client(self) -> None:
-        """Send a few requests, one after the other."""
-        for _ in range(self._random.randint(1, 3)):
-            await asyncio.sleep(self._world.faults.latency() * 2 ** self._random.uniform(0, 6))
-            await self.act(self._random.choice(self._verbs))
+    async def run_round(self) -> None:
+        """Let several clients act at once. Often, a container has just exited, or they all begin in the same way."""
+        if self._random.random() < (0.6 if "policy" in self._features else 0.15):
+            await self.act("exit")
+        openings = self._random.choices(self._verbs, k=self._random.choice([1, 2, 8, 8]))
+        await gather([self._run_client(self._random.choice(openings)) for _ in range(self._random.randint(3, 5))])
+
+    async def _run_client(self, opening: str) -> None:
+        for verb in (opening, *self._random.choices(self._verbs, k=self._random.randint(0, 3))):
+            await asyncio.sleep(self._world.faults.latency() * 2 ** self._random.uniform(0, 5))
+            await self.act(verb)
 
     async def act(self, verb: str) -> None:
         self._daemon.disturb(0.03)
@@ -88,7 +95,7 @@ class Workload:
 
     async def _create(self) -> Container:
         choice = self._random.choice
-        key = f"c{len(self._history.containers) + 1}"
+        key = f"k{len(self._history.containers) + 1}"  # no ID begins like this
         features = {feature for feature in self._features if self._random.random() < 0.7}
         container = self._history.containers[key] = Container(
             key,
