@@ -25,6 +25,7 @@ from knarr.control.controllers.jobs.tracking import (
     TRACKING,
     Tally,
     decisive_condition,
+    has_failed,
     has_valid_index,
     index_of,
     indexes_of,
@@ -81,14 +82,16 @@ def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: floa
     claimed = claim(job, pods)
     if claimed.adopt:
         return Actions(claimed)  # adopted pods need the finalizer first
-    if meta.is_deleting(job):
-        return Actions(claimed, free=list(filter(is_tracked, claimed.owned)))
     tally = tally_of(job, claimed.owned)
+    if meta.is_deleting(job):
+        status = _status(job, tally, verdict=None, settled=False, now=now)
+        return Actions(claimed, free=list(filter(is_tracked, claimed.owned)), status=status)
     verdict = decide(job, tally, settled, now)
     status = _status(job, tally, verdict, settled, now)
     if verdict is not None:
         delete = tally.active if settled else ()
-        uncounted = () if verdict.failed else filter(is_tracked, delete)
+        ending = (pod for pod in tally.ending if not has_failed(job, pod))
+        uncounted = () if verdict.failed else filter(is_tracked, (*delete, *ending))
         return Actions(claimed, [*releasable_pods(job, tally), *uncounted], (), delete, status)
     predecessors = _predecessors(job, tally)
     held = {pod.metadata.uid for pod in predecessors.values()}

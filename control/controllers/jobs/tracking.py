@@ -133,7 +133,8 @@ def has_failed(job: batch.Job, pod: core.Pod) -> bool:
     """Whether the pod has failed, or is being deleted and the job does not wait for it to terminate."""
     if meta.pod_is_finished(pod):
         return bool(pod.status.phase == "Failed")
-    return meta.is_deleting(pod) and (_has_terminated(pod) or not waits_for_termination(job))
+    waits = waits_for_termination(job) and not meta.condition_is(job.status.conditions, "FailureTarget")
+    return meta.is_deleting(pod) and (_has_terminated(pod) or not waits)
 
 
 def _has_terminated(pod: core.Pod) -> bool:

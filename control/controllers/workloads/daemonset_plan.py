@@ -222,6 +222,8 @@ def _pods_to_keep(running: Sequence[core.Pod], checker: PodChecker) -> list[core
 
 def _surge(owner: apps.DaemonSet, places: Iterable[DaemonNode]) -> int:
     """Return the number of nodes that may run an updated pod alongside an old pod."""
+    if owner.spec.updateStrategy.type == "OnDelete":
+        return 0
     desired = sum(place.should_run for place in places)
     return scaled_value(owner.spec.updateStrategy.rollingUpdate.maxSurge, desired)
 

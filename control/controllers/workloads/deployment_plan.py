@@ -215,7 +215,8 @@ def _resize(
     """Distribute a changed replica count over the ReplicaSets, without advancing the rollout."""
     desired, surge, _ = bounds(deployment)
     sets = [rs for rs in (*old, current) if rs is not None]
-    active = [rs for rs in sets if rs.spec.replicas] or sets[-1:]
+    sets.sort(key=_created)
+    active = [rs for rs in sets if rs.spec.replicas] or ([current] if current is not None else sets[-1:])
     if len(active) <= 1:
         sizes = [desired] * len(active)
     elif current is not None and _is_saturated(current, desired):
@@ -266,15 +267,23 @@ def _scale_down_old(
     unavailable_new = current.spec.replicas - current.status.availableReplicas
     budget = total - available_min - unavailable_new
     spare = current.status.availableReplicas + sum(rs.status.availableReplicas for rs in old) - available_min
-    for rs in old:
-        if not rs.spec.replicas:
-            continue
-        broken = min(max(rs.spec.replicas - rs.status.availableReplicas, 0), max(budget, 0))
-        healthy = min(rs.spec.replicas - broken, max(spare, 0), max(budget - broken, 0))
-        budget = budget - broken - healthy
-        spare = spare - healthy
-        if broken or healthy:
-            yield rs, rs.spec.replicas - broken - healthy
+    oldest_first = sorted(old, key=_created)
+    sizes = []
+    for rs in oldest_first:  # the unavailable pods of all ReplicaSets go before any available one
+        broken = max(0, min(rs.spec.replicas - rs.status.availableReplicas, budget))
+        budget -= broken
+        sizes.append(rs.spec.replicas - broken)
+    spare = max(0, min(spare, budget))
+    for rs, size in zip(oldest_first, sizes, strict=True):
+        healthy = min(size, spare)
+        spare -= healthy
+        if size - healthy != rs.spec.replicas:
+            yield rs, size - healthy
+
+
+def _created(rs: apps.ReplicaSet) -> int:
+    """Return when a ReplicaSet was created. After a rollback, this order differs from that of the revisions."""
+    return rs.metadata.creationTimestamp.seconds
 
 
 def _surplus_history(deployment: apps.Deployment, old: Sequence[apps.ReplicaSet]) -> Sequence[apps.ReplicaSet]:

@@ -256,3 +256,12 @@ def test_a_deleted_pod_is_replaced_once_it_has_stopped_even_if_its_object_stays(
     assert not cluster.step().create
     pod.status.phase = "Failed"
     assert len(cluster.step().create) == 1
+
+
+@pytest.mark.parametrize(("strategy", "created"), [("RollingUpdate", 1), ("OnDelete", 0)])
+def test_only_a_rolling_update_surges_beside_a_terminating_pod(strategy: str, created: int) -> None:
+    owner = daemons(surge=1, unavailable=0)
+    owner.spec.updateStrategy.type = strategy
+    (pod,) = reconcile(owner, "v1", [node("n1")], [], True, NOW).create
+    pod.metadata.deletionTimestamp.seconds = int(NOW)
+    assert len(reconcile(owner, "v1", [node("n1")], [pod], True, NOW).create) == created

@@ -316,3 +316,15 @@ def test_any_rollout_completes_within_its_bounds(before: int, after: int, surge:
     if before <= after:
         assert max(total for total, _ in counts) <= desired + above
     assert min(available for _, available in counts) >= min(before, desired - below)
+
+
+def test_after_a_rollback_the_replica_set_that_was_created_first_shrinks_first() -> None:
+    sets = []
+    for revision, created in ((2, 200), (3, 100), (4, 300)):
+        desired = deployment(f"app:{revision}", strategy={"rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}})
+        rs = reconcile(desired, [], NOW).create
+        rs.metadata.annotations[REVISION] = str(revision)
+        rs.metadata.creationTimestamp.seconds = created
+        rs.spec.replicas = rs.status.replicas = rs.status.availableReplicas = 1
+        sets.append(rs)
+    assert reconcile(desired, sets, NOW).scale == ((sets[1], 0),)

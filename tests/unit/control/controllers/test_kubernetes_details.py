@@ -9,6 +9,7 @@ from knarr.control.api.storage.attachments import attachment_name, name_on_node
 from knarr.control.controllers.auth.service_accounts import AccountController
 from knarr.control.controllers.cleanup.garbage_collector import classify
 from knarr.control.controllers.devices.resource_claims import ResourceClaimController
+from knarr.control.controllers.jobs import job_plan
 from knarr.control.controllers.nodes.lifecycle import assess, evictions
 from knarr.control.controllers.storage import attachments
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -73,3 +74,27 @@ async def test_restoring_the_root_ca_keeps_the_labels():
     edited = make("configmaps", "a/kube-root-ca.crt", labels={"team": "a"})
     restored = await after_sync(lambda env: AccountController(env, "PEM"), "a", edited, make("namespaces", "a"))
     assert (restored.data, restored.metadata.labels) == ({"ca.crt": "PEM"}, {"team": "a"})
+
+
+def job_with_terminating_pod():
+    labels = "selector: {matchLabels: {a: b}}, template: {metadata: {labels: {a: b}}}"
+    job = make("jobs", "a/work", f"spec: {{podReplacementPolicy: Failed, {labels}}}, status: {{active: 1}}")
+    pod = job_plan.new_pod(job)
+    pod.metadata.deletionTimestamp.seconds = int(NOW)
+    pod.metadata.deletionGracePeriodSeconds = 30
+    return job, pod
+
+
+@pytest.mark.parametrize(("outcome", "failed", "freed"), [("FailureTarget", 1, 0), ("SuccessCriteriaMet", 0, 1)])
+def test_a_decided_job_does_not_wait_for_the_result_of_a_terminating_pod(outcome, failed, freed):
+    job, pod = job_with_terminating_pod()
+    job.status.conditions.add(type=outcome, status="True")
+    actions = job_plan.reconcile(job, [pod], True, NOW)
+    assert (len(actions.status.uncountedTerminatedPods.failed), len(actions.free)) == (failed, freed)
+
+
+def test_a_job_that_is_being_deleted_still_counts_its_pods():
+    job, pod = job_with_terminating_pod()
+    job.metadata.deletionTimestamp.seconds = int(NOW)
+    status = job_plan.reconcile(job, [pod], True, NOW).status
+    assert (status.active, status.terminating) == (0, 1)
