@@ -1,0 +1,55 @@
+"""After each step of a generated history, knarr's controllers leave the same objects as kube-controller-manager.
+
+To select the histories of the long test and see its summary, run:
+
+    KNARR_TEST_SEEDS=500:600 pytest -s -m long -k many_histories tests/contract/envtest
+"""
+
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+import pytest
+from support.controller_histories.comparison import Comparison, summarize
+from support.controller_histories.families import FAMILIES, family_of
+from support.controller_histories.mirror import Mirror
+from support.controller_histories.planes import both_planes
+
+pytestmark = pytest.mark.needs("kube-apiserver")
+
+SAMPLE = (0, 2, 3, 4, 6, 7, 8, 9, 13, 18)
+"""These histories wait for none of Kubernetes' long timers."""
+
+
+def long_seeds() -> range:
+    """The release check sets a campaign seed, which selects new histories for each commit."""
+    if text := os.environ.get("KNARR_TEST_SEEDS"):
+        return range(*map(int, text.split(":")))
+    first = 1000 * int(os.environ.get("KNARR_TEST_CAMPAIGN_SEED", "1"))
+    return range(first, first + (2 * len(FAMILIES) if os.environ.get("KNARR_TEST_SHORT") else 200))
+
+
+def check(mirrors: Sequence[Mirror], seeds: Iterable[int]) -> None:
+    results = Comparison(*mirrors).run(seeds)
+    print(*(attempts[0] for attempts in results if attempts[0].unlisted), summarize(results), sep="\n\n")
+    assert not [attempts[-1].seed for attempts in results if attempts[-1].unlisted]
+
+
+@pytest.mark.timeout(900)
+def test_a_sample_of_histories_has_only_known_differences(assets: Path, tmp_path: Path) -> None:
+    with both_planes(assets, tmp_path) as mirrors:
+        check(mirrors, SAMPLE)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(7200)
+def test_many_histories(assets: Path, tmp_path: Path) -> None:
+    with both_planes(assets, tmp_path) as mirrors:
+        check(mirrors, long_seeds())
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_histories_of_the_account_controller(assets: Path, tmp_path: Path) -> None:
+    with both_planes(assets, tmp_path, uses_account_controller=True) as mirrors:
+        check(mirrors, [seed for seed in long_seeds() if "AccountController" in family_of(seed).controllers])
