@@ -23,7 +23,7 @@ class Mutant:
 
     def could_change(self, value: object) -> bool:
         """Return whether the mutant may behave differently when the original expression evaluates to ``value``."""
-        return not isinstance(self.new, ast.Constant) or self.kind == "check" or bool(value) != bool(self.new.value)
+        return not isinstance(self.new, ast.Constant) or self.kind == "check" or value is not self.new.value
 
     def expression(self) -> ast.expr:
         """Return the replacement in a form that still mentions the old variables, so that closures stay compatible."""

@@ -87,3 +87,10 @@ def test_a_unit_that_cannot_be_stopped_stays(tmp_path, monkeypatch, output, caus
     with pytest.raises(LocalClusterError, match=f": {cause}$"):
         systemd.remove(Layout(tmp_path))
     assert systemd.is_installed(Layout(tmp_path))
+
+
+def test_the_stop_of_a_unit_has_a_time_limit(tmp_path, monkeypatch):
+    monkeypatch.setattr("subprocess.run", run := MagicMock(return_value=SimpleNamespace(returncode=0)))
+    (tmp_path / systemd.unit_name(Layout(tmp_path))).touch()
+    systemd.remove(Layout(tmp_path))
+    assert run.call_args_list[0].kwargs.get("timeout") == systemd.STOP_TIMEOUT_S

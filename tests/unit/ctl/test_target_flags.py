@@ -252,7 +252,7 @@ def test_a_refusal_says_what_to_change(run, tmp_path, line, message):
             "--kubeconfig b/config kind create cluster",
             "--kubeconfig has no effect on 'ctl kind create cluster' here: write the flag in full, after the command",
         ),
-        ("--cluster a --kubeconfig b/config up", "--kubeconfig has no effect on 'ctl up'"),
+        ("--cluster a --kubeconfig b/config trust", "--kubeconfig has no effect on 'ctl trust'"),
         ("down -n ''", ""),
         ("undo", ""),
         ("undo pod/web -n other", ""),

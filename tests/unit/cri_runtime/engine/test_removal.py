@@ -352,3 +352,13 @@ async def test_a_volume_is_unmounted_only_when_its_last_user_has_stopped(node, m
     running.state.status = "exited"
     await volumes.unmount("used", other.id)
     assert unmounted == ["idle", "used"]
+
+
+async def test_recovery_changes_no_files_in_a_volume_that_may_be_mounted_from_elsewhere(node, monkeypatch):
+    settled = []
+    monkeypatch.setattr("knarr.cri_runtime.engine.volumes.settle_volume", lambda path: settled.append(path.parent.name))
+    for name, options in {"plain": {}, "damaged": {}, "mounted": {"type": "tmpfs", "device": "tmpfs"}}.items():
+        node.engine.volumes.create(name, {}, options)
+    (node.engine.state_dir / "volumes/damaged/volume.json").write_text("{")
+    await node.engine.volumes.recover()
+    assert settled == ["plain"]

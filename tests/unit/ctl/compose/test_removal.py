@@ -1,9 +1,12 @@
 """What ``ctl compose down`` and ``rm`` remove from the engine."""
 
+from unittest.mock import MagicMock
+
 import pytest
 from support.engine_resources import FilledEngine
 
 from knarr.ctl.compose import group, stop_commands
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.main import run
 from knarr.ctl.projects.compose.labels import PROJECT
 
@@ -84,3 +87,22 @@ def test_rm_asks_first_if_there_is_something_to_remove(engine, monkeypatch, agre
     assert removed_by(engine, "rm web") == set()
     assert removed_by(engine, "rm") == ({"db"} if agrees else set())
     assert questions == ["This will remove db."]
+
+
+@pytest.fixture
+def pods(engine, monkeypatch):
+    """The project also runs on pods."""
+    pods = MagicMock(**{"refuse.side_effect": CtlError("runs on pods")})
+    monkeypatch.setattr(group.Session, "locate", lambda session, _: setattr(session, "pods", pods) or pods)
+    return pods
+
+
+@pytest.mark.parametrize(("flags", "deletes_data"), [("", False), ("-v", True), ("--rmi all", True)])
+def test_down_on_pods_leaves_the_copy_on_the_engine_alone(engine, pods, flags, deletes_data):
+    assert removed_by(engine, f"down {flags}") == set()
+    assert pods.down.call_args.args[2] is deletes_data
+
+
+def test_rm_is_refused_on_pods(engine, pods):
+    with pytest.raises(CtlError, match="runs on pods"):
+        removed_by(engine, "rm -f")

@@ -160,3 +160,11 @@ async def test_down_waits_for_terminating_pods_and_workloads_of_this_project_onl
         objects.client.add(Pod(metadata={"name": name, "labels": {PROJECT: name}, "deletionTimestamp": {"seconds": 1}}))
     await down._wait_for_deletion(objects, [db])
     assert "for pod/db-0, pod/shop, statefulset/db." in capsys.readouterr().err
+
+
+def test_a_file_of_a_nested_project_on_the_engine_is_refused(monkeypatch):
+    engine = SimpleNamespace(find_marks=lambda: {Mark("inner", "1:/shop/inner")}, find_names=set)
+    monkeypatch.setattr(down, "find_engine", lambda *_: engine)
+    objects = SimpleNamespace(find_marked=AsyncMock(return_value=[]))
+    with pytest.raises(CtlError, match="belongs to the application in /shop/inner"):
+        down.require_same_project(None, objects, Origin(Path("/shop"), "default"), Selection(files=["inner/a.yaml"]))

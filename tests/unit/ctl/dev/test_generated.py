@@ -125,3 +125,14 @@ def test_a_variable_is_recognized_by_its_name_and_an_argument_by_its_position():
 
     added = {"name": "MODE", "value": "test"}
     assert keep_values(pod(2, added), pod(3, added), deployed(pod(1), "old"), "new").documents == pod(1, added)
+
+
+@pytest.mark.parametrize("suffixes", [("", "x"), ("x", "")])
+def test_a_value_that_is_sometimes_empty_does_not_hide_that_a_url_contains_the_password(suffixes):
+    def render(seed, suffix, host):
+        return secret(a=suffix, password=f"word{seed}", url=f"sql://word{seed}@{host}")
+
+    result = keep_values(
+        render(2, suffixes[0], "new"), render(3, suffixes[1], "new"), deployed(render(1, "y", "old"), ""), "new"
+    )
+    assert login(result)["url"] == "sql://word1@new"

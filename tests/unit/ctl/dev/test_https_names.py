@@ -188,3 +188,14 @@ def test_a_service_without_web_ports_loses_its_names_and_nothing_else(project: s
     cluster.patch.assert_called_once_with(
         Service, key.name, {"metadata": {"annotations": {ANNOTATION: None}}}, "default"
     )
+
+
+def test_an_alias_is_written_only_if_it_changes_and_remains_recognizable_without_names(project: str) -> None:
+    cluster = Cluster()
+    cluster.patch = AsyncMock(wraps=cluster.patch)
+    for ports in (PORTS, PORTS, []):
+        names = names_in(cluster)
+        names.expect_container("web", "172.18.0.2", ports)
+        names.poll({})
+    cluster.patch.assert_called_once()
+    assert cluster.all(Service)[0].metadata.annotations[ANNOTATION] == format_names([])

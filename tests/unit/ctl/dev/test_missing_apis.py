@@ -5,6 +5,8 @@ import json
 import shutil
 from contextlib import redirect_stderr
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 from support.dev_plans import plan_of, pod, write
@@ -16,6 +18,8 @@ from knarr.ctl.dev.plan.placement import PODS, Placement
 from knarr.ctl.dev.plan.plan import Request, make_plan
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.custom_kinds import _in_usual_versions, any_custom_kind
+from knarr.ctl.dev.project.documents import CHART as CHART_ANNOTATION
+from knarr.ctl.dev.project.documents import key_of
 from knarr.ctl.dev.targets.pods import supplies
 from knarr.ctl.dev.targets.pods.helm.omission import without_omitted
 from knarr.ctl.dev.targets.pods.supplies import report_apis
@@ -165,3 +169,20 @@ def test_manifests_and_a_chart_may_have_the_same_optional_kind(capsys):
         plan = load(files, files=["k8s", "chart"])
     report_apis(plan)
     assert "runs without issuer/b, issuer/a," in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("version", "annotations", "expected"),
+    [
+        ("v1", {}, [supplies.Found()]),
+        ("v2", {}, [supplies.Found(other_versions=("cert-manager.io/v1",))]),
+        ("v1", {supplies.OMITTED: "true"}, []),
+        ("v1", {supplies.OMITTED: "true", CHART_ANNOTATION: "1"}, [supplies.Found()]),
+    ],
+)
+def test_an_api_that_has_appeared_is_found_unless_its_manifest_was_omitted(
+    issuers_in_v1, version, annotations, expected
+):
+    document = {"kind": "Issuer", "metadata": {"name": "a", "annotations": annotations}}
+    need = MagicMock(supplies.ApiNeed, key="api", referrer=key_of(document), api_version=f"cert-manager.io/{version}")
+    assert [*supplies._find_apis(SimpleNamespace(unknown_objects=[document]), [need]).values()] == expected

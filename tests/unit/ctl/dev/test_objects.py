@@ -275,3 +275,7 @@ async def test_the_objects_of_a_chart_are_checked_with_their_release(monkeypatch
     with pytest.raises(CtlError, match="refused release"):
         await admit(shop_with(hook), manifest("Service"), hook, releases=["first"])
     assert check.call_args.args[1:3] == ("first", [hook])
+
+
+async def test_an_object_with_a_generated_name_is_never_taken_for_an_existing_one():
+    assert await Objects(AsyncMock(), "shop").find(manifest("Pod", "", generateName="a-")) is None
