@@ -50,7 +50,8 @@ class UsageMeter:
 
     def _directories(self, subject: PodState) -> dict[tuple[str, str], Path]:
         """The directories to measure: emptyDirs, and the containers' log directories."""
-        assert subject.pod is not None
+        if subject.pod is None:  # it was deleted during the measurement
+            return {}
         top = self._volumes / subject.uid / "volumes"
         paths = {("volume", name): top / name for name in empty_dirs(subject.pod)}
         known = subject.runtime.containers if subject.runtime is not None else ()

@@ -1,6 +1,7 @@
 """Which pods and images the kubelet gives up to relieve node pressure, also if they change meanwhile."""
 
 from collections.abc import Callable
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
@@ -16,6 +17,7 @@ from knarr.control.kubelet.decisions.eviction.ranking import exceeded_limit
 from knarr.control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
 from knarr.control.kubelet.housekeeping.evictor import Evictor
 from knarr.control.kubelet.housekeeping.image_gc import ImageCollector
+from knarr.control.kubelet.housekeeping.usage_meter import UsageMeter
 from knarr.control.kubelet.worker import PodWorker
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -118,3 +120,13 @@ async def test_a_full_disk_discards_only_the_files_of_finished_pods(workers: dic
     instance._collector = AsyncMock()
     await instance._reclaim(*parse_thresholds({"nodefs.available": "1Gi"}, {}, {}, {}))
     assert [uid for uid, worker in workers.items() if worker.disk_released.is_set()] == ["ends"]
+
+
+async def test_a_pod_may_be_deleted_while_it_is_measured(workers: dict[str, PodWorker], tmp_path: Path) -> None:
+    async def call(name: str, request: Any) -> Any:
+        workers["ends"].on_deleted()
+        return cri.ListContainerStatsResponse()
+
+    instance = evictor(workers, lambda: None)
+    instance._meter = UsageMeter(SimpleNamespace(call=call), tmp_path, "/knarr_test_none")
+    assert await instance.check_once() is workers["stays"]
