@@ -63,6 +63,7 @@ class PodVolumes:
         """
         specs = [*pod.spec.initContainers, *pod.spec.containers, *filter(None, [starting])]
         async with self._lock:
+            pod = self._subject.pod or pod  # the caller's version may be from before a long image pull
             paths = self._subject.volume_paths
             volumes = used_volumes(pod, specs)
             stale = set()

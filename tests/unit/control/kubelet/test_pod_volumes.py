@@ -199,3 +199,12 @@ def test_credentials_are_written_only_after_a_tmpfs_is_mounted(source, pod, tmp_
     path = Volumes(tmp_path).mount(web, web.spec.volumes[0], Sources())
     assert contents == {path: []}
     assert (path / "token").read_bytes() == b"secret"
+
+
+async def test_a_slow_start_does_not_bring_back_an_old_annotation(node, pod, monkeypatch):
+    monkeypatch.setattr("knarr.control.kubelet.storage.volumes.mount_tmpfs", lambda *args: None)
+    before_the_pull = pod(mounting(a="/a"), volumes=[{"name": "a", "downwardAPI": {"items": [NOTE]}}])
+    latest = meta.copy_of(before_the_pull)
+    latest.metadata.annotations["note"] = "new"
+    await node.start(latest).mount(before_the_pull, update=True)
+    assert (node.directory / "a/note").read_text() == "new"
