@@ -126,9 +126,14 @@ class Executor:
             self.subject.event("Warning", "DNSConfigForming", warning)
         if node.dns.missing and not (config.dns_config.servers or (pod.spec.hostNetwork and node.dns.shared)):
             self.subject.event("Warning", "DNSConfigForming", node.dns.missing)
-        await in_thread(Path(config.log_directory).mkdir, parents=True, exist_ok=True)
+        await in_thread(self._create_directories, Path(config.log_directory))
         request = cri.RunPodSandboxRequest(config=config, runtime_handler=handler)
         await self.services.runtime.call("RunPodSandbox", request)
+
+    def _create_directories(self, logs: Path) -> None:
+        """Create the pod's directory first, because a restarted kubelet uses it to find what it must clean up."""
+        self._pod_dir().mkdir(parents=True, exist_ok=True)
+        logs.mkdir(parents=True, exist_ok=True)
 
     async def _handler(self, class_: str) -> str:
         """Return the handler name of a RuntimeClass. Raises NotFound if the class does not exist."""

@@ -4,10 +4,10 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 from knarr.control.kubelet.config.settings import ContainerGCPolicy
-from knarr.control.kubelet.decisions.actions import RemoveContainer, StartContainer
+from knarr.control.kubelet.decisions.actions import RemoveContainer, RunSandbox, StartContainer
 from knarr.control.kubelet.decisions.cri_inputs import Node
 from knarr.control.kubelet.decisions.podstatus import pod_status
 from knarr.control.kubelet.execute import Executor
@@ -106,3 +106,14 @@ def test_a_replaced_container_whose_successor_cannot_start_falls_back_to_its_res
     assert pod_status(web, runtime, worker._view(), 0.0).phase == "Running"
     worker._fail("main", "ErrImagePull", "not found")
     assert pod_status(web, runtime, worker._view(), 0.0).phase == "Failed"
+
+
+async def test_a_restarted_kubelet_can_find_every_pod_that_has_a_log_directory(pod: Any, tmp_path: Path) -> None:
+    services = MagicMock(volumes=Volumes(tmp_path / "pods"), runtime=AsyncMock())
+    services.volumes.root.mkdir()
+    services.node_now.return_value = Node("node", log_root=str(tmp_path / "logs"))
+    subject = PodState(services, "u1")
+    subject.accept(pod())
+    await Executor(subject).execute(RunSandbox(0))
+    assert (tmp_path / "logs/default_web_u1").exists()
+    assert services.volumes.uids() == {"u1"}
