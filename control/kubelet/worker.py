@@ -242,7 +242,7 @@ class PodWorker:
         is_ending = pod is None or not self.is_active or deadline_passed(pod, now)
         if pod is not None and not is_ending:
             starting = {key[1] for key in stale | self._busy if key[0] == "start"}
-            runtime = before_hooks(pod, runtime, starting | self._executor.unfinished_hooks())
+            runtime = before_hooks(pod, runtime, starting | self._executor.unfinished_hooks(), self._replaced)
         self._sync_probes(pod, runtime, tasks)
         refusal = self.admit_resize(pod) if pod is not None and requests_more(pod) else None
         self.subject.is_resize_refused = refusal is not None
@@ -281,7 +281,7 @@ class PodWorker:
 
     def _may_wait(self, pod: core.Pod) -> bool:
         """Return whether a removal may wait for another attempt to store the status. An eviction is too urgent."""
-        if not meta.is_deleting(pod) or self._eviction is not None:
+        if not meta.is_deleting(pod) or (self._eviction is not None and not self.is_refused):
             return False
         now = asyncio.get_running_loop().time()
         self._report_deadline = self._report_deadline or now + FINAL_REPORT_S

@@ -143,15 +143,17 @@ def plan_pod(pod: core.Pod | None, runtime: PodRuntime, view: View, now: float) 
     return _Planner(pod, runtime, view, now).plan()
 
 
-def before_hooks(pod: core.Pod, runtime: PodRuntime, starting: Collection[str]) -> PodRuntime:
+def before_hooks(
+    pod: core.Pod, runtime: PodRuntime, starting: Collection[str], replaced: Collection[str] = ()
+) -> PodRuntime:
     """Return the runtime state with containers shown as not yet started while their postStart hooks run.
 
     Such containers are not probed, are not ready, and delay later containers. ``starting`` holds the names of the
-    containers that are being started.
+    containers that are being started, and ``replaced`` is the field of :class:`View`.
     """
     regular = (*pod.spec.initContainers, *pod.spec.containers)
     names = {spec.name for spec in regular if spec.name in starting and spec.lifecycle.HasField("postStart")}
-    if not names:
+    if not names or Restarts(pod, runtime, replaced).pod_finished():  # a sidecar that runs must now be stopped
         return runtime
     containers = (replace(c, state=State.CREATED) if c.running and c.name in names else c for c in runtime.containers)
     return replace(runtime, containers=tuple(containers))
@@ -219,7 +221,8 @@ def _stop_all(pod: core.Pod | None, runtime: PodRuntime, grace_s: int, order: in
 def _plan_removal(runtime: PodRuntime, grace_s: int, order: int = 0, pod: core.Pod | None = None) -> Plan:
     if stops := _stop_all(pod, runtime, grace_s, order):
         return Plan(stops)
-    return Plan(tuple(RemoveSandbox(sandbox.id) for sandbox in runtime.sandboxes))
+    # The newest sandbox goes last. Otherwise the status would go back to the containers of an older one.
+    return Plan(tuple(RemoveSandbox(sandbox.id) for sandbox in runtime.sandboxes[1:] or runtime.sandboxes))
 
 
 def _plan_termination(pod: core.Pod, runtime: PodRuntime, view: View) -> Plan:
@@ -228,7 +231,7 @@ def _plan_termination(pod: core.Pod, runtime: PodRuntime, view: View) -> Plan:
     if stops := _stop_all(pod, runtime, grace_s):
         return Plan(stops)
     if should_discard(pod, view):
-        return Plan(tuple(RemoveSandbox(sandbox.id) for sandbox in runtime.sandboxes))
+        return _plan_removal(runtime, grace_s)
     return Plan(tuple(StopSandbox(sandbox.id) for sandbox in runtime.sandboxes if sandbox.ready))
 
 
