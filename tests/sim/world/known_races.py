@@ -38,7 +38,15 @@ def _lost_cancellation() -> None:
     job.followed_by = daemonset.followed_by = statefulset.followed_by = always_followed_by
 
 
+def _killed_launch() -> None:
+    """Let the kubelet stop a sandbox while one of its containers is starting."""
+    from knarr.control.kubelet.launches import Launches
+
+    Launches.close = lambda self, sandbox_ids, observed: True
+
+
 RACES: dict[str, Callable[[], None]] = {
+    "killed-launch": _killed_launch,
     "lost-cancellation": _lost_cancellation,
     "unlocked-remove": _unlocked_remove,
 }

@@ -6,7 +6,7 @@ from knarr.control.kubelet.cri.peer_images import PeerImages
 from knarr.control.kubelet.decisions.dns import DNS
 from knarr.control.kubelet.decisions.eviction.pressure import Level
 from knarr.control.kubelet.devices.device_plugins import DevicePlugins
-from knarr.control.kubelet.housekeeping import signals
+from knarr.control.kubelet.housekeeping import signals, usage_meter
 from knarr.control.kubelet.node.machine import Machine
 from knarr.control.kubelet.storage import volumes
 from knarr.control.kubelet.storage.csi.plugins import Plugins
@@ -33,6 +33,7 @@ def install(world, current_node):
     world.patch(signals, "read_memory", read_memory)
     world.patch(signals, "read_processes", lambda: (30_000, 32_768))
     world.patch(signals, "_disk", lambda name, path: [(f"{name}.available", Level(90 * GIB, 100 * GIB))])
+    world.patch(usage_meter, "disk_usage", lambda paths: {})
     world.patch(volumes, "mount_tmpfs", lambda path, *options: current_node().mounts.add(path))
     world.patch(volumes, "unmount", lambda path: current_node().mounts.discard(path))
     world.patch(volumes, "is_mounted", lambda path: path in current_node().mounts)

@@ -57,7 +57,7 @@ def _container(node, pod, run):
         yield "is not reported as ready"
     if pod.status.podIP != node.runtime.network.addresses.get(run.sandbox_id):
         yield f"does not have the address {pod.status.podIP}"
-    if "livenessProbe" in run.failing:
+    if "livenessProbe" in run.failing and run.terminated_at is None:
         yield "has survived its liveness probe"
     spec = spec_of(pod, run.name)
     if run.image != spec.image:

@@ -36,14 +36,22 @@ def of_start(node, run):
         yield from _of_restart(node, run, earlier)
     if run.is_regular or run.is_init:
         yield from _of_order(node, run)
-    pods = map(node.history.current, {other.uid for other in (run, *node.running())})
+    admitted = {other.uid for other in (run, *node.running()) if not _needs_new_admission(node, other)}
+    pods = map(node.history.current, admitted)
     if sum(requested_cpu(pod) for pod in pods if pod and is_active(pod)) > 1000 * MACHINE.cpus:
         yield "starts although the node has no CPU left for it"
     yield from of_volumes(node, run)
 
 
 def _reports_end(write):
-    return write.actor == "kubelet" and meta.pod_is_finished(write.obj)
+    return write.actor == "kubelet" and not write.call.is_unconfirmed and meta.pod_is_finished(write.obj)
+
+
+def _needs_new_admission(node, run):
+    """A restarted kubelet may reject a running pod if its predecessor has never reported that pod."""
+    calls = [write.call for write in node.history.writes(run.uid) if write.actor == "kubelet"]
+    was_reported = any(call.peer.process is run.kubelet and not call.is_unconfirmed for call in calls)
+    return not run.kubelet.is_alive and not was_reported
 
 
 def _of_restart(node, run, earlier):
@@ -93,10 +101,12 @@ def _has_started(node, run):
 
 def of_volumes(node, run):
     """Check that the files of a container exist. This is done at its start and at its exit."""
+    if run.is_unconfirmed or meta.pod_is_finished(run.pod):  # another writer has ended the pod during the start
+        return
     for mount in run.process.config.mounts:
         path = Path(mount.host_path)
         is_unmounted = mount.container_path == "/label" and path not in node.mounts
-        if (is_unmounted or not path.exists()) and not run.is_unconfirmed:
+        if is_unmounted or not path.exists():
             yield f"runs without its {mount.container_path}"
 
 
@@ -141,7 +151,9 @@ def _reasons_of_pod(node, run):
         at = writes[0].at + (0 if node.plane.jumps_s else deadline_s - 1)
         if at <= node.world.now:
             yield Reason(at, grace_s, is_orderly=True)
-    if node.short_of_memory_since <= node.world.now:
+    if _needs_new_admission(node, run):
+        yield Reason(run.started_at, 1)
+    if node.may_have_evicted():
         yield Reason(node.short_of_memory_since, 1)
     yield from (Reason(at, 0) for at in _restarts_of_all(node, run))
     final = {other.name: other for other in node.runs_of[run.uid] if _is_final(other)}
@@ -184,11 +196,12 @@ def of_write(node, write):
     if write.call.method == "Delete":
         if running:
             yield f"{running[0]} still runs"
-        if not meta.pod_is_finished(pod):
+        if not meta.pod_is_finished(pod) and not _is_in_a_hurry(node, pod):
             yield "the pod has not reached a final phase"
         return
-    if meta.pod_is_finished(pod) and not meta.pod_is_finished(write.old):
-        yield from _of_final_phase(pod, runs, running)
+    # The request of a dead kubelet can arrive after its successor has decided otherwise.
+    if meta.pod_is_finished(pod) and not meta.pod_is_finished(write.old) and write.call.peer.process.is_alive:
+        yield from _of_final_phase(node, pod, runs, running)
     before = statuses_of(write.old)
     for name, status in statuses_of(pod).items():
         if name in before and status.restartCount < before[name].restartCount:
@@ -197,22 +210,28 @@ def of_write(node, write):
             yield from _of_status(node, run, status, pod)
 
 
-def _of_final_phase(pod, runs, running):
+def _is_in_a_hurry(node, pod):
+    """Return whether the kubelet may have removed the pod's containers without waiting for its status update."""
+    return node.may_have_evicted() or any(_needs_new_admission(node, run) for run in node.runs_of[pod.metadata.uid])
+
+
+def _of_final_phase(node, pod, runs, running):
     if any(run.is_regular for run in running):
         yield "a container of the finished pod still runs"
     codes = {run.name: run.exit_code for run in runs}
     has_succeeded = all(codes.get(spec.name) == 0 for spec in pod.spec.containers)
-    is_known = not pod.status.reason and not any(run.is_unconfirmed or run.is_lost for run in runs)
-    if is_known and has_succeeded != (pod.status.phase == "Succeeded"):
+    is_unknown = _is_in_a_hurry(node, pod) or any(run.is_unconfirmed or run.is_lost for run in runs)
+    if not is_unknown and not pod.status.reason and has_succeeded != (pod.status.phase == "Succeeded"):
         yield f"the exit codes are {codes}"
 
 
 def _of_status(node, run, status, pod):
     if run.uid != pod.metadata.uid:
         yield f"the status describes {run}"
-    if status.state.HasField("terminated") and status.state.terminated.exitCode != run.exit_code:
+    is_excused = status.state.terminated.reason == "ContainerStatusUnknown" and _is_in_a_hurry(node, pod)
+    if status.state.HasField("terminated") and not is_excused and status.state.terminated.exitCode != run.exit_code:
         yield f"{run} has the exit code {run.exit_code}, not {status.state.terminated.exitCode}"
-    is_ending = not is_active(pod) or pod.spec.activeDeadlineSeconds or node.short_of_memory_since <= node.world.now
+    is_ending = not is_active(pod) or pod.spec.activeDeadlineSeconds or node.may_have_evicted()
     if status.ready and status.state.HasField("running"):
         lacks_probe = run.spec.HasField("readinessProbe") and not _has_passed(node, run, "readinessProbe")
         if lacks_probe or not (is_ending or _has_started(node, run)):

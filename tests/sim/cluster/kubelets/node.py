@@ -39,6 +39,7 @@ class Node(Observer):
         """Called before each CRI call that changes a pod. It returns for how many seconds to hold the call back."""
         self.after_start = lambda node, run: None
         self.abandoned_starts = set()
+        """The IDs of the containers whose StartContainer call has lost its client."""
         self.runtime = SimulatedRuntime(
             world.directory / self.name, observer=self, delay=world.faults.delay, pod_cidr=f"10.244.{number}.0/24"
         )
@@ -59,6 +60,10 @@ class Node(Observer):
         """Return the runs that have not exited."""
         return [run for run in self.runs.values() if run.is_running]
 
+    def may_have_evicted(self):
+        """Return whether the node has ever been short of memory."""
+        return self.short_of_memory_since <= self.world.now
+
     def has_stalled(self):
         """Return whether any kubelet of this node has stalled."""
         return any(process.stalled_until for process in self.world.processes if process.name == self.name)
@@ -73,7 +78,7 @@ class Node(Observer):
 
     def spawned(self, process):
         pod = self.history.versions(process.config.labels[POD_UID])[-1]
-        run = Run(process, pod, self.world.now, process.record.id in self.abandoned_starts)
+        run = Run(process, pod, self.world.now, process.record.id in self.abandoned_starts, self.kubelet.process)
         self.world.note(f"{run} starts")
         self.world.count("container restart" if run.attempt else "container start")
         self._report(run, invariants.of_start(self, run))

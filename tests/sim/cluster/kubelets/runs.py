@@ -16,6 +16,8 @@ class Run:
     started_at: float
     is_unconfirmed: bool
     """Whether the kubelet lost its connection during the start, so that it cannot know when the start takes effect."""
+    kubelet: object
+    """The process of the kubelet that started the container."""
     exited_at: float | None = None
     terminated_at: float | None = None
     """When the container first got SIGTERM."""

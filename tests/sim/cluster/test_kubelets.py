@@ -1,0 +1,41 @@
+"""Fixed seeds of the cluster with real kubelets."""
+
+import pytest
+from sim.cluster.kubelets.user import OPERATIONS
+from sim.world.testing import assert_replays, first_failure, run_seeds
+
+pytestmark = pytest.mark.quick
+
+FAULTS = (
+    *("kubelet stall", "kubelet crash", "kubelet SIGTERM", "lost CRI connection", "memory pressure"),
+    *("slow call", "slow thread", "lagging stream", "broken stream", "change during a CRI call"),
+    *("failing process", "failing supervisor", "failing postStart"),
+    *("failing livenessProbe", "failing readinessProbe", "failing startupProbe"),
+)
+ACTIONS = tuple(f"user: {operation}" for operation in OPERATIONS)
+REACTIONS = ("container start", "container restart", "container gets SIGTERM", "container gets SIGKILL")
+
+
+def test_the_kubelets_keep_their_invariants():
+    counts = run_seeds("cluster", range(10))
+    # Any change to the code gives other runs, so a few seeds cannot be relied on to include every kind.
+    for kinds in (FAULTS, ACTIONS, REACTIONS):
+        assert sum(kind in counts for kind in kinds) >= len(kinds) // 3
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_many_seeds_include_every_operation_and_fault():
+    counts = run_seeds("cluster", range(400))
+    assert [kind for kind in (*FAULTS, *ACTIONS, *REACTIONS) if not counts[kind]] == []
+
+
+@pytest.mark.slow
+def test_a_seed_gives_the_same_trace_in_another_process():
+    assert_replays("cluster", range(3))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_random_runs_find_the_kill_of_a_container_that_is_starting():
+    assert "container" in first_failure("cluster", range(1000), plant="killed-launch")
