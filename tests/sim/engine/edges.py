@@ -53,7 +53,11 @@ def install(world: World, host: Host, kernel: Kernel) -> None:
         member.Member: {"_route": lambda *args, **kwargs: None},
         dns: {"start": host.serve_dns},
         iptables: {"add_dns_rules": lambda *args: None},
-        ports: {"Netlink": lambda family: None, "_bind": bind, "find_holder": lambda *args: None},
+        ports: {
+            "Netlink": lambda family: None,
+            "_bind": bind,
+            **dict.fromkeys(("find_holder", "find_pod", "find_user"), lambda *args: None),
+        },
         ports.hostports: {"list_host_ports": lambda netlink: host.forwarded_ports()},
         ports.Reservations: {"_relay": lambda self, owner, port, sockets: port.host_port},
         host_access: {"is_forwarded": lambda: False, "is_lima": lambda: False},
