@@ -124,12 +124,11 @@ def test_containers_keep_running_while_engine_and_runtime_are_killed(node):
     assert api.wait(created)["StatusCode"] == 0
 
 
-@pytest.mark.parametrize("kills", [2, pytest.param(6, marks=pytest.mark.long)])
-def test_no_kill_of_the_engine_during_a_start_loses_a_containers_files(node, kills):
+def test_no_kill_of_the_engine_during_a_start_loses_a_containers_files(node):
     api = node.client().api
     chance = random.Random(1)
     container = api.create_container("busybox", ["sh", "-c", "echo x >>/count; wc -l </count"], name="counter")
-    for _ in range(kills):
+    for _ in range(2):  # tests/sim/engine tries many more moments
         with socket.socket(socket.AF_UNIX) as client:
             client.connect(str(node.socket))
             client.sendall(b"POST /containers/counter/start HTTP/1.1\r\nHost: engine\r\n\r\n")
