@@ -3,7 +3,6 @@
 The API server is real. Each test fills the caches itself, so that they lag exactly as the race requires.
 """
 
-import asyncio
 from contextlib import suppress
 
 import pytest
