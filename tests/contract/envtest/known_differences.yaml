@@ -56,6 +56,10 @@ histories:
   reason: Messages about metrics and about automatic approvals are worded differently.
 - match: 'status certificate (KeyUsage: knarr null|AuthorityKeyIdentifier: .*, Kubernetes null)'
   reason: A signed certificate has no key usage extension, and always identifies the key of its CA.
+- match: 'status typeChecking: knarr \{\}, Kubernetes null'
+  reason: Kubernetes can drop the empty typeChecking of an admission policy when it checks the policy again.
+- match: '^mirroring: endpointslices/\S+ metadata generateName: .*, Kubernetes null'
+  reason: Kubernetes drops generateName when it updates a mirrored EndpointSlice.
 - match: '^statefulset: .*\[.*outdated pod of a StatefulSet'
   reason: knarr replaces a stuck pod of a StatefulSet, for which Kubernetes waits.
   diverges: true
