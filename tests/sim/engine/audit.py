@@ -99,7 +99,7 @@ class Audit:
         elif container.runs:
             expected = [] if "rm" in container.features else ["exited"]
         else:
-            expected = ["created"]
+            expected = ["created", "exited"] if state["Error"] else ["created"]
         if not process and document["RestartCount"] >= LONG_BACKOFF:
             expected.append("restarting")
         if state["Status"] not in expected or state["Pid"] != (process.pid if process else 0):

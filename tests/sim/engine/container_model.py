@@ -237,7 +237,9 @@ class ContainerModel:
         shown = document["State"]
         if shown["Status"] == "removing":
             return not state.is_running
-        if shown["Status"] != state.status or document["Name"] != f"/{state.name}":
+        # A container whose automatic starts have all failed may be shown in either way.
+        has_never_run = not state.runs and state.status == "exited" and shown["Status"] == "created"
+        if not (shown["Status"] == state.status or has_never_run) or document["Name"] != f"/{state.name}":
             return False
         if state.is_running and shown["Pid"] not in (0, self._container.runs[state.runs - 1].process.pid):
             return False

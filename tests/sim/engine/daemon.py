@@ -134,6 +134,8 @@ class Daemon:
 
 
 def _recording_starts(start: Any, history: History) -> Any:
+    """Wrap ``Attempts.start``, to record which starts the engine has never had confirmed."""
+
     async def recorded(attempts: Attempts, container: Any) -> None:
         history.unconfirmed_starts.add(cri_id := container.cri_id)
         await start(attempts, container)
