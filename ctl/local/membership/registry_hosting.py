@@ -3,9 +3,10 @@
 Source: KEP-1755, "Standard for communicating a local registry".
 """
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from knarr.control.api.errors import NotFound
+from knarr.control.api.errors import Conflict, NotFound
 from knarr.ctl.local.state.settings import Settings
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap
 
@@ -39,7 +40,8 @@ async def publish(client: "Client", settings: Settings) -> None:
     if current.metadata.labels.get(MANAGED_BY) != MANAGER:
         return
     if not accepts_pushes:
-        await client.delete(ConfigMap, NAME, NAMESPACE)
+        with suppress(NotFound, Conflict):  # the user has deleted or replaced it meanwhile
+            await client.delete(ConfigMap, NAME, NAMESPACE, uid=current.metadata.uid)
     elif current.data.get(KEY) != text:
         current.data[KEY] = text
         await client.update(current)

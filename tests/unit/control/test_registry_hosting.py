@@ -38,3 +38,12 @@ async def test_nothing_is_written_if_there_is_nothing_new_to_advertise() -> None
     for _ in range(2):
         await publish(server, Settings("node", "192.0.2.1"))
     server.update.assert_not_called()
+
+
+async def test_a_config_map_that_the_user_has_just_replaced_is_not_deleted() -> None:
+    metadata = {"name": NAME, "namespace": NAMESPACE}
+    server = MemoryClient(ConfigMap(metadata={**metadata, "uid": "new"}))
+    old = ConfigMap(metadata={**metadata, "uid": "old", "labels": {"app.kubernetes.io/managed-by": "knarr"}})
+    server.get = AsyncMock(return_value=old)
+    await publish(server, Settings("node", "192.0.2.1", pushes="nobody"))
+    assert not server.deleted
