@@ -70,6 +70,10 @@ def validate_claim(claim: resource.ResourceClaim, errors: FieldErrors) -> None:
 def validate_claim_update(new: resource.ResourceClaim, old: resource.ResourceClaim, errors: FieldErrors) -> None:
     """Forbid changes to a ResourceClaim's spec or existing allocation, and validate a new allocation."""
     validate_spec_update(new, old, errors)
+    has_new_consumers = any(consumer not in old.status.reservedFor for consumer in new.status.reservedFor)
+    if has_new_consumers and old.metadata.HasField("deletionTimestamp"):
+        message = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set"
+        errors.forbidden("status.reservedFor", message)
     if old.status.HasField("allocation") and new.status.HasField("allocation"):
         errors.immutable("status.allocation", new.status.allocation, old.status.allocation)
         return

@@ -128,7 +128,7 @@ class ClaimController(Controller):
             self.queue.add(meta.key(claim))
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
-        if old is not None and (new is None or meta.pod_is_finished(new)):
+        if old is not None and (new is None or meta.is_deleting(new)):
             for name in claims.used_by(old):
                 self.queue.add(f"{old.metadata.namespace}/{name}")
 
@@ -235,8 +235,15 @@ class ClaimController(Controller):
 
 
 def _is_in_use(claim: core.PersistentVolumeClaim, pods: Iterable[core.Pod]) -> bool:
-    running = (pod for pod in pods if pod.spec.nodeName and not meta.pod_is_finished(pod))
-    return any(claim.metadata.name in claims.used_by(pod) and not claims.ownership_error(pod, claim) for pod in running)
+    """Whether a pod on a node refers to the claim. As in Kubernetes, a pod that has finished still counts."""
+    for pod in pods:
+        if not pod.spec.nodeName or claim.metadata.name not in claims.used_by(pod):
+            continue
+        # A pod in foreground deletion waits for the claims that it owns, so they must not wait for the pod.
+        has_stopped = meta.is_deleting(pod) and not pod.metadata.deletionGracePeriodSeconds
+        if not claims.ownership_error(pod, claim) and not (has_stopped and meta.is_controlled_by(claim, pod)):
+            return True
+    return False
 
 
 def _claim_key(volume: core.PersistentVolume) -> list[str]:

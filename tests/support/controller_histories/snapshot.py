@@ -29,7 +29,7 @@ def rank(obj: Json) -> str:
     status = obj.get("status", {})
     labels = {key: value for key, value in metadata.get("labels", {}).items() if not re.search("hash|uid|zone", key)}
     marks = [
-        "generateName" in metadata or metadata["name"],
+        "generateName" in metadata or "addressType" in obj or metadata["name"],
         labels,
         [container["image"] for container in spec.get("containers", ())],
         [(container["ready"], container["state"]) for container in status.get("containerStatuses", ())],

@@ -230,7 +230,7 @@ MOUNT = "volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]"
         (pod(spec=MOUNT), True),
         (pod(spec=MOUNT, phase="Pending"), True),
         (pod(spec=MOUNT, **DELETING), True),
-        (pod(spec=MOUNT, phase="Succeeded"), False),
+        (pod(spec=MOUNT, phase="Succeeded"), True),
         (pod(spec=MOUNT, node=""), False),
         (pod(), False),
     ],

@@ -4,15 +4,20 @@ import pytest
 from support.memory_client import NOW, environment
 from support.watch_caches import make
 
+from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.pods.devices import PROTECTION
 from knarr.control.api.storage.attachments import attachment_name, name_on_node
+from knarr.control.api.validation.devices import validate_claim_update
 from knarr.control.controllers.auth.service_accounts import AccountController
 from knarr.control.controllers.cleanup.garbage_collector import classify
 from knarr.control.controllers.devices.resource_claims import ResourceClaimController
 from knarr.control.controllers.jobs import job_plan
 from knarr.control.controllers.nodes.lifecycle import assess, evictions
 from knarr.control.controllers.storage import attachments
+from knarr.control.controllers.storage.claims import ClaimController
 from knarr.protos.k8s import core_v1_pb2 as core
+
+DELETED = {"deletionTimestamp": "2020-01-01T00:00:00Z"}
 
 
 async def after_sync(cls, key, obj, *others):
@@ -98,3 +103,22 @@ def test_a_job_that_is_being_deleted_still_counts_its_pods():
     job.metadata.deletionTimestamp.seconds = int(NOW)
     status = job_plan.reconcile(job, [pod], True, NOW).status
     assert (status.active, status.terminating) == (0, 1)
+
+
+@pytest.mark.parametrize(("grace_s", "is_protected"), [(30, True), (0, False)])
+async def test_an_ephemeral_claim_is_protected_until_its_deleted_pod_has_stopped(grace_s, is_protected):
+    spec = "spec: {nodeName: n1, volumes: [{name: v, ephemeral: {}}]}"
+    pod = make("pods", "a/web", spec, deletionGracePeriodSeconds=grace_s, **DELETED)
+    claim = make("persistentvolumeclaims", "a/web-v", finalizers=["kubernetes.io/pvc-protection"], **DELETED)
+    claim.metadata.ownerReferences.add(uid="uid-web", controller=True)
+    claim = await after_sync(ClaimController, "a/web-v", claim, pod)
+    assert bool(claim.metadata.finalizers) is is_protected
+
+
+@pytest.mark.parametrize(("metadata", "is_refused"), [(DELETED, True), ({}, False)])
+def test_a_deleted_resource_claim_accepts_no_new_consumer(metadata, is_refused):
+    old = make("resourceclaims", "a/gpu", "status: {allocation: {}}", **metadata)
+    new = make("resourceclaims", "a/gpu", "status: {allocation: {}, reservedFor: [{uid: a}]}", **metadata)
+    errors = FieldErrors()
+    validate_claim_update(new, old, errors)
+    assert bool(errors.causes) is is_refused
