@@ -60,6 +60,12 @@ histories:
   reason: Kubernetes can drop the empty typeChecking of an admission policy when it checks the policy again.
 - match: '^mirroring: endpointslices/\S+ metadata generateName: .*, Kubernetes null'
   reason: Kubernetes drops generateName when it updates a mirrored EndpointSlice.
+- match: '^(taints|lost_nodes): pods/\S+ status conditions Ready status: knarr "False", Kubernetes "True"'
+  reason: If a node itself reports that it is not ready, Kubernetes can leave its pods ready.
+- match: '^taints: pods/\S+ status conditions DisruptionTarget: knarr null'
+  reason: A taint does not evict a pod that is already terminating, so that pod gets no DisruptionTarget condition.
+- match: '^deletion: namespaces/\S+ .* Namespace\w+Remaining .*Kubernetes "(False|All content|Content)'
+  reason: While pods delay the deletion of a namespace, Kubernetes reports that nothing remains.
 - match: '^statefulset: .*\[.*outdated pod of a StatefulSet'
   reason: knarr replaces a stuck pod of a StatefulSet, for which Kubernetes waits.
   diverges: true

@@ -53,7 +53,11 @@ def collection(history: History) -> list[Move]:
         return history.one_of("secrets", "secrets", "herds")
 
     def owners() -> Json:
-        chosen = history.sample(created, min(len(created), history.one_of(0, 1, 1, 2)))
+        # An owner that is already in foreground deletion notices a new dependent only at an arbitrary later time.
+        current = [obj["metadata"] for obj in (*history.items("secrets"), *history.items("herds"))]
+        waiting = {metadata["uid"] for metadata in current if "foregroundDeletion" in metadata.get("finalizers", ())}
+        possible = [obj for obj in created if obj["metadata"]["uid"] not in waiting]
+        chosen = history.sample(possible, min(len(possible), history.one_of(0, 1, 1, 2)))
         return {"ownerReferences": [reference_to(obj, blockOwnerDeletion=history.random() < 0.7) for obj in chosen]}
 
     def add() -> None:
