@@ -37,7 +37,8 @@ RUN --mount=type=secret,id=s --mount=target=/context echo left > half-done && ca
         user.type(b"echo $WHO in $PWD has $(busybox cat half-done /ctx/a /context/a /run/secrets/s); exit 3\r")
         user.read_until(b"me in /work has left AAhidden")
         assert user.end() == 1
-    assert b"exited with code" in user.output and b"Dockerfile:5:" in user.output
+    unwrapped = b" ".join(user.output.split())
+    assert b"exited with code" in unwrapped and b"Dockerfile:5:" in unwrapped
     assert node.run("image", "inspect", "broken").returncode == 1
 
 
