@@ -1,6 +1,7 @@
 """``up`` deletes the data of a changed volume only with the user's consent."""
 
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 from support.memory_engine import MemoryEngine
@@ -55,9 +56,7 @@ def test_a_changed_volume_is_recreated_only_with_consent(project, monkeypatch, c
     monkeypatch.setattr(creation, "confirm", lambda warning: reply)
     monkeypatch.setattr(creation, "ensure_images", lambda *_: None)
     engine = engine_with(CREATORS.get(creator, OWN | {PROJECT: "blog"}))
-    Creation(yes=yes).create(
-        SimpleNamespace(client=engine, context=None, is_quiet=False, build_flags=[]), project(FILE)
-    )
+    Creation(yes=yes).create(MagicMock(client=engine, is_quiet=False, build_flags=[]), project(FILE))
     assert ("has data" not in engine.volumes["shop_rows"]) == (agrees and creator in CREATORS)
 
 
