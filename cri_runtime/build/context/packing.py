@@ -7,7 +7,8 @@ files or extended attributes, and must not change while it is sent. Its headers 
 import os
 import stat
 import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from knarr.cri_runtime.build.context.ignore import Ignore
@@ -24,26 +25,41 @@ def is_archive(head: bytes) -> bool:
     return head[_TAR_MAGIC_AT:HEAD_BYTES] == b"ustar" or head.startswith(_COMPRESSED)
 
 
-def tar_directory(context: Path, ignore: Ignore) -> Iterator[bytes]:
+def tar_directory(context: Path, ignore: Ignore, on_denied: Callable[[str], None] | None = None) -> Iterator[bytes]:
     """Yield a tar archive of the directory in chunks. Entries are sorted and owned by root.
 
-    Raises BuildError if a file cannot be read.
+    Raises BuildError if a file cannot be read. However, if ``on_denied`` is given, it is called with the name of each
+    file or directory that the user may not read. Unless it raises, the archive omits that file or the directory's
+    contents.
     """
+
+    @contextmanager
+    def reading(name: str) -> Iterator[None]:
+        try:
+            yield
+        except PermissionError:
+            if not on_denied or not name:
+                raise
+            on_denied(name)
+
     pending = [""]
     links: dict[tuple[int, int], str] = {}
     try:
         while pending:
             prefix = pending.pop()
-            with os.scandir(f"{context}/{prefix}") as listing:
+            entries = []
+            with reading(prefix.removesuffix("/")), os.scandir(f"{context}/{prefix}") as listing:
                 entries = sorted(listing, key=lambda entry: entry.name)
             inner = [entry for entry in entries if entry.is_dir(follow_symlinks=False)]
             for entry in entries:
                 if not entry.is_dir(follow_symlinks=False) and not ignore.excludes(prefix + entry.name):
-                    yield from _entry(entry, prefix + entry.name, links)
+                    with reading(prefix + entry.name):
+                        yield from _entry(entry, prefix + entry.name, links)
             inner = [entry for entry in inner if not ignore.prunes(prefix + entry.name)]
             for entry in inner:
                 if not ignore.excludes(prefix + entry.name):
-                    yield from _entry(entry, prefix + entry.name, links)
+                    with reading(prefix + entry.name):
+                        yield from _entry(entry, prefix + entry.name, links)
             pending += [f"{prefix}{entry.name}/" for entry in reversed(inner)]
     except OSError as err:
         raise BuildError(0, f"cannot send the build context: {err}") from err
@@ -72,9 +88,11 @@ def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int]
     entry.mode = stat.S_IMODE(st.st_mode)
     entry.mtime = int(st.st_mtime)
     if stat.S_ISREG(st.st_mode):
-        first = links.setdefault((st.st_dev, st.st_ino), name) if st.st_nlink > 1 else name
-        if first == name:
+        first = links.get((st.st_dev, st.st_ino))
+        if first is None or st.st_nlink <= 1:
             yield from _file(dir_entry.path, entry)
+            if st.st_nlink > 1:
+                links[st.st_dev, st.st_ino] = name
             return
         entry.type = tarfile.LNKTYPE
         entry.linkname = first
@@ -97,7 +115,10 @@ def _file(path: str, entry: tarfile.TarInfo) -> Iterator[bytes]:
         left = entry.size = os.fstat(fd).st_size
         piece = entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
         while left:
-            chunk = os.read(fd, min(left, CHUNK_BYTES))
+            try:
+                chunk = os.read(fd, min(left, CHUNK_BYTES))
+            except PermissionError as err:  # a file cannot be omitted once a part of it has been sent
+                raise OSError(f"{path}: {err.strerror}") from err
             if not chunk:
                 raise OSError(f"{path} became shorter while it was read")
             left -= len(chunk)

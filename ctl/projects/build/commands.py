@@ -376,7 +376,13 @@ def _open_context(context: str, dockerfile: str | None, start: "BuildStart", ope
     start.dockerfile = read_stdin() if dockerfile == "-" else read_dockerfile(path, dockerfile)
     if not start.dockerfile.strip():
         raise CtlError(f"the Dockerfile {dockerfile or path / DOCKERFILE} is empty")
-    return tar_directory(path, read_ignore(path, None if dockerfile == "-" else dockerfile))
+
+    def on_denied(name: str) -> None:
+        from knarr.ctl.projects.build.unreadable import require_unused
+
+        require_unused(path, start, name)
+
+    return tar_directory(path, read_ignore(path, None if dockerfile == "-" else dockerfile), on_denied)
 
 
 def _from_repository(path: Path, dockerfile: str | None, start: "BuildStart") -> Iterator[bytes]:

@@ -21,6 +21,8 @@ RELOAD = "reload"
 ALL_FILES, FILES_WITH_OBJECTS = "<all files>", "<files with objects>"
 """Special final path components that mean "all files in this tree" and "the manifests in this directory"."""
 
+_DATABASE_DIRECTORIES = ("/var/lib/postgresql", "/var/lib/mysql", "/var/lib/redis", "/data/db")
+"""Where common database images keep their files."""
 _TEMPORARY = Ignore(
     f"**/{pattern}"
     for patterns in (
@@ -54,7 +56,7 @@ class Rule:
     dockerignore: tuple[str, ...] = ()
     """The .dockerignore patterns, relative to the build context."""
     mounted: tuple[Path, ...] = ()
-    """Bind mounts that the rule skips, because the container sees their changes directly."""
+    """Bind mounts that the rule skips, because the container sees their changes directly or they hold a database."""
     initial_sync: bool = False
     needs_objects: bool = False
     """Whether the rule applies only to files that contain Kubernetes objects."""
@@ -127,7 +129,20 @@ def rules_of(project: Project, warn: Callable[[str], object]) -> list[Rule]:
 
     Raises CtlError for an invalid rule, and BuildError for an invalid .dockerignore.
     """
-    return [rule for name, service in project.services.items() for rule in _service_rules(name, service, warn)]
+    data = [path for service in (project.services | project.inactive).values() for path in _database_mounts(service)]
+    return [rule for name, service in project.services.items() for rule in _service_rules(name, service, data, warn)]
+
+
+def _database_mounts(service: Service) -> Iterator[Path]:
+    """Yield the host directories in which a service keeps a database."""
+    directories = [*_DATABASE_DIRECTORIES]
+    if custom := service.get("environment", {}).get("PGDATA"):
+        directories.append(custom)
+    if posixpath.basename(service.get("image", "")).partition(":")[0] in ("redis", "valkey"):
+        directories.append("/data")
+    for mount in service.get("volumes", ()):
+        if mount["type"] == "bind" and "source" in mount and is_below(mount["target"], directories):
+            yield Path(mount["source"]).resolve()
 
 
 def has_sync_rules(project: Project, name: str) -> bool:
@@ -136,10 +151,11 @@ def has_sync_rules(project: Project, name: str) -> bool:
     return any(rule.get("action", "").startswith("sync") for rule in rules)
 
 
-def _service_rules(name: str, service: Service, warn: Callable[[str], object]) -> Iterator[Rule]:
+def _service_rules(name: str, service: Service, data: Sequence[Path], warn: Callable[[str], object]) -> Iterator[Rule]:
     """Yield a service's watch rules.
 
-    A Dockerfile change always triggers a rebuild. Without ``develop.watch``, so does any change in the build context.
+    A Dockerfile change always triggers a rebuild. Without ``develop.watch``, so does any change in the build context,
+    except in the service's bind mounts and in the database directories that ``data`` lists.
     """
     context = None
     dockerignore = tuple[str, ...]()
@@ -157,6 +173,7 @@ def _service_rules(name: str, service: Service, warn: Callable[[str], object]) -
             yield Rule(name, "rebuild", path.resolve())
         if declared is None:
             mounted = tuple(path for path in map(Path.resolve, binds.values()) if path.is_relative_to(context))
+            mounted += tuple(path for path in data if context in path.parents)
             yield Rule(name, "rebuild", context, context=context, dockerignore=dockerignore, mounted=mounted)
             for source in map(Path, build.get("additional_contexts", {}).values()):
                 if source.is_absolute() and source.is_dir():

@@ -16,12 +16,12 @@ from knarr.cri_runtime.build import parser
 from knarr.cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from knarr.cri_runtime.build.context_cache import CachedContext, ContextCache
 from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.inputs import EVERYTHING, BuildInputs
 from knarr.cri_runtime.build.instructions import read
 from knarr.cri_runtime.build.plan import plan_build
 from knarr.cri_runtime.engine.build import builder
 from knarr.cri_runtime.engine.build.buildkit import filesync, session
 from knarr.cri_runtime.engine.build.buildkit.context_update import ContextUpdate
-from knarr.cri_runtime.engine.build.buildkit.inputs import EVERYTHING, BuildInputs
 from knarr.cri_runtime.engine.build.buildkit.options import IMAGE
 from knarr.cri_runtime.engine.build.buildkit.progress import Feed, InstructionProgress, Step, error_message
 from knarr.cri_runtime.engine.engine import Engine

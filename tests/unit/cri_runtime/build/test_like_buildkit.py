@@ -10,10 +10,10 @@ from support.builds.files import File, archive
 from support.builds.generator import generate
 
 from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.build.inputs import BuildInputs
 from knarr.cri_runtime.build.instructions import read
 from knarr.cri_runtime.build.parser import parse
 from knarr.cri_runtime.build.plan import plan_build
-from knarr.cri_runtime.engine.build.buildkit.inputs import BuildInputs
 
 pytestmark = pytest.mark.root
 CONTEXT = {"a": "A", "b": "B", "b c": "C", "src/one": "1", "src/lib/two": "2", "src/lib/deep/three": "3", "l": "-> no"}

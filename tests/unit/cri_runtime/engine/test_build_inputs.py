@@ -3,9 +3,9 @@
 import pytest
 
 from knarr.cri_runtime.build import parser
+from knarr.cri_runtime.build.inputs import EVERYTHING, BuildInputs
 from knarr.cri_runtime.build.instructions import read
 from knarr.cri_runtime.build.plan import plan_build
-from knarr.cri_runtime.engine.build.buildkit.inputs import EVERYTHING, BuildInputs
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 
 BASES = {"base": ImageConfig(env=("DIR=src",)), "hooked": ImageConfig(on_build=("COPY hook /",))}
