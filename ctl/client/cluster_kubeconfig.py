@@ -180,6 +180,10 @@ def add_cluster(
     record = replace(record, is_current=record.is_current if keep_context is None else not keep_context)
     if cluster.settings.rest and record.is_told:
         file = caller_file()
+        if Path(file.path) == layout.kubeconfig.absolute():
+            # 'ctl env' has set $KUBECONFIG to the cluster's own file, which needs no second context. Other terminals
+            # still use the file in which 'ctl down' has unset the current context.
+            file = next((known for known in reversed(record.files) if known.path != file.path), file)
         messages: list[str] = []
 
         def edit(config: Config) -> None:

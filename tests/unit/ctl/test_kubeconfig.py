@@ -466,3 +466,17 @@ def test_a_removal_leaves_incomplete_entries_and_missing_sections_alone():
     put(config, "clusters", "a", {"server": "b"})
     put(config, "clusters", "a", None)
     assert config == {"users": [{"name": "empty"}], "clusters": []}
+
+
+def test_a_restart_after_ctl_env_restores_the_context_of_other_terminals(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    layout = Layout(home.parent / "state")
+    add_cluster(layout.state_dir)
+    before = (home / ".kube/config").read_text()
+    layout.kubeconfig.write_text(own := json.dumps(config_of("local:6443")))
+    monkeypatch.setenv("KUBECONFIG", str(layout.kubeconfig))
+    assert list(cluster_kubeconfig.release_context(layout, is_purged=False)) == []
+    add_cluster(layout.state_dir)
+    assert (home / ".kube/config").read_text() == before
+    assert layout.kubeconfig.read_text() == own
