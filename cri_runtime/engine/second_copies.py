@@ -1,10 +1,10 @@
-"""Warns if a Compose client creates a container for a project that ``ctl dev`` has deployed on pods."""
+"""Tells Docker clients about the projects that ``ctl dev`` has deployed on pods, which those clients cannot see."""
 
 from collections.abc import Mapping
 from os.path import realpath
 from pathlib import Path
 
-from knarr.containers.dev_projects import PROJECT_LABEL, find_record
+from knarr.containers.dev_projects import PROJECT_LABEL, find_record, read_records
 
 COMPOSE_PROJECT = "com.docker.compose.project"
 
@@ -22,3 +22,13 @@ def second_copy_warnings(state_dir: Path, labels: Mapping[str, str]) -> list[str
         f"Second copy with separate data: 'ctl dev' has deployed the project {record.name} on pods, "
         f"in the namespace {record.namespace}. To work with those pods, use 'ctl compose'"
     ]
+
+
+def missing_container_advice(state_dir: Path, name: str) -> str:
+    """Return how to reach the pods that take the place of the container ``name``, or "" if there are none."""
+    return ". ".join(
+        f"'ctl dev' has deployed it as a pod, so use a command such as 'ctl compose exec {service}' "
+        f"in {record.directory}"
+        for record in read_records(state_dir)
+        if (service := record.containers.get(name))
+    )

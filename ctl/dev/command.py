@@ -38,6 +38,7 @@ def dev(
     files: Sequence[str] = cli.option(
         "-f",
         "--filename",
+        "--file",
         multiple=True,
         metavar="FILE",
         help="Deploy this manifest, directory, Helm chart, Compose file or skaffold.yaml; repeatable.",

@@ -5,6 +5,7 @@ stopped. A record is outdated if its namespace was deleted, so it never decides 
 """
 
 import json
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -24,6 +25,8 @@ class Record(NamedTuple):
     name: str
     directory: str
     namespace: str
+    containers: Mapping[str, str] = {}
+    """Maps the names that Compose would give to containers to the names of their services."""
 
 
 def write_record(state_dir: Path, project_id: str, record: Record) -> None:
@@ -46,7 +49,8 @@ def read_records(state_dir: Path) -> list[Record]:
         for path in sorted((state_dir / DIRECTORY).glob("*.json")):
             with suppress(OSError, ValueError, KeyError, TypeError):
                 stored = json.loads(path.read_bytes())
-                records.append(Record(*(str(stored[field]) for field in Record._fields)))
+                name, directory, namespace = (str(stored[field]) for field in ("name", "directory", "namespace"))
+                records.append(Record(name, directory, namespace, dict(stored.get("containers", {}))))
     return records
 
 

@@ -42,7 +42,7 @@ def test_the_commands_act_on_the_pods(project: Directory) -> None:
     project.save("compose.yaml", FILE)
     project.save("fetch.py", FETCH)
     project.host.prepare("ctl up")
-    with project.running(dev) as output:
+    with project.running(f"{dev} --file compose.yaml") as output:
         output.expect("deployment/db is ready")
         output.expect("job/seed has completed")
         rows = map(json.loads, project.sh("ctl compose ps -a --format json").splitlines())
@@ -51,6 +51,8 @@ def test_the_commands_act_on_the_pods(project: Directory) -> None:
         restore = "ctl compose exec -T -w /data -e NAME=table db sh -c 'cat >>$NAME; exit 3'"
         assert project.sh(f"echo restored | {restore}; echo $?") == "3\n"
         assert project.sh(fetch) == "seeded\nrestored\n"
+        missing = project.sh(f"ctl container exec {project.path.name}-db-1 true", check=False)
+        assert "'ctl compose exec db'" in missing
     dump = "import os; open('/app/made', 'w'); print('x' * 3000000); exit(4)"
     run = f'ctl compose run --no-deps --entrypoint python3 manage -c "{dump}"'
     assert project.sh(f"{run} >dump; echo $?; wc -c <dump; ls made") == "4\n3000001\nmade\n"

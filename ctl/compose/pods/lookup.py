@@ -32,7 +32,9 @@ def find_on_pods(
         copy, warning = choose_place(copy, _is_on_engine(context, copy.origin, name))
     if warning:
         warn(warning)
-    return PodProject(context, listing.client, copy) if copy else None
+    if not copy:
+        return None
+    return PodProject(context, listing.client, copy, is_unambiguous=not warning and copy.namespace == namespace)
 
 
 def _is_on_engine(context: Context, origin: Origin, name: str) -> bool:

@@ -11,6 +11,7 @@ from knarr.ctl.dev.project.selection import selects
 from knarr.ctl.dev.targets.pods.compose.continuity import unnamed_claim
 from knarr.ctl.projects.compose.labels import ONE_OFF
 from knarr.ctl.projects.compose.model import Service
+from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
 
 CLAIM = "PersistentVolumeClaim"
@@ -47,6 +48,25 @@ def storage_of(workload: Document) -> dict[str, tuple[str, str]]:
             if source and source != unnamed_claim(workload, path):
                 storage[path] = (source, mount.get("subPath", ""))
     return storage
+
+
+def removable_claims(project: Project, workloads: Iterable[Document]) -> set[str]:
+    """Return the claims that correspond to the volumes that Compose's ``down --volumes`` would delete.
+
+    A volume with a custom name is left out, because a claim does not record the name under which it was deployed.
+    """
+    mounts = [mount for service in project.services.values() for mount in service.get("volumes", ())]
+    used = {mount.get("source") for mount in mounts if mount["type"] == "volume"}
+    claims = {
+        object_name(key)
+        for key, volume in project.model.get("volumes", {}).items()
+        if key in used and not volume.get("external") and volume["name"] == f"{project.name}_{key}"
+    }
+    for workload in workloads:
+        if workload["metadata"]["name"] in map(object_name, project.services):
+            container = workload["spec"]["template"]["spec"]["containers"][0]
+            claims |= {unnamed_claim(workload, mount["mountPath"]) for mount in container.get("volumeMounts", ())}
+    return claims
 
 
 def variables_of(workload: Document) -> dict[str, str]:

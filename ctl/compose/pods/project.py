@@ -8,15 +8,18 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from knarr.control.api.meta import is_deleting
+from knarr.control.api.serialization.encode import to_json
 from knarr.control.client import Client
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.compose.pods.choice import Copy
 from knarr.ctl.compose.pods.containers import PodContainer
+from knarr.ctl.compose.pods.manifests import removable_claims
 from knarr.ctl.dev.plan.placement import PODS
 from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.pods.objects.objects import DELETION_S, Objects
+from knarr.ctl.dev.targets.pods.objects.rules import has_data
 from knarr.ctl.dev.targets.pods.tracker import workload_name
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose import labels
@@ -26,7 +29,7 @@ from knarr.ctl.projects.progress import report_detail
 from knarr.linux.host_access import LOWEST_PORT
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
-from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod
 from knarr.rpc.blocking_client import run_blocking
 
 POLL_S = 0.1
@@ -35,10 +38,12 @@ POLL_S = 0.1
 class PodProject:
     """A Compose project on pods. The methods raise CtlError and ApiError."""
 
-    def __init__(self, context: Context, client: Client, copy: Copy) -> None:
+    def __init__(self, context: Context, client: Client, copy: Copy, is_unambiguous: bool = False) -> None:
         self.context = context
         self.client = client
         self.copy = copy
+        self.is_unambiguous = is_unambiguous
+        """Whether the user cannot have meant a copy on the engine or in another namespace."""
 
     @cached_property
     def objects(self) -> Objects:
@@ -130,8 +135,7 @@ class PodProject:
         from knarr.ctl.dev.targets import down
 
         dev = self.copy.dev_command
-        # Compose would delete only the volumes that the given files define, so the other command must be typed.
-        if deletes_data:
+        if deletes_data and not (project and self.is_unambiguous and self._defines_all_data(project)):
             self.refuse(f"To delete it with all its volumes, run '{dev} --down --volumes --run-on pods'")
         if names:
             self.refuse(f"To stop only some services, run 'ctl compose stop {' '.join(names)}'")
@@ -140,4 +144,10 @@ class PodProject:
         defined = {object_name(name) for name in project.services | project.inactive}
         if not removes_orphans and (others := self.workloads().keys() - defined):
             self.refuse(f"These files do not define its service {min(others)}. To delete it all, run '{dev} --down'")
-        down.take_down(self.context, self.objects, self.copy.origin, Selection(), False, PODS)
+        down.take_down(self.context, self.objects, self.copy.origin, Selection(), deletes_data, PODS)
+
+    def _defines_all_data(self, project: Project) -> bool:
+        """Return whether Compose, given the same files, would delete all the data that ``ctl dev --down`` can."""
+        claims = removable_claims(project, map(to_json, self.workloads().values()))
+        data = filter(has_data, run_blocking(self.objects.own_objects()))
+        return all(isinstance(obj, PersistentVolumeClaim) and obj.metadata.name in claims for obj in data)

@@ -237,6 +237,11 @@ def check(project: Project) -> None:
                 fail(f'service "{name}" refers to undefined {kind[:-1]} {key}: add it to the top-level {kind}')
 
 
+def container_name_of(project: Project, name: str, number: int = 1) -> str:
+    """Return the name that Compose gives to one of the containers of the service ``name``."""
+    return project.services[name].get("container_name") or f"{project.name}-{name}-{number}"
+
+
 def check_container_names(project: Project) -> None:
     """Raise CtlError if two of the selected services have the same ``container_name``."""
     owners: dict[str, str] = {}

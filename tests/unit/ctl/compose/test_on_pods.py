@@ -2,16 +2,16 @@
 
 from contextlib import nullcontext
 from pathlib import Path
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from knarr.containers.dev_projects import Record, remove_record, write_record
 from knarr.control.api.serialization.decode import from_json
 from knarr.control.api.serialization.encode import to_json
-from knarr.cri_runtime.engine.second_copies import second_copy_warnings
+from knarr.cri_runtime.engine.second_copies import missing_container_advice, second_copy_warnings
 from knarr.ctl.compose import group
-from knarr.ctl.compose.pods import manifests
+from knarr.ctl.compose.pods import lookup, manifests
 from knarr.ctl.compose.pods.choice import Copy, choose_place, find_copy, group_copies
 from knarr.ctl.compose.pods.project import PodProject
 from knarr.ctl.compose.pods.services import require_same_data
@@ -183,6 +183,48 @@ def test_down_needs_the_directory_and_keeps_all_data(compose):
         compose("down --remove-orphans", project_name="shop")
     compose("down --remove-orphans")
     assert [call.args[-2:] for call in down.take_down.call_args_list] == [(False, "pods")]
+
+
+SHOP = "services: {db: {image: db, volumes: ['data:/data']}, web: {image: web}}\nvolumes: {data: {}}"
+
+
+@pytest.mark.parametrize(
+    ("text", "namespace", "is_on_engine", "is_deleted"),
+    [
+        (SHOP, "default", False, True),
+        (SHOP, "default", True, False),
+        (SHOP, "staging", False, False),
+        (SHOP.replace("data", "scratch"), "default", False, False),
+        (SHOP.replace("{}", "{name: scratch}"), "default", False, False),
+        (SHOP.replace("{}", "{name: shop_data, external: true}"), "default", False, False),
+        (SHOP.replace("image: db", "image: db, profiles: [p]"), "default", False, False),
+        (SHOP.replace("web", "other"), "default", False, False),
+    ],
+)
+def test_down_deletes_volumes_only_if_compose_would_delete_them_all(
+    project, monkeypatch, text, namespace, is_on_engine, is_deleted
+):
+    documents = LocalConversion(project(SHOP)).objects
+    claims = [documents["PersistentVolumeClaim", "data"], add_claim(documents["Deployment", "web"], "/uploads")]
+    workloads = {name: from_json(documents["Deployment", name]) for name in ("db", "web")}
+    monkeypatch.setattr(lookup, "group_copies", lambda _: [copy_of(namespace=namespace)])
+    monkeypatch.setattr(lookup, "read_identity", lambda path: IDENTITIES.get(path, Identity()))
+    monkeypatch.setattr(lookup, "_is_on_engine", lambda *_: is_on_engine)
+    monkeypatch.setattr(down, "take_down", MagicMock())
+    context = MagicMock(**{"target.return_value.namespace": "default"})
+    pods = lookup.find_on_pods(context, MagicMock(), "shop", HERE, False, print)
+    pods.workloads = lambda: workloads
+    pods.objects = AsyncMock(**{"own_objects.return_value": [*workloads.values(), *map(from_json, claims)]})
+    with nullcontext() if is_deleted else pytest.raises(CtlError, match="--down --volumes"):
+        pods.down(project(text), (), deletes_data=True, removes_orphans=True)
+    assert [call.args[-2:] for call in down.take_down.call_args_list] == [(True, "pods")] * is_deleted
+
+
+def test_the_engine_says_which_service_replaces_a_missing_container(tmp_path):
+    (tmp_path / "kubelet").mkdir()
+    write_record(tmp_path, "id", Record("shop", str(HERE), "default", {"backend": "web"}))
+    assert missing_container_advice(tmp_path, "backend").endswith("'ctl compose exec web' in /a/shop")
+    assert missing_container_advice(tmp_path, "web") == ""
 
 
 def test_the_record_of_a_project_is_used_when_the_cluster_cannot_be_asked(tmp_path, project):
