@@ -94,7 +94,9 @@ def revisions_to_delete(
     """Return the old revisions that exceed the history limit, oldest first, excluding the revisions in ``in_use``."""
     limit = owner.spec.revisionHistoryLimit if owner.spec.HasField("revisionHistoryLimit") else HISTORY_LIMIT
     idle = [revision for revision in history.past if revision.metadata.name not in in_use]
-    return idle[: max(0, len(idle) - limit)]
+    # As in Kubernetes, revisions in use count toward the limit of a DaemonSet, but not toward that of a StatefulSet.
+    counted = history.past if isinstance(owner, apps.DaemonSet) else idle
+    return idle[: max(0, len(counted) - limit)]
 
 
 def template_of(revision: apps.ControllerRevision) -> core.PodTemplateSpec:

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from knarr.control.api import meta
 from knarr.control.api.codec import from_json
 from knarr.control.api.patching.patch import strategic
@@ -58,11 +60,12 @@ def test_a_revision_restores_its_template_when_applied_as_kubectl_does() -> None
     assert restored.spec.template == old.spec.template
 
 
-def test_history_is_pruned_to_its_limit_but_keeps_revisions_in_use() -> None:
+@pytest.mark.parametrize(("kind", "pruned"), [("StatefulSet", [2, 3]), ("DaemonSet", [2, 3, 4])])
+def test_history_is_pruned_to_its_limit_but_keeps_revisions_in_use(kind: str, pruned: list[int]) -> None:
     known = revisions_after(*(f"app:{n}" for n in range(5)), revisionHistoryLimit=1)
-    owner = daemons("app:4", revisionHistoryLimit=1)
+    owner = daemons("app:4", kind, revisionHistoryLimit=1)
     history = build_history(owner, known)
-    assert [revision.revision for revision in revisions_to_delete(owner, history, {known[0].metadata.name})] == [2, 3]
+    assert [revision.revision for revision in revisions_to_delete(owner, history, {known[0].metadata.name})] == pruned
 
 
 def test_revisions_without_an_owner_are_adopted_by_labels() -> None:
