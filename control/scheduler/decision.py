@@ -93,14 +93,13 @@ def with_cluster_state(
     cache: Cache,
     namespace_labels: LabelsOf,
     spread_selector: Selector = NOTHING,
-    nominated: Sequence[PodRecord] = (),
 ) -> PodRecord:
     """Add the state that the filters and scores need about other pods and nodes to the record of a new pod.
 
     ``spread_selector`` comes from ``topology_spread.default_selector``. The result is valid until the cache changes.
     """
     affinity = spread = None
-    if record.profile.has_terms or cache.index.with_terms or nominated:
+    if record.profile.has_terms or cache.index.with_terms:
         affinity = PodAffinity(record.profile, cache.index, cache.node_labels, namespace_labels)
     if pod.spec.topologySpreadConstraints or not spread_selector.nothing:
         spread = TopologySpread(pod, cache.index, cache.domains, spread_selector)

@@ -48,6 +48,8 @@ class PodAffinity:
 
     def refusal(self, labels: Labels, changes: Changes) -> str:
         """Return the reason why the required terms rule out a node with these labels, or "" if the pod fits."""
+        if not self.has_requirements:
+            return ""
         totals = self._totals_after(labels, changes) if changes else self._totals
         if self._pod.required_affinity and not self._satisfies_affinity(labels, totals[Effect.SATISFIES_AFFINITY]):
             return AFFINITY_MISMATCH
@@ -59,9 +61,11 @@ class PodAffinity:
 
     @property
     def has_requirements(self) -> bool:
-        """Whether ``refusal`` can reject a node that has no changes."""
-        is_repelled = self._totals[Effect.VIOLATES_ANTI_AFFINITY] or self._totals[Effect.REPELS]
-        return bool(self._pod.required_affinity or is_repelled)
+        """Whether the pod has required terms, or the required anti-affinity of a running pod selects it.
+
+        Otherwise kube-scheduler skips this filter, and so ignores even the anti-affinity of nominated pods.
+        """
+        return bool(self._pod.required_affinity or self._pod.required_anti_affinity or self._totals[Effect.REPELS])
 
     @property
     def has_points(self) -> bool:

@@ -86,7 +86,11 @@ class Scheduler:
             tasks.create_task(self.nodes.run(), name="informer-nodes")
             tasks.create_task(self.pods.run(), name="informer-pods")
             tasks.create_task(self.namespaces.run(), name="informer-namespaces")
-            others = (*self.binder.informers, *self.workloads.informers, self.preemptor.budgets)
+            others: Sequence[Informer[Any]] = (
+                *self.binder.informers,
+                *self.workloads.informers,
+                self.preemptor.budgets,
+            )
             for informer in others:
                 tasks.create_task(informer.run(), name="informer-more")
             for informer in others:
@@ -135,12 +139,11 @@ class Scheduler:
         if not self._is_current(pod):  # it was deleted while further informers were starting
             return
         bare = record_of(pod)
-        nominated = self.preemptor.nominated(bare)
         spread_selector = self.workloads.spread_selector(pod)
-        record = with_cluster_state(pod, bare, self.cache, self._labels_of, spread_selector, nominated)
+        record = with_cluster_state(pod, bare, self.cache, self._labels_of, spread_selector)
         if bare.volume_claims or claimed is not None:
             record = replace(record, storage=self.binder.storage(pod), claimed=claimed)
-        decision = self._decide(pod, record, nominated)
+        decision = self._decide(pod, record, self.preemptor.nominated(record))
         self.metrics.record_decision(decision.node is not None, time.perf_counter() - started_at)
         if decision.node is None:
             self._start_preemption(pod, record, tasks)

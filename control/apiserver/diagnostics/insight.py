@@ -98,7 +98,7 @@ async def _state_at_scheduling(registry: Registry, user: User, pod: Pod) -> "Clu
     if placed == 0 or past[placed].revision <= oldest:
         return None
     return await snapshots.past_snapshot(
-        registry, user, past[placed].revision - 1, pod.metadata.creationTimestamp.seconds
+        registry, user, past[placed].revision - 1, pod.metadata.creationTimestamp.seconds, pod.metadata.namespace
     )
 
 

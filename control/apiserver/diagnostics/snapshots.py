@@ -18,6 +18,8 @@ from knarr.control.insight.cluster_view import ClusterView
 
 SCHEDULING_KINDS = ("nodes", "pods", "namespaces", "persistentvolumeclaims", "persistentvolumes", "storageclasses")
 """The kinds whose objects affect where a pod is scheduled."""
+SPREAD_KINDS = ("services", "replicationcontrollers", "replicasets", "statefulsets")
+"""The kinds that define a pod's default spread constraints. Only objects in the pod's namespace matter."""
 
 
 def _can_list(registry: Registry, user: User, kind: Kind, namespace: str) -> bool:
@@ -50,15 +52,18 @@ def current_snapshot(registry: Registry, user: User | None) -> ClusterView:
     return ClusterView(read, time.time(), registry.feed.kinds, allows)
 
 
-async def past_snapshot(registry: Registry, user: User, revision: int, then: float) -> ClusterView | None:
+async def past_snapshot(
+    registry: Registry, user: User, revision: int, then: float, pod_namespace: str
+) -> ClusterView | None:
     """Return the scheduling-related objects at a past revision, or None if the revision has been compacted."""
     by_kind: dict[Kind, Sequence[Any] | None] = {}
     try:
-        for plural in SCHEDULING_KINDS:
+        for plural in (*SCHEDULING_KINDS, *SPREAD_KINDS):
             kind = by_name(plural)
-            can_list = _can_list(registry, user, kind, "")
+            scope = pod_namespace if plural in SPREAD_KINDS else ""
+            can_list = _can_list(registry, user, kind, scope)
             by_kind[kind] = (
-                (await registry.list(select(kind, "", "", ""), 0, "", str(revision), "Exact")).items
+                (await registry.list(select(kind, scope, "", ""), 0, "", str(revision), "Exact")).items
                 if can_list
                 else None
             )

@@ -16,6 +16,7 @@ from support.waiting import until
 
 HOME = "home"
 AWAY = "away"
+DRIVER = "csi.example.com"
 PRIORITIES = (-10, 0, 10, 100, 1000)
 NEVER = "never"
 """The priority of a pod that outranks all others, but does not preempt them."""
@@ -43,6 +44,8 @@ def prepare(cluster: Cluster) -> None:
     for value in PRIORITIES:
         cluster.create(f"priorityclasses/priority{value}", value=value)
     cluster.create(f"priorityclasses/priority{NEVER}", value=2000, preemptionPolicy="Never")
+    # Attachments count toward volume limits, and only knarr's controller would create them for nodes without a kubelet.
+    cluster.create(f"csidrivers/{DRIVER}", {"attachRequired": False})
     cluster.create("runtimeclasses/heavy", handler="runc", overhead={"podFixed": {"cpu": "750m", "memory": "1Gi"}})
     cluster.namespace = HOME
 

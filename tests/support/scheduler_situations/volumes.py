@@ -3,10 +3,9 @@
 from typing import Any
 
 from support.controller_scenarios.cluster import HOST, ZONE, Cluster, Json
-from support.scheduler_situations.situation import HOME, Situation, among
+from support.scheduler_situations.situation import DRIVER, HOME, Situation, among
 from support.waiting import until
 
-DRIVER = "csi.example.com"
 ONCE = ["ReadWriteOnce"]
 ONCE_OR_MANY = ["ReadWriteOnce", "ReadWriteMany"]
 

@@ -63,6 +63,24 @@ async def test_a_pod_is_probed_only_for_a_user_who_may_connect_to_it(server: Any
     assert "connection to the pod (requires permission to create pods/portforward)" in skipped
 
 
+async def test_a_past_placement_includes_the_default_spread(client: Client) -> None:
+    node, pod, *_ = from_yaml_documents(OBJECTS)
+    stored = await client.create(node)
+    stored.status.CopyFrom(node.status)
+    await client.update_status(stored)
+    spec = {"selector": {"app": "web"}, "ports": [{"port": 80}]}
+    await client.create(Service(metadata={"name": "web", "namespace": "default"}, spec=spec))
+    pod.metadata.labels["app"] = "web"
+    pod.spec.containers[0].ClearField("resources")
+    await client.bind("default", "web", "n1", (await client.create(pod)).metadata.uid)
+    pod = await client.get(type(pod), "web", "default")
+    pod.status.phase = "Running"
+    pod.status.conditions.add(type="Ready", status="True")
+    await client.update_status(pod)
+    [verdict] = (await client.why(pb.WhyRequest(object=WEB))).nodes
+    assert {score.plugin: score.points for score in verdict.scores}["PodTopologySpread"] == 100
+
+
 async def test_responses_show_only_what_the_caller_may_read(server: Any, client: Client) -> None:
     for obj in from_yaml_documents(OBJECTS):
         stored = await client.create(obj)

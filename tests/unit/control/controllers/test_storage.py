@@ -23,7 +23,7 @@ from knarr.control.scheduler.scheduler import Scheduler
 from knarr.control.scheduler.storage import Storage, StorageView, is_in_zone, storage_of
 from knarr.control.scheduler.volume_binder import VolumeBinder
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.storage_v1_pb2 import StorageClass
+from knarr.protos.k8s.storage_v1_pb2 import CSINode, StorageClass, VolumeAttachment
 
 Until = Callable[..., Any]
 MANUAL = StorageClass(provisioner=claims.NO_PROVISIONER, volumeBindingMode="WaitForFirstConsumer")
@@ -124,6 +124,20 @@ def test_each_claim_of_a_pod_needs_its_own_volume_and_the_smallest_claim_chooses
     assert storage.refusals({"host": "a"}, "a") and not storage.refusals({"host": "b"}, "b")
     matches = storage.matches({"host": "b"}, "b")
     assert {unbound.claim.metadata.name: v.metadata.name for unbound, v in matches} == {"small": "b3", "large": "b4"}
+
+
+def test_a_volume_counts_toward_the_limit_until_it_is_detached() -> None:
+    binder = VolumeBinder(None, lambda: None)
+    binder.nodes._put(CSINode(metadata={"name": "a"}, spec={"drivers": [{"name": "d", "allocatable": {"count": 1}}]}))
+    for name in ("old", "new"):
+        binder.volumes._put(volume(name, csi={"driver": "d", "volumeHandle": name}))
+        bound = claim(name, volumeName=name)
+        bound.metadata.annotations[claims.BOUND] = "yes"
+        binder.claims._put(bound)
+    storage = binder.storage(pod_with("new"))
+    assert storage.has_room("a", []) and not storage.has_room("a", ["default/old"])
+    binder.attachments._put(VolumeAttachment(spec={"nodeName": "a", "source": {"persistentVolumeName": "old"}}))
+    assert not storage.has_room("a", [])
 
 
 def test_a_volume_is_not_offered_to_another_claim_while_it_is_being_bound() -> None:

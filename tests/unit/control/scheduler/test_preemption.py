@@ -143,8 +143,17 @@ def test_a_pod_must_fit_both_with_and_without_a_nominated_pod(node: Any, pod: An
     cache.set_node(node("a", labels={"zone": "z"}))
     nominated = [record_of(pod("waiting", app="web"), "a")]
     incoming = pod(**spec)
-    record = with_cluster_state(incoming, record_of(incoming), cache, lambda name: {}, nominated=nominated)
+    record = with_cluster_state(incoming, record_of(incoming), cache, lambda name: {})
     assert decide(incoming, record, cache.nodes(), nominated=nominated).node == expected
+
+
+def test_the_anti_affinity_of_a_nominated_pod_alone_does_not_repel_a_pod(node: Any, pod: Any) -> None:
+    cache = Cache()
+    cache.set_node(node("a", labels={"zone": "z"}))
+    cache.set_pod(pod("friend", on="a", **NEAR))
+    incoming = pod(app="web")
+    record = with_cluster_state(incoming, record_of(incoming), cache, lambda name: {})
+    assert decide(incoming, record, cache.nodes(), nominated=[record_of(pod("waiting", **APART), "a")]).node == "a"
 
 
 def test_a_more_important_pod_takes_over_a_reservation(node: Any, pod: Any, preemptor: Preemptor) -> None:
