@@ -10,12 +10,12 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from knarr.containers.dev_projects import PROJECT_LABEL, find_record
+from knarr.containers.dev_projects import find_record
 from knarr.ctl.client.docker.engine import Client, connect
+from knarr.ctl.compose.pods.engine_names import name_with_namespace, running_projects
 from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, containers_of
 from knarr.ctl.projects.progress import report_progress
@@ -90,6 +90,7 @@ class Session:
         self._flags = dict(context.of_compose)
         self.has_all_resources = bool(self._flags.pop("all_resources", False))
         self._run_on = self._flags.pop("run_on", None)
+        self._follows_dev = False
         self.pods: PodProject | None = None
         """The project on pods, or None if the command is for the engine. ``locate`` and ``existing`` set it."""
         self._warn = cache(lambda text: report_progress(f"Warning: {text}"))
@@ -135,7 +136,23 @@ class Session:
         """Load the project, also activating the services in ``names``. ``options`` are passed to the loader."""
         from knarr.ctl.projects.compose.loader import Options, load
 
-        return load(Options(**self._flags, **options), Path.cwd(), os.environ, self._warn, names, sources)
+        project = load(Options(**self._flags, **options), Path.cwd(), os.environ, self._warn, names, sources)
+        if self._follows_dev and (name := self._name_on_engine(project)):
+            self._flags["project_name"] = name
+            return self.project(names, sources, **options)
+        return project
+
+    def follow_dev(self) -> None:
+        """Let ``project`` take the name under which ``ctl dev -n NAMESPACE`` runs the project on the engine.
+
+        Commands that stop or delete services do not call this, so they act on that copy only if ``-p`` selects it.
+        """
+        self._follows_dev = not self._run_on and "-" not in self._flags["files"]  # stdin cannot be loaded twice
+
+    def _name_on_engine(self, project: Project) -> str:
+        if self._flags["project_name"] or not self._listing or self._listing.has_workloads(project.name):
+            return ""
+        return name_with_namespace(self.client, project.name, project.directory.resolve())
 
     @cached_property
     def _listing(self) -> Listing | None:
@@ -196,8 +213,7 @@ class Session:
 
     def _warn_about_other_name(self, name: str, directory: Path) -> None:
         """Warn if ``ctl dev`` runs this directory on the engine under another name, as it does in other namespaces."""
-        found = self.client.list_containers(filters={"label": [PROJECT_LABEL, f"{labels.DIRECTORY}={directory}"]})
-        names = {container["Labels"][labels.PROJECT] for container in found}
+        names = running_projects(self.client, directory)
         if names and name not in names:
             self._warn(
                 f"'ctl dev' runs this directory as the project {min(names)}, which 'ctl compose -p {min(names)}' acts "
@@ -244,6 +260,7 @@ class Session:
 
     def running(self, service: str, index: int) -> tuple[Project | None, Container]:
         """Return the project, and a service's running replica ``index``, or the first if it is 0. Raises CtlError."""
+        self.follow_dev()
         project, containers = self.replicas([service])
         for container in containers:
             if container.is_up and index in (0, container.number):

@@ -52,6 +52,7 @@ def ps(
 ) -> None:
     """List the project's containers."""
     states = [*states, *parse_filters(filters, ("status",)).get("status", ())]
+    session.follow_dev()
     _, project, containers = session.existing(names)
     containers = of_services(containers, names)
     if project and not orphans:
@@ -162,6 +163,7 @@ def logs(
     query |= {"since": parse_since(since) or None, "until": parse_since(until) or None}
     if index and len(names) != 1:
         fail("--index needs the name of exactly one service")
+    session.follow_dev()
     project, containers = session.replicas(names)
     containers = [container for container in containers if index in (0, container.number)]
     if index and not containers:

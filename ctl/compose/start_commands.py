@@ -152,6 +152,7 @@ def run(
         session.set_progress("quiet")
     preparation = {field.name for field in fields(Creation)}
     creation = Creation([name], **{key: value for key, value in flags.items() if key in preparation})
+    session.follow_dev()
     project = creation.select(session)
     tty = _has_terminal(flags)
     service = _one_off_service(project, name, command, tty, flags)

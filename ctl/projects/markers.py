@@ -1,5 +1,7 @@
-"""Annotation and object names that are shared by ``ctl dev`` and ``ctl undo``."""
+"""Labels, annotations and object names that ``ctl dev`` shares with ``ctl compose`` and ``ctl undo``."""
 
+PART_OF = "app.kubernetes.io/part-of"
+"""The label that holds the name of the Compose project from which an object was converted."""
 SUPPLIED = "knarr.dev/supplied"
 """The annotation on missing dependencies, such as Secrets, that ``ctl dev`` created for a project."""
 STATUS_PREFIX = "ctl-dev-"

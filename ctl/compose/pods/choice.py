@@ -5,14 +5,15 @@ does no I/O).
 """
 
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 from typing import Any, NamedTuple
 
+from knarr.containers.dev_projects import PROJECT_LABEL
 from knarr.control.api.meta import is_deleting
-from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.origin import ORIGIN, Origin
 from knarr.ctl.dev.targets.ownership import Identities, Mark, Verdict, decide
-from knarr.ctl.dev.targets.pods.objects.objects import PART_OF
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.markers import PART_OF
 from knarr.ctl.projects.names import object_name
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
@@ -58,7 +59,7 @@ def group_copies(objects: Iterable[Any]) -> list[Copy]:
     groups: dict[str, list[Any]] = {}
     for obj in objects:
         if not is_deleting(obj):
-            groups.setdefault(obj.metadata.labels[PROJECT], []).append(obj)
+            groups.setdefault(obj.metadata.labels[PROJECT_LABEL], []).append(obj)
     copies = []
     for project, members in sorted(groups.items()):
         workloads = [obj for obj in members if isinstance(obj, Deployment | Job)]
@@ -67,6 +68,19 @@ def group_copies(objects: Iterable[Any]) -> list[Copy]:
         if PART_OF in metadata.labels and all(map(_is_converted, workloads)):
             copies.append(Copy(metadata.labels[PART_OF], metadata.namespace, mark, bool(workloads)))
     return copies
+
+
+def describe_manifests(objects: Iterable[Any], directory: Path) -> str:
+    """Return a warning if ``ctl dev`` has deployed ``directory`` from manifests or a chart, or else an empty string."""
+    for obj in objects:
+        mark = Mark(obj.metadata.labels[PROJECT_LABEL], obj.metadata.annotations.get(ORIGIN, ""))
+        if isinstance(obj, Deployment) and mark.origin and mark.directory == directory and not _is_converted(obj):
+            return (
+                "'ctl dev' has deployed this directory from Kubernetes manifests, so the Compose project has separate "
+                "containers and data. To run a command in the pods, "
+                f"use 'ctl dev --exec SERVICE -n {obj.metadata.namespace} -- COMMAND'"
+            )
+    return ""
 
 
 def _is_converted(workload: Deployment | Job) -> bool:

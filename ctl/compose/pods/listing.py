@@ -7,6 +7,8 @@ from knarr.containers.dev_projects import PROJECT_LABEL
 from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.markers import PART_OF
+from knarr.ctl.projects.names import object_name
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
@@ -18,6 +20,11 @@ class Listing(NamedTuple):
 
     client: Client
     objects: list[Any]
+
+    def has_workloads(self, name: str) -> bool:
+        """Return whether any project with this name has a Deployment or a Job."""
+        workloads = [obj for obj in self.objects if not isinstance(obj, PersistentVolumeClaim)]
+        return any(obj.metadata.labels.get(PART_OF) == object_name(name) for obj in workloads)
 
 
 def list_deployed(context: Context, cleanup: ExitStack) -> Listing | None:

@@ -1,17 +1,22 @@
-"""Gathers the facts from which ``choice.py`` decides where a Compose command acts."""
+"""Gathers the facts from which ``choice.py`` decides where a Compose command acts.
+
+Every Compose command loads this module while any project is on pods, so the larger parts of ``ctl dev`` load lazily.
+"""
+
+from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.compose.pods.choice import choose_place, find_copy, group_copies
+from knarr.ctl.compose.pods.choice import choose_place, describe_manifests, find_copy, group_copies
+from knarr.ctl.compose.pods.engine_names import exists_on_engine, running_projects
 from knarr.ctl.compose.pods.listing import Listing
-from knarr.ctl.compose.pods.project import PodProject
-from knarr.ctl.dev.first_run.answers import read_answers
-from knarr.ctl.dev.targets.existing import find_engine
 from knarr.ctl.dev.targets.origin import Origin, read_identity
-from knarr.ctl.projects.compose.labels import PROJECT
-from knarr.ctl.projects.engine.containers import containers_of
+
+if TYPE_CHECKING:
+    from knarr.ctl.compose.pods.project import PodProject
 
 
 def find_on_pods(
@@ -29,28 +34,42 @@ def find_on_pods(
     origins = [Origin(path, namespace) for path in directories]
     copy, warning = find_copy(copies, name, origins, identities, is_by_name=directory is None)
     if copy and not is_forced:
-        copy, warning = choose_place(copy, _is_on_engine(context, copy.origin, name))
+        copy, warning = choose_place(copy, _is_on_engine(context, copy.origin, name, directory))
+    if not copy and not warning and directory:
+        warning = describe_manifests(listing.objects, directory)
     if warning:
         warn(warning)
     if not copy:
         return None
+    from knarr.ctl.compose.pods.project import PodProject
+
     return PodProject(context, listing.client, copy, is_unambiguous=not warning and copy.namespace == namespace)
 
 
-def _is_on_engine(context: Context, origin: Origin, name: str) -> bool:
+def _is_on_engine(context: Context, origin: Origin, name: str, directory: Path | None) -> bool:
+    """Return whether the project also exists on the engine, where ``ctl dev`` may have given it another name."""
+    from knarr.ctl.dev.targets.existing import find_engine
+
     engine = find_engine(context, origin)
     if not engine:
         return False
-    filters = {"label": [f"{PROJECT}={name}"]}
-    return bool(containers_of(engine.client, name) or engine.client.list_volumes(filters=filters))
+    client = engine.client
+    return bool(exists_on_engine(client, name) or running_projects(client, directory or origin.directory))
 
 
 def all_on_pods(context: Context, listing: Listing) -> list[PodProject]:
     """Return all Compose projects that ``ctl dev`` has deployed on pods."""
+    from knarr.ctl.compose.pods.project import PodProject
+
     return [PodProject(context, listing.client, copy) for copy in group_copies(listing.objects)]
 
 
 def answered_variables(listing: Listing, directories: Sequence[Path]) -> dict[str, str]:
     """Return the variables that ``ctl dev`` has asked for, in the first of ``directories`` that it has deployed."""
     deployed = {copy.mark.directory for copy in group_copies(listing.objects)}
-    return next((read_answers(path).variables for path in directories if path in deployed), {})
+    directory = next((path for path in directories if path in deployed), None)
+    if not directory:
+        return {}
+    from knarr.ctl.dev.first_run.answers import read_answers
+
+    return read_answers(directory).variables

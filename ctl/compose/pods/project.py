@@ -25,7 +25,7 @@ from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
-from knarr.ctl.projects.progress import report_detail
+from knarr.ctl.projects.progress import report_detail, warn
 from knarr.linux.host_access import LOWEST_PORT
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
@@ -115,6 +115,8 @@ class PodProject:
 
     def stop(self, deployments: Sequence[Deployment]) -> None:
         """Scale Deployments to zero, and wait until their pods have released their ports and volumes."""
+        if deployments:
+            warn("stopping a service deletes its pods, so only the files in volumes and bind mounts are kept")
         for deployment in deployments:
             self.scale(deployment.metadata.name, 0)
         for deployment in deployments:

@@ -18,13 +18,13 @@ from knarr.ctl.dev.project.application import Application, assign_namespaces
 from knarr.ctl.dev.project.documents import add_metadata
 from knarr.ctl.dev.targets.pods.compose.deployment import ComposeDeployment
 from knarr.ctl.dev.targets.pods.objects.applier import Applier
-from knarr.ctl.dev.targets.pods.objects.objects import PART_OF
 from knarr.ctl.dev.targets.pods.pod_states import has_completed, has_failed, running_ids
 from knarr.ctl.dev.targets.pods.templates import prepare
 from knarr.ctl.dev.targets.start_order import COMPLETED, GOALS, HEALTHY, meets_condition, unhealthy_after_s
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.compose.local import LocalConversion
 from knarr.ctl.projects.compose.project import Project, replicas_of
+from knarr.ctl.projects.markers import PART_OF
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_detail, warn
 from knarr.protos.k8s.apps_v1_pb2 import Deployment

@@ -19,11 +19,11 @@ from knarr.ctl.dev.targets.existing import find_engine, find_project
 from knarr.ctl.dev.targets.https import delete_aliases
 from knarr.ctl.dev.targets.origin import Origin, image_owner
 from knarr.ctl.dev.targets.pods.helm.ownership import uninstall
-from knarr.ctl.dev.targets.pods.objects.objects import PART_OF, Objects
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, has_data, key_of_object
 from knarr.ctl.dev.targets.pods.tracker import workload_name
 from knarr.ctl.lib.errors import CtlError, fail
-from knarr.ctl.projects.markers import STATUS_PREFIX
+from knarr.ctl.projects.markers import PART_OF, STATUS_PREFIX
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.images import Images

@@ -26,13 +26,14 @@ from knarr.ctl.dev.targets.copy_back.paths import SyncedPath, find_synced_paths
 from knarr.ctl.dev.targets.copy_back.transfer import copying_back
 from knarr.ctl.dev.targets.engine.resources import Resources
 from knarr.ctl.dev.targets.origin import Origin, project_id
-from knarr.ctl.dev.targets.pods.objects.objects import PART_OF, Objects
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.pod_states import running_ids
 from knarr.ctl.dev.targets.pods.tracker import main_container, workload_name
 from knarr.ctl.lib.console.streams import exec_in
 from knarr.ctl.lib.errors import CtlError, Failure, fail
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container
+from knarr.ctl.projects.markers import PART_OF
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import warn
 from knarr.protos.k8s.apps_v1_pb2 import Deployment

@@ -97,12 +97,14 @@ def pods(engine, monkeypatch):
     return pods
 
 
-@pytest.mark.parametrize(("flags", "deletes_data"), [("", False), ("-v", True), ("--rmi all", True)])
+@pytest.mark.parametrize(("flags", "deletes_data"), [("", False), ("-v", True)])
 def test_down_on_pods_leaves_the_copy_on_the_engine_alone(engine, pods, flags, deletes_data):
     assert removed_by(engine, f"down {flags}") == set()
     assert pods.down.call_args.args[2] is deletes_data
 
 
-def test_rm_is_refused_on_pods(engine, pods):
+@pytest.mark.parametrize("line", ["rm -f", "down --rmi all"])
+def test_removing_containers_or_images_is_refused_on_pods(engine, pods, line):
     with pytest.raises(CtlError, match="runs on pods"):
-        removed_by(engine, "rm -f")
+        removed_by(engine, line)
+    pods.down.assert_not_called()

@@ -15,8 +15,8 @@ from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets import down
 from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation
 from knarr.ctl.dev.targets.ownership import Mark
-from knarr.ctl.dev.targets.pods.objects.objects import PART_OF
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.markers import PART_OF
 from knarr.protos.k8s.apps_v1_pb2 import Deployment, StatefulSet
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Pod
 from knarr.rpc.blocking_client import run_blocking

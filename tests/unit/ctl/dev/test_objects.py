@@ -15,9 +15,10 @@ from knarr.ctl.dev.targets.origin import ORIGIN, Origin, project_id
 from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.dev.targets.pods import deployer
 from knarr.ctl.dev.targets.pods.objects.claims import mark_of
-from knarr.ctl.dev.targets.pods.objects.objects import PART_OF, Objects
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.objects.rules import CLAIM, RESOURCE_POLICY
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.markers import PART_OF
 
 HERE = Origin(Path("/shop"), "n")
 BLOG = Mark(project_id(Path("/blog"), "n"), "8.b.2:/blog")

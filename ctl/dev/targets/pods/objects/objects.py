@@ -34,12 +34,11 @@ from knarr.ctl.dev.targets.pods.objects.rules import (
     with_encoded_data,
 )
 from knarr.ctl.lib.errors import fail
-from knarr.ctl.projects.markers import SUPPLIED
+from knarr.ctl.projects.markers import PART_OF, SUPPLIED
 from knarr.ctl.projects.progress import report_detail, report_progress, warn
 from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
 from knarr.protos.k8s.core_v1_pb2 import Namespace, PersistentVolumeClaim, Pod
 
-PART_OF = "app.kubernetes.io/part-of"
 DELETION_ORDER = {
     "Ingress": 0,
     "HTTPRoute": 0,
