@@ -53,12 +53,12 @@ class Workload:
         self._volume = self._random.choice(["data", *VOLUMES]) if "volumes" in self._topics else ""
 
     async def prepare(self) -> None:
-        """Create something to act on."""
+        """Create something to act on. Sometimes, two clients do that at once."""
+        choice = self._random.choice
         for name in self._networks:
-            if self._random.random() < 0.7:
-                await self._act_on_resource("network", "create", name)
-        if not self._volume or self._random.random() < 0.5:
-            await self.act(self._random.choice(["create", "run", "run"]))
+            await gather([self._act_on_resource("network", "create", name) for _ in range(choice([0, 1, 1, 2]))])
+        count = choice([0, 1, 2, 2] if self._volume else [1, 1, 1, 1, 2])
+        await gather([self.act(choice(["create", "run", "run"])) for _ in range(count)])
 
     async def run_round(self) -> None:
         """Let several clients act at once. Often, a container has just exited, or they all begin in the same way."""
