@@ -57,6 +57,7 @@ def reconcile(owner: Replicated, pods: Iterable[core.Pod], settled: bool, now: f
     Pods are created or deleted only if ``settled`` is true, which means that the cache reflects all earlier requests.
     """
     claimed = claim(owner, pods)
+    claimed = claimed._replace(release=[pod for pod in claimed.release if is_active(pod)])
     active = [pod for pod in claimed.owned if is_active(pod)]
     create = 0
     delete: tuple[core.Pod, ...] = ()

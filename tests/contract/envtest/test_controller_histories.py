@@ -17,7 +17,7 @@ from support.controller_histories.planes import both_planes
 
 pytestmark = pytest.mark.needs("kube-apiserver")
 
-SAMPLE = (0, 2, 3, 4, 6, 7, 8, 9, 13, 18)
+SAMPLE = (5000, 5004, 5008, 5011, 5014, 5017, 5020, 5021, 5039)
 """These histories wait for none of Kubernetes' long timers."""
 
 

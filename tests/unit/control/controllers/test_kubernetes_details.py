@@ -15,6 +15,7 @@ from knarr.control.controllers.jobs import job_plan
 from knarr.control.controllers.nodes.lifecycle import assess, evictions
 from knarr.control.controllers.storage import attachments
 from knarr.control.controllers.storage.claims import ClaimController
+from knarr.control.controllers.workloads import replicaset_plan
 from knarr.protos.k8s import core_v1_pb2 as core
 
 DELETED = {"deletionTimestamp": "2020-01-01T00:00:00Z"}
@@ -122,3 +123,9 @@ def test_a_deleted_resource_claim_accepts_no_new_consumer(metadata, is_refused):
     errors = FieldErrors()
     validate_claim_update(new, old, errors)
     assert bool(errors.causes) is is_refused
+
+
+def test_a_replica_set_releases_only_active_pods(rc, pod):
+    states = [{}, {"deleting": True}, {"phase": "Failed"}]
+    pods = [pod("web", owner=rc, labels={"app": "debug"}, **state) for state in states]
+    assert replicaset_plan.reconcile(rc, pods, True, NOW).claim.release == pods[:1]
