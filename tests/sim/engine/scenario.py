@@ -25,6 +25,9 @@ DEADLINE_S = 600
 
 
 async def run(world: World) -> None:
+    # aiohttp has a harmless race if a handler returns just as the shutdown times out. The engine's own errors in a
+    # handler are logged as "request failed".
+    world.allow_log("^ERROR Unhandled exception exception=InvalidStateError")
     history = History()
     runtime = SimulatedRuntime(world.directory / "cri", delay=world.faults.delay)
     host = Host(world, history, runtime)
