@@ -27,7 +27,6 @@ services:
     group_add: ["2"]
     cap_add: [NET_ADMIN]
     cap_drop: [ALL]
-    read_only: true
     security_opt: [no-new-privileges]
     sysctls: {net.ipv4.tcp_syncookies: 0}
     hostname: host
@@ -104,6 +103,7 @@ services:
     secrets: [{source: token, target: other, uid: "1", gid: "1", mode: 0400}, key]
     configs: [{source: text, target: /other, uid: "1", gid: "1", mode: 0400}, file, variable]
   db:
+    read_only: true
     image: db
     pull_policy: always
     privileged: true
