@@ -54,6 +54,10 @@ class Project:
         """The name of the image that a service runs."""
         return str((self.services | self.inactive)[name].get("image") or f"{self.name}-{name}".lower())
 
+    def container_name_of(self, name: str, number: int = 1) -> str:
+        """Return the name that Compose gives to one of the containers of the service ``name``."""
+        return self.services[name].get("container_name") or f"{self.name}-{name}-{number}"
+
     def platform_of(self, service: Service) -> str:
         """Return the platform for a service's image, or an empty string for the host's platform."""
         return service.get("platform") or self.variables.get(PLATFORM, "")
@@ -235,11 +239,6 @@ def check(project: Project) -> None:
         for kind, key in project.references(name):
             if key not in project.model[kind]:
                 fail(f'service "{name}" refers to undefined {kind[:-1]} {key}: add it to the top-level {kind}')
-
-
-def container_name_of(project: Project, name: str, number: int = 1) -> str:
-    """Return the name that Compose gives to one of the containers of the service ``name``."""
-    return project.services[name].get("container_name") or f"{project.name}-{name}-{number}"
 
 
 def check_container_names(project: Project) -> None:

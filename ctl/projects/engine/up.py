@@ -20,7 +20,7 @@ from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.compose import keep_id, labels
 from knarr.ctl.projects.compose.model import Service
-from knarr.ctl.projects.compose.project import RESOURCES, Project, container_name_of, replicas_of
+from knarr.ctl.projects.compose.project import RESOURCES, Project, replicas_of
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.compose.supported_keys import warn_unsupported_keys
 from knarr.ctl.projects.engine import engine_requests
@@ -155,7 +155,7 @@ class Up:
     def _replica(self, name: str, number: int) -> tuple[str, Data]:
         """Return the container name and create request for one replica of a service."""
         service = self._project.services[name]
-        container_name = container_name_of(self._project, name, number)
+        container_name = self._project.container_name_of(name, number)
         body = self.body_of(name, service, [container_name, name])
         body["Labels"][labels.NUMBER] = str(number)
         return container_name, body

@@ -34,7 +34,6 @@ from knarr.ctl.dev.targets.pods.supplies import supply
 from knarr.ctl.dev.targets.pods.templates import Workload, insert_references, prepare
 from knarr.ctl.dev.targets.pods.tracker import Pods
 from knarr.ctl.dev.targets.pods.versions import Versions
-from knarr.ctl.projects.compose.project import container_name_of
 from knarr.ctl.projects.watch.images import Images
 from knarr.rpc.blocking_client import run_blocking
 
@@ -87,7 +86,7 @@ class Deployer:
         if plan is not self.plan:
             self.releases.reset(plan, self._applier.has_found_charts)
             if application.is_converted:
-                containers = {container_name_of(plan.project, name): name for name in plan.project.services}
+                containers = {plan.project.container_name_of(name): name for name in plan.project.services}
                 record = Record(plan.project.name, str(self._origin.directory), self._origin.namespace, containers)
                 write_record(self._state_dir, self._project, record)
         self.plan = plan
