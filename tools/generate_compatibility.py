@@ -153,7 +153,41 @@ def kubernetes_fields() -> Iterator[str]:
         ((_format_fields([name]), sentence(text)) for name, text in LIMITS.items()),
     )
     yield from _pods()
+    yield from _controllers()
     yield from _leniencies()
+
+
+def _controllers() -> Iterator[str]:
+    yield "## Controllers"
+    yield paragraph("""
+        In a fresh sample of 200 generated histories, 174 had the same outcome on knarr's controllers as on
+        kube-controller-manager 1.34. Of the others, 18 showed a difference from the list below, and two appear to
+        depend on timing. The last six showed faults that have been fixed since. The sample was not repeated after that.
+    """)
+    yield paragraph("""
+        A history has twelve random steps, such as scaling a workload or failing a pod. Each side has its own API
+        server, and the kubelets are simulated. After each step, the test compares the objects, apart from events and
+        from random values such as names and times. `make test-long K=test_many_histories` runs the comparison. It
+        plays a history that differs up to three times, but the figures above count only first attempts.
+    """)
+    yield paragraph("""
+        The histories cover every controller that both sides have, except the cleaner of certificate requests, which
+        Kubernetes runs only once an hour. The following differences remain:
+    """)
+    yield "\n".join(
+        (
+            "- knarr [replaces the stuck pod](#where-knarr-is-more-lenient) of a StatefulSet.",
+            "- If a node itself reports that it is not ready, knarr always marks its pods as not ready.",
+            "- A taint does not give the condition `DisruptionTarget` to a pod that is already terminating.",
+            "- knarr immediately undoes an edit of the Endpoints of a Service that has a selector.",
+            "- The conditions of a terminating namespace report the pods that delay its deletion.",
+            "- knarr keeps `generateName` on a mirrored EndpointSlice, and an empty `typeChecking` on a policy.",
+        )
+    )
+    yield paragraph("""
+        Some messages, annotations and other details differ too, and do not count as a different outcome.
+        `tests/contract/envtest/known_differences.yaml` lists them all.
+    """)
 
 
 def _pods() -> Iterator[str]:

@@ -66,6 +66,9 @@ histories:
   reason: A taint does not evict a pod that is already terminating, so that pod gets no DisruptionTarget condition.
 - match: '^deletion: namespaces/\S+ .* Namespace\w+Remaining .*Kubernetes "(False|All content|Content)'
   reason: While pods delay the deletion of a namespace, Kubernetes reports that nothing remains.
+- match: '^mirroring: endpoints/web (subsets|metadata labels \S+): knarr null'
+  reason: knarr immediately undoes an edit of the Endpoints of a Service that has a selector.
+  diverges: true
 - match: '^statefulset: .*(\[.*outdated pod of a StatefulSet|image: knarr "v\d", Kubernetes "broken")'
   reason: knarr replaces a stuck pod of a StatefulSet, for which Kubernetes waits.
   diverges: true

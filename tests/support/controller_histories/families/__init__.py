@@ -26,7 +26,7 @@ class Family:
 FAMILIES = (
     Family(workloads.deployment, "DeploymentController ReplicaSetController"),
     Family(workloads.replicas, "ReplicaSetController ReplicationManager"),
-    Family(workloads.statefulset, "StatefulSetController"),
+    Family(workloads.statefulset, "StatefulSetController", 90),  # Kubernetes backs off after a name conflict
     Family(workloads.daemonset, "DaemonSetController"),
     Family(jobs.plain_job, "JobController OrphanedPodController", 45),
     Family(jobs.indexed_job, "JobController", 45),
