@@ -1,5 +1,7 @@
 """Fixed seeds of the cluster with real kubelets."""
 
+import re
+
 import pytest
 from sim.cluster.kubelets.user import OPERATIONS
 from sim.world.testing import assert_replays, first_failure, run_seeds
@@ -12,7 +14,10 @@ FAULTS = (
     *("failing process", "failing supervisor", "failing postStart"),
     *("failing livenessProbe", "failing readinessProbe", "failing startupProbe"),
 )
-ACTIONS = tuple(f"user: {operation}" for operation in OPERATIONS)
+ACTIONS = (
+    *(f"user: {operation}" for operation in OPERATIONS),
+    *(f"accepted patch of {part}" for part in ("spec", "resize", "ephemeralcontainers")),
+)
 REACTIONS = ("container start", "container restart", "container gets SIGTERM", "container gets SIGKILL")
 
 
@@ -38,4 +43,5 @@ def test_a_seed_gives_the_same_trace_in_another_process():
 @pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_random_runs_find_the_kill_of_a_container_that_is_starting():
-    assert "container" in first_failure("cluster", range(1000), plant="killed-launch")
+    failure = first_failure("cluster", range(1000), plant="killed-launch")
+    assert re.search("is killed|still runs|starts after|is stopped before|runs without|exit code", failure)

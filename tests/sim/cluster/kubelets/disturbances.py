@@ -18,7 +18,7 @@ class NodeDisturbances(Disturbances):
         super().__init__(world, plane, user, tasks)
         self._nodes = nodes
         self._troubles_left = self._random.choice([0, 1, 2, 3])
-        self._overtakings_left = self._random.choice([0, 1, 3])
+        self._overtakings_left = self._random.choice([0, 2, 4])
         for node in nodes:
             node.before_change = self._before_change
             node.after_start = partial(self._trouble, chance=0.2)
@@ -46,7 +46,7 @@ class NodeDisturbances(Disturbances):
         self._overtakings_left -= 1
         self._world.count("change during a CRI call")
         self._loop.deliver(lambda: self._tasks.create_task(self._user.interfere(pod)))
-        return self._lasting(0.005, 0.03, 0.1, 1)
+        return self._lasting(0.01, 0.1, 1, 1)
 
     def _strike(self, node, chance):
         process = node.kubelet.process

@@ -4,6 +4,7 @@ import asyncio
 import math
 import signal
 from collections import defaultdict
+from contextlib import suppress
 
 from sim.cluster.kubelets import invariants
 from sim.cluster.kubelets.runs import Run
@@ -117,6 +118,8 @@ class _Calls(Unreliable):
     def __init__(self, node, servicer):
         super().__init__(node.world, servicer, self._describe_change)
         self._node = node
+        self._held = {}
+        """An event that releases the call which is being held back, by the UID of its pod."""
 
     def _target(self, method, request):
         """Return the config of the sandbox or container that a call changes, or None."""
@@ -138,9 +141,24 @@ class _Calls(Unreliable):
             return f"{method} {pod}/{config.metadata.name}.{config.metadata.attempt}{grace}"
         return None
 
+    async def _hold(self, uid):
+        """Perhaps hold a call back. It then usually takes effect just before the pod's next call, if that comes."""
+        if uid in self._held:
+            if self._world.random.random() < 0.8:
+                self._held[uid].set()
+                await asyncio.sleep(0.02)
+        elif seconds := self._node.before_change(self._node, uid):
+            self._held[uid] = asyncio.Event()
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(seconds):
+                        await self._held[uid].wait()
+            finally:
+                del self._held[uid]
+
     async def _serve(self, method, request, context):
         if config := self._target(method, request):
-            await asyncio.sleep(self._node.before_change(self._node, config.labels[POD_UID]))
+            await self._hold(config.labels[POD_UID])
         try:
             return await super()._serve(method, request, context)
         except asyncio.CancelledError:

@@ -63,6 +63,7 @@ class PodUser(User):
             await self._client.patch(
                 core.Pod, pod.metadata.name, patch, NAMESPACE, patch_type="strategic", subresource=subresource
             )
+            self._world.count(f"accepted patch of {subresource or 'spec'}")
 
     async def delete_sooner(self, pod):
         """Delete a pod with a long grace period, and then shorten it."""
