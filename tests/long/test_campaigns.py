@@ -33,6 +33,9 @@ def size(full: object, short: object) -> object:
 
 CAMPAIGNS = {
     "sim": f"python -m tests.sim --from {SEED} --seeds {size(1000, 100)}",
+    "sim-engine": f"python -m tests.sim engine --from {SEED} --seeds {size(20000, 1000)}",
+    "sim-control": f"python -m tests.sim control --from {SEED} --seeds {size(2500, 200)}",
+    "sim-cluster": f"python -m tests.sim cluster --from {SEED} --seeds {size(2500, 200)}",
     "hypothesis": f"{PYTEST} -m hypothesis --hypothesis-seed={SEED} tests/unit",
     "differential-store": f"KNARR_ETCD_SEEDS={size(1000, 20)} {PYTEST} -n 2 tests/contract/etcd/test_differential.py",
     "differential-runtime": f"KNARR_CRI_SEEDS={size(1000, 10)} {PYTEST} tests/contract/cri/test_differential.py",

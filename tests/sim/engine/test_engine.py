@@ -26,6 +26,7 @@ def test_the_engine_keeps_its_invariants():
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_many_seeds_include_every_operation_and_fault():
     counts = run_seeds("engine", range(1000))
     operations = set(LIFECYCLE).union(*TOPICS.values()) - {"run", "exit", "events"}  # these have no final response
@@ -37,6 +38,7 @@ def test_a_seed_gives_the_same_trace_in_another_process():
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_random_runs_find_the_unlocked_check_in_remove():
     failure = first_failure("engine", range(1000), plant="unlocked-remove")
     assert "nobody had asked for that" in failure or "no order of the requests" in failure
