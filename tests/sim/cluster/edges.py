@@ -1,5 +1,6 @@
 """Everything that the simulation replaces in the control plane."""
 
+import importlib
 import socket
 
 from sim.cluster.manifests import NAMES
@@ -15,6 +16,11 @@ from knarr.control.controllers.cleanup import garbage_collector
 from knarr.installation import portable
 
 USED_KINDS = {*NAMES, "ConfigMap", "ControllerRevision", "Endpoints", "EndpointSlice", "Node", "Secret"}
+
+# The components import these on first use, which each run would repeat if the warm-up happened not to need them.
+importlib.import_module("aiohttp")
+for _name in ("workloads", "jobs", "jobstatus", "statuses", "endpoints"):
+    importlib.import_module(f"knarr.control.api.validation.{_name}")
 
 
 def install(world, store, network):
