@@ -41,6 +41,8 @@ PRESSURES = {
 """Maps each node condition that reports a problem to the taint that keeps new pods off the node."""
 MANAGED_TAINTS = (NOT_READY, UNREACHABLE, *PRESSURES.values())
 CORDON_TAINT = (UNSCHEDULABLE, "NoSchedule")
+NEVER_UPDATED = "NodeStatusNeverUpdated"
+STATUS_UNKNOWN = "NodeStatusUnknown"
 CONDITIONS = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
 
 
@@ -51,7 +53,6 @@ class Assessment:
     silent: bool
     taints: tuple[tuple[str, str], ...] = ()
     requeue_after_s: float | None = None
-    is_ready: bool = True
 
 
 def assess(node: core.Node, last_seen: float, now: float, grace_s: float = GRACE_S) -> Assessment:
@@ -65,12 +66,17 @@ def assess(node: core.Node, last_seen: float, now: float, grace_s: float = GRACE
         taints += [(PRESSURES[type_], "NoSchedule") for type_ in is_true]
     if node.spec.unschedulable:
         taints.append(CORDON_TAINT)
-    return Assessment(silent, tuple(taints), None if silent else last_seen + grace_s - now, not key)
+    return Assessment(silent, tuple(taints), None if silent else last_seen + grace_s - now)
 
 
 def _ready(node: core.Node) -> str:
     condition = meta.find_condition(node.status.conditions, "Ready")
     return condition.status if condition is not None else "Unknown"
+
+
+def _is_marked_silent(node: core.Node) -> bool:
+    ready = meta.find_condition(node.status.conditions, "Ready")
+    return ready is not None and ready.status == "Unknown" and ready.reason in (NEVER_UPDATED, STATUS_UNKNOWN)
 
 
 def with_taints(node: core.Node, desired: Iterable[tuple[str, str]]) -> core.Node | None:
@@ -107,7 +113,7 @@ def with_unknown(node: core.Node) -> core.Node | None:
     changed: core.Node = meta.copy_of(node)
     for type_ in CONDITIONS:
         never = meta.find_condition(node.status.conditions, type_) is None
-        reason = "NodeStatusNeverUpdated" if never else "NodeStatusUnknown"
+        reason = NEVER_UPDATED if never else STATUS_UNKNOWN
         if never or not meta.condition_is(node.status.conditions, type_, "Unknown"):
             message = "Kubelet never posted node status." if never else "Kubelet stopped posting node status."
             meta.set_condition(changed.status.conditions, type_, "Unknown", reason, message)
@@ -135,7 +141,10 @@ def evictions(
     due: list[core.Pod] = []
     waits: list[float] = []
     for pod in pods:
-        if meta.is_deleting(pod) or not active:
+        # A terminating pod still gets the condition, so that its Job does not have to count it as a failure.
+        if not active or (
+            meta.is_deleting(pod) and meta.condition_is(pod.status.conditions, "DisruptionTarget", "True")
+        ):
             continue
         deadlines = [d for taint in active if (d := _deadline(pod, taint, now, timeout_s)) is not None]
         if deadlines and min(deadlines) <= now:
@@ -217,7 +226,8 @@ class NodeController(Controller):
             log.info("tainting node", extra={"node": key, "taints": [key for key, _ in assessment.taints]})
             node = await self.client.update(tainted)
         pods = self.pods.by_index("node", key)
-        if not assessment.is_ready:
+        # A kubelet that still responds reports the readiness of its pods itself, even if its node is not ready.
+        if assessment.silent or _is_marked_silent(node):
             await self._mark_pods(pods)
         due = evictions(node.spec.taints, pods, now, self.eviction_timeout_s)
         for pod in due.now:
@@ -270,6 +280,8 @@ class NodeController(Controller):
         meta.set_pod_condition(marked, "DisruptionTarget", "True", "DeletionByTaintManager", message)
         with suppress(errors.NotFound):
             await self.client.update_status(marked)  # after a conflict, the node is synced again
+        if meta.is_deleting(pod):
+            return
         try:
             await self.client.delete(
                 core.Pod, pod.metadata.name, namespace=pod.metadata.namespace, uid=pod.metadata.uid

@@ -32,6 +32,7 @@ controllers:
 
 # test_controller_histories.py reports "FAMILY: OBJECT FIELD: knarr ..., Kubernetes ... [MESSAGE]", with the messages of
 # the step's NotPortable events. An entry with "diverges" ends the history, because the later steps are not comparable.
+# An entry with "when" applies only while that pattern matches the JSON of knarr's objects.
 histories:
 - match: 'pods/\S+ metadata labels topology.kubernetes.io/zone: .*, Kubernetes null'
   reason: Before 1.35, pods do not get the topology labels of their node.
@@ -46,13 +47,12 @@ histories:
 - match: 'servicecidrs/\S+ (metadata finalizers: knarr null|status conditions Ready (reason|message))'
   reason: A ServiceCIDR gets its finalizer only when it is needed, and its condition is worded differently.
 - match: 'jobs/\S+ status startTime: knarr null'
+  when: '"suspend": true'
   reason: Before 1.36, a suspended Job keeps its start time.
   versions: ['1.34', '1.35']
 - match: 'nodes/\S+ spec taints \d timeAdded: knarr "TIME", Kubernetes null'
   reason: knarr records when a NoExecute taint was added, so that a restart does not extend tolerations.
-- match: '^(taints|lost_nodes): pods/\S+ status conditions Ready (reason|message): .*, Kubernetes null'
-  reason: knarr says why the pods of an unready node are not ready.
-- match: '^(autoscaler: .* ScalingActive|certificates: .* Approved) message:'
+- match: '^(autoscaler: .* ScalingActive|certificates: .* Approved) message: knarr ".*, Kubernetes "'
   reason: Messages about metrics and about automatic approvals are worded differently.
 - match: 'status certificate (KeyUsage: knarr null|AuthorityKeyIdentifier: .*, Kubernetes null)'
   reason: A signed certificate has no key usage extension, and always identifies the key of its CA.
@@ -60,16 +60,15 @@ histories:
   reason: Kubernetes can drop the empty typeChecking of an admission policy when it checks the policy again.
 - match: '^mirroring: endpointslices/\S+ metadata generateName: .*, Kubernetes null'
   reason: Kubernetes drops generateName when it updates a mirrored EndpointSlice.
-- match: '^(taints|lost_nodes): pods/\S+ status conditions Ready status: knarr "False", Kubernetes "True"'
-  reason: If a node itself reports that it is not ready, Kubernetes can leave its pods ready.
-- match: '^taints: pods/\S+ status conditions DisruptionTarget: knarr null'
-  reason: A taint does not evict a pod that is already terminating, so that pod gets no DisruptionTarget condition.
 - match: '^deletion: namespaces/\S+ .* Namespace\w+Remaining .*Kubernetes "(False|All content|Content)'
+  when: 'remaining: pods\. has \d+ resource instances"'
   reason: While pods delay the deletion of a namespace, Kubernetes reports that nothing remains.
 - match: '^mirroring: endpoints/web (subsets|metadata labels \S+): knarr null'
+  when: '"selector": \{"'
   reason: knarr immediately undoes an edit of the Endpoints of a Service that has a selector.
   diverges: true
 - match: '^statefulset: .*(\[.*outdated pod of a StatefulSet|image: knarr "v\d", Kubernetes "broken")'
+  when: '^(?=.*"OrderedReady").*"RollingUpdate"'
   reason: knarr replaces a stuck pod of a StatefulSet, for which Kubernetes waits.
   diverges: true
 

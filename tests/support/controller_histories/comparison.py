@@ -8,6 +8,7 @@ is therefore played again, and it fails only if it differs every time.
 """
 
 import itertools
+import json
 import re
 import time
 from collections import Counter
@@ -67,12 +68,14 @@ class Comparison:
     def run(self, seeds: Iterable[int]) -> list[list[Attempt]]:
         """Return the attempts of each history."""
         with ThreadPoolExecutor(SIDE_BY_SIDE) as pool, self._pulse.beating():
-            return list(pool.map(self._play_until_equal, seeds))
+            first_attempts = list(pool.map(self.play, seeds))
+            # The repetitions start only now, because the load of the other histories makes races more likely.
+            return list(pool.map(self._repeat_until_equal, first_attempts))
 
-    def _play_until_equal(self, seed: int) -> list[Attempt]:
-        attempts = [self.play(seed)]
+    def _repeat_until_equal(self, first: Attempt) -> list[Attempt]:
+        attempts = [first]
         while attempts[-1].unlisted and len(attempts) < ATTEMPTS:
-            attempts.append(self.play(seed))
+            attempts.append(self.play(first.seed))
         return attempts
 
     def play(self, seed: int) -> Attempt:
@@ -109,7 +112,8 @@ class Comparison:
                 return self._pulse.seconds_since(started) > RESTLESS_S
             if compared_at != changed_at:
                 compared_at = changed_at
-                entries = {line: self._entry_for(line) for line in _compare(sides, family)}
+                state = json.dumps(sides[0].snapshot())
+                entries = {line: self._entry_for(line, state) for line in _compare(sides, family)}
                 listed = [entry for entry in entries.values() if entry]
                 attempt.diverged = any(entry.get("diverges") for entry in listed)
                 attempt.unlisted = [line for line, entry in entries.items() if not entry and not attempt.diverged]
@@ -119,8 +123,10 @@ class Comparison:
         attempt.reasons |= {entry["reason"] for entry in listed}
         return attempt.agrees
 
-    def _entry_for(self, line: str) -> dict | None:
-        return next((entry for entry in self._known if re.search(entry["match"], line)), None)
+    def _entry_for(self, line: str, state: str) -> dict | None:
+        """Return the listed difference that covers ``line``. ``state`` is the JSON of knarr's objects."""
+        matching = (entry for entry in self._known if re.search(entry["match"], line))
+        return next((entry for entry in matching if re.search(entry.get("when", ""), state)), None)
 
 
 def _start(history: History, family: Family) -> list[Move]:

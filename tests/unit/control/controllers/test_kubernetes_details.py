@@ -12,7 +12,7 @@ from knarr.control.controllers.auth.service_accounts import AccountController
 from knarr.control.controllers.cleanup.garbage_collector import classify
 from knarr.control.controllers.devices.resource_claims import ResourceClaimController
 from knarr.control.controllers.jobs import job_plan
-from knarr.control.controllers.nodes.lifecycle import assess, evictions
+from knarr.control.controllers.nodes.lifecycle import NodeController, assess, evictions
 from knarr.control.controllers.storage import attachments
 from knarr.control.controllers.storage.claims import ClaimController
 from knarr.control.controllers.workloads import replicaset_plan
@@ -129,3 +129,27 @@ def test_a_replica_set_releases_only_active_pods(rc, pod):
     states = [{}, {"deleting": True}, {"phase": "Failed"}]
     pods = [pod("web", owner=rc, labels={"app": "debug"}, **state) for state in states]
     assert replicaset_plan.reconcile(rc, pods, True, NOW).claim.release == pods[:1]
+
+
+@pytest.mark.parametrize(
+    ("status", "reason", "expected"), [("False", "KubeletNotReady", "True"), ("Unknown", "NodeStatusUnknown", "False")]
+)
+async def test_pods_stay_ready_unless_their_node_is_silent(status, reason, expected):
+    node = core.Node(metadata={"name": "n"})
+    node.status.conditions.add(type="Ready", status=status, reason=reason)
+    pod = make("pods", "a/b")
+    pod.spec.nodeName = "n"
+    pod.spec.tolerations.add(operator="Exists")
+    pod.status.conditions.add(type="Ready", status="True")
+    stored = await after_sync(NodeController, "n", pod, node)
+    assert stored.status.conditions[0].status == expected
+
+
+async def test_a_taint_marks_a_terminating_pod_as_disrupted():
+    taint = core.Taint(key="repair", effect="NoExecute", timeAdded={"seconds": 1})
+    node = core.Node(metadata={"name": "n"}, spec={"taints": [taint]})
+    pod = make("pods", "a/b", **DELETED, finalizers=["a/b"])
+    pod.spec.nodeName = "n"
+    stored = await after_sync(NodeController, "n", pod, node)
+    assert [condition.reason for condition in stored.status.conditions] == ["DeletionByTaintManager"]
+    assert not evictions([taint], [stored], NOW).now

@@ -67,6 +67,7 @@ def test_evictions(pod: Any, now: float) -> None:
         pod("forever", tolerations=[{"operator": "Exists"}]),
         pod("leaving", deleting=True),
     ]
+    pods[-1].status.conditions.add(type="DisruptionTarget", status="True")
     due = evictions([taint], pods, now)
     assert [p.metadata.name for p in due.now] == ["hasty"]
     assert due.requeue_after_s == 50

@@ -25,7 +25,7 @@ def node(**conditions: str) -> core.Node:
 def test_a_condition_has_its_taint_while_it_is_true(condition: str, taint: str) -> None:
     pressured = assess(node(**{condition: "True"}), 0, 0)
     assert pressured.taints == ((taint, "NoSchedule"),)
-    assert pressured.is_ready  # running pods are not evicted
+    assert not pressured.silent  # its pods stay ready
     tainted = with_taints(node(), pressured.taints)
     assert tainted is not None
     cleared = with_taints(tainted, assess(node(**{condition: "False"}), 0, 0).taints)
@@ -47,7 +47,7 @@ def test_a_node_is_tainted_while_it_is_cordoned() -> None:
     cordoned = node()
     cordoned.spec.unschedulable = True
     assessment = assess(cordoned, 0, 0)
-    assert assessment.is_ready
+    assert not assessment.silent
     tainted = with_taints(cordoned, assessment.taints)
     assert [(taint.key, taint.effect) for taint in tainted.spec.taints] == [(UNSCHEDULABLE, "NoSchedule")]
     assert not admin_taints(tainted)  # the node can still leave the cluster
