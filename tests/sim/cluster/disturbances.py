@@ -59,7 +59,7 @@ class Disturbances:
             return
         self._hide(call)
         if call.actor == "user":
-            if (call.method, call.kind) == ("Delete", "Node") and self._world.faults.happens("absent node", 0.3):
+            if (call.method, call.kind) == ("Delete", "Node") and self._world.faults.happens("absent node", 0.6):
                 self._keep_kubelets_away()
             return
         self._interfere(call)

@@ -154,7 +154,7 @@ class StoreClient(Client):
                 events = [event for event in store.events[position:] if key <= event.kv.key < range_end]
                 position = len(store.events)
                 await self._travel("lagging watch cache")
-                if self._world.faults.happens("compaction", 0.0005):
+                if self._world.faults.happens("compaction", 0.002):
                     raise errors.Compacted("simulated compaction")
                 if events:
                     yield pb.WatchResponse(events=events)
