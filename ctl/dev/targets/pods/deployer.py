@@ -6,7 +6,7 @@ A workload whose image is not built yet is left unchanged, so that one failed bu
 from collections.abc import Collection, Sequence
 from copy import deepcopy
 
-from knarr.containers.dev_projects import Record, write_record
+from knarr.containers.dev_projects import Record, read_records, write_record
 from knarr.control.api.serialization.documents import Document
 from knarr.control.insight.progress import WAITING
 from knarr.ctl.client.context import Context
@@ -85,10 +85,6 @@ class Deployer:
             run_blocking(self._applier.recover(application.documents, defined))
         if plan is not self.plan:
             self.releases.reset(plan, self._applier.has_found_charts)
-            if application.is_converted:
-                containers = {plan.project.container_name_of(name): name for name in plan.project.services}
-                record = Record(plan.project.name, str(self._origin.directory), self._origin.namespace, containers)
-                write_record(self._state_dir, self._project, record)
         self.plan = plan
         self.held = held
         self.needs_check |= checks_all
@@ -126,11 +122,19 @@ class Deployer:
             workloads += [workload for workload in self.applied.workloads if workload.key in held_keys - in_charts]
 
         run_blocking(self._applier.apply(documents, application.is_converted, self.needs_check))
+        if application.is_converted:
+            self._record_project(plan)  # not earlier, because the project may be refused
         waiting = self._compose.confirm()
         self.applied = Progress(workloads, documents, waiting)
         self.needs_check = False
         self.releases.request(versions, self.held)
         return True
+
+    def _record_project(self, plan: Plan) -> None:
+        containers = {plan.project.container_name_of(name): name for name in plan.project.services}
+        record = Record(plan.project.name, str(self._origin.directory), self._origin.namespace, containers)
+        if record not in read_records(self._state_dir):
+            write_record(self._state_dir, self._project, record)
 
     def apply_postponed(self) -> None:
         """Retry the objects that were postponed because a webhook did not respond."""
