@@ -98,12 +98,15 @@ def unknown_to_ctl(words: list[str]) -> Iterator[str]:
     """Commands and long flags that ctl does not have. Flags after the first argument may be another program's."""
     command: Command | Group = main.ROOT
     flags = {"--help", "--version", *long_flags(command)}
-    for word in words[1:]:
+    remaining = iter(words[1:])
+    for word in remaining:
         if word == "--":
             return
         if word.startswith("--"):
             if word.partition("=")[0] not in flags:
                 yield word
+            elif isinstance(command, Group) and any(word in p.names and not p.is_flag for p in command.parameters):
+                next(remaining, None)  # the option's value is not a subcommand
         elif isinstance(command, Group) and not word.startswith("-"):
             child = command.find(word)
             if child is None and word.isalpha() and word.islower():
