@@ -60,6 +60,7 @@ from knarr.control.kubelet.probing.hooks import HookFailed
 from knarr.control.kubelet.probing.probes import Prober
 from knarr.control.kubelet.resizing import sync_cpu_weight
 from knarr.control.kubelet.shared_state import PodState, Services
+from knarr.control.kubelet.status_writer import StatusWriter
 from knarr.control.kubelet.storage.csi.mounter import DriverError
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -93,10 +94,9 @@ class PodWorker:
         self._tried: dict[Action, tuple[int, float]] = {}
         self._failures: dict[str, Failure] = {}
         self._delays: dict[str, float] = {}
-        self._reported_backoffs: set[tuple[str, str, int]] = set()
         self._prober = Prober(services.runtime, services.http, self.wake, self._record_probe_event, self._warn_probe)
         self._eviction: Eviction | None = None
-        self._last_report: tuple[str, core.PodStatus] | None = None
+        self._status = StatusWriter(self.subject, self._store_pod, self.wake)
         self._report_deadline: float | None = None
         self.is_refused = False
         self._discard = False
@@ -406,62 +406,19 @@ class PodWorker:
         )
         self._failures[name] = Failure(reason, message, at, retry_at)
 
-    def _wake_after(self, delay_s: float) -> None:
-        asyncio.get_running_loop().call_later(delay_s, self.wake)
-
     # -- reporting -----------------------------------------------------------------------------------------------
 
     async def _report(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float) -> bool:
         """Write the pod's status if it has changed. Return False after a conflict or another temporary failure."""
         services = self.services
         status = pod_status(pod, runtime, view, now, services.node.ip, services.runtime_name)
-        self._record_backoff(pod, status)
         self._record_resize(pod, status)
-        if status == pod.status or self._last_report == (pod.metadata.resourceVersion, status):
-            return True
-        changed: core.Pod = meta.copy_of(pod)
-        changed.status.CopyFrom(status)
-        try:
-            self._store_pod(stored := await services.client.update_status(changed))
-            # Kubernetes drops the fields that its version lacks, so the stored status may never equal the reported one.
-            self._last_report = None if stored.status == status else (stored.metadata.resourceVersion, status)
-        except errors.Conflict:
-            await self._reread(pod)
-            return False
-        except errors.NotFound:
-            log.debug("pod is gone", extra={"pod": self.subject.key})
-        except errors.ApiError as err:
-            log.info("cannot report pod status", extra={"pod": self.subject.key, "cause": err.message})
-            self._wake_after(RETRY_S)
-            return not isinstance(err, errors.Unavailable | errors.Timeout | errors.TooManyRequests)
-        return True
-
-    async def _reread(self, pod: core.Pod) -> None:
-        try:
-            newest = await self.services.client.get(core.Pod, pod.metadata.name, namespace=pod.metadata.namespace)
-        except errors.ApiError as err:
-            log.debug("cannot read pod", extra={"pod": self.subject.key, "cause": err.message})
-            self._wake_after(RETRY_S)
-            return
-        newer = newest.metadata.resourceVersion != pod.metadata.resourceVersion
-        if newest.metadata.uid == self.uid and newer:
-            self._store_pod(newest)
-            self.wake()
-        else:
-            self._wake_after(RETRY_S)
+        return await self._status.write(pod, status)
 
     def _store_pod(self, pod: core.Pod) -> None:
         """Store a new version of the pod, unless the pod has been deleted in the meantime."""
         if self.subject.pod is not None:
             self._accept(pod)
-
-    def _record_backoff(self, pod: core.Pod, status: core.PodStatus) -> None:
-        for container in (*status.initContainerStatuses, *status.containerStatuses):
-            reason = container.state.waiting.reason
-            key = (container.name, reason, container.restartCount)
-            if reason in ("CrashLoopBackOff", "ImagePullBackOff") and key not in self._reported_backoffs:
-                self._reported_backoffs.add(key)
-                self.subject.event("Warning", "BackOff", _backoff_text(pod, container), container.name)
 
     def _record_resize(self, pod: core.Pod, status: core.PodStatus) -> None:
         is_pending = any(condition.type in RESIZE_CONDITIONS for condition in status.conditions)
@@ -515,10 +472,3 @@ class PodWorker:
 
 def _resources_of(pod: core.Pod) -> list[core.ResourceRequirements]:
     return [pod.spec.resources, *(spec.resources for spec in (*pod.spec.initContainers, *pod.spec.containers))]
-
-
-def _backoff_text(pod: core.Pod, container: core.ContainerStatus) -> str:
-    if container.state.waiting.reason == "ImagePullBackOff":
-        return f'Back-off pulling image "{container.image}"'
-    pod_ref = f"{pod.metadata.name}_{pod.metadata.namespace}({pod.metadata.uid})"
-    return f"Back-off restarting failed container {container.name} in pod {pod_ref}"
