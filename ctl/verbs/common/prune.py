@@ -45,18 +45,26 @@ class Deletion:
 
     async def delete(self, client: Client, obj: "ApiObject", waits: bool = False) -> None:
         """Delete the object if it exists. With ``waits`` or ``--wait``, wait until it is gone, or raise CtlError."""
+        deleted = await self.start(client, obj)
+        if deleted is not None and (waits or self.wait):
+            await self.wait_for(client, obj, deleted.metadata.uid)
+
+    async def start(self, client: Client, obj: "ApiObject") -> "ApiObject | None":
+        """Request the deletion of an object. Return its last version, or None if it does not exist."""
         name, namespace = obj.metadata.name, obj.metadata.namespace
         grace_s = None if self.grace_period < 0 else self.grace_period
         try:
-            deleted = await client.delete(type(obj), name, namespace, grace_s, self.cascade.capitalize())
+            return await client.delete(type(obj), name, namespace, grace_s, self.cascade.capitalize())
         except errors.NotFound:
-            return
-        if not (waits or self.wait):
-            return
+            return None
+
+    async def wait_for(self, client: Client, obj: "ApiObject", uid: str) -> None:
+        """Wait until the deleted object with this name and ``uid`` is gone. Raises CtlError after ``--timeout``."""
+        target = Target(by_message(obj), obj.metadata.name, obj.metadata.namespace)
         limit_s = parse_duration(self.timeout)
         deadline = time.monotonic() + limit_s if limit_s else math.inf
         try:
-            await wait_until_gone(client, Target(by_message(obj), name, namespace), deleted.metadata.uid, deadline)
+            await wait_until_gone(client, target, uid, deadline)
         except TimeoutError:
             raise CtlError(f"timed out waiting for the deletion of {full_name(obj)}") from None
 
@@ -77,6 +85,7 @@ async def prune_objects(
     """
     applied_uids = {obj.metadata.uid for obj in applied}
     namespaces = sorted({obj.metadata.namespace for obj in applied} - {""})
+    pruned = []
     for kind in _kinds(allowed):
         if has_namespace and not kind.namespaced:
             continue
@@ -85,9 +94,13 @@ async def prune_objects(
                 if obj.metadata.uid in applied_uids or LAST_APPLIED not in obj.metadata.annotations:
                     continue
                 if dry_run == "none":
-                    await rules.delete(client, obj)
+                    await rules.start(client, obj)
+                    pruned.append(obj)
                 if not output_format:
                     cli.echo(f"{full_name(obj)} pruned{dry_run_note(dry_run)}")
+    if rules.wait:  # only now, because a claim stays until the pods that use it are deleted
+        for obj in pruned:
+            await rules.wait_for(client, obj, obj.metadata.uid)
 
 
 def _kinds(allowed: Sequence[str]) -> Iterator[Kind]:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.serialization.documents import Manifest
-from knarr.control.client import Client
+from knarr.control.client import Client, errors
 from knarr.control.commands.apply import LAST_APPLIED, set_last_applied
 from knarr.ctl.client.command import cluster_command, dry_run, filenames, output, save_config, validation
 from knarr.ctl.client.context import Context
@@ -18,11 +19,11 @@ from knarr.ctl.lib.parsing.flags import deletion, refuse_with, warn_ignored
 from knarr.ctl.verbs.common.bulk_write import write_each
 from knarr.ctl.verbs.common.prune import Deletion
 from knarr.ctl.verbs.common.raw import send_raw
+from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 
 if TYPE_CHECKING:
     from knarr.protos.k8s import apps_v1_pb2 as apps
-    from knarr.protos.k8s import core_v1_pb2 as core
 
 
 @cluster_command()
@@ -85,7 +86,14 @@ async def replace(
             return obj, "replaced"
         return await (client.update_status if subresource else client.update)(obj, is_dry), "replaced"
 
-    await write_each(read_manifests(files, recursive, validate), replace_one, output_format, dry_run)
+    manifests = read_manifests(files, recursive, validate)
+    if force and any(isinstance(manifest.obj, core.PersistentVolumeClaim) for manifest in manifests):
+        # A claim stays until the pods that use it are deleted, so all deletions must start before the first wait.
+        objects = [apply_namespace(manifest.obj, namespace, explicit) for manifest in manifests]
+        for old in objects:
+            with suppress(errors.ApiError):  # replace_one tries again, and reports the error
+                await rules.start(client, old)
+    await write_each(manifests, replace_one, output_format, dry_run)
 
 
 def _scale_of(obj: apps.Deployment | apps.ReplicaSet | apps.StatefulSet | core.ReplicationController) -> Scale:

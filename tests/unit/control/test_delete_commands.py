@@ -6,13 +6,14 @@ import json
 import sys
 
 import pytest
+from support.waiting import until_async
 
 from knarr.control.client import Client, errors
 from knarr.ctl.client.config import render_config
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.main import run
 from knarr.ctl.verbs.fastpath.delete import grace_s
-from knarr.protos.k8s.core_v1_pb2 import Secret
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Pod, Secret
 
 OBJECTS = {"web": ("default", "web"), "db": ("default", "db"), "far": ("kube-public", "web")}
 CLIENT_SIDE = "--request-timeout=60s"
@@ -128,3 +129,26 @@ async def test_a_forced_apply_of_an_invalid_manifest_restores_the_object(cluster
     await cluster.deleted_by("apply", manifest("web", stringData={"password": "sesame"}))
     assert (await cluster.deleted_by("apply --force", manifest("web", "in valid"))).startswith("failed:")
     assert (await cluster.secrets())["web"].data == {"password": b"sesame"}
+
+
+@pytest.mark.parametrize("line", ["replace --force", "apply --prune --wait -l app=batch"])
+async def test_a_claim_is_awaited_only_after_its_pod_was_deleted_too(cluster, line):
+    size = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
+    claim = manifest("data", "batch", kind="PersistentVolumeClaim", spec=size)
+    claim["metadata"]["finalizers"] = ["kubernetes.io/pvc-protection"]
+    pod = manifest("writer", "batch", kind="Pod", spec={"containers": [{"name": "main", "image": "box"}]})
+    assert await cluster.deleted_by("apply", claim, pod) == ""
+
+    async def has_no_pods():
+        return not (await cluster.client.list(Pod)).items
+
+    async def protect_claim():
+        await until_async(has_no_pods)
+        patch = {"metadata": {"finalizers": None}}
+        await cluster.client.patch(PersistentVolumeClaim, "data", patch, "default", patch_type="merge")
+
+    desired = [claim, pod] if line.startswith("replace") else [manifest("new", "batch")]
+    outcome, _ = await asyncio.gather(cluster.deleted_by(f"{line} --timeout=20s", *desired), protect_claim())
+    assert outcome == ""
+    claims = (await cluster.client.list(PersistentVolumeClaim)).items
+    assert [obj.metadata.HasField("deletionTimestamp") for obj in claims] == [False] * desired.count(claim)
