@@ -17,6 +17,7 @@ from knarr.control.client import Client
 from knarr.control.controllers import main as controllers
 from knarr.control.scheduler import main as scheduler
 
+CLUSTER_CIDR = "--cluster-cidr=10.245.0.0/16"
 COMPLETE_SHARE = 0.1
 """The share of runs in which the components also do all their bookkeeping, such as recording events."""
 _initial_events = []
@@ -64,9 +65,9 @@ class ControlPlane:
         if not _initial_events:
             _initial_events.extend(self.store.events)
         self.history.observers.insert(0, self._note)
-        for name, module in (("controllers", controllers), ("scheduler", scheduler)):
+        for name, module, *flags in (("controllers", controllers, CLUSTER_CIDR), ("scheduler", scheduler)):
             for number in range(1, self._replicas() + 1):
-                self.start_component(f"{name}-{number}", module)
+                self.start_component(f"{name}-{number}", module, *flags)
 
     def start_component(self, name, module, *flags):
         """Run the ``serve`` function of a component's main module under supervision."""

@@ -21,11 +21,14 @@ class Invariants:
         self._history = plane.history
         self._bindings = {}
         """The call that bound each pod, by the pod's UID."""
+        self._ranges = {}
+        """The write that last assigned each pod CIDR."""
         self._leaders = {}
         """The process that has last acquired or renewed each Lease, by the name of the Lease."""
         self._checks = {
             "Pod": self._check_pod,
             "Job": self._check_job,
+            "Node": self._check_node,
             "Lease": self._check_lease,
             "PersistentVolume": self._check_volume,
             "PersistentVolumeClaim": self._check_claim,
@@ -96,6 +99,17 @@ class Invariants:
             is_own = renewal.call.peer.name == write.call.peer.name
             self._world.count("release of a lease" if is_own else "takeover of a lease")
             self._require(is_own or write.at - renewal.at >= LEASE_S, write, "a lease is taken before it has expired")
+
+    def _check_node(self, write):
+        """As in Kubernetes, a new leader cannot know of a range that its predecessor was just assigning."""
+        cidr = write.obj.spec.podCIDR
+        if write.old and cidr != write.old.spec.podCIDR:
+            earlier = self._ranges.get(cidr)
+            is_taken = (
+                earlier and earlier.call.peer is write.call.peer and self._history.current(earlier.obj.metadata.uid)
+            )
+            self._require(not is_taken, write, "two nodes have the same pod CIDR")
+            self._ranges[cidr] = write
 
     def _check_pod(self, write):
         old = write.old

@@ -31,6 +31,7 @@ OPERATIONS = {
     "edit": 5,
     "delete": 3,
     "replace": 3,
+    "replace_all": 1.5,
     "evict": 1,
     "change_node": 2,
     "delete_node": 0.3,
@@ -141,6 +142,13 @@ class User:
         if kind_of(obj) in NAMES:
             await self._create(kind_of(obj), obj.metadata.name)
 
+    async def replace_all(self):
+        """Replace the user's objects one after the other, as ``kubectl replace --force`` does."""
+        for kind in self.kinds:
+            for name in NAMES[kind]:
+                obj = self._history.get(kind, name, NAMESPACE)
+                await self.attempt(self.replace(obj) if obj else self._create(kind, name))
+
     async def evict(self):
         """Evict a pod, if its budget allows that."""
         await self._client.evict(NAMESPACE, self._pick(["Pod"]).metadata.name)
@@ -157,13 +165,13 @@ class User:
             await self._patch(node, self._random.choice(patches))
 
     async def delete_node(self):
-        """Delete a Node, which its kubelet then registers again."""
-        for node in self._some_node():
+        """Delete one or two Nodes, which their kubelets then register again."""
+        for node in self._some_node(self._random.choice([1, 2])):
             await self._client.delete(type(node), node.metadata.name)
 
-    def _some_node(self):
+    def _some_node(self, count=1):
         nodes = self._history.all("Node")
-        return self._random.sample(nodes, min(len(nodes), 1))
+        return self._random.sample(nodes, min(len(nodes), count))
 
     async def delete_namespace(self):
         """Delete the namespace with everything in it."""

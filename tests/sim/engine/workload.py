@@ -16,14 +16,24 @@ from sim.world.world import World
 from knarr.concurrency.tasks import TaskSet, gather
 
 LIFECYCLE = ("create", "run", "start", "start", "stop", "restart", "kill", "rm", "rm", "exit", "prune", "inspect")
+ENDINGS = ("stop", "kill", "rm", "update")
+"""The operations that can end a run or a pending restart."""
 TOPICS = {
     "pauses": ("pause", "pause", "unpause", "signal", "kill"),
     "names": ("rename", "rename", "create"),
     "updates": ("update", "update", "exit"),
     "waits": ("wait", "wait", "wait", "events", "stop"),
     "streams": ("logs", "attach", "attach", "exec", "rm"),
-    "volumes": ("volume create", "volume rm", "volume prune", "create", "rm"),
-    "networks": ("network create", "network rm", "network prune", "connect", "connect", "disconnect"),
+    "volumes": ("volume create", "volume rm", "volume replace", "volume prune", "volume prune", "create", "rm"),
+    "networks": (
+        "network create",
+        "network rm",
+        "network replace",
+        "network prune",
+        "connect",
+        "connect",
+        "disconnect",
+    ),
 }
 FEATURES = {"rm": 0.3, "policy": 0.5, "short-lived": 0.4, "port": 0.3, "health": 0.15, "keep": 0.2, "broken": 0.08}
 """The optional features of containers, and the share of the seeds that use each."""
@@ -57,7 +67,9 @@ class Workload:
         choice = self._random.choice
         for name in self._networks:
             await gather([self._act_on_resource("network", "create", name) for _ in range(choice([0, 1, 1, 2]))])
-        count = choice([0, 1, 2, 2] if self._volume else [1, 1, 1, 1, 2])
+        if self._volume and choice([True, False]):
+            await self._act_on_resource("volume", "create", self._volume)
+        count = choice([0, 0, 1, 2, 2] if self._volume else [1, 1, 1, 1, 2])
         await gather([self.act(choice(["create", "run", "run"])) for _ in range(count)])
 
     async def run_round(self) -> None:
@@ -91,7 +103,11 @@ class Workload:
             if container.id and verb != "create":
                 await self._act_on_container("start", container)
         else:
-            await self._act_on_container(verb, self._random.choice(known[-2:]))
+            container = self._random.choice(known[-2:])
+            if verb in ENDINGS and self._random.random() < 0.4:  # an attached ``docker run`` has a wait open
+                await self._act_on_container("wait", container)
+                await asyncio.sleep(2 * self._world.faults.latency())
+            await self._act_on_container(verb, container)
 
     async def _create(self) -> Container:
         choice = self._random.choice
@@ -178,6 +194,10 @@ class Workload:
             body = {"Name": name, "Labels": {"keep": ""} if keep else {}}
             body |= {"DriverOpts": TMPFS} if name == "tmpfs" else {}
             await self._send(Request(verb, name, {"keep": keep}), f"POST /{kind}s/create", body)
+        elif action == "replace":
+            self._world.count(verb)
+            await self._act_on_resource(kind, "rm", name)
+            await self._act_on_resource(kind, "create", name)
         elif action == "rm":
             await self._send(Request(verb, name), f"DELETE /{kind}s/{name}")
         else:
