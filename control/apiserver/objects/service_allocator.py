@@ -113,7 +113,9 @@ class Allocator:
         is_inherited = is_free_form or before.ipFamilyPolicy != "RequireDualStack"
         if not spec.HasField("ipFamilyPolicy"):
             spec.ipFamilyPolicy = (is_inherited and before.ipFamilyPolicy) or default_policy
-        if not is_free_form and any(getattr(spec, name) != getattr(before, name) for name in FAMILY_FIELDS):
+        was_free_form = before.clusterIP == spec.clusterIP == HEADLESS and not before.selector
+        has_new_families = any(getattr(spec, name) != getattr(before, name) for name in FAMILY_FIELDS)
+        if not is_free_form and (was_free_form or has_new_families):
             self._check_families(spec)
         if not spec.ipFamilies:
             spec.ipFamilies.append(f"IPv{_version(spec.clusterIP, self.network.version)}")

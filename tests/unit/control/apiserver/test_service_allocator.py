@@ -141,3 +141,16 @@ def test_an_update_may_keep_families_that_an_earlier_release_accepted_but_not_ad
     allocator.allocate(stored("PreferDualStack", "IPv4", "IPv6"), set(), stored("PreferDualStack", "IPv4", "IPv6"))
     with pytest.raises(NotAvailable, match="not configured for dual-stack"):
         allocator.allocate(stored("RequireDualStack", "IPv4"), set(), stored("SingleStack", "IPv4"))
+
+
+def test_a_headless_service_that_requires_both_families_cannot_get_a_selector() -> None:
+    allocator = Allocator("10.96.0.0/24")
+    old = Service(spec={"clusterIP": "None"})
+    allocator.allocate(old, set())
+    new = Service(spec=old.spec)
+    new.spec.selector["a"] = "b"
+    with pytest.raises(NotAvailable, match="not configured for dual-stack"):
+        allocator.allocate(new, set(), old)
+    new.spec.ipFamilyPolicy = "SingleStack"
+    new.spec.ipFamilies.pop()
+    allocator.allocate(new, set(), old)
