@@ -1,5 +1,6 @@
 """Histories of volumes, and of the claims that are created for pods."""
 
+from support.controller_histories.agents import status_patch
 from support.controller_histories.history import History, Move, NotApplicableError
 from support.controller_scenarios.cluster import Json
 from support.controller_scenarios.manifests import CLAIM, LABELS, SELECTOR
@@ -97,12 +98,19 @@ def pod_claims(history: History) -> list[Move]:
         history.patch(target, metadata=history.some_of(0.8, finalizers=["resource.kubernetes.io/delete-protection"]))
         history.patch(f"{target}/status", status=status)
 
+    def finish_pod() -> None:
+        """Kubernetes can reserve and release a shared claim for a finished pod forever, so its pods keep running."""
+        pod = history.pick("pods")
+        if any("resourceClaimName" in entry for entry in pod["spec"].get("resourceClaims", ())):
+            raise NotApplicableError
+        history.send("PATCH", f"pods/{pod['metadata']['name']}/status", status_patch(pod, history.one_of(0, 1)))
+
     devices = {"devices": {"requests": [{"name": "gpu", "exactly": {"deviceClassName": "gpu"}}]}}
     history.create("resourceclaimtemplates/gpu", {"metadata": {"labels": LABELS}, "spec": devices})
     history.create("resourceclaims/shared", devices)
     return [
         *[add_pod, allocate] * 3,
-        lambda: history.pod_becomes(0, 1),
+        finish_pod,
         lambda: history.delete("pods"),
         lambda: history.delete(history.one_of("persistentvolumeclaims", "resourceclaims")),
         history.linger,
