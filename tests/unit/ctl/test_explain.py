@@ -26,7 +26,7 @@ def test_a_field_is_shown_with_its_description_that_of_its_type_and_its_fields(e
     head, description, fields = explain("deploy.spec.strategy").split("\n\n")[1:]
     assert head == "FIELD: strategy <DeploymentStrategy>"
     assert description.startswith("DESCRIPTION:\n    How new pods replace the old ones.")
-    assert "In knarr, " in explain("node.spec.unschedulable")
+    assert "In knarr, " in explain("pod.spec.securityContext.fsGroup")
     assert description.endswith(".\n    How a deployment replaces its pods.")
     assert "\n  type\t<string>\n  enum: Recreate, RollingUpdate\n    RollingUpdate (the default) replaces" in fields
     assert "\n  selector\t<LabelSelector> -required-\n" in explain("deploy.spec")
