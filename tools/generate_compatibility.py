@@ -177,8 +177,6 @@ def _controllers() -> Iterator[str]:
     yield "\n".join(
         (
             "- knarr [replaces the stuck pod](#where-knarr-is-more-lenient) of a StatefulSet.",
-            "- If a node itself reports that it is not ready, knarr always marks its pods as not ready.",
-            "- A taint does not give the condition `DisruptionTarget` to a pod that is already terminating.",
             "- knarr immediately undoes an edit of the Endpoints of a Service that has a selector.",
             "- The conditions of a terminating namespace report the pods that delay its deletion.",
             "- knarr keeps `generateName` on a mirrored EndpointSlice, and an empty `typeChecking` on a policy.",
