@@ -380,7 +380,9 @@ def _progress(
         return None
     if meta.is_deleting(deployment) or (current is None and reason == "NewReplicaSetAvailable"):
         return None  # a rollout begins with its ReplicaSet, for which Recreate waits until the old pods are gone
-    has_stayed_complete = reason == "NewReplicaSetAvailable" and status.replicas == status.updatedReplicas
+    # If the status update at the start of this rollout has failed, the condition is still that of the previous one.
+    was_complete = before is not None and reason == "NewReplicaSetAvailable" and subject in before.message
+    has_stayed_complete = was_complete and status.replicas == status.updatedReplicas
     if current is not None and is_new:
         message = f'Created new replica set "{current.metadata.name}"'
         _set_condition(status, PROGRESSING, "True", "NewReplicaSetCreated", message, now, touch=True)

@@ -10,6 +10,7 @@ from typing import Any
 
 from knarr.concurrency.tasks import outcomes, run_all
 from knarr.control.api import meta
+from knarr.control.api.errors import NAMESPACE_TERMINATING
 from knarr.control.api.meta import ApiObject
 from knarr.control.client import errors
 from knarr.control.controllers.controller import Controller, Environment
@@ -96,6 +97,8 @@ class PodOwner(Controller):
                     self.recorder.normal(owner, "SuccessfulCreate", f"Created pod: {pod.metadata.name}")
             if failures:
                 self.expectations.created(key, len(failures) + len(pods) - started)
+                if _is_namespace_terminating(failures[0]):
+                    return  # the owner is about to be deleted too
                 self.recorder.warning(owner, "FailedCreate", f"Error creating: {failures[0]}")
                 raise failures[0]
 
@@ -146,3 +149,8 @@ class PodOwner(Controller):
         """Queue every owner whose selector matches an orphaned pod, so that the pod can be adopted."""
         for key in sorted(self._selectors.keys(pod)):
             self.queue.add(key)
+
+
+def _is_namespace_terminating(error: BaseException) -> bool:
+    causes = error.details.causes if isinstance(error, errors.Forbidden) else ()
+    return any(cause.reason == NAMESPACE_TERMINATING for cause in causes)

@@ -18,7 +18,7 @@ from knarr.control.controllers.jobs.tracking import TRACKING
 from knarr.control.controllers.network.endpointslices import EndpointSliceController
 from knarr.control.controllers.storage.claims import ClaimController
 from knarr.control.controllers.workloads.deployment import DeploymentController
-from knarr.control.controllers.workloads.deployment_plan import Actions
+from knarr.control.controllers.workloads.deployment_plan import Actions, _progress
 from knarr.control.controllers.workloads.replicaset import ReplicaSetController
 from knarr.control.scheduler.cache import record_of
 from knarr.control.scheduler.scheduler import Scheduler
@@ -240,3 +240,27 @@ async def test_a_deleted_pod_is_released_when_its_job_no_longer_counts_it(client
     await work(controller)
 
     assert bool(await stored(client, core.Pod)) == (change == "none")
+
+
+async def test_a_terminating_namespace_is_no_failure_of_a_replica_set(client):
+    controller = ReplicaSetController(Environment(client))
+    await client.create(core.Namespace(metadata={"name": "closing"}))
+    metadata = {"name": "web", "namespace": "closing"}
+    owner = from_json({"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": metadata, "spec": WORKLOAD})
+    owner.metadata.finalizers.append("example.com/hold")
+    show(controller, owner := await client.create(owner))
+    await client.delete(core.Namespace, "closing")
+    await controller.change(owner, [core.Pod(metadata=metadata, spec=owner.spec.template.spec)], [])
+    assert not controller.recorder._queue
+    assert not (await client.list(core.Pod, "closing")).items
+
+
+@pytest.mark.parametrize(("completed", "reason"), [("old", "ReplicaSetUpdated"), ("new", "NewReplicaSetAvailable")])
+def test_a_rollout_is_not_complete_because_the_one_before_it_was(completed, reason):
+    """The status update that announces the new ReplicaSet can fail."""
+    message = f'ReplicaSet "{completed}" has successfully progressed.'
+    condition = {"type": "Progressing", "status": "True", "reason": "NewReplicaSetAvailable", "message": message}
+    deployment = apps.Deployment(spec={"replicas": 2}, status={"conditions": [condition]})
+    status = apps.DeploymentStatus(replicas=2, updatedReplicas=2, conditions=[condition])
+    _progress(deployment, status, apps.ReplicaSet(metadata={"name": "new"}), is_new=False, now=1000)
+    assert status.conditions[0].reason == reason
