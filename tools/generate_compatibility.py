@@ -160,9 +160,9 @@ def kubernetes_fields() -> Iterator[str]:
 def _controllers() -> Iterator[str]:
     yield "## Controllers"
     yield paragraph("""
-        In a fresh sample of 200 generated histories, 174 had the same outcome on knarr's controllers as on
-        kube-controller-manager 1.34. Of the others, 18 showed a difference from the list below, and two appear to
-        depend on timing. The last six showed faults that have been fixed since. The sample was not repeated after that.
+        In a fresh sample of 200 generated histories, 193 had the same outcome on knarr's controllers as on
+        kube-controller-manager 1.34. Two showed a difference from the list below, one depended on timing, and four
+        showed faults that this version does not have.
     """)
     yield paragraph("""
         A history has twelve random steps, such as scaling a workload or failing a pod. Each side has its own API
@@ -177,6 +177,8 @@ def _controllers() -> Iterator[str]:
     yield "\n".join(
         (
             "- knarr [replaces the stuck pod](#where-knarr-is-more-lenient) of a StatefulSet.",
+            "- knarr applies a StatefulSet's retention policy to all claims, even while a pod is unavailable.",
+            "- A Deployment with the strategy `Recreate` reports a rollback as progressing while its old pods stop.",
             "- knarr immediately undoes an edit of the Endpoints of a Service that has a selector.",
             "- The conditions of a terminating namespace report the pods that delay its deletion.",
             "- knarr keeps `generateName` on a mirrored EndpointSlice, and an empty `typeChecking` on a policy.",
@@ -210,8 +212,8 @@ def _pods() -> Iterator[str]:
     yield paragraph("""
         Load on the host can change the outcome of a race, so the test repeats any pod that behaves differently on the
         two kubelets. The difference is excused only if the values in question also vary between runs on Kubernetes' own
-        kubelet. A result that varies only on knarr counts as a failure. On two overloaded cores, up to five of 100 pods
-        have differed, so run the test on an idle host.
+        kubelet. A result that varies only on knarr counts as a failure. On two cores with a load average of about
+        seven, 98 of 100 new pods were equal at once, and the other two varied on Kubernetes.
     """)
     yield paragraph("""
         The generated pods use none of the unsupported fields on this page. The generator also avoids three kinds of

@@ -71,6 +71,14 @@ histories:
   when: '^(?=.*"OrderedReady").*"RollingUpdate"'
   reason: knarr replaces a stuck pod of a StatefulSet, for which Kubernetes waits.
   diverges: true
+- match: '^statefulset: persistentvolumeclaims/\S+ metadata ownerReferences: knarr .*"StatefulSet".*, Kubernetes null'
+  when: '^(?=.*"OrderedReady")(?=.*"whenDeleted": "Delete").*("minReadySeconds": [1-9]|"broken")'
+  reason: knarr applies a retention policy to all claims at once. Kubernetes stops at the first unavailable pod.
+  diverges: true
+- match: '^deployment: deployments/web status conditions Progressing reason: knarr "ReplicaSetUpdated", Kubernetes "NewReplicaSetAvailable"'
+  when: '^(?=.*"Recreate").*"deletionTimestamp"'
+  reason: While Recreate waits for old pods before it returns to an earlier ReplicaSet, Kubernetes reports no rollout.
+  diverges: true
 
 # test_scheduler_situations.py reports "situation SEED, ASPECT of POD: knarr ..., Kubernetes ...".
 scheduler:
