@@ -69,6 +69,8 @@ class NodeDisturbances(Disturbances):
         commands += ["postStart"] * run.spec.lifecycle.HasField("postStart")
         kind = self._random.choice(["process", "process", "supervisor", *commands * 2])
         self._world.count(f"failing {kind}")
+        if self._world.faults.happens("unreachable API server", 0.2):  # so the kubelet cannot report the trouble
+            self._plane.network.cut_off(node.kubelet.process.name, self._lasting(10, 28))
         if kind in commands:
             run.failing[kind] = self._world.now + self._lasting(6) if kind == "readinessProbe" else math.inf
         elif kind == "process":
