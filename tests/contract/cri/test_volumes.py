@@ -5,6 +5,7 @@ from typing import Any
 
 import grpc
 import pytest
+from support.waiting import until
 
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2
@@ -67,14 +68,20 @@ def test_every_metric_has_the_labels_of_its_descriptor(runtime: Any, sandbox: An
     container = runtime.run(sandbox, "sh", "-c", "while true; do :; done")
     described = {d.name: d for d in runtime.cri.ListMetricDescriptors(cri.ListMetricDescriptorsRequest()).descriptors}
     assert all(d.help and d.label_keys for d in described.values())
-    (pod,) = runtime.cri.ListPodSandboxMetrics(cri.ListPodSandboxMetricsRequest()).pod_metrics
+
+    def metrics_of_one_process() -> cri.PodSandboxMetrics | None:
+        """The process that has forked the program into the pod's namespace may still be exiting."""
+        (pod,) = runtime.cri.ListPodSandboxMetrics(cri.ListPodSandboxMetricsRequest()).pod_metrics
+        values = {metric.name: metric.value.value for metric in pod.container_metrics[0].metrics}
+        return pod if values["container_processes"] == values["container_threads"] == 1 else None
+
+    pod = until(metrics_of_one_process, "the container to have one process and one thread")
     assert pod.pod_sandbox_id == sandbox[0]
     (own,) = pod.container_metrics
     assert own.container_id == container
     for metric in [*pod.metrics, *own.metrics]:
         assert len(metric.label_values) == len(described[metric.name].label_keys), metric.name
     values = {metric.name: metric.value.value for metric in own.metrics}
-    assert values["container_processes"] == values["container_threads"] == 1
     assert values["container_memory_usage_bytes"] > 0
     assert values["container_file_descriptors"] >= 3
     names = {metric.name for metric in [*pod.metrics, *own.metrics]}
