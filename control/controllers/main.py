@@ -16,6 +16,7 @@ from knarr.control.controllers.auth.service_accounts import AccountController
 from knarr.control.controllers.autoscaling.autoscaler import AutoscalerController
 from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector
 from knarr.control.controllers.cleanup.pod_gc import PodGCController
+from knarr.control.controllers.cleanup.stale_disruptions import StaleDisruptionController
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.controllers.devices.resource_claims import ResourceClaimController
 from knarr.control.controllers.jobs.cronjob import CronJobController
@@ -90,7 +91,7 @@ SELECTABLE: dict[str, tuple[Callable[[Environment], Controller], ...]] = {
     "job": (JobController, OrphanedPodController),
     "token-cleaner": (JoinTokenController,),
     "cronjob": (CronJobController,),
-    "disruption": (DisruptionController,),
+    "disruption": (DisruptionController, StaleDisruptionController),
     "endpoints": (EndpointsController,),
     "endpointslice": (EndpointSliceController,),
     "endpointslice-mirroring": (MirroringController,),

@@ -148,11 +148,14 @@ class History(random.Random):
             self.patch(target, metadata={"annotations": LINGERS})
             self.delete(target)
 
-    def pod_moves(self) -> list[Move]:
+    def relabel_pod(self) -> None:
+        self.patch("pods", metadata={"labels": self.one_of(LABELS, {"tier": "debug"})})
+
+    def pod_moves(self, relabel: Move | None = None) -> list[Move]:
         return [
             lambda: self.pod_becomes("unready", "unready", "ready", 1, 0),
             lambda: self.delete("pods"),
-            lambda: self.patch("pods", metadata={"labels": self.one_of(LABELS, {"tier": "debug"})}),
+            relabel or self.relabel_pod,
             self.linger,
         ]
 

@@ -31,7 +31,7 @@ FAMILIES = (
     Family(jobs.plain_job, "JobController OrphanedPodController", 45),
     Family(jobs.indexed_job, "JobController", 45),
     Family(jobs.cronjob, "CronJobController"),
-    Family(scaling.budget, "DisruptionController"),
+    Family(scaling.budget, "DisruptionController StaleDisruptionController"),
     Family(scaling.autoscaler, "AutoscalerController", period_s=3.5),
     Family(network.endpoints, "EndpointsController EndpointSliceController"),
     Family(network.mirroring, "MirroringController"),

@@ -1,5 +1,6 @@
 """Histories of the controllers that read the scale of a workload: disruption budgets and autoscalers."""
 
+from support.controller_histories.agents import PAST
 from support.controller_histories.api import HERD
 from support.controller_histories.history import NODE, History, Move, reference_to
 from support.controller_scenarios.cluster import Json
@@ -16,9 +17,21 @@ def budget(history: History) -> list[Move]:
         eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
         history.send("POST", f"pods/{name}/eviction", eviction)
 
+    def relabel() -> None:
+        """Kubernetes overlooks a pod that leaves a budget's selector, so wake its controller by editing the budget."""
+        history.relabel_pod()
+        history.patch("poddisruptionbudgets/web", metadata={"annotations": {"touched": str(len(history.requests))}})
+
+    def add_bare_pod() -> None:
+        """The pod gets the condition of a disruption that was abandoned long ago."""
+        name = history.add_pod("bare", metadata={"labels": {"tier": "other"}})["metadata"]["name"]
+        reason = history.one_of("PreemptionByScheduler", "EvictionByEvictionAPI", "TerminationByKubelet")
+        condition = {"type": "DisruptionTarget", "status": "True", "reason": reason, "lastTransitionTime": PAST}
+        history.patch(f"pods/{name}/status", status={"conditions": [condition]})
+
     def add_other_pod() -> None:
         if history.one_of(True, False):
-            history.add_pod("bare", metadata={"labels": {"tier": "other"}})
+            add_bare_pod()
         else:
             history.create("jobs", template("job", nodeName=NODE, restartPolicy="Never") | {"backoffLimit": 0})
 
@@ -34,7 +47,7 @@ def budget(history: History) -> list[Move]:
         lambda: history.patch("poddisruptionbudgets", limit()),
         lambda: history.pod_becomes("unready"),
         add_other_pod,
-        *history.pod_moves(),
+        *history.pod_moves(relabel),
         *history.edits(plural, replicas=range(5)),
     ]
 

@@ -5,6 +5,7 @@ from support.memory_client import environment, fill
 from support.watch_caches import make
 
 from knarr.control.controllers.jobs.cronjob import CronJobController
+from knarr.control.controllers.workloads.disruption import DisruptionController
 
 
 async def queue_after(controller, changed):
@@ -30,4 +31,12 @@ async def test_a_new_schedule_waits_for_its_next_run(spec, is_immediate):
     queue = await queue_after(controller, make("cronjobs", "a/nightly", f"spec: {{{spec}}}"))
     assert len(queue) == is_immediate
     queue.flush_delayed()
+    assert len(queue) == 1
+
+
+@pytest.mark.parametrize(("before", "after"), [("shop", "debug"), ("debug", "shop")])
+async def test_a_relabeled_pod_updates_the_budget_that_it_leaves_or_joins(before, after):
+    budget = make("poddisruptionbudgets", "a/web", "spec: {selector: {matchLabels: {tier: shop}}}")
+    controller = DisruptionController(environment(budget, make("pods", "a/web-1", "", labels={"tier": before})))
+    queue = await queue_after(controller, make("pods", "a/web-1", "", labels={"tier": after}))
     assert len(queue) == 1
