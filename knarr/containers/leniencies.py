@@ -30,6 +30,11 @@ class Leniency(Enum):
         "Kubernetes drops the field by default",
         "enable the feature gate MaxUnavailableStatefulSet there",
     )
+    ADOPTED_DAEMON_POD = (
+        "knarr treats a pod that a DaemonSet has adopted as outdated if its template differs",
+        "Kubernetes does not update the pod while its label pod-template-generation matches the new DaemonSet",
+        "delete the pod, or remove that label",
+    )
     DELETED_JOB_POD = (
         "knarr replaces a deleted pod of a Job immediately",
         "Kubernetes backs off for 10 s or more",

@@ -2,9 +2,17 @@
 
 import logging
 
+from knarr.containers.leniencies import Leniency
 from knarr.control.api import meta
 from knarr.control.controllers.controller import Environment
-from knarr.control.controllers.workloads.daemonset_plan import Actions, ReplacementDelays, node_of, reconcile
+from knarr.control.controllers.workloads.daemonset_plan import (
+    Actions,
+    ReplacementDelays,
+    has_reused_generation,
+    node_of,
+    reconcile,
+)
+from knarr.control.controllers.workloads.ownership import Claim
 from knarr.control.controllers.workloads.pod_owner import followed_by
 from knarr.control.controllers.workloads.revision_owner import RevisionedOwner
 from knarr.control.controllers.workloads.revisions import HASH_LABEL
@@ -50,12 +58,21 @@ class DaemonSetController(RevisionedOwner):
             now,
             lambda node: self.backoff.wait_s(f"{owner.metadata.uid}/{node}", now),
         )
+        self._report_reused_generation(owner, revision_hash, actions.claim)
         async with followed_by(lambda: self.report(owner, actions.status)):
             await self._apply(owner, actions)
         used = {pod.metadata.labels.get(HASH_LABEL) for pod in actions.claim.owned}
         await self.forget(owner, history, {f"{owner.metadata.name}-{mark}" for mark in used})
         if actions.requeue_after_s is not None:
             self.queue.add_after(key, actions.requeue_after_s)
+
+    def _report_reused_generation(self, owner: apps.DaemonSet, revision_hash: str, claim: Claim) -> None:
+        """Warn if Kubernetes would not update a pod. Only an adoption or a new spec can bring that about."""
+        if not claim.adopt and owner.status.observedGeneration == owner.metadata.generation:
+            return
+        names = [pod.metadata.name for pod in claim.owned if has_reused_generation(owner, revision_hash, pod)]
+        if names:
+            self.recorder.not_portable(owner, Leniency.ADOPTED_DAEMON_POD, f"pod {min(names)}")
 
     async def _apply(self, owner: apps.DaemonSet, actions: Actions) -> None:
         await self.claim(owner, actions.claim)

@@ -31,6 +31,11 @@ TOLERATED = (
 NO_NETWORK = ("node.kubernetes.io/network-unavailable", "NoSchedule")
 """A taint that DaemonSet pods tolerate if they use the host network."""
 
+GENERATION_ANNOTATION = "deprecated.daemonset.template.generation"
+"""The annotation in which the API server numbers the templates of a DaemonSet."""
+GENERATION_LABEL = "pod-template-generation"
+"""The label that holds the number of the template from which a pod was created."""
+
 BURST = 250
 """The maximum number of pods created, and of pods deleted, in one sync."""
 
@@ -174,8 +179,8 @@ def pod_for(owner: apps.DaemonSet, mark: str, node: str) -> core.Pod:
     """Build the DaemonSet's pod for a node. Node affinity makes the scheduler place the pod there."""
     pod = pod_from(owner, owner.spec.template)
     pod.metadata.labels[HASH_LABEL] = mark
-    if generation := owner.metadata.annotations.get("deprecated.daemonset.template.generation"):
-        pod.metadata.labels["pod-template-generation"] = generation
+    if generation := owner.metadata.annotations.get(GENERATION_ANNOTATION):
+        pod.metadata.labels[GENERATION_LABEL] = generation
     _add_tolerations(pod.spec)
     required = pod.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution
     del required.nodeSelectorTerms[:]
@@ -193,6 +198,17 @@ def _add_tolerations(spec: core.PodSpec) -> None:
 
 
 # -- pods --------------------------------------------------------------------------------------------------------
+
+
+def has_reused_generation(owner: apps.DaemonSet, mark: str, pod: core.Pod) -> bool:
+    """Whether a pod has the generation of the current template, although it was created from another template.
+
+    This happens to adopted pods, because every new DaemonSet numbers its templates from 1. Kubernetes treats such a pod
+    as up to date, whereas knarr compares only the revision hash, ``mark``.
+    """
+    generation = owner.metadata.annotations.get(GENERATION_ANNOTATION)
+    labels = pod.metadata.labels
+    return generation is not None and labels.get(GENERATION_LABEL) == generation and labels.get(HASH_LABEL) != mark
 
 
 def _sync_nodes(places: Iterable[DaemonNode], checker: PodChecker, surging: bool) -> tuple[list[str], list[core.Pod]]:

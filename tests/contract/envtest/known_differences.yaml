@@ -75,6 +75,9 @@ histories:
   when: '^(?=.*"OrderedReady")(?=.*"whenDeleted": "Delete").*("minReadySeconds": [1-9]|"broken")'
   reason: knarr applies a retention policy to all claims at once. Kubernetes stops at the first unavailable pod.
   diverges: true
+- match: '^daemonset: .*(controller-revision-hash|updatedNumberScheduled): .*\[.*a DaemonSet has adopted as outdated'
+  reason: Kubernetes does not update an adopted pod whose template generation the new DaemonSet has reused.
+  diverges: true
 - match: '^deployment: deployments/web status conditions Progressing reason: knarr "ReplicaSetUpdated", Kubernetes "NewReplicaSetAvailable"'
   when: '^(?=.*"Recreate").*"deletionTimestamp"'
   reason: While Recreate waits for old pods before it returns to an earlier ReplicaSet, Kubernetes reports no rollout.
