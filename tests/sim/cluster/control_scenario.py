@@ -127,7 +127,7 @@ class Scenario:
             problems = ["it keeps writing"] if noisy_s > 0 else self._unmet()
             if not problems:
                 return
-            pending = {each: pending.get(each, world.now) for each in problems if each.endswith(goals.UNSCHEDULED)}
+            pending = {goal: pending.get(goal, world.now) for goal in problems if goal.endswith(goals.UNSCHEDULED)}
             is_slow = world.faults.is_calm and any(world.now - since > SCHEDULING_S for since in pending.values())
             waited_s = world.now - started_at
             if is_slow or waited_s > self._patience_s():

@@ -20,7 +20,7 @@ def is_allowed(history, write):
 def _owners(history, obj):
     """Return all versions of all the controllers that an object has had."""
     references = filter(None, map(meta.controller_of, history.versions(obj.metadata.uid)))
-    return [owner for uid in sorted({each.uid for each in references}) for owner in history.versions(uid)]
+    return [owner for uid in sorted({reference.uid for reference in references}) for owner in history.versions(uid)]
 
 
 def _was_owned_by(kind):
@@ -59,7 +59,7 @@ def _may_count(owner, pod):
     return meta.is_controlled_by(pod, owner) or meta.controller_of(pod) is None
 
 
-def _member_is_unwanted(history, pod):
+def _member_is_obsolete(history, pod):
     """A StatefulSet's pod has finished, is beyond the replicas, or may not be of the current template."""
     owners = _owners(history, pod)
     ordinal = int(pod.metadata.name.rpartition("-")[2])
@@ -123,7 +123,7 @@ RULES = {
     ("garbage", "*"): _owners_are_gone,
     ("replicaset", "Pod"): _was_surplus,
     ("deployment", "ReplicaSet"): _was_scaled_to_zero,
-    ("statefulset", "Pod"): _member_is_unwanted,
+    ("statefulset", "Pod"): _member_is_obsolete,
     ("statefulset", "ControllerRevision"): _was_owned_by("StatefulSet"),
     ("daemonset", "*"): _was_owned_by("DaemonSet"),
     ("job", "Pod"): _was_owned_by("Job"),

@@ -65,7 +65,7 @@ class Disturbances:
         self._interfere(call)
         if call.kind == "Node" and call.peer.role == "controllers" and self._random.random() < 0.3:
             call.delay_s += self._lasting(0.1, 1)  # the user does not interfere with these, but other nodes can
-        supervised = [each.process for each in self._plane.components]
+        supervised = [component.process for component in self._plane.components]
         is_aimed = call.peer.process in supervised and self._random.random() < 0.7
         process = call.peer.process if is_aimed else self._random.choice(supervised)
         chance = 0.003 if call.method == "Update" else 0.015  # most updates are only the last step of some work

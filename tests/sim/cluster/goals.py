@@ -32,7 +32,11 @@ def _is_protected(history, obj):
         pods = history.selected(obj.metadata.namespace, {})
         return any(pod.spec.nodeName and obj.metadata.name in placement.claim_names(pod) for pod in pods)
     waits = "foregroundDeletion" in obj.metadata.finalizers
-    return waits and kind_of(obj) != "Pod" and any(_is_protected(history, each) for each in history.owned(None, obj))
+    return (
+        waits
+        and kind_of(obj) != "Pod"
+        and any(_is_protected(history, dependent) for dependent in history.owned(None, obj))
+    )
 
 
 def _existing(history, obj):
@@ -141,12 +145,12 @@ def _daemon_set(history, owner):
         desired += [name] * is_desired
         if not is_desired <= places.count(name) <= is_selected:  # a pod may stay on a node that was tainted later
             yield f"has {places.count(name)} pods on {name}"
-    wanted = [pod for pod in pods if placement.target_node(pod) in desired]
+    placed = [pod for pod in pods if placement.target_node(pod) in desired]
     yield from _membership(history, owner)
     yield from _status(owner, observedGeneration=owner.metadata.generation, desiredNumberScheduled=len(desired))
-    yield from _status(owner, numberReady=_count_ready(wanted), numberAvailable=_count_ready(wanted))
+    yield from _status(owner, numberReady=_count_ready(placed), numberAvailable=_count_ready(placed))
     if _count_ready(pods) == len(pods):
-        yield from _rollout(owner, wanted)
+        yield from _rollout(owner, placed)
 
 
 def _job(history, job):
@@ -187,7 +191,9 @@ def _service(history, service):
     addresses = [address for subset in endpoints.subsets for address in subset.addresses] if endpoints else []
     if not endpoints or {(address.targetRef.uid, address.ip) for address in addresses} != expected:
         yield "has wrong Endpoints"
-    entries = [entry for each in history.owned("EndpointSlice", service) for entry in each.endpoints]
+    entries = [
+        entry for endpoint_slice in history.owned("EndpointSlice", service) for entry in endpoint_slice.endpoints
+    ]
     if {(entry.targetRef.uid, entry.addresses[0]) for entry in entries if entry.conditions.ready} != expected:
         yield "has wrong EndpointSlices"
 

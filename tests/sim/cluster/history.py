@@ -72,7 +72,9 @@ def _summary(obj):
             facts.append(f"{field}={value}")
     conditions = getattr(status, "conditions", ())
     facts += [
-        each.type for each in conditions if each.type in ("Ready", "Complete", "Failed") and each.status == "True"
+        condition.type
+        for condition in conditions
+        if condition.type in ("Ready", "Complete", "Failed") and condition.status == "True"
     ]
     return ", ".join(facts)
 

@@ -85,7 +85,7 @@ class Invariants:
         for dependent in self._history.owned(None, write.old):
             uid = dependent.metadata.uid
             was_cached = write.call.peer.cached_at.get(uid, deleted_at) < deleted_at
-            was_adopted = not all(meta.is_controlled_by(each, write.old) for each in self._history.versions(uid))
+            was_adopted = not all(meta.is_controlled_by(version, write.old) for version in self._history.versions(uid))
             self._require(was_adopted or not was_cached, write, f"{name_of(dependent)} still depends on its owner")
 
     def _check_lease(self, write):
@@ -142,7 +142,7 @@ class Invariants:
         owners = self._history.versions(reference.uid)
         for uid in self._pods_ever_owned(owners[0]):
             writes = self._history.writes(uid)
-            if writes[0].call.is_unconfirmed or not all(meta.is_controlled_by(each.obj, owners[0]) for each in writes):
+            if writes[0].call.is_unconfirmed or not all(meta.is_controlled_by(past.obj, owners[0]) for past in writes):
                 return
         pods = [pod for pod in self._history.owned("Pod", owners[0]) if is_active(pod)]
         if reference.kind == "DaemonSet":
@@ -195,7 +195,7 @@ class Invariants:
             deleted = self._history.deletion(claim.metadata.uid).revision
             for pod in self._history.selected(claim.metadata.namespace, {}):
                 writes = self._history.writes(pod.metadata.uid)
-                was_bound = any(each.obj.spec.nodeName and each.revision < deleted for each in writes)
+                was_bound = any(past.obj.spec.nodeName and past.revision < deleted for past in writes)
                 is_used = was_bound and is_active(pod) and claim.metadata.name in claim_names(pod, ephemeral=False)
                 self._require(not is_used, write, f"a claim is removed while {name_of(pod)} uses it")
 

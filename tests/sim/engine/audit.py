@@ -113,7 +113,7 @@ class Audit:
         for mount in document["Mounts"]:
             if not Path(mount["Source"], IMAGE_FILE).exists():
                 yield "has lost the files of its volume"
-        if process and not all(each["IPAddress"] for each in document["NetworkSettings"]["Networks"].values()):
+        if process and not all(_addresses(document)):
             yield "lacks an address in one of its networks"
 
     def _check_resources(self) -> Iterator[str]:
@@ -122,29 +122,34 @@ class Audit:
         directory = self._daemon.directory
         sandboxes = [sandbox.record for sandbox in self._runtime.state.sandboxes.values()]
         documents = self.containers.values()
-        running = [each for each in documents if each["State"]["Pid"]]
+        running = [document for document in documents if document["State"]["Pid"]]
         # A new container may already have the sandbox and the address for its first run.
-        prepared = {each["Knarr"]["Sandbox"] for each in documents if each["State"]["Status"] == "created"}
+        prepared = {document["Knarr"]["Sandbox"] for document in documents if document["State"]["Status"] == "created"}
         addresses = [address for owner, address in self._runtime.network.addresses.items() if owner not in prepared]
         addresses += [address for device in host.devices.values() for address in device.addresses.values()]
-        publishers = [each for each in running if each["HostConfig"]["PortBindings"] and _addresses(each)]
+        publishers = [
+            document for document in running if document["HostConfig"]["PortBindings"] and _addresses(document)
+        ]
         namespaces = [Path(address).parent.name for address in host.sockets if address != HOST_PORT]
-        running_sandboxes = [each["Knarr"]["Sandbox"] for each in running]
+        running_sandboxes = [document["Knarr"]["Sandbox"] for document in running]
         comparisons = {
-            "sandboxes": ([each.id for each in sandboxes], [each["Knarr"]["Sandbox"] for each in documents]),
-            "ready sandboxes": ({each.id for each in sandboxes if each.ready} - prepared, running_sandboxes),
-            "addresses": (addresses, [address for each in running for address in _addresses(each)]),
+            "sandboxes": (
+                [sandbox.id for sandbox in sandboxes],
+                [document["Knarr"]["Sandbox"] for document in documents],
+            ),
+            "ready sandboxes": ({sandbox.id for sandbox in sandboxes if sandbox.ready} - prepared, running_sandboxes),
+            "addresses": (addresses, [address for document in running for address in _addresses(document)]),
             "forwarded ports": ([port.host_port for port in host.forwarded_ports()], [HOST_PORT] * len(publishers)),
             "reserved ports": ({HOST_PORT}.intersection(host.sockets), [HOST_PORT] * len(publishers)),
             "DNS servers": (namespaces, set(namespaces).intersection(running_sandboxes)),
             "mounted volumes": (
                 host.mounted,
-                {mount["Name"] for each in running for mount in each["Mounts"]} & {"tmpfs"},
+                {mount["Name"] for document in running for mount in document["Mounts"]} & {"tmpfs"},
             ),
-            "bridges": (host.devices, host.devices.keys() & {f"br-{each['Id'][:12]}" for each in self.networks}),
-            "container directories": (_names(directory / "containers"), [each["Id"] for each in documents]),
-            "volume directories": (_names(directory / "volumes"), [each["Name"] for each in self.volumes]),
-            "network records": (_names(directory / "networks"), [f"{each['Id']}.json" for each in self.networks]),
+            "bridges": (host.devices, host.devices.keys() & {f"br-{network['Id'][:12]}" for network in self.networks}),
+            "container directories": (_names(directory / "containers"), [document["Id"] for document in documents]),
+            "volume directories": (_names(directory / "volumes"), [volume["Name"] for volume in self.volumes]),
+            "network records": (_names(directory / "networks"), [f"{network['Id']}.json" for network in self.networks]),
         }
         for kind, (actual, expected) in comparisons.items():
             if sorted(actual) != sorted(expected):

@@ -88,7 +88,11 @@ class Workload:
         self._daemon.disturb(0.03)
         containers = self._history.containers.values()
         # A container with a unique name can be addressed even while it is being created.
-        known = [each for each in containers if not each.is_gone and (each.id or each.name == each.key)]
+        known = [
+            container
+            for container in containers
+            if not container.is_gone and (container.id or container.name == container.key)
+        ]
         if " " in verb:
             kind, action = verb.split()
             await self._act_on_resource(

@@ -46,13 +46,13 @@ class Network:
     async def publish(self, sandbox_id: str, mappings: Iterable[cri.PortMapping]) -> None:
         await self._kernel.work()
         self.ports.pop(sandbox_id, None)
-        wanted = plan_host_ports(mappings, self.addresses[sandbox_id])
-        for port in wanted:
+        requested = plan_host_ports(mappings, self.addresses[sandbox_id])
+        for port in requested:
             for owner, held in self.ports.items():
                 if any(port.key == other.key for other in held):
                     raise HostPortTaken(f"host port {port} belongs to sandbox {owner[:13]}")
-        if wanted:
-            self.ports[sandbox_id] = wanted
+        if requested:
+            self.ports[sandbox_id] = requested
 
     async def detach(self, sandbox_id: str, netns=None) -> None:
         await self._kernel.work()

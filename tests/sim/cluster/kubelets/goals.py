@@ -35,7 +35,7 @@ def eventual(node):
         config_map = node.history.get("ConfigMap", CONFIG_MAP, run.pod.metadata.namespace)
         if config_map and _is_stale(run, f"/{CONFIG_MAP}", config_map.data["value"]):
             yield f"{run} has an old version of its ConfigMap"
-    volumes = [Path(each.spec.persistentVolumeSource.local.path) for each in node.history.all("PersistentVolume")]
+    volumes = [Path(volume.spec.persistentVolumeSource.local.path) for volume in node.history.all("PersistentVolume")]
     yield from (f"{path} is missing" for path in volumes if path.is_relative_to(node.root) and not path.exists())
 
 
@@ -79,7 +79,7 @@ def _leaks(node):
     """A finished pod keeps its files, its worker and its stopped sandbox. A pod that is gone keeps nothing."""
     existing = {pod.metadata.uid for pod in _pods(node)}
     unfinished = {pod.metadata.uid for pod in _pods(node) if not meta.pod_is_finished(pod)}
-    owners = {key: each.record.message.metadata.uid for key, each in node.runtime.state.sandboxes.items()}
+    owners = {key: sandbox.record.message.metadata.uid for key, sandbox in node.runtime.state.sandboxes.items()}
     tasks = [task.get_name() for task in node.kubelet.process.tasks()]
     network = node.runtime.network
     holdings = {

@@ -44,7 +44,9 @@ class Node(Observer):
         self.runtime = SimulatedRuntime(
             world.directory / self.name, observer=self, delay=world.faults.delay, pod_cidr=f"10.244.{number}.0/24"
         )
-        self.daemon = world.spawn(f"runtime-{number}", lambda: self.runtime.serve(lambda each: _Calls(self, each)))
+        self.daemon = world.spawn(
+            f"runtime-{number}", lambda: self.runtime.serve(lambda servicer: _Calls(self, servicer))
+        )
         plane.start_component(
             self.name,
             kubelet,

@@ -57,7 +57,7 @@ class Run:
 
 def spec_of(pod, name):
     """Return the spec of a regular, init or ephemeral container, or None if this version of the pod lacks it."""
-    ephemeral = (each.ephemeralContainerCommon for each in pod.spec.ephemeralContainers)
+    ephemeral = (container.ephemeralContainerCommon for container in pod.spec.ephemeralContainers)
     specs = (*pod.spec.initContainers, *pod.spec.containers, *ephemeral)
     return next((spec for spec in specs if spec.name == name), None)
 

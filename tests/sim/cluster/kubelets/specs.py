@@ -66,7 +66,7 @@ class Specs:
         return {"name": name, "image": IMAGE, "command": self._command(runs_s)}
 
     def _any_container(self, spec):
-        sidecars = [each for each in spec.get("initContainers", ()) if "restartPolicy" in each]
+        sidecars = [container for container in spec.get("initContainers", ()) if "restartPolicy" in container]
         return self._random.choice([*spec["containers"], *sidecars])
 
     def _probe(self, spec, field):
