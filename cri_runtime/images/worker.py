@@ -5,8 +5,8 @@ memory does not take the daemon with it, and it releases all its memory on exit.
 
 Its standard input is a socket, with one JSON message per line in both directions. It receives a job, and responds with
 the fields of ``unpack.Usage`` and the diff ID, or with an error. During a job it may request the lower layers
-with ``{"need": true}``, and then waits for a line that confirms that they are unpacked. It exits when the socket closes
-or its parent process dies.
+with ``{"need": true}``, and then waits for a line that confirms that they are unpacked. It also reports its position in
+the blob with ``{"read_bytes": N}``, which needs no response. It exits when the socket closes or its parent dies.
 """
 
 import json
@@ -22,6 +22,7 @@ from typing import Any, TextIO
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer import AHEAD, LayerReader
 from knarr.cri_runtime.images.layers.unpack import Limits, unpack
+from knarr.cri_runtime.images.progress import ReportingReader
 from knarr.cri_runtime.linux.process import prctl
 from knarr.linux.constants import PR_SET_PDEATHSIG
 
@@ -52,10 +53,13 @@ def _run_job(job: dict[str, Any], channel: socket.socket, lines: TextIO) -> dict
                 raise UnsafeLayer("the layer is no longer needed")
         return [Path(path) for path in job["lowers"]]
 
+    def on_read(read_bytes: int) -> None:
+        _send(channel, {"read_bytes": read_bytes})
+
     try:
         path = Path(job["blob"])
         ahead = AHEAD if path.stat().st_size >= THREAD_BYTES_MIN else 0
-        with path.open("rb") as blob, LayerReader(blob, ahead) as reader:
+        with ReportingReader(path.open("rb"), on_read) as blob, LayerReader(blob, ahead) as reader:
             usage = unpack(reader, Path(job["target"]), below, Limits(**job["limits"]))
             return {**asdict(usage), "diff_id": reader.diff_id()}
     except UnsafeLayer as err:

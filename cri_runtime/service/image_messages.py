@@ -11,18 +11,19 @@ from knarr.cri_runtime.build.commit import NewImage
 from knarr.cri_runtime.build.execute import BuildRequest
 from knarr.cri_runtime.build.instructions import NETWORKS
 from knarr.cri_runtime.images.client.hosts import Auth
+from knarr.cri_runtime.images.content.graph import content_of
 from knarr.cri_runtime.images.errors import ImageInputError, InvalidReference
 from knarr.cri_runtime.images.oci.manifest import Descriptor
 from knarr.cri_runtime.images.oci.reference import parse
+from knarr.cri_runtime.images.progress import Progress
 from knarr.cri_runtime.images.storage.image import Artifact, Image
 from knarr.cri_runtime.images.storage.store import ImageStore
-from knarr.cri_runtime.images.transfer.progress import Progress
 from knarr.protos.knarr import images_pb2 as pb
 
 _CREATED = "org.opencontainers.image.created"
 
 
-def image_message(store: ImageStore, image: Image) -> pb.Image:
+def image_message(store: ImageStore, image: Image, with_blobs: bool = False) -> pb.Image:
     """Convert an image to its protobuf message."""
     return pb.Image(
         id=image.id,
@@ -32,7 +33,15 @@ def image_message(store: ImageStore, image: Image) -> pb.Image:
         size_bytes=image.size_bytes,
         labels=image.config.labels,
         layers=layer_messages(store, image),
+        blobs=_blob_messages(store, image) if with_blobs else (),
     )
+
+
+def _blob_messages(store: ImageStore, image: Image) -> Iterator[pb.Blob]:
+    """Yield the blobs that are stored for an image, including those of other platforms that were pulled with it."""
+    tops = {image.manifest, *(store.top(name, image.manifest) for name in (*image.repo_tags, *image.repo_digests))}
+    for digest in {digest for top in tops for digest in content_of(store.blobs, top).digests}:
+        yield pb.Blob(digest=digest, size_bytes=store.blobs.size(digest))
 
 
 def to_new_image(new: pb.NewImage) -> NewImage:

@@ -16,6 +16,7 @@ from knarr.cri_runtime.images.errors import ImageInputError
 from knarr.cri_runtime.images.host.pack import from_host
 from knarr.cri_runtime.images.layers.export import export
 from knarr.cri_runtime.images.oci.manifest import Platform
+from knarr.cri_runtime.images.progress import Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.storage.workloads import WorkloadImages
@@ -66,7 +67,7 @@ class Images(images_pb2_grpc.ImagesServicer):
     @translate_image_errors
     async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
         """List images, newest first, optionally filtered by repository, tag or digest."""
-        images = [image_message(self._store, image) for image in self._store.images()]
+        images = [image_message(self._store, image, request.with_blobs) for image in self._store.images()]
         images += [artifact_message(artifact) for artifact in self._store.artifacts()]
         if request.reference:
             images = [narrowed for image in images if (narrowed := narrow_names(image, request.reference))]
@@ -163,7 +164,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         response = pb.ListBuildCacheResponse()
         for key, record, used_s in await asyncio.to_thread(lambda: list(self._builder.cache.records())):
             snapshot = self._store.snapshots.get(record.chain_id) if record.chain_id else None
-            size = snapshot.size_bytes if snapshot else 0
+            size = (snapshot.size_bytes if snapshot else 0) + (record.layer.size if record.layer else 0)
             response.entries.add(id=key, is_shared=record.chain_id in shared, size_bytes=size, used_s=int(used_s))
         for name, size, used_s in await asyncio.to_thread(self._builder.cache_mounts.sizes):
             response.entries.add(id=name, is_mount=True, size_bytes=size, used_s=int(used_s))
@@ -313,10 +314,22 @@ class Images(images_pb2_grpc.ImagesServicer):
     @translate_image_errors
     async def Load(self, requests: AsyncIterator[pb.Chunk], context: grpc.aio.ServicerContext) -> pb.LoadResponse:
         """Load an archive, and return the names of its images."""
+        return pb.LoadResponse(images=await self._load(requests, ignore_progress))
+
+    @translate_image_errors
+    async def LoadWithProgress(self, requests: AsyncIterator[pb.Chunk], context: grpc.aio.ServicerContext) -> None:
+        """Load an archive, streaming the progress of each layer. The last message contains the names of the images."""
+
+        async def operation(offer: Offer) -> str:
+            return " ".join(await self._load(requests, lambda p: offer(progress_message(p))))
+
+        await stream_progress(context, operation)
+
+    async def _load(self, requests: AsyncIterator[pb.Chunk], report: Report) -> list[str]:
         scratch = self._store.blobs.scratch()
         try:
             await _spool(scratch, (message.data async for message in requests))
-            return pb.LoadResponse(images=await archive.load(self._store, scratch))
+            return await archive.load(self._store, scratch, report)
         finally:
             scratch.unlink(missing_ok=True)
 

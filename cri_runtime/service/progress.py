@@ -13,10 +13,10 @@ Offer = Callable[[pb.Progress], None]
 
 
 class _CoalescingQueue:
-    """A queue that keeps only the newest state of each blob, but every line of text."""
+    """A queue that keeps every line of text, but only the newest byte count for each blob and status."""
 
     def __init__(self) -> None:
-        self._waiting: dict[tuple[str, int], pb.Progress] = {}
+        self._waiting: dict[tuple[str, str, int], pb.Progress] = {}
         self._changed = asyncio.Event()
         self._closed = False
         self._lines = 0
@@ -25,7 +25,9 @@ class _CoalescingQueue:
         """Add a message."""
         is_line = bool(progress.text) or progress.status == "output"
         self._lines += is_line
-        self._waiting[progress.id, self._lines if is_line else 0] = progress
+        key = progress.id, progress.status, self._lines if is_line else 0
+        self._waiting.pop(key, None)  # so that the messages stay in the order in which they were offered
+        self._waiting[key] = progress
         self._changed.set()
 
     def close(self) -> None:

@@ -11,7 +11,7 @@ from knarr.ctl.client.images.docker_config import preference
 from knarr.ctl.container.group import engine_command
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.docker_format import format_rows, table
-from knarr.ctl.lib.printing.formatting import human_size
+from knarr.formats.units import human_size
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Stats

@@ -15,8 +15,9 @@ from knarr.ctl.container.group import engine_command
 from knarr.ctl.container.lifecycle import PRUNE_FILTERS
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import docker_format
-from knarr.ctl.lib.printing.formatting import ago, human_size
+from knarr.ctl.lib.printing.formatting import ago
 from knarr.ctl.lib.printing.go_template import render
+from knarr.formats.units import human_size
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -9,7 +9,7 @@ from knarr.ctl.client.images.docker_config import preference, with_prune_filters
 from knarr.ctl.container.group import engine_command, for_each_named, show_documents
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import docker_format
-from knarr.ctl.lib.printing.formatting import human_size
+from knarr.formats.units import human_size
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import Volume

@@ -16,6 +16,7 @@ from knarr.ctl.cri.stats import CLEAR_SCREEN, cpu_percent
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import formatting
+from knarr.formats.units import human_size
 from knarr.linux.procfs import name as process_name
 
 if TYPE_CHECKING:
@@ -99,9 +100,9 @@ def _usage_row(old: "pb.ContainerStats", new: "pb.ContainerStats") -> tuple[floa
     labels = new.attributes.labels
     name = new.attributes.metadata.name
     pid_count = str(len(procfs.processes(cgroup))) if (cgroup := _cgroup_of_id(new.attributes.id)) else "-"
-    cells = (labels.get("io.kubernetes.pod.name", "-"), name, f"{percent:.1f}", formatting.human_size(used))
-    limit = formatting.human_size(used + left) if left else "-"
-    swap = formatting.human_size(new.swap.swap_usage_bytes.value)
+    cells = (labels.get("io.kubernetes.pod.name", "-"), name, f"{percent:.1f}", human_size(used))
+    limit = human_size(used + left) if left else "-"
+    swap = human_size(new.swap.swap_usage_bytes.value)
     return percent, used, (*cells, limit, swap, pid_count, formatting.short_id(new.attributes.id))
 
 

@@ -14,6 +14,7 @@ from knarr.ctl.cri.selection import find_containers
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import formatting
+from knarr.formats.units import human_size
 
 if TYPE_CHECKING:
     from knarr.protos.cri import runtime_pb2 as pb
@@ -73,7 +74,7 @@ def _rows(image: pb.Image, full: bool, digests: bool, pinned: bool) -> list[list
     name, digest = image.repo_digests[0].split("@") if image.repo_digests else ("<none>", "<none>")
     ids = [image.id if full else formatting.short_id(image.id)]
     middle = [digest if full else formatting.short_id(digest)] if digests else []
-    end = [formatting.human_size(image.size, 3), *([str(image.pinned).lower()] if pinned else [])]
+    end = [human_size(image.size, 3), *([str(image.pinned).lower()] if pinned else [])]
     tags = [tag.rpartition(":") for tag in image.repo_tags] or [(name, ":", "<none>")]
     return [[repository, tag, *middle, *ids, *end] for repository, _, tag in tags]
 
@@ -122,7 +123,7 @@ def _print_status(response: pb.ImageStatusResponse) -> None:
     image = response.image
     fields: list[tuple[str, object]] = [("ID", image.id), *(("Tag", tag) for tag in image.repo_tags)]
     fields += [("Digest", digest) for digest in image.repo_digests]
-    fields += [("Size", formatting.human_size(image.size, 3)), ("Info", dict(response.info))]
+    fields += [("Size", human_size(image.size, 3)), ("Info", dict(response.info))]
     formatting.print_fields(fields)
 
 
@@ -250,7 +251,7 @@ async def imagefsinfo(cri: Cri, form: str) -> None:
             formatting.print_fields(
                 [
                     (f"TimeStamp[{number}]", filesystem.timestamp),
-                    (f"Disk[{number}]", formatting.human_size(filesystem.used_bytes.value)),
+                    (f"Disk[{number}]", human_size(filesystem.used_bytes.value)),
                     (f"Inodes[{number}]", filesystem.inodes_used.value),
                     (f"Mountpoint[{number}]", filesystem.fs_id.mountpoint),
                 ]

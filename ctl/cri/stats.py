@@ -13,6 +13,7 @@ from knarr.ctl.cri.group import cri
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing import formatting
+from knarr.formats.units import human_size
 
 if TYPE_CHECKING:
     from knarr.protos.cri import runtime_pb2 as pb
@@ -54,7 +55,7 @@ async def stats(
     def row(item: pb.ContainerStats, percent: float) -> tuple[str, ...]:
         layer = item.writable_layer
         sizes = (item.memory.working_set_bytes.value, layer.used_bytes.value, item.swap.swap_usage_bytes.value)
-        memory, disk, swap = map(formatting.human_size, sizes)
+        memory, disk, swap = map(human_size, sizes)
         name = item.attributes.metadata.name
         inodes = str(layer.inodes_used.value)
         return (formatting.short_id(item.attributes.id), name, f"{percent:.2f}", memory, disk, inodes, swap)
@@ -87,7 +88,7 @@ async def statsp(
         return sorted((await cri.call(rpc, "listing pod sandbox stats")).stats, key=lambda item: item.attributes.id)
 
     def row(item: pb.PodSandboxStats, percent: float) -> tuple[str, ...]:
-        memory = formatting.human_size(item.linux.memory.working_set_bytes.value)
+        memory = human_size(item.linux.memory.working_set_bytes.value)
         return (item.attributes.metadata.name, formatting.short_id(item.attributes.id), f"{percent:.2f}", memory)
 
     await _display(sample, lambda item: item.linux, POD_COLUMNS, row, False, seconds, watch, form)

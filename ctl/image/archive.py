@@ -11,10 +11,12 @@ from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import image_command
+from knarr.ctl.lib.console.progress import Transfer
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.build.output import write_layout, write_stream
+from knarr.rpc.blocking_client import is_implemented
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2_grpc import ImagesStub
@@ -63,9 +65,21 @@ async def load(
         else:
             file = stack.enter_context(Path(source).open("rb")) if source else sys.stdin.buffer  # noqa: ASYNC230
             pieces = iter(lambda: file.read(CHUNK_BYTES), b"")
-        response = await images.Load(pb.Chunk(data=data) for data in coalesce(pieces))
+        names = await _upload(images, (pb.Chunk(data=data) for data in coalesce(pieces)), quiet)
     if not quiet:
-        for name in response.images:
+        for name in names:
             kind = "image ID" if name.startswith("sha256:") else "image"
             cli.echo(f"Loaded {kind}: {familiar(name)}")
-    return [name for name in response.images if not name.startswith("sha256:")]
+    return [name for name in names if not name.startswith("sha256:")]
+
+
+async def _upload(images: "ImagesStub", chunks: "Iterable[pb.Chunk]", quiet: bool) -> list[str]:
+    """Load an archive, and return the names of its images. As in Docker, only a terminal shows the progress."""
+    if quiet or not sys.stdout.isatty() or not await is_implemented(images.LoadWithProgress([pb.Chunk()])):
+        return [*(await images.Load(chunks)).images]
+    display = Transfer()
+    result = ""
+    async for progress in images.LoadWithProgress(chunks):
+        display.show(progress)
+        result = progress.result
+    return result.split()

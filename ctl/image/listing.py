@@ -15,8 +15,7 @@ from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.lib.printing import zero_values
 from knarr.ctl.lib.printing.docker_format import format_rows
 from knarr.ctl.lib.printing.docker_structs import format_documents
-from knarr.ctl.lib.printing.formatting import human_size
-from knarr.formats.units import human_duration
+from knarr.formats.units import human_duration, human_size
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2 import HistoryEntry, Image

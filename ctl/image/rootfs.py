@@ -11,6 +11,7 @@ from knarr.ctl.client.docker.changes import changes_option
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import image_command
 from knarr.ctl.client.images.docker_config import PLATFORM
+from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 
@@ -38,7 +39,7 @@ async def import_(
         ctl container export web | ctl image import -c 'CMD ["sh"]' - web:flat
     """
     start = pb.ImportStart(image=pb.NewImage(tag=tag, comment=message, changes=changes), platform=platform)
-    with ExitStack() as opened:
+    with spinner("Importing the archive"), ExitStack() as opened:
         file = _open(source, opened)
         chunks = (pb.ImportRequest(archive=data) for data in iter(lambda: file.read(CHUNK_BYTES), b""))
         cli.echo((await images.Import(chain([pb.ImportRequest(start=start)], chunks))).id)

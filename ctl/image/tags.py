@@ -9,7 +9,7 @@ from knarr.ctl.client.images.docker_config import with_prune_filters
 from knarr.ctl.image.group import filter_option
 from knarr.ctl.lib.errors import RUNTIME_ERROR_KEY, Failure
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.printing.formatting import human_size
+from knarr.formats.units import human_size
 from knarr.rpc.blocking_client import CallFailed
 
 if TYPE_CHECKING:

@@ -138,8 +138,8 @@ async def referrers(
     """List the referrers of an image or artifact: signatures, SBOMs, attestations."""
     import json
 
-    from knarr.ctl.lib.printing.formatting import human_size
     from knarr.ctl.lib.printing.table import render
+    from knarr.formats.units import human_size
 
     auth = auth_for(name, creds) if remote else None
     request = pb.ReferrersRequest(image=name, artifact_type=artifact_type, remote=remote, auth=auth)

@@ -344,6 +344,7 @@ class JsonMessage(TypedDict, total=False):
     status: str
     stream: str
     id: str
+    progress: str
     progressDetail: ProgressDetail
     aux: object
     errorDetail: ErrorDetail

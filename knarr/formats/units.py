@@ -90,3 +90,15 @@ def human_duration(seconds: float) -> str:
         if hours < 24 * limit:
             return f"{hours // 24 // days} {unit}"
     return f"{int(seconds / 3600) // 24 // 365} years"
+
+
+SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
+
+
+def human_size(size: float, precision: int = 4) -> str:
+    """Bytes in decimal units: ``12.5MB``. Source: docker/go-units HumanSizeWithPrecision."""
+    unit = 0
+    while size >= 1000 and unit < len(SIZE_UNITS) - 1:
+        size = size / 1000
+        unit = unit + 1
+    return f"{size:.{precision}g}{SIZE_UNITS[unit]}"

@@ -125,7 +125,8 @@ async def _push(request: web.Request) -> web.StreamResponse:
 
 @routes.post("/images/load")
 async def _load(request: web.Request) -> web.StreamResponse:
-    return await _stream_progress(request, archives.load(engine_of(request), _body(request)), is_streamed=True)
+    lines = archives.load(engine_of(request), _body(request), bool_param(request, "quiet", True))
+    return await _stream_progress(request, lines, is_streamed=True)
 
 
 @routes.post("/commit")

@@ -37,6 +37,7 @@ SUPPORTED = {
     "POST /images/{name}/tag": "repo tag",
     "POST /images/{name}/push": "tag platform",
     "DELETE /images/{name}": "force platforms",
+    "POST /images/load": "quiet",
     "POST /images/prune": "filters",
     "POST /images/create": "fromImage fromSrc repo tag author message changes platform",
     "POST /commit": "container repo tag author comment changes pause",
@@ -64,7 +65,6 @@ NO_ACTION = {
     "GET /images/json": "all digests manifests",  # no intermediate images; digests are always listed; one platform
     "GET /images/{name}/json": "manifests",
     "DELETE /images/{name}": "noprune",  # parent images are never removed
-    "POST /images/load": "quiet",  # there is no progress output
     "POST /build": "rm forcerm",  # no intermediate containers remain
     "GET /networks/{name}": "verbose",  # it lists the services of a swarm
 }

@@ -18,7 +18,6 @@ from knarr.cri_runtime.engine.build import cache
 from knarr.cri_runtime.engine.containers.limits import available_controllers
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import BadRequest
-from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.images import listing
 from knarr.cri_runtime.engine.model import views
 from knarr.cri_runtime.engine.model.response_types import JsonObject
@@ -154,11 +153,7 @@ async def _disk_usage(request: web.Request) -> web.Response:
         raise BadRequest(f"unknown object type: {unknown}")
     usage: JsonObject = {"LayersSize": 0, **dict.fromkeys(("Images", "Containers", "Volumes", "BuildCache"))}
     if "image" in kinds:
-        layers = {
-            layer.chain_id: layer.size_bytes for image in await listing.all_images(engine) for layer in image.layers
-        }
-        usage["LayersSize"] = sum(layers.values())
-        usage["Images"] = await listing.summaries(engine, Filters({}), version_of(request), True, containers=True)
+        usage["LayersSize"], usage["Images"] = await listing.disk_usage(engine, version_of(request))
     if "container" in kinds:
         usage["Containers"] = [
             {**views.to_list_entry(container, engine.networks.settings(container)), **await sizes(engine, container)}

@@ -9,6 +9,7 @@ from knarr.containers.docker_responses import JsonMessage
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict
 from knarr.cri_runtime.engine.images.names import find, publish, publish_tags, reference_of, replicate
+from knarr.cri_runtime.engine.images.progress import layer_line
 from knarr.cri_runtime.engine.model import settings
 from knarr.cri_runtime.engine.model.docker_types import (
     Config,
@@ -18,6 +19,7 @@ from knarr.cri_runtime.engine.runtime import runtime_paths
 from knarr.cri_runtime.images.docker_format import familiar
 from knarr.formats.redaction import redact
 from knarr.protos.knarr import images_pb2 as pb
+from knarr.rpc.blocking_client import is_implemented
 
 
 async def commit(engine: Engine, container: Container, new: pb.NewImage, config: Config, pause: bool) -> str:
@@ -78,9 +80,17 @@ async def import_archive(engine: Engine, start: pb.ImportStart, archive: AsyncIt
     return image.id
 
 
-async def load(engine: Engine, archive: AsyncIterator[bytes]) -> AsyncIterator[JsonMessage]:
+async def load(engine: Engine, archive: AsyncIterator[bytes], quiet: bool) -> AsyncIterator[JsonMessage]:
     """Load the images in an archive, and yield the messages that ``docker load`` prints."""
-    loaded = (await engine.images.Load(pb.Chunk(data=data) async for data in archive)).images
+    chunks = (pb.Chunk(data=data) async for data in archive)
+    loaded: Sequence[str] = []
+    if quiet or not await is_implemented(engine.images.LoadWithProgress(_empty_archive())):
+        loaded = (await engine.images.Load(chunks)).images
+    else:
+        async for progress in engine.images.LoadWithProgress(chunks):
+            loaded = progress.result.split()
+            if progress.status == "unpacking":
+                yield layer_line(progress.id, "Loading layer", progress)
     names = [name for name in loaded if not name.startswith("sha256:")]
     await replicate(engine, names)
     images = [(await engine.images.Inspect(pb.InspectRequest(image=name))).image for name in loaded]
@@ -88,6 +98,10 @@ async def load(engine: Engine, archive: AsyncIterator[bytes]) -> AsyncIterator[J
         publish(engine, "load", image)
     for name in loaded:
         yield {"stream": f"Loaded image: {familiar(name)}\n" if name in names else f"Loaded image ID: {name}\n"}
+
+
+async def _empty_archive() -> AsyncIterator[pb.Chunk]:
+    yield pb.Chunk()
 
 
 async def save(engine: Engine, names: Sequence[str]) -> AsyncIterator[bytes]:

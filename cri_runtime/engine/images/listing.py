@@ -29,9 +29,10 @@ _CONFIG_BEFORE_1_50: JsonObject = {
 Version = tuple[int, ...]
 
 
-async def all_images(engine: Engine) -> list[pb.Image]:
+async def all_images(engine: Engine, with_blobs: bool = False) -> list[pb.Image]:
     """The images of the store, newest first, without artifacts."""
-    return [image for image in (await engine.images.List(pb.ListRequest())).images if not image.artifact_type]
+    response = await engine.images.List(pb.ListRequest(with_blobs=with_blobs))
+    return [image for image in response.images if not image.artifact_type]
 
 
 async def _filter_images(
@@ -45,18 +46,49 @@ async def _filter_images(
 
 
 async def summaries(
-    engine: Engine, filters: Filters, version: Version, shared_size: bool = False, containers: bool = False
+    engine: Engine, filters: Filters, version: Version, shared_size: bool = False
 ) -> list[ImageSummary]:
-    """The rows of ``docker images``. ``SharedSize`` and ``Containers`` are -1 unless requested."""
+    """The rows of ``docker images``. ``SharedSize`` is -1 unless it is requested."""
     filters.flag("dangling")  # rejects an invalid value with Docker's message
     images = await all_images(engine)
-    sharing = Counter(layer.chain_id for image in images for layer in image.layers)
+    selected = await _filter_images(engine, images, filters, LIST_FILTERS)
+    return _rows(engine, images, selected, version, shared_size, containers=version >= (1, 51))
+
+
+async def disk_usage(engine: Engine, version: Version) -> tuple[int, list[ImageSummary]]:
+    """Return the total size of the images, and their rows for ``docker system df``.
+
+    Unlike the sizes in ``docker images``, these include the blobs that the store keeps beside the unpacked layers.
+    """
+    images = await all_images(engine, with_blobs=True)
+    sizes = {part: size for image in images for part, size in _part_sizes(image).items()}
+    return sum(sizes.values()), _rows(engine, images, images, version, shared_size=True, containers=True)
+
+
+def _part_sizes(image: pb.Image) -> dict[tuple[str, str], int]:
+    """Return the size of each unpacked layer and blob, under a key that is the same in all images that share it."""
+    # The key includes the kind, because the digest of an uncompressed base layer is also its chain ID.
+    layers = {("layer", layer.chain_id): layer.size_bytes for layer in image.layers}
+    return layers | {("blob", blob.digest): blob.size_bytes for blob in image.blobs}
+
+
+def _rows(
+    engine: Engine,
+    images: list[pb.Image],
+    selected: list[pb.Image],
+    version: Version,
+    shared_size: bool,
+    containers: bool,
+) -> list[ImageSummary]:
+    """Return a row for each selected image. Its shared size covers what it shares with any of ``images``."""
+    sharing = Counter(part for image in images for part in _part_sizes(image))
     users = Counter(container.image_id for container in engine.containers.all())
     rows = []
-    for image in await _filter_images(engine, images, filters, LIST_FILTERS):
-        shared = sum(layer.size_bytes for layer in image.layers if sharing[layer.chain_id] > 1)
+    for image in selected:
+        sizes = _part_sizes(image)
+        shared = sum(size for part, size in sizes.items() if sharing[part] > 1)
         row: ImageSummary = {
-            "Containers": users[image.id] if containers or version >= (1, 51) else -1,
+            "Containers": users[image.id] if containers else -1,
             "Created": image.created_s,
             "Id": image.id,
             "Labels": dict(image.labels) or None,
@@ -64,12 +96,12 @@ async def summaries(
             "RepoDigests": [*map(familiar, image.repo_digests)],
             "RepoTags": [*map(familiar, image.repo_tags)],
             "SharedSize": shared if shared_size else -1,
-            "Size": image.size_bytes,
+            "Size": sum(sizes.values()) if image.blobs else image.size_bytes,
         }
         if version < (1, 43) and not image.repo_tags and not image.repo_digests:
             row |= {"RepoDigests": ["<none>@<none>"], "RepoTags": ["<none>:<none>"]}
         if version < (1, 44):
-            row["VirtualSize"] = image.size_bytes
+            row["VirtualSize"] = row["Size"]
         rows.append(row)
     return rows
 

@@ -6,18 +6,25 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
-from knarr.containers.docker_responses import JsonMessage, ProgressDetail
+from knarr.containers.docker_responses import JsonMessage
 from knarr.containers.image_names import DOCKER_HUB, HUB_LOGIN_KEY, HUB_SESSION_KEYS, decode_auth, login_host
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import EngineError, NotFound, Unauthorized
 from knarr.cri_runtime.engine.images.names import find, inspect, reference_of
+from knarr.cri_runtime.engine.images.progress import layer_line
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.images.docker_format import repository
 from knarr.cri_runtime.images.oci.reference import Reference
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
 
-_PULLING = {"downloading": "Downloading", "exists": "Already exists", "done": "Download complete"}
+_PULLING = {
+    "downloading": "Downloading",
+    "exists": "Already exists",
+    "done": "Download complete",
+    "unpacking": "Extracting",
+    "unpacked": "Pull complete",
+}
 _PUSHING = {"pushing": "Pushing", "exists": "Layer already exists", "mounted": "Mounted", "done": "Pushed"}
 
 
@@ -136,7 +143,7 @@ async def _pull_one(
     The first message is delayed until the registry responds, so that an error can still set the HTTP status.
     """
     heading: list[JsonMessage] = [{"status": f"Pulling from {reference.path}", "id": reference.selector}]
-    downloads: list[str] = []
+    statuses: dict[str, str] = {}
     async for progress in engine.images.Pull(pb.PullRequest(image=str(reference), platform=platform, auth=login)):
         if progress.status == "waiting":
             yield {"status": progress.text}
@@ -144,12 +151,14 @@ async def _pull_one(
         if heading:
             yield heading.pop()
         if progress.id and progress.status in _PULLING:
-            if progress.status != "exists" and progress.id not in downloads:
-                downloads.append(progress.id)
-                yield _layer_line(progress.id, "Pulling fs layer")
-            yield _layer_line(progress.id, _PULLING[progress.status], progress)
-    for digest in downloads:
-        yield _layer_line(digest, "Pull complete")
+            if progress.status != "exists":
+                if progress.id not in statuses:
+                    yield layer_line(progress.id, "Pulling fs layer")
+                statuses[progress.id] = progress.status
+            yield layer_line(progress.id, _PULLING[progress.status], progress)
+    for digest, status in statuses.items():
+        if status != "unpacked":  # the store had unpacked this layer already, from a blob with another compression
+            yield layer_line(digest, "Pull complete")
 
 
 async def push(engine: Engine, reference: Reference, login: pb.Auth | None) -> AsyncIterator[JsonMessage]:
@@ -168,7 +177,7 @@ async def push(engine: Engine, reference: Reference, login: pb.Auth | None) -> A
                 if progress.status == "waiting":
                     yield {"status": progress.text}
                 elif progress.id not in ("", image_id) and progress.status in _PUSHING:  # Docker shows only layers
-                    yield _layer_line(progress.id, _PUSHING[progress.status], progress)
+                    yield layer_line(progress.id, _PUSHING[progress.status], progress)
         except CallFailed as err:
             if err.code != "PERMISSION_DENIED":
                 raise
@@ -177,10 +186,3 @@ async def push(engine: Engine, reference: Reference, login: pb.Auth | None) -> A
         yield {"status": f"{target.tag}: digest: {digest} size: {pushed.target_size_bytes}"}
         yield {"progressDetail": {}, "aux": {"Tag": target.tag, "Digest": digest, "Size": pushed.target_size_bytes}}
         engine.events.publish("image", "push", target.familiar, {**pushed.image.labels, "name": repository(name)})
-
-
-def _layer_line(digest: str, status: str, progress: pb.Progress | None = None) -> JsonMessage:
-    detail: ProgressDetail = {}
-    if progress is not None and progress.status in ("downloading", "pushing"):
-        detail = {"current": progress.current_bytes, "total": progress.total_bytes}
-    return {"status": status, "progressDetail": detail, "id": digest.partition(":")[2][:12]}

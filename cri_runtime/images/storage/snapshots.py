@@ -20,6 +20,7 @@ import os
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
@@ -31,6 +32,7 @@ from knarr.cri_runtime.images.layers.repair import file_bytes, repair
 from knarr.cri_runtime.images.layers.unpack import Limits, Usage, unpack
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.progress import Progress, Report, ReportingReader, ignore_progress
 from knarr.cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
 from knarr.linux.bulk_sync import sync_counted_tree, sync_tree
 from knarr.linux.privileges import PRIVILEGES
@@ -155,6 +157,7 @@ class Snapshots:
         below: Below = _already_unpacked,
         on_start: StartCallback = _do_nothing,
         verify: bool = False,
+        report: Report = ignore_progress,
     ) -> Snapshot:
         """Unpack blob ``layer`` as the top of ``chain`` (chain ids, lowest first), unless the snapshot is intact.
 
@@ -162,6 +165,7 @@ class Snapshots:
             below: returns when the layers below are unpacked. Awaited before this layer reads them.
             on_start: called when unpacking has begun, or is done.
             verify: check an existing snapshot as a pull does.
+            report: receives the progress in the event loop, but only if this call unpacks the layer.
 
         To unpack the layers of an image in parallel, call this for a layer only after the layer below has begun. Then
         no layer can occupy a process while it waits for a lower layer that has none.
@@ -173,27 +177,43 @@ class Snapshots:
             snapshot = self.get(chain_id)
             if snapshot is None or not await self._is_intact(snapshot, verify):
                 self.fresh.add(chain_id)
-                if self.workers.open and self._blobs.size(layer) >= _WORKER_BYTES_MIN:
-                    snapshot = await self._unpack_in_process(layer, diff_id, chain, below, on_start)
+                size = self._blobs.size(layer)
+
+                def on_read(read_bytes: int) -> None:
+                    report(Progress(layer, "unpacking", read_bytes, size))
+
+                if self.workers.open and size >= _WORKER_BYTES_MIN:
+                    snapshot = await self._unpack_in_process(layer, diff_id, chain, below, on_start, on_read)
                 else:
                     on_start()  # it occupies no process, so it cannot block the layers above
                     await below()
-                    snapshot = await in_thread(self._unpack, layer, diff_id, chain)
+                    on_read(0)
+                    from_thread = partial(asyncio.get_running_loop().call_soon_threadsafe, on_read)
+                    snapshot = await in_thread(self._unpack, layer, diff_id, chain, from_thread)
                 self._known[chain_id] = snapshot
+                on_read(size)
+                report(Progress(layer, "unpacked", size, size))
             on_start()
             return snapshot
 
     async def _unpack_in_process(
-        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below, on_start: StartCallback
+        self,
+        layer: Digest,
+        diff_id: Digest,
+        chain: Sequence[Digest],
+        below: Below,
+        on_start: StartCallback,
+        on_read: Callable[[int], None],
     ) -> Snapshot:
         """Unpack a layer in a worker process, and install the resulting snapshot."""
         scratch = self._scratch()
-        job = Job(self._blobs.path(layer), scratch, self._lowers(chain), self._limits or Limits())
+        job = Job(self._blobs.path(layer), scratch, self._lowers(chain), self._limits or Limits(), on_read)
         try:
             # The slot stays held during a retry. Otherwise a higher layer could take it and wait forever for this
             # layer.
             async with self.workers.slots:
                 on_start()
+                on_read(0)
                 usage, actual = await self._run_with_retry(job, below)
             # The slot is free, so the next layer is unpacked while this one waits for the disk.
             return await in_thread(self._install, scratch, layer, diff_id, actual, chain[-1], usage)
@@ -223,10 +243,12 @@ class Snapshots:
     def _lowers(self, chain: Sequence[Digest]) -> list[Path]:
         return [self.path(chain_id) for chain_id in reversed(chain[:-1])]
 
-    def _unpack(self, layer: Digest, diff_id: Digest, chain: Sequence[Digest]) -> Snapshot:
+    def _unpack(
+        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], on_read: Callable[[int], object]
+    ) -> Snapshot:
         scratch = self._scratch()
         try:
-            with self._blobs.open(layer) as blob, LayerReader(blob) as reader:
+            with ReportingReader(self._blobs.open(layer), on_read) as blob, LayerReader(blob) as reader:
                 usage = unpack(reader, scratch, self._lowers(chain), self._limits)
                 actual = reader.diff_id()
             return self._install(scratch, layer, diff_id, actual, chain[-1], usage)

@@ -41,6 +41,7 @@ from knarr.cri_runtime.images.oci.manifest import (
     parse_document,
 )
 from knarr.cri_runtime.images.oci.reference import Reference, normalize
+from knarr.cri_runtime.images.progress import Report, ignore_progress
 from knarr.cri_runtime.images.storage import catalog
 from knarr.cri_runtime.images.storage.image import Artifact, DiskUsage, Image, Layer, Removal
 from knarr.cri_runtime.images.storage.lookup import find_artifact, find_image, find_name, find_name_or_pinned
@@ -203,7 +204,9 @@ class ImageStore:
                 self.blobs.fresh.clear()
                 self.snapshots.fresh.clear()
 
-    async def add(self, manifest: Descriptor, names: Mapping[str, Descriptor]) -> Image:
+    async def add(
+        self, manifest: Descriptor, names: Mapping[str, Descriptor], report: Report = ignore_progress
+    ) -> Image:
         """Unpack the image of a stored manifest and add it under full names.
 
         ``names`` maps each name to the manifest or index behind it. The caller protects the blobs with :meth:`holding`.
@@ -218,7 +221,7 @@ class ImageStore:
         image_id = document.config.digest
         layers = self._read_layers(document)
         async with self.holding([manifest.digest, image_id, *_layer_digests(layers)]):
-            await self._unpack(layers)
+            await self._unpack(layers, report)
             referrers = self._with_subject({manifest, *names.values()})
             await self._commit(lambda table: table.with_image(image_id, manifest, names, referrers, _tag_time(names)))
         return self._image(image_id)
@@ -447,12 +450,12 @@ class ImageStore:
                 await in_thread(catalog.save, self._catalog, table)
                 self._table = table
 
-    async def _unpack(self, layers: tuple[Layer, ...]) -> None:
+    async def _unpack(self, layers: tuple[Layer, ...], report: Report = ignore_progress) -> None:
         chain: list[Digest] = []
         for layer in layers:
             chain.append(layer.chain_id)
             if not self.snapshots.is_usable(layer.chain_id):
-                await self.snapshots.ensure(layer.descriptor.digest, layer.diff_id, chain)
+                await self.snapshots.ensure(layer.descriptor.digest, layer.diff_id, chain, report=report)
 
     def _artifact(self, digest: Digest) -> Artifact:
         row = self._table.artifacts[digest]

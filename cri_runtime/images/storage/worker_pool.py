@@ -40,6 +40,8 @@ class Job:
     lowers: Sequence[Path]
     """The layers below, topmost first. They need not exist yet."""
     limits: Limits
+    on_read: Callable[[int], None]
+    """Receives the number of bytes of the blob that the worker has read so far."""
 
 
 class Workers:
@@ -105,10 +107,16 @@ class _Worker:
     async def unpack(self, job: Job, below: Below) -> tuple[Usage, Digest]:
         """Unpack a layer. Return its disk usage and diff ID. Raises WorkerLost, and the errors of :func:`.unpack`."""
         paths = {"blob": str(job.blob), "target": str(job.target), "lowers": [*map(str, job.lowers)]}
-        response = await self._request({**paths, "limits": asdict(job.limits)})
-        if "need" in response:
-            await below()
-            response = await self._request({"there": True})
+        self._send({**paths, "limits": asdict(job.limits)})
+        while True:
+            response = await self._receive()
+            if "read_bytes" in response:
+                job.on_read(response["read_bytes"])
+            elif "need" in response:
+                await below()
+                self._send({"there": True})
+            else:
+                break
         if "unsafe" in response:
             raise UnsafeLayer(response["unsafe"])
         if "errno" in response:
@@ -127,8 +135,10 @@ class _Worker:
             await self.end()
             return await wait_for_exit(self._process)
 
-    async def _request(self, message: dict[str, Any]) -> dict[str, Any]:
+    def _send(self, message: dict[str, Any]) -> None:
         send_nowait(self._writer, json.dumps(message).encode() + b"\n")
+
+    async def _receive(self) -> dict[str, Any]:
         try:
             line = await self._reader.readline()
         except ConnectionError:

@@ -40,6 +40,7 @@ from knarr.cri_runtime.images.oci.manifest import (
     parse_document,
 )
 from knarr.cri_runtime.images.oci.reference import normalize, parse
+from knarr.cri_runtime.images.progress import Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.lookup import find_name_or_pinned
 from knarr.cri_runtime.images.storage.store import ImageStore
@@ -186,7 +187,7 @@ def _padding(size: int) -> bytes:
 # --- loading
 
 
-async def load(store: ImageStore, archive: Path) -> list[str]:
+async def load(store: ImageStore, archive: Path, report: Report = ignore_progress) -> list[str]:
     """Load the images of a file into the store. Return their names, or the ids of images without a name.
 
     Raises InvalidArchive, InvalidManifest, UnsafeLayer, ContentMismatch, OSError.
@@ -206,11 +207,18 @@ async def load(store: ImageStore, archive: Path) -> list[str]:
                     await store.add_artifact(manifest, dict.fromkeys(names, manifest))
                     loaded += names or [manifest.digest]
                     continue
-                image = await store.add(manifest, names)
+                image = await store.add(manifest, names, _by_diff_id(store, document, report))
             except ImageError as err:
                 raise InvalidArchive(f"the archive's image {[*names] or manifest.digest}: {err}") from err
             loaded += names or [image.id]
         return loaded
+
+
+def _by_diff_id(store: ImageStore, image: Manifest, report: Report) -> Report:
+    """Wrap ``report`` so that it identifies the image's layers by their diff IDs, as ``docker load`` does."""
+    config = parse_config(store.blobs.read(image.config.digest))
+    diff_ids = {str(layer.digest): diff_id for layer, diff_id in zip(image.layers, config.diff_ids, strict=False)}
+    return lambda progress: report(replace(progress, id=diff_ids[progress.id]))
 
 
 @dataclass(frozen=True)

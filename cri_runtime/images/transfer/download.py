@@ -17,7 +17,7 @@ from knarr.cri_runtime.images.client.remote import ATTEMPTS, Remote, Retries
 from knarr.cri_runtime.images.content.blobs import BlobStore, BlobWriter
 from knarr.cri_runtime.images.errors import ContentMismatch, RegistryUnavailable
 from knarr.cri_runtime.images.oci.manifest import Descriptor
-from knarr.cri_runtime.images.transfer.progress import Progress, Report
+from knarr.cri_runtime.images.progress import Progress, Report
 
 if TYPE_CHECKING:
     import aiohttp

@@ -40,10 +40,10 @@ from knarr.cri_runtime.images.oci.manifest import (
     parse_document,
 )
 from knarr.cri_runtime.images.oci.reference import Reference, normalize
+from knarr.cri_runtime.images.progress import Progress, Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Artifact, Image
 from knarr.cri_runtime.images.storage.store import Hold, ImageStore
 from knarr.cri_runtime.images.transfer.download import download
-from knarr.cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
 from knarr.cri_runtime.images.transfer.referrers import list_referrers
 
 _Result = TypeVar("_Result")
@@ -368,7 +368,13 @@ class Puller:
             if number:
                 await started[number - 1].wait()
             await self._store.snapshots.ensure(
-                layer.digest, config.diff_ids[number], chain[: number + 1], below, started[number].set, verify=True
+                layer.digest,
+                config.diff_ids[number],
+                chain[: number + 1],
+                below,
+                started[number].set,
+                verify=True,
+                report=report,
             )
             done[number].set()
 

@@ -15,8 +15,8 @@ from knarr.cri_runtime.images.errors import InvalidReference, RegistryError, Reg
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Descriptor, parse_document
 from knarr.cri_runtime.images.oci.reference import Reference, normalize, parse
+from knarr.cri_runtime.images.progress import Progress, Report, ignore_progress
 from knarr.cri_runtime.images.storage.store import ImageStore, artifact_type_of
-from knarr.cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
 from knarr.cri_runtime.images.transfer.referrers import add_to_referrers_tag
 
 if TYPE_CHECKING:

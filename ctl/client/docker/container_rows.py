@@ -7,8 +7,9 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from knarr.ctl.lib.printing.docker_format import LabelText
-from knarr.ctl.lib.printing.formatting import ago, human_size
+from knarr.ctl.lib.printing.formatting import ago
 from knarr.ctl.lib.printing.go_format import quote
+from knarr.formats.units import human_size
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ContainerSummary, Port

@@ -46,7 +46,7 @@ def print_deleted(heading: str, names: Collection[str] | None) -> None:
 
 def print_prune_summary(heading: str, names: Collection[str] | None, size_bytes: int) -> None:
     """Print what was removed, and how much space that freed."""
-    from knarr.ctl.lib.printing.formatting import human_size
+    from knarr.formats.units import human_size
 
     print_deleted(heading, names)
     cli.echo(f"Total reclaimed space: {human_size(size_bytes, 4)}")

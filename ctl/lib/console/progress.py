@@ -24,11 +24,12 @@ _STATUS_LABELS = {
     "done": "Complete",
     "mounted": "Mounted from another repository",
     "unpacking": "Unpacking",
+    "unpacked": "Unpacked",
 }
 
 
 class Transfer:
-    """Displays the progress of a pull or push, with one line for each layer."""
+    """Displays the progress of a pull, push or load, with one line for each layer."""
 
     def __init__(self, out: TextIO | None = None, quiet: bool = False) -> None:
         self._out = out or sys.stdout
@@ -65,9 +66,9 @@ class Transfer:
 
 def _state(progress: Progress | SimpleNamespace) -> str:
     word = _STATUS_LABELS.get(progress.status, progress.status)
-    if progress.status not in ("downloading", "pushing") or not progress.total_bytes:
+    if progress.status not in ("downloading", "unpacking", "pushing") or not progress.total_bytes:
         return word
-    from knarr.ctl.lib.printing.formatting import human_size  # here, because it imports all of ctl cri
+    from knarr.formats.units import human_size
 
     done = min(progress.current_bytes / progress.total_bytes, 1)
     bar = ("=" * int(done * _BAR_CHARACTERS) + ">").ljust(_BAR_CHARACTERS + 1)[: _BAR_CHARACTERS + 1]

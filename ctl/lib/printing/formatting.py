@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 ID_LENGTH = 13
-SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
@@ -34,15 +33,6 @@ def short_id(text: str) -> str:
 def ago(created_ns: int) -> str:
     """Format a time as Docker does, for example ``5 minutes ago``."""
     return human_duration(time.time() - created_ns / 1e9) + " ago"
-
-
-def human_size(size: float, precision: int = 4) -> str:
-    """Bytes in decimal units: ``12.5MB``. Source: docker/go-units HumanSizeWithPrecision."""
-    unit = 0
-    while size >= 1000 and unit < len(SIZE_UNITS) - 1:
-        size = size / 1000
-        unit = unit + 1
-    return f"{size:.{precision}g}{SIZE_UNITS[unit]}"
 
 
 def timestamp(nanoseconds: int) -> str:

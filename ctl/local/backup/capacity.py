@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from knarr.ctl.lib.printing.formatting import human_size
 from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.formats.units import human_size
 
 NAME_LENGTH = 128
 """The length of the longest file name in a backup, which is a SHA-512 digest in hex."""

@@ -5,6 +5,7 @@ import gzip
 import hashlib
 import http.server
 import io
+import os
 import tarfile
 import threading
 import time
@@ -194,6 +195,7 @@ def test_push_and_pull_use_the_credentials_of_the_request(client: DockerClient, 
         api.pull(name, "3", auth_config=LOGIN)
     statuses = [line["status"] for line in api.pull(name, "1", stream=True, decode=True, auth_config=LOGIN)]
     assert statuses[:2] == ["Pulling from team/app", "Pulling fs layer"]
+    assert [*dict.fromkeys(statuses[2:-3])][-2:] == ["Download complete", "Extracting"]
     assert statuses[-3:] == ["Pull complete", f"Digest: {digest}", f"Status: Downloaded newer image for {name}:1"]
     assert "Image is up to date" in api.pull(name, digest, auth_config=LOGIN)
     assert {image.id for image in client.images.pull(name, all_tags=True, auth_config=LOGIN)} == {first, second}
@@ -221,3 +223,39 @@ def test_new_images_reach_the_other_nodes(node: Any, client: DockerClient) -> No
     finally:
         link.unlink()
         other.close()
+
+
+@pytest.mark.parametrize("quiet", [False, True, None])
+def test_load_shows_the_progress_of_new_layers_on_request(client: DockerClient, quiet: bool | None) -> None:
+    api = client.api
+    [diff_id] = api.inspect_image(imported(client, "saved"))["RootFS"]["Layers"]
+    archive = b"".join(api.get_image("saved"))
+    api.remove_image("saved")
+    *lines, last = api.load_image(archive, quiet)
+    assert last == {"stream": "Loaded image: saved:latest\n"}
+    assert bool(lines) == (quiet is False)
+    if lines:
+        size = lines[0]["progressDetail"]["total"]
+        assert lines[-1] == {
+            "status": "Loading layer",
+            "progressDetail": {"current": size, "total": size},
+            "progress": f"[{'=' * 50}>] {size:7}B/{size}B",
+            "id": diff_id[7:19],
+        }
+    assert [*api.load_image(archive, quiet)] == [last]
+    [failure] = api.load_image(b"noise", quiet)
+    assert "not an image archive" in failure["error"]
+
+
+def test_disk_usage_and_prune_agree_with_the_files_of_the_store(client: DockerClient, node: Any) -> None:
+    def stored_bytes() -> int:
+        paths = [path for pattern in ("blobs/*/*", "snapshots/*/noise") for path in node.base.rglob(pattern)]
+        return sum(path.stat().st_size for path in paths)
+
+    client.api.remove_image(imported(client, "gone"))  # this also collects the garbage of earlier tests
+    stored = stored_bytes()
+    reported = client.df()["LayersSize"]
+    client.api.import_image_from_data(build_archive(noise=os.urandom(100_000)))
+    added = stored_bytes() - stored
+    assert client.df()["LayersSize"] - reported == added > 200_000
+    assert client.images.prune()["SpaceReclaimed"] == added

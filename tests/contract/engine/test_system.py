@@ -33,7 +33,8 @@ def test_disk_usage_counts_a_shared_layer_once(client: DockerClient) -> None:
     base = rows[container.attrs["Image"]]
     own = rows[image.id]
     assert usage["LayersSize"] - before == own["Size"] - own["SharedSize"] >= 65536
-    assert (base["Containers"], own["Containers"], own["SharedSize"]) == (1, 0, base["Size"])
+    assert (base["Containers"], own["Containers"], own["SharedSize"]) == (1, 0, base["SharedSize"])
+    assert 0 < base["Size"] - base["SharedSize"] < 4096  # only its manifest and config are not shared
     assert [volume["UsageData"] for volume in usage["Volumes"]] == [{"RefCount": 1, "Size": 65536}]
     until(lambda: client.df()["Containers"][0]["SizeRw"] >= 65536)
 

@@ -93,10 +93,11 @@ class Step:
         self._feed.next().transfers.append(transfer)
 
     def blob(self, progress: pb.Progress) -> None:
-        """Report the progress of pulling or pushing a blob."""
+        """Report the progress of pulling, unpacking or pushing a blob."""
         if progress.id:
-            is_done = progress.status in ("done", "exists", "mounted")
-            self.transfer(progress.id, progress.current_bytes, progress.total_bytes, is_done)
+            name = f"extracting {progress.id}" if progress.status in ("unpacking", "unpacked") else progress.id
+            is_done = progress.status in ("done", "exists", "mounted", "unpacked")
+            self.transfer(name, progress.current_bytes, progress.total_bytes, is_done)
 
     def log(self, line: str, is_stderr: bool) -> None:
         """Show a line of output."""

@@ -19,8 +19,8 @@ from knarr.cri_runtime.images.client.remote import Session
 from knarr.cri_runtime.images.errors import ContentMismatch, InvalidManifest, RegistryDenied, RegistryUnavailable
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, OCI_MANIFEST, Platform, dump
+from knarr.cri_runtime.images.progress import Progress
 from knarr.cri_runtime.images.storage.store import ImageStore
-from knarr.cri_runtime.images.transfer.progress import Progress
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
 

@@ -25,8 +25,8 @@ from knarr.cri_runtime.images.errors import (
 )
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, Platform, dump
+from knarr.cri_runtime.images.progress import Progress
 from knarr.cri_runtime.images.storage.store import ImageStore
-from knarr.cri_runtime.images.transfer.progress import Progress
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
 

@@ -15,6 +15,7 @@ import pytest
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import chain_ids
+from knarr.cri_runtime.images.progress import REPORT_INTERVAL_S, Progress
 from knarr.cri_runtime.images.storage.snapshots import Snapshots
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.worker import THREAD_BYTES_MIN
@@ -190,3 +191,19 @@ async def test_a_worker_reports_an_unsafe_layer(store: ImageStore, tar: Make, e:
     with pytest.raises(UnsafeLayer, match=r'"../evil": escapes the root'):
         await held.run()
     assert children() == [] and [*held.scratch.iterdir()] == []
+
+
+async def test_a_worker_reports_its_position_in_the_layer(store: ImageStore, tar: Make, e: Make) -> None:
+    layer = tar(e("implied/parent", LARGE), e("more", LARGE))
+    paused = PausedUnpack(store, layer)
+    paused.go.set()
+    seen: list[Progress] = []
+
+    async def below() -> None:
+        await asyncio.sleep(2 * REPORT_INTERVAL_S)  # so that a report is due when the worker continues
+        await paused.below()
+
+    async with store.snapshots.workers.working():
+        await store.snapshots.ensure(paused.blob, paused.diff_id, paused.chain, below, report=seen.append)
+    assert any(0 < progress.current_bytes < len(layer) for progress in seen)
+    assert seen[-1] == Progress(paused.blob, "unpacked", len(layer), len(layer))

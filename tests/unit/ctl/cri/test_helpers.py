@@ -22,6 +22,7 @@ from knarr.ctl.lib.console.stream_client import StreamTLS, forward_connection
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing.durations import parse_since
 from knarr.ctl.lib.printing import formatting
+from knarr.formats.units import human_size
 from knarr.streams import status
 
 
@@ -50,7 +51,7 @@ def test_ages_are_formatted_as_in_docker(seconds: float, words: str) -> None:
     [(0, 4, "0B"), (999, 4, "999B"), (1651697, 3, "1.65MB"), (733184, 4, "733.2kB"), (2.5e9, 4, "2.5GB")],
 )
 def test_sizes_are_formatted_as_in_docker(size: float, precision: int, words: str) -> None:
-    assert formatting.human_size(size, precision) == words
+    assert human_size(size, precision) == words
 
 
 def test_columns_are_at_least_twenty_wide_and_the_last_is_not_padded() -> None:

@@ -1,0 +1,45 @@
+"""The progress of pulls, pushes and loads, as values for display."""
+
+import io
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import BinaryIO, cast
+
+REPORT_INTERVAL_S = 0.1
+
+
+@dataclass(frozen=True)
+class Progress:
+    """A progress update for one blob, or for the whole transfer if ``id`` is empty."""
+
+    id: str
+    status: str
+    """``downloading``, ``exists``, ``done``, ``unpacking``, ``unpacked``, ``pushing``, ``mounted``, ``waiting``."""
+    current_bytes: int = 0
+    total_bytes: int = 0
+    text: str = ""
+    """A message for users."""
+
+
+Report = Callable[[Progress], None]
+
+
+def ignore_progress(progress: Progress) -> None:
+    """Ignore the progress."""
+
+
+class ReportingReader(io.BufferedReader):
+    """Wraps a file, and passes the position to ``on_read`` at intervals while the file is being read."""
+
+    def __init__(self, file: BinaryIO, on_read: Callable[[int], object]) -> None:
+        super().__init__(cast("io.RawIOBase", file))
+        self._on_read = on_read
+        self._reported_s = time.monotonic()
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        """Read up to ``size`` bytes. The callback runs in the calling thread."""
+        if time.monotonic() - self._reported_s >= REPORT_INTERVAL_S:
+            self._reported_s = time.monotonic()
+            self._on_read(self.tell())
+        return super().read(size)
