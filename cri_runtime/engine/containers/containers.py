@@ -13,14 +13,15 @@ from functools import cached_property
 from pathlib import Path
 from typing import cast
 
-from knarr.concurrency.tasks import in_thread, run_all, shielded
+from knarr.concurrency.tasks import run_all, shielded
 from knarr.containers import interception
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.engine import own_socket, stored
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
-from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, log_errors, remove_directory
+from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle, log_errors
 from knarr.cri_runtime.engine.containers.limits import NodeLimits
+from knarr.cri_runtime.engine.containers.removals import anonymous_volumes
 from knarr.cri_runtime.engine.containers.tmpfs import unmount_tmpfs
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict, NotFound
 from knarr.cri_runtime.engine.events import Events
@@ -161,7 +162,7 @@ class Containers(Lifecycle):
             await container.on_disk(self._pending.commit, container.id)
         except BaseException:
             with suppress(CallFailed):  # a retry or the next engine completes the removal
-                await self.discard(container, with_volumes=True)
+                await self._removals.remove(container, with_volumes=True)
             raise
         self.announce(container, "create")
 
@@ -282,8 +283,7 @@ class Containers(Lifecycle):
         await run_all(*(log_errors(container, self._converge(container)) for container in self._table.values()))
         self._has_converged.set()
         for id, entry in self._interrupted.items():  # those without a sandbox
-            await in_thread(remove_directory, self._directory / id)
-            await self._finish_removal(id, entry)
+            await self._removals.remove_remains(self._directory / id, entry)
 
     async def _converge(self, container: Container) -> None:
         with self._retries.after_failure(container):
@@ -293,7 +293,7 @@ class Containers(Lifecycle):
         async with container.lock:
             if entry := self._interrupted.pop(container.id, None):
                 if container.state.started_at <= entry.started_at:
-                    await self._erase(container, entry)
+                    await self._removals.complete(container, entry)
                     return
                 await container.on_disk(self._pending.commit, container.id)
             await self._attempts.hand_over(container)

@@ -41,19 +41,18 @@ import logging
 import os
 import signal
 import time
-from collections.abc import AsyncIterator, Coroutine, Iterable
+from collections.abc import AsyncIterator, Coroutine
 from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
-from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 from knarr.concurrency.tasks import TaskSet, run_all
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.engine.containers.attempts import Attempts
-from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
+from knarr.cri_runtime.engine.containers.journal import Journal
+from knarr.cri_runtime.engine.containers.removals import Removals
 from knarr.cri_runtime.engine.containers.retries import Retries
-from knarr.cri_runtime.engine.containers.tmpfs import unmount_tmpfs
-from knarr.cri_runtime.engine.containers.transitions import Transitions
+from knarr.cri_runtime.engine.containers.transitions import Observer, Transitions
 from knarr.cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
     BadRequest,
@@ -66,34 +65,17 @@ from knarr.cri_runtime.engine.errors import (
 )
 from knarr.cri_runtime.engine.events import Events
 from knarr.cri_runtime.engine.model import restarts
-from knarr.cri_runtime.engine.model.record import Container, Mount
+from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.settings import parse_signal
 from knarr.cri_runtime.engine.model.start_errors import CANNOT_START, container_error
 from knarr.cri_runtime.engine.model.translate import stop_timeout_s
 from knarr.cri_runtime.engine.runtime import Process, Runtime
 from knarr.cri_runtime.pod.lifecycle import LOST_CODE
 from knarr.linux import compat
-from knarr.linux.trees import remove_tree
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.rpc.blocking_client import CallFailed
 
 log = logging.getLogger(__name__)
-
-
-class Observer(Protocol):
-    """An engine component that is notified of container transitions. The container's lock is held during each call."""
-
-    async def before_start(self, container: Container) -> None:
-        """Called just before the container starts."""
-
-    def started(self, container: Container) -> None:
-        """Called when the container has started, or a new engine has found it running."""
-
-    async def ended(self, container: Container) -> None:
-        """Called when the container has exited or failed to start, before its sandbox is stopped."""
-
-    def removed(self, container: Container) -> None:
-        """Called when the container has been removed."""
 
 
 class Lifecycle:
@@ -119,8 +101,7 @@ class Lifecycle:
         self._is_closing = False
         self._tasks = TaskSet(_log_abandoned)
         self._retries = Retries(self._catch_up, self._tasks)
-        self._removals: dict[Container, JournalEntry] = {}
-        """The removals that are in progress, or that have failed halfway."""
+        self._removals = Removals(pending, attempts, self._transitions, self._retries, self.observers)
 
     async def aclose(self) -> None:
         """Cancel the operations in progress. Containers keep running, and the next engine catches up."""
@@ -161,7 +142,7 @@ class Lifecycle:
             raise Conflict("cannot start a paused container, try unpause instead")
         if container.is_running:
             raise NotModified
-        if container in self._removals or container.id in self._pending:  # a removal has failed halfway
+        if self._removals.has_begun(container):  # a removal has failed halfway
             raise Conflict("container is marked for removal and cannot be started")
         state = container.state
         state.stopped_at = 0
@@ -296,8 +277,8 @@ class Lifecycle:
 
     async def _catch_up(self, container: Container) -> None:
         """Complete a removal or a cleanup that has failed. The caller holds the container's lock."""
-        if entry := self._removals.get(container):
-            await self._erase(container, entry)
+        if entry := self._removals.unfinished.get(container):
+            await self._removals.complete(container, entry)
             self.announce(container, "destroy")
         elif container.id in self._table:
             await self._attempts.hand_over(container)
@@ -485,32 +466,8 @@ class Lifecycle:
 
     async def _remove(self, container: Container, with_volumes: bool) -> None:
         self._forget_restart(container)
-        await self.discard(container, with_volumes)
+        await self._removals.remove(container, with_volumes)
         self.announce(container, "destroy")
-
-    async def discard(self, container: Container, with_volumes: bool) -> None:
-        """Delete a container's sandboxes, files and record. The caller must hold the container's lock."""
-        entry = JournalEntry(anonymous_volumes(container.mounts) if with_volumes else [], container.state.started_at)
-        with suppress(OSError):  # a full disk must not prevent the removal that frees it
-            await container.on_disk(self._pending.add, container.id, entry)
-        await self._erase(container, entry)
-
-    async def _erase(self, container: Container, entry: JournalEntry) -> None:
-        self._removals[container] = entry
-        with self._retries.after_failure(container):
-            await self._attempts.remove_all(container)
-        del self._removals[container]
-        with self._transitions.removal(container):
-            for observer in self.observers:
-                observer.removed(container)
-            await container.on_disk(remove_directory, container.directory)
-            await self._finish_removal(container.id, entry)
-
-    async def _finish_removal(self, id: str, entry: JournalEntry) -> None:
-        for name in entry.volumes:
-            with suppress(Conflict, NotFound):  # another container uses the volume, or it is already gone
-                await self._attempts.volumes.remove(name)
-        self._pending.clear(id)
 
 
 async def log_errors(container: Container, work: Coroutine[Any, Any, None]) -> None:
@@ -526,17 +483,6 @@ def _log_abandoned(error: BaseException) -> None:
         log.info("an operation failed after its client had left", extra={"cause": repr(error)})
     else:
         log.error("an operation failed", exc_info=error)
-
-
-def anonymous_volumes(mounts: Iterable[Mount]) -> list[str]:
-    """The names of the volumes that ``docker rm -v`` removes."""
-    return [mount.name for mount in mounts if mount.kind == "volume" and not mount.is_kept]
-
-
-def remove_directory(directory: Path) -> None:
-    """Remove a container's directory, including any mounts that a killed engine left in it. Blocks."""
-    unmount_tmpfs(directory)
-    remove_tree(directory)
 
 
 def _stop_signal(container: Container) -> int:

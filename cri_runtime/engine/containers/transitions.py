@@ -3,8 +3,25 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Protocol
 
 from knarr.cri_runtime.engine.model.record import Container
+
+
+class Observer(Protocol):
+    """An engine component that is notified of container transitions. The container's lock is held during each call."""
+
+    async def before_start(self, container: Container) -> None:
+        """Called just before the container starts."""
+
+    def started(self, container: Container) -> None:
+        """Called when the container has started, or a new engine has found it running."""
+
+    async def ended(self, container: Container) -> None:
+        """Called when the container has exited or failed to start, before its sandbox is stopped."""
+
+    def removed(self, container: Container) -> None:
+        """Called when the container has been removed."""
 
 
 class Transitions:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from knarr.concurrency.tasks import TaskSet, in_thread
 from knarr.cri_runtime.engine.errors import (
@@ -20,7 +20,7 @@ from knarr.cri_runtime.engine.errors import (
     Unsupported,
 )
 from knarr.cri_runtime.engine.events import Events
-from knarr.cri_runtime.engine.go_json import decode, zero_value
+from knarr.cri_runtime.engine.go_json import decode
 from knarr.cri_runtime.engine.model.docker_types import Endpoint
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import NetworkSettings
@@ -29,7 +29,6 @@ from knarr.cri_runtime.engine.networks import endpoints, files, ports
 from knarr.cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
 from knarr.cri_runtime.engine.networks.definition import (
     BRIDGE,
-    CLUSTER,
     HOST,
     HOST_BINDING,
     NONE,
@@ -37,17 +36,13 @@ from knarr.cri_runtime.engine.networks.definition import (
     Network,
 )
 from knarr.cri_runtime.engine.networks.member import Member
+from knarr.cri_runtime.engine.networks.names import Names
 from knarr.cri_runtime.engine.programs import find_program
 from knarr.cri_runtime.engine.runtime import Runtime
-from knarr.cri_runtime.pod.files import LOCALHOST
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access, resolver
-from knarr.linux.addresses import source_address
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import overwrite_file
-
-if TYPE_CHECKING:
-    from knarr.cri_runtime.engine.networks.dns import View
 
 log = logging.getLogger(__name__)
 
@@ -65,6 +60,9 @@ class Networks:
         self._table = table
         self.catalog = Catalog(runtime, state_dir / "networks", events, tasks)
         self._members: dict[str, Member] = {}  # by the id of the container
+        self._names = Names(runtime, self.catalog, table, self._members)
+        self.members = self._names.members
+        self.host_gateway = self._names.host_gateway
         self._reserved = ports.Reservations(self._published_address)
         # CNI plugins cannot change a sandbox's network, so its ports are set when it is created.
         self._uses_cni = bool(runtime.config["cni_conf_dir"])
@@ -76,7 +74,7 @@ class Networks:
         host = container.host
         endpoints.check_settings(container)
         if container.joined:
-            host["NetworkMode"] = f"container:{getattr(self._find(container.joined), 'id', container.joined)}"
+            host["NetworkMode"] = f"container:{getattr(self._names.find(container.joined), 'id', container.joined)}"
         container.endpoints = self._by_name(endpoints.normalize(container))
         endpoints.check_combination([*container.endpoints])
         for name, endpoint in container.endpoints.items():
@@ -84,8 +82,8 @@ class Networks:
                 self._check(endpoint, name)
             except BadRequest as err:
                 raise BadRequest(f"invalid config for network {name}: {err}") from None
-        for name, _ in self._links(container):
-            if self._find(name) is None:
+        for name, _ in self._names.links(container):
+            if self._names.find(name) is None:
                 raise BadRequest(f"could not get container for {name}: No such container: {name}")
         requested = ports.requested_ports(container.config, host)
         if requested and (mode := host["NetworkMode"]) in (HOST, NONE):
@@ -119,7 +117,7 @@ class Networks:
     def defers_sandbox(self, container: Container) -> bool:
         """Return whether the container's sandbox must wait until start, because it needs other containers or ports."""
         has_ports = container.host["PortBindings"] or container.host["PublishAllPorts"]
-        return bool(container.joined or self._links(container) or (self._uses_cni and has_ports))
+        return bool(container.joined or self._names.links(container) or (self._uses_cni and has_ports))
 
     async def sandbox_connections(self, container: Container) -> SandboxConnections:
         """Return the network configuration for the container's next sandbox."""
@@ -140,7 +138,7 @@ class Networks:
             network = NONE
         env = [
             line
-            for alias, target, ip in self._resolve_links(container)
+            for alias, target, ip in self._names.resolve_links(container)
             for line in files.link_variables(container, alias, target, ip)
         ]
         container.state.ports = []
@@ -196,7 +194,7 @@ class Networks:
                 member.adopt(list(filter(None, map(self.catalog.get, member.container.endpoints))))
                 if member.netns and _had_dns(member):
                     await self._serve_names(member, member.netns)
-                member.files = self._render_files(member)
+                member.files = self._names.render_files(member)
                 await self._converge(member, list(member.networks))
 
     @property
@@ -226,14 +224,14 @@ class Networks:
         if member.netns and not member.dns and any(map(endpoints.has_dns, networks)):
             await self._serve_names(member, member.netns)
             await self._add_iptables_rules(container, member.netns)
-        for name, text in self._render_files(member).items():
+        for name, text in self._names.render_files(member).items():
             files.update(_file(member, name), member.files.get(name), text)
             member.files[name] = text
 
     async def _serve_names(self, member: Member, netns: Path) -> None:
         from knarr.cri_runtime.engine.networks import dns
 
-        member.dns = await dns.start(netns, partial(self._view, member))
+        member.dns = await dns.start(netns, partial(self._names.view, member))
 
     async def _add_iptables_rules(self, container: Container, netns: Path) -> None:
         from knarr.cri_runtime.engine.networks import iptables
@@ -265,105 +263,15 @@ class Networks:
             raise ConnectionRefusedError
         return member.ips(member.gateway)[0]
 
-    # --- other containers, and names
-
-    def _find(self, name: str) -> Container | None:
-        name = name.removeprefix("/")
-        named = [container for container in self._table.values() if container.name == name]
-        matches = named or [container for container in self._table.values() if name and container.id.startswith(name)]
-        return matches[0] if len(matches) == 1 else None
-
     def require_running(self, name: str, message: str) -> Container:
         """Look up a running container. Raises NotFound, or Conflict with ``message`` if the container is stopped."""
-        if (container := self._find(name)) is None:
+        if (container := self._names.find(name)) is None:
             raise NotFound(f"No such container: {name}")
         if not container.is_running:
             raise Conflict(f"{message}: container {container.name} is {container.state.status}")
         return container
 
-    @staticmethod
-    def _links(container: Container) -> list[tuple[str, str]]:
-        """The links of a container in the default network. In other networks, a link is only a DNS alias."""
-        return endpoints.links(container.host["Links"]) if BRIDGE in container.endpoints else []
-
-    def _resolve_links(self, container: Container, is_strict: bool = True) -> Iterator[tuple[str, Container, str]]:
-        """Yield (alias, linked container, IP address) for each ``--link``.
-
-        A link that cannot be resolved raises EngineError if ``is_strict`` is true, and is skipped otherwise.
-        """
-        for name, alias in self._links(container):
-            target = self._find(name)
-            member = self._members.get(target.id) if target else None
-            if member and (ips := member.ips(self.catalog.find(BRIDGE))):
-                yield alias, member.container, ips[0]
-            elif is_strict and member:
-                raise EngineError(f"Cannot link to /{name}, as it does not belong to the default network")
-            elif is_strict:
-                raise EngineError(f"Cannot link to a non running container: /{name} AS /{container.name}/{alias}")
-
-    def _render_files(self, member: Member) -> dict[str, str]:
-        container = member.container
-        if container.joined:
-            return {}
-        ips = [*dict.fromkeys(ip for network in member.networks for ip in member.ips(network))]
-        extra = [
-            (name, self.host_gateway(ips, name) if ip == endpoints.HOST_GATEWAY else ip)
-            for name, ip in endpoints.extra_hosts(container)
-        ]
-        for alias, target, ip in self._resolve_links(container, is_strict=False):
-            extra.append((" ".join(dict.fromkeys((alias, target.config["Hostname"], target.name))), ip))
-        is_host = HOST in container.endpoints
-        if is_host or (member.gateway and not member.dns):  # in the other networks, the DNS server has these names
-            defined = {name.lower() for names, _ in extra for name in names.split()}
-            extra += [(name, self.host_gateway(ips, name)) for name in host_access.HOST_NAMES if name not in defined]
-        base = (resolver.read(Path("/etc/hosts")) if is_host else "") or LOCALHOST
-        node = resolver.read_for_host_network() if is_host else resolver.read_for_pods().text
-        texts = files.hosts(container, base, ips, extra), files.resolv_conf(container.host, node, bool(member.dns))
-        return dict(zip(files.NAMES, texts, strict=True))
-
-    def host_gateway(self, ips: list[str], name: str = "") -> str:
-        """The address at which a container with these addresses reaches the host under ``name``."""
-        return host_access.lima_host_address(name) or host_access.host_address(self._node_address(ips))
-
-    def _node_address(self, ips: list[str]) -> str:
-        """The node's address in the default network, or else the address from which it reaches the container."""
-        if pools := self.catalog.find(BRIDGE).pools:
-            return str(pools[0]["Gateway"])
-        return source_address(ips[0] if ips else "127.0.0.1")
-
-    def _view(self, client: Member) -> "View":
-        from knarr.cri_runtime.engine.networks import dns
-
-        container = client.container
-
-        def hosts(network: Network) -> Iterator[dns.Host]:
-            endpoint = container.endpoints.get(network.name) or zero_value(Endpoint)
-            links = endpoints.links([*(endpoint["Links"] or ()), *(container.host["Links"] or ())])
-            for member in self.members(network):
-                known = endpoints.dns_names(member.container, member.container.endpoints[network.name])
-                yield dns.Host([*known, *(alias for name, alias in links if name in known)], member.ips(network))
-            for cluster in self.catalog.clusters_in(network):
-                if cluster.is_routed:
-                    yield from (dns.Host([node], [address]) for node, address in cluster.addresses.items())
-
-        named = {network.name: partial(hosts, network) for network in client.networks if endpoints.has_dns(network)}
-        cluster_dns = self._runtime.config.get("cluster_dns", "") if CLUSTER in named else ""
-        gateway = client.gateway
-        # Use the gateway of the container's own network, because the pod network's gateway is inside the pod range of a
-        # nested cluster.
-        host_address = host_access.host_address(gateway.pools[0]["Gateway"]) if gateway else ""
-        servers = container.host["Dns"] or ()
-        localhost_dns = self._runtime.config.get("cluster_dns", "") if gateway and not servers else ""
-        return dns.View(named, servers, gateway is None, cluster_dns, host_address, localhost_dns)
-
     # --- the API
-
-    def members(self, network: Network) -> list[Member]:
-        """The running containers of a network."""
-        members = self._members.values()
-        return [
-            member for member in members if network in member.networks and network.name in member.container.endpoints
-        ]
 
     def is_dangling(self, network: Network) -> bool:
         """Return whether a network is user-defined and is not used by any running container or cluster node."""
@@ -462,7 +370,7 @@ class Networks:
             ips = member.ips(network) if member and network else []
             settings[name] = endpoints.endpoint_settings(container, endpoint, network, ips)
             if ips and self._uses_cni:
-                settings[name]["Gateway"] = self._node_address(ips)
+                settings[name]["Gateway"] = self._names.node_address(ips)
         if not (member and any(map(member.ips, member.networks))):
             return endpoints.network_settings(settings, [], [], "")
         exposed = ports.exposed([*(container.config["ExposedPorts"] or ()), *container.host["PortBindings"]])

@@ -10,7 +10,7 @@ import pytest
 from support.recording_engine import IMAGE_ID, S, container_of, host_of, serve_node
 
 from knarr.cri_runtime.engine.containers.journal import JournalEntry
-from knarr.cri_runtime.engine.containers.lifecycle import anonymous_volumes
+from knarr.cri_runtime.engine.containers.removals import anonymous_volumes
 from knarr.cri_runtime.engine.errors import Conflict, NotFound
 from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.go_json import decode
