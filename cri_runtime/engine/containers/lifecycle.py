@@ -207,8 +207,11 @@ class Lifecycle:
     async def _observe(self, container: Container, is_recovery: bool = False) -> None:
         state = container.state
         status, process = await self._status(container)
-        if is_recovery and status.state == cri.CONTAINER_CREATED:
-            await self._attempts.release(container)  # the previous engine may have begun to start it
+        # Undo a start that the previous engine began, unless it completed in time for the recovery of the networks.
+        is_adopted = container.is_running or self._attempts.networks.is_attached(container)
+        is_late = status.state == cri.CONTAINER_RUNNING and not is_adopted
+        if is_recovery and (status.state == cri.CONTAINER_CREATED or is_late):
+            await self._attempts.release(container)
             status, process = await self._status(container)
         if status.state == cri.CONTAINER_RUNNING:
             container.set_process(status, *process)  # an interception replaces the first process

@@ -172,6 +172,10 @@ class Networks:
                     self.catalog.announce(network, "disconnect", container=container.id)
             del self._members[container.id]
 
+    def is_attached(self, container: Container) -> bool:
+        """Return whether this engine has connected a container's sandbox, or has adopted its connections."""
+        return container.id in self._members
+
     async def recover(self) -> None:
         """Adopt the running containers, and release the resources of those that have exited in the meantime."""
         await self.catalog.load()

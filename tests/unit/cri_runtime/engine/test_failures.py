@@ -103,3 +103,20 @@ async def test_a_removal_includes_a_sandbox_whose_creation_got_no_reply(node, co
     node.engine.cri.ListPodSandbox.return_value = cri.ListPodSandboxResponse(items=[cri.PodSandbox(id="orphan")])
     await containers.remove(container)
     node.engine.cri.RemovePodSandbox.assert_awaited_once_with(cri.RemovePodSandboxRequest(pod_sandbox_id="orphan"))
+
+
+@pytest.mark.parametrize(
+    ("recorded", "is_adopted", "is_undone"),
+    [("created", False, True), ("created", True, False), ("running", False, False)],
+)
+async def test_an_interrupted_start_is_undone_if_it_completes_after_the_networks_are_recovered(
+    node, containers, recorded, is_adopted, is_undone
+):
+    container = node.add("web", recorded)
+    status = cri.ContainerStatus(state=cri.CONTAINER_RUNNING, started_at=2 * S)
+    node.engine.runtime.status.return_value = status, Process()
+    node.engine.cri.StopPodSandbox.side_effect = lambda request: setattr(status, "state", cri.CONTAINER_EXITED)
+    if is_adopted:
+        node.engine.networks._members[container.id] = Mock()
+    await containers.converge()
+    assert container.state.status == ("exited" if is_undone else "running")
