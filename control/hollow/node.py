@@ -115,7 +115,7 @@ class HollowNode:
     def pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         """Notify the worker of a pod that the pod was updated or deleted in the API."""
         before = self._workers.get(old.metadata.uid) if old is not None else None
-        if before is not None and (new is None or new.metadata.uid != before.uid):
+        if before is not None and new is None:
             before.on_deleted()
         if new is None:
             return

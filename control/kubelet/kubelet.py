@@ -127,7 +127,7 @@ class Kubelet:
         if new is not None and is_mirror(new):
             self._mirror_changed(new, is_gone=False)
             new = None
-        if old is not None and (new is None or new.metadata.uid != old.metadata.uid):
+        if old is not None and new is None:
             worker = self.workers.get(old.metadata.uid)
             if worker is not None:
                 worker.on_deleted()

@@ -320,7 +320,7 @@ def _affected_filters(before: PodRecord, after: PodRecord | None) -> Sequence[st
 
 
 def _same_spec(old: core.Pod, new: core.Pod) -> bool:
-    return old.metadata.uid == new.metadata.uid and old.spec == new.spec and old.metadata.labels == new.metadata.labels
+    return old.spec == new.spec and old.metadata.labels == new.metadata.labels
 
 
 def _scheduling_fields(node: core.Node) -> tuple[Any, ...]:

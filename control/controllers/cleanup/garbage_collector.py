@@ -150,8 +150,7 @@ class GarbageCollector(Controller):
     def _handler(self, kind: Kind) -> Callable[[Any, Any], None]:
         def changed(old: ApiObject, new: ApiObject) -> None:
             if old is not None:
-                same = new is not None and new.metadata.uid == old.metadata.uid
-                self._forget(kind, old, new if same else None)
+                self._forget(kind, old, new)
             if new is not None:
                 self._track(kind, new)
 

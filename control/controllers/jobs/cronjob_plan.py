@@ -93,7 +93,7 @@ def delay_after_edit_s(old: batch.CronJob, new: batch.CronJob, now: float) -> fl
     schedule's most recent time as a missed run, and start a Job for it.
     """
     is_rescheduled = (old.spec.schedule, old.spec.timeZone) != (new.spec.schedule, new.spec.timeZone)
-    schedule = _schedule(new.spec, now)[0] if is_rescheduled and old.metadata.uid == new.metadata.uid else None
+    schedule = _schedule(new.spec, now)[0] if is_rescheduled else None
     return _until_next_run_s(new, new.status, schedule, now) if schedule is not None else None
 
 

@@ -110,8 +110,7 @@ class ServiceLBController(Controller):
         controllers would undo each other's changes forever.
         """
         key = meta.key(old)
-        is_same = new is not None and new.metadata.uid == old.metadata.uid
-        if new is None or not is_same or new.spec.type != "LoadBalancer" or new.status.loadBalancer.ingress:
+        if new is None or new.spec.type != "LoadBalancer" or new.status.loadBalancer.ingress:
             self._cleared.discard(key)
         elif old.status.loadBalancer.ingress and old.spec == new.spec:
             kept = plan_address(old, self._taken_addresses(key), self.network).address

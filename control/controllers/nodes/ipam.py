@@ -71,7 +71,7 @@ class NodeIPAMController(Controller):
         """Whether the ranges are exhausted, and no node has been deleted since."""
 
     def _on_change(self, old: core.Node | None, new: core.Node | None) -> None:
-        if old is not None and (new is None or new.metadata.uid != old.metadata.uid):
+        if old is not None and new is None:
             if cidr := self._allocated.pop(old.metadata.name, old.spec.podCIDR):
                 self._released[cidr] = None
             self._is_full = False

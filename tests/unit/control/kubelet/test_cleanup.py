@@ -132,7 +132,11 @@ async def test_a_pod_is_torn_down_only_if_it_is_deleted_or_replaced(kubelet, uid
         return make("pods", "a/web", "status: {startTime: '2030-01-01T00:00:00Z'}", uid=uid)
 
     worker = kubelet._worker("u1")
-    kubelet._pod_changed(pod("u1"), uid and pod(uid))
+    kubelet.pods.add_handler(kubelet._pod_changed)
+    kubelet.pods._replace({"a/web": pod("u1")})
+    newer = pod(uid or "")
+    newer.metadata.resourceVersion = "99"
+    kubelet.pods._replace({"a/web": newer} if uid else {})
     assert worker.on_deleted.called is is_deleted
 
 
