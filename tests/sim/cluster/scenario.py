@@ -10,7 +10,7 @@ from sim.cluster.kubelets.specs import Specs
 from sim.cluster.kubelets.user import PodUser
 
 URGENT_S = 15
-"""How long an urgent goal may stay unmet in a calm run. Relisting every 30 s must not hide a missing wake-up."""
+"""How long an urgent goal may stay unmet after the faults. Relisting every 30 s must not hide a lost wake-up."""
 
 
 async def run(world):
@@ -33,6 +33,7 @@ class Kubelets(control_scenario.Nodes):
             self.make_user = PodUser
 
     def start(self, plane):
+        self._plane = plane
         edges.install(self._world, lambda: next(node for node in self._nodes if node.name == self._world.running.name))
         self._nodes += [Node(self._world, plane, number) for number in range(1, self.count + 1)]
 
@@ -49,6 +50,6 @@ class Kubelets(control_scenario.Nodes):
         urgent = [problem for node in self._nodes for problem in goals.urgent(node)]
         self._unmet_since = {problem: self._unmet_since.get(problem, now) for problem in urgent}
         for problem, since in self._unmet_since.items():
-            if self._world.faults.is_calm and now - since > URGENT_S:
+            if not self._plane.jumps_s and now - since > URGENT_S:
                 self._world.fail(f"for {now - since:.0f} s, {problem}")
         return [*urgent, *(problem for node in self._nodes for problem in goals.eventual(node))]

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.quick
 
 FAULTS = (
     *("kubelet stall", "kubelet crash", "kubelet SIGTERM", "lost CRI connection", "memory pressure"),
-    *("slow call", "slow thread", "lagging stream", "broken stream", "change during a CRI call"),
+    *("slow call", "slow thread", "lagging stream", "broken stream", "change during a CRI call", "change at an exit"),
     *("failing process", "failing supervisor", "failing postStart"),
     *("failing livenessProbe", "failing readinessProbe", "failing startupProbe"),
 )

@@ -26,12 +26,15 @@ THEMES = [
 ]
 DERIVED = ["Pod", "ReplicaSet", "Job", "Endpoints", "EndpointSlice"]
 """The kinds whose objects the user also deletes if a controller has made them."""
+ADOPTERS = ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet"]
+"""The kinds whose dependents the user turns into orphans."""
 OPERATIONS = {
     "create": 3,
     "edit": 5,
     "delete": 3,
     "replace": 3,
     "replace_all": 1.5,
+    "hand_over": 2,
     "evict": 1,
     "change_node": 2,
     "delete_node": 0.3,
@@ -148,6 +151,15 @@ class User:
             for name in NAMES[kind]:
                 obj = self._history.get(kind, name, NAMESPACE)
                 await self.attempt(self.replace(obj) if obj else self._create(kind, name))
+
+    async def hand_over(self):
+        """Remove the owner references from an object's dependents. Usually, replace that object just before."""
+        owner = self._pick([kind for kind in self.kinds if kind in ADOPTERS])
+        dependents = self._history.owned("Pod", owner) + self._history.owned("ReplicaSet", owner)
+        if self._random.random() < 0.7:
+            await self.replace(owner)
+        for dependent in dependents:
+            await self.attempt(self._patch(dependent, {"metadata": {"ownerReferences": None}}))
 
     async def evict(self):
         """Evict a pod, if its budget allows that."""

@@ -75,9 +75,17 @@ class Workload:
     async def run_round(self) -> None:
         """Let several clients act at once. Often, a container has just exited, or they all begin in the same way."""
         if self._random.random() < (0.6 if "policy" in self._features else 0.15):
-            await self.act("exit")
+            await self._crash_loop()
         openings = self._random.choices(self._verbs, k=self._random.choice([1, 2, 8, 8]))
         await gather([self._run_client(self._random.choice(openings)) for _ in range(self._random.randint(3, 5))])
+
+    async def _crash_loop(self) -> None:
+        """Let a container exit. With a restart policy, it may do so several times, which lengthens its backoff."""
+        for number in range(self._random.choice([0, 0, 2]) if "policy" in self._features else 0):
+            await self.act("exit")
+            await asyncio.sleep(0.25 * 2**number)
+        await self.act("exit")
+        await asyncio.sleep(self._random.choice([0, 8]) * self._world.faults.latency())
 
     async def _run_client(self, opening: str) -> None:
         for verb in (opening, *self._random.choices(self._verbs, k=self._random.randint(0, 3))):

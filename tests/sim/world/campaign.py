@@ -9,6 +9,8 @@ from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from sim.world import directories
+
 SCENARIOS = {
     "engine": "sim.engine.scenario",
     "control": "sim.cluster.control_scenario",
@@ -40,6 +42,7 @@ class Campaign:
 
     def run(self, seeds: range, jobs: int = 1) -> Iterator[Outcome]:
         """Yield the outcomes in the order of the seeds. Closing the iterator ends the workers."""
+        directories.remove_abandoned()
         with ExitStack() as stack:
             workers = [stack.enter_context(self._start(seeds[job::jobs])) for job in range(min(jobs, len(seeds)))]
             for index, seed in enumerate(seeds):

@@ -5,6 +5,8 @@ from collections import Counter
 
 CALM_SHARE = 0.25
 """The share of runs without any fault. Only there can no retry or restart hide a missing wake-up."""
+SLOW_SHARE = 0.2
+"""The share of runs in which a particular kind of work is slow."""
 
 
 class Faults:
@@ -18,6 +20,7 @@ class Faults:
         self._random = rng
         self._counts = counts
         self._weights: dict[str, float] = {}
+        self._slowness_s: dict[str, float] = {}
         self._typical_s = rng.choice([0.0002, 0.001, 0.005])
         self.is_calm = rng.random() < CALM_SHARE
         self.have_ended = False
@@ -41,6 +44,17 @@ class Faults:
     def delay(self, kind: str = "slow step") -> float:
         """Return the time that a step takes, which is sometimes held up."""
         return self.latency() + self.holdup(kind)
+
+    def slowness(self, work: str) -> float:
+        """Return an extra delay for one kind of work. In each run, a few kinds are always slow until the faults end.
+
+        This keeps the window of a race open while everything else runs at full speed.
+        """
+        if self.have_ended:
+            return 0.0
+        if work not in self._slowness_s:
+            self._slowness_s[work] = self._random.choice([0.1, 2]) if self._random.random() < SLOW_SHARE else 0.0
+        return self._random.uniform(0, self._slowness_s[work])
 
     def _draw(self, kind: str, chance: float) -> bool:
         if self.have_ended:

@@ -1,6 +1,9 @@
 """The simulated world behaves like real processes do, replays exactly, and notices failures."""
 
+import os
+
 import pytest
+from sim.world import directories
 from sim.world.campaign import Campaign
 from sim.world.testing import assert_replays, run_seeds
 
@@ -25,6 +28,16 @@ def test_processes_stall_stop_and_crash():
 
 def test_only_the_order_of_parallel_threads_varies():
     assert len(run_seeds(f"{EXAMPLES}:order", range(20))) > 10
+
+
+def test_a_campaign_removes_only_the_old_directories_of_dead_runs(tmp_path, monkeypatch):
+    monkeypatch.setattr(directories, "PARENT", tmp_path)
+    kept = ["knarr-sim-new-99999999", f"knarr-sim-old-{os.getpid()}", "knarr-sim-notes", "other-99999999"]
+    for name in (*kept, "knarr-sim-old-99999999"):
+        (tmp_path / name / "files").mkdir(parents=True)
+        os.utime(tmp_path / name, None if "new" in name else (0, 0))
+    run_seeds("engine", range(0))
+    assert {path.name for path in tmp_path.iterdir()} == set(kept)
 
 
 @pytest.mark.parametrize(

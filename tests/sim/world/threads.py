@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -18,6 +19,7 @@ class Job(Future[Any]):
         self._world = world
         self._process = world.running
         self._previous = previous
+        self._name = _name_of(function)
         self._stages = [self._begin, lambda: self._call(function), self._report]
         if previous is None or previous.done():
             self._advance()  # a thread is free, so it is already too late to cancel the job
@@ -34,7 +36,8 @@ class Job(Future[Any]):
             self._stages.pop(0)()
 
     def _advance_later(self) -> None:
-        self._world.timeline.after(self._world.faults.delay("slow thread"), self._advance)
+        faults = self._world.faults
+        self._world.timeline.after(faults.delay("slow thread") + faults.slowness(self._name), self._advance)
 
     def _advance(self) -> None:
         if not self._stages or self.done() or not self._process.is_alive:
@@ -68,6 +71,14 @@ class Job(Future[Any]):
     def _report(self) -> None:
         report, value = self._outcome
         report(value)
+
+
+def _name_of(function: Any) -> str:
+    """Return the name of the function that a thread runs, without the wrappers that pass its arguments and context."""
+    while isinstance(function, partial):
+        sets_context = isinstance(getattr(function.func, "__self__", None), contextvars.Context)
+        function = function.args[0] if sets_context else function.func
+    return getattr(function, "__qualname__", "")
 
 
 def submit(world: "World", executor: ThreadPoolExecutor, function: Callable[[], Any]) -> Job:

@@ -2,10 +2,8 @@
 
 import gc
 import logging
-import os
 import random
 import re
-import tempfile
 import traceback
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
@@ -14,7 +12,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from sim.world import edges
+from sim.world import directories, edges
 from sim.world.faults import Faults
 from sim.world.process import Main, Process, Supervised
 from sim.world.sockets import Network
@@ -59,10 +57,7 @@ class World:
         edges.world = self
         random.seed(self.random.random())
         with self.cleanups:
-            in_memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
-            self._real_directory = self.cleanups.enter_context(
-                tempfile.TemporaryDirectory(f"-{os.getpid()}", "knarr-sim-", in_memory)
-            )
+            self._real_directory = self.cleanups.enter_context(directories.create())
             self.cleanups.enter_context(chdir(self._real_directory))
             logging.basicConfig(handlers=[_Log(self._on_log)], force=True)
             logging.getLogger("knarr").setLevel(logging.INFO)

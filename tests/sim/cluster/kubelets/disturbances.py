@@ -22,6 +22,7 @@ class NodeDisturbances(Disturbances):
         for node in nodes:
             node.before_change = self._before_change
             node.after_start = partial(self._trouble, chance=0.2)
+            node.after_exit = partial(self._overtake, kind="change at an exit", chance=0.6)
 
     def before_operation(self):
         super().before_operation()
@@ -40,13 +41,18 @@ class NodeDisturbances(Disturbances):
         if self._world.faults.have_ended:
             return 0.0
         self._strike(node, chance=0.02)
+        is_overtaken = self._overtake(node, uid, "change during a CRI call", chance=0.15)
+        return self._lasting(0.01, 0.1, 1, 1) if is_overtaken else 0.0
+
+    def _overtake(self, node, uid, kind, chance):
+        """Perhaps let the user change a pod at this moment, and return whether that happens."""
         pod = node.history.current(uid)
-        if not (pod and self._overtakings_left and self._random.random() < 0.15):
-            return 0.0
+        if self._world.faults.have_ended or not (pod and self._overtakings_left and self._random.random() < chance):
+            return False
         self._overtakings_left -= 1
-        self._world.count("change during a CRI call")
+        self._world.count(kind)
         self._loop.deliver(lambda: self._tasks.create_task(self._user.interfere(pod)))
-        return self._lasting(0.01, 0.1, 1, 1)
+        return True
 
     def _strike(self, node, chance):
         process = node.kubelet.process

@@ -38,9 +38,31 @@ def install(world, current_node):
     world.patch(volumes, "unmount", lambda path: current_node().mounts.discard(path))
     world.patch(volumes, "is_mounted", lambda path: path in current_node().mounts)
     world.patch(volumes, "mount_points_in", mount_points_in)
+    _check_volume_order(world)
     world.patch(Plugins, "run", _find_nothing)
     world.patch(DevicePlugins, "run", _find_nothing)
     world.patch(PeerImages, "fetch", _find_nothing)
+
+
+def _check_volume_order(world):
+    """Fail the run if a kubelet writes a pod's volume after it has unmounted that pod's volumes."""
+    real_mount = volumes.Volumes.mount
+    real_unmount = volumes.Volumes.unmount
+    unmounted = set()
+
+    def mount(self, pod, volume, sources):
+        uid = pod.metadata.uid
+        world.check(
+            (self, uid) not in unmounted, f"volume {volume.name} of pod #{uid[:4]} is written after its teardown"
+        )
+        return real_mount(self, pod, volume, sources)
+
+    def unmount(self, uid):
+        unmounted.add((self, uid))
+        real_unmount(self, uid)
+
+    world.patch(volumes.Volumes, "mount", mount)
+    world.patch(volumes.Volumes, "unmount", unmount)
 
 
 async def _find_nothing(*args):

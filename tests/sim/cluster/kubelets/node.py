@@ -39,6 +39,7 @@ class Node(Observer):
         self.before_change = lambda node, uid: 0.0
         """Called before each CRI call that changes a pod. It returns for how many seconds to hold the call back."""
         self.after_start = lambda node, run: None
+        self.after_exit = lambda node, uid: None
         self.abandoned_starts = set()
         """The IDs of the containers whose StartContainer call has lost its client."""
         self.runtime = SimulatedRuntime(
@@ -101,6 +102,7 @@ class Node(Observer):
         run.exited_at = self.world.now
         self.world.note(f"{run} exits with {run.exit_code}")
         self._report(run, invariants.of_volumes(self, run))
+        self.after_exit(self, run.uid)
 
     def executing(self, process, command):
         run = self.runs[process.record.id]
