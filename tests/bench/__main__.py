@@ -34,6 +34,7 @@ FIRST = (
     "pods",
     "scale",
     "docker",
+    "sizes",
     "images",
 )
 SECTIONS = [*dict.fromkeys((*FIRST, *sorted(path.stem[8:] for path in Path(__file__).parent.glob("section_*.py"))))]

@@ -59,10 +59,20 @@ HEADLINES = (
         "Time to run a container (`docker run --rm IMAGE true`)",
     ),
     Headline(
+        "Time for the first two-stage `docker build` of 20,000 files",
+        "sizes",
+        "Time for the first two-stage build of 20,000 files",
+    ),
+    Headline(
+        "Time to repeat that build after editing one file",
+        "sizes",
+        "Time to repeat the two-stage build of 20,000 files after editing one",
+    ),
+    Headline(
         "Requests per second through an Ingress", "ingress", "GET requests per second over 64 keep-alive connections"
     ),
 )
-"""The README's rows. They cover common tasks, including one at which knarr is slower."""
+"""The README's rows. They cover common tasks, whether or not knarr is faster at them."""
 
 
 def with_section(page: str, section: Section, flags: str, machine: str, order: Sequence[str]) -> str:

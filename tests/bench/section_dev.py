@@ -53,7 +53,8 @@ def run(rounds: int, seconds: float) -> Section:
         "`ctl dev` and Tilt each deploy one replica of a Python web server to the same knarr cluster, using "
         "knarr's image builder. After a file is saved, a client polls the Service every 10 ms until it sees "
         "the change. A sync copies one file, using `develop.watch` or Tilt's `live_update`. A rebuild "
-        "changes the last of three COPY steps, and replaces the pod. Tilt uses `docker_build`, so it pushes "
+        "changes the last of three COPY steps, and replaces the pod. The build copies three files, which take less "
+        "than 1 kB in total. Tilt uses `docker_build`, so it pushes "
         f"each image to the local registry. The tools run one after the other, with {SAVES} saves of each "
         "kind per round."
     )

@@ -39,10 +39,13 @@ class Daemon:
     word: str
 
     def run(self, *words: str | Path, **variables: str) -> float:
-        """Run a client command and return its duration in ms. Raises Skip."""
+        """Run a client command, discard its output, and return its duration in ms. Raises Skip."""
         env = {**os.environ, "DOCKER_HOST": f"unix://{self.base}/docker.sock", **variables}
+        project = self.base.parent / "project"
         start = time.perf_counter()
-        result = subprocess.run(words, env=env, cwd=self.base.parent / "project", capture_output=True, text=True)
+        result = subprocess.run(
+            words, env=env, cwd=project, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True
+        )
         if result.returncode:
             raise Skip(f"{self.word}: {' '.join(map(str, words))}: {result.stderr.strip()}")
         return (time.perf_counter() - start) * 1e3
@@ -55,34 +58,46 @@ class Daemon:
 
 def run(rounds: int, seconds: float) -> Section:
     """Measure. Raises Skip."""
+    with folder() as path, ExitStack() as stack:
+        daemons = start_engines(stack, path)
+        project = path / "project"
+        (project / "compose.yaml").write_text(PROJECT)
+        (project / "Dockerfile").write_text(DOCKERFILE)
+        memory = _memory(daemons)
+        times = _times(daemons, project, rounds)
+    facts = (
+        f"The same `docker` {version('docker', '--version')} client calls knarr and dockerd in turn, so "
+        "every figure includes the client's own time. dockerd runs with its default settings on containerd "
+        f"{version('containerd', '--version')}. Each of the five Compose services has a published port and a "
+        f"volume. The build copies a single file of a few bytes, and has {STEPS} RUN steps that each write one line. "
+        "Its times therefore show the overhead of a build, and do not apply to large projects. "
+        f"Memory is measured with {HELD} running containers, before any build."
+    )
+    return Section(NAME, "Docker's API", [*times, *memory], facts=facts)
+
+
+def start_engines(stack: ExitStack, path: Path, *dockerd_flags: str) -> tuple[Daemon, Daemon]:
+    """Start knarr's engine and dockerd, each with a BusyBox image named ``base``. Raises Skip.
+
+    This also creates ``path / "project"``, which is the working directory of their clients.
+    """
     need_root()
     need("docker", "dockerd", "containerd", "runc", "iptables", "busybox")
     for plugin in ("compose", "buildx"):
         if subprocess.run(["docker", plugin, "version"], capture_output=True).returncode:
             raise Skip(f"docker has no plugin {plugin}")
-    facts = (
-        f"The same `docker` {version('docker', '--version')} client calls knarr and dockerd in turn, so "
-        "every figure includes the client's own time. dockerd runs with its default settings on containerd "
-        f"{version('containerd', '--version')}. Each of the five Compose services has a published port and a "
-        f"volume. The build has one COPY step and {STEPS} RUN steps. Memory is measured with {HELD} running "
-        "containers, before any build."
-    )
-    with folder() as path, ExitStack() as stack:
-        project = path / "project"
-        project.mkdir()
-        (project / "compose.yaml").write_text(PROJECT)
-        (project / "Dockerfile").write_text(DOCKERFILE)
-        daemons = _start_ours(stack, path / "knarr"), start_dockerd(stack, path / "docker")
-        archive = path / "base.tar"
-        ctl = [PYTHON, "-m", "knarr.ctl", f"--runtime-endpoint=unix://{daemons[0].base}/cri.sock", "image"]
-        daemons[0].run(*ctl, "from-host", "busybox", "--tag", "base")
-        daemons[0].run("docker", "save", "-o", archive, "base")
-        daemons[1].run("docker", "load", "-i", archive)
-        memory = _memory(daemons)
-        return Section(NAME, "Docker's API", [*_times(daemons, project, rounds), *memory], facts=facts)
+    (path / "project").mkdir()
+    knarr = _start_ours(stack, path / "knarr")
+    dockerd = start_dockerd(stack, path / "docker", *dockerd_flags)
+    archive = path / "base.tar"
+    ctl = [PYTHON, "-m", "knarr.ctl", f"--runtime-endpoint=unix://{knarr.base}/cri.sock", "image"]
+    knarr.run(*ctl, "from-host", "busybox", "--tag", "base")
+    knarr.run("docker", "save", "-o", archive, "base")
+    dockerd.run("docker", "load", "-i", archive)
+    return knarr, dockerd
 
 
-def _peer() -> str:
+def dockerd_name() -> str:
     return f"dockerd {version('dockerd', '--version')}"
 
 
@@ -93,9 +108,9 @@ def _start_ours(stack: ExitStack, base: Path) -> Daemon:
     return _start(stack, command, Daemon(base, "knarr.cri_runtime.engine"))
 
 
-def start_dockerd(stack: ExitStack, base: Path) -> Daemon:
+def start_dockerd(stack: ExitStack, base: Path, *flags: str) -> Daemon:
     command = [*stack.enter_context(network_namespace()), str(shutil.which("dockerd")), f"-Hunix://{base}/docker.sock"]
-    command += [f"--data-root={base}/data", f"--exec-root={base}/exec", f"--pidfile={base}/pid"]
+    command += [f"--data-root={base}/data", f"--exec-root={base}/exec", f"--pidfile={base}/pid", *flags]
     stack.callback(subprocess.run, ["umount", f"{base}/exec/netns/default"], capture_output=True)
     return _start(stack, command, Daemon(base, "dockerd -H"))
 
@@ -123,7 +138,7 @@ def _memory(daemons: tuple[Daemon, Daemon]) -> list[Row]:
         "Memory used by the process that serves Docker's API": alone,
         "Memory used by all processes, including the runtime and the containers": together,
     }
-    return [Row(label, "MiB", mib[:1], mib[1:], _peer(), False) for label, mib in figures.items()]
+    return [Row(label, "MiB", mib[:1], mib[1:], dockerd_name(), False) for label, mib in figures.items()]
 
 
 def _times(daemons: tuple[Daemon, Daemon], project: Path, rounds: int) -> list[Row]:
@@ -147,7 +162,7 @@ def _times(daemons: tuple[Daemon, Daemon], project: Path, rounds: int) -> list[R
             for cache in ("COPY and RUN steps not cached", "all steps cached"):
                 label = f"Time for `docker build` with {builder}, {cache}"
                 measure(label, "build", "-t", "built", ".", DOCKER_BUILDKIT=is_buildkit)
-    peer = _peer()
+    peer = dockerd_name()
     return [
         Row(what, "ms", *(by_round(side, rounds) for side in sides), peer, False) for what, sides in samples.items()
     ]

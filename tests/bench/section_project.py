@@ -12,7 +12,7 @@ from pathlib import Path
 from bench.cluster import Cluster, cluster
 from bench.processes import folder, need, version
 from bench.report import Row, Section, Skip
-from bench.section_docker import Daemon, start_dockerd
+from bench.section_docker import Daemon, dockerd_name, start_dockerd
 
 NAME = "project"
 DEPENDENCIES = {"db": [], "cache": [], "api": ["db", "cache"], "worker": ["db"], "web": ["api"], "docs": []}
@@ -35,7 +35,8 @@ def run(rounds: int, seconds: float) -> Section:
     need("docker", "dockerd", "containerd", "runc", "iptables", "busybox")
     facts = (
         f"The project has {len(DEPENDENCIES)} services. Each is built with two COPY and two RUN steps, from "
-        f"{FILES} source files that are new in each round. The dependencies are three levels deep, two "
+        f"{FILES} source files that are new in each round and take about 170 kB in total. "
+        "The dependencies are three levels deep, two "
         "services publish a port, and one has a volume. There are no health checks, because their intervals "
         "would dominate the result. `ctl dev` is timed until it reports that all services are ready. It is "
         "compared with `docker compose up --build --wait`, using buildx "
@@ -51,8 +52,7 @@ def run(rounds: int, seconds: float) -> Section:
         dockerd.run("docker", "load", "-i", path / "base.tar")
         samples = [(_knarr(instance, project), _docker(dockerd, project)) for _ in range(rounds + 1)][1:]
     ours, theirs = zip(*samples, strict=True)
-    peer = f"dockerd {version('dockerd', '--version')}"
-    row = Row("Time to build and start six Compose services", "s", ours, theirs, peer, False)
+    row = Row("Time to build and start six Compose services", "s", ours, theirs, dockerd_name(), False)
     return Section(NAME, "First start of a project", [row], facts=facts)
 
 

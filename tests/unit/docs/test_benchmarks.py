@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from bench import commits, page
+from bench import commits, page, section_sizes
 from bench.report import Row, Section, by_round
 from support import releases
 
@@ -89,6 +89,12 @@ def test_the_readme_shows_the_figures_of_the_page() -> None:
     text = written(Section("ingress", "Ingress", skipped="wrk not installed"), text=text)
     assert "Not measured: wrk not installed" in text
     assert page.with_headlines(README, text) == README.replace("| old | 1 | 2 | 3 |\n", memory)
+
+
+def test_the_readme_shows_the_first_build_and_the_rebuild_of_the_large_project() -> None:
+    rows = [Row(step.label, "s", [2], [3], "dockerd", False) for step in section_sizes.STEPS]
+    text = page.with_section("", Section(section_sizes.NAME, "Sizes", rows), "--rounds 1", "2 cores.", ["sizes"])
+    assert page.with_headlines(README, text).count("| 2.0 s | dockerd: 3.0 s | 1.5 |") == 2
 
 
 def test_the_readme_agrees_with_the_page() -> None:
