@@ -68,18 +68,18 @@ def create_missing(pods: PodProject, documents: Sequence[Document]) -> None:
     run_blocking(Applier(pods.objects).apply(missing, is_converted=True, checks_all=True))
 
 
-def require_same_data(name: str, wanted: Document, live: Document, dev_command: str) -> None:
+def require_same_data(name: str, desired: Document, live: Document, dev_command: str) -> None:
     """Raise CtlError if a deployed service has other volumes than the Compose files give it.
 
     Compose would replace the service. Without this check, tests that are meant for a scratch database would run against
     the development database.
     """
-    if different := storage_of(wanted).items() ^ storage_of(live).items():
+    if different := storage_of(desired).items() ^ storage_of(live).items():
         fail(
             f'service "{name}" runs on pods with other data at {min(different)[0]} than these Compose files specify. '
             f"To change the service, run '{dev_command}' with these files. For a separate copy, add -p with a new name"
         )
-    if changed := variables_of(wanted).items() ^ variables_of(live).items():
+    if changed := variables_of(desired).items() ^ variables_of(live).items():
         warn(
             f'service "{name}" keeps running with another value of {min(changed)[0]} than these Compose files specify. '
             f"To change the service, run '{dev_command}' with these files"
@@ -91,8 +91,8 @@ def start_services(pods: PodProject, project: Project, names: Collection[str], t
     workloads = pods.workloads()
     for name in names:
         if live := workloads.get(object_name(name)):
-            wanted = convert(pods, project, name, notes=None)[0]
-            require_same_data(name, wanted, to_json(live), pods.copy.dev_command)
+            desired = convert(pods, project, name, notes=None)[0]
+            require_same_data(name, desired, to_json(live), pods.copy.dev_command)
     graph = {name: project.services[name].get("depends_on", {}).keys() & names for name in names}
     for name in TopologicalSorter(graph).static_order():
         live = workloads.get(object_name(name))
