@@ -2,19 +2,27 @@
 
 The kubelet, the Docker engine and ``ctl cri logs`` share this module and ``logreader.py``.
 
+The timestamps in a log need not be in order, because the host's clock can be set back. A binary search for a time
+could therefore miss entries. Instead, a time filter checks the oldest and the newest entry of each batch of lines.
+
 This module is pure (it does no I/O).
 """
 
+import math
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
 BLOCK = 64 << 10
 STREAMS = ("stdout", "stderr")
+_UNSORTABLE = re.compile(rb"\n(?!.{29}Z |\Z)")
+"""Finds a line whose timestamp is not in UTC with nine decimals, as knarr writes it. containerd's format varies."""
+_ENTRY = re.compile(rb"^[^ \n]* std(?:out|err) .*\n", re.MULTILINE)
+_FINAL_ENTRY = re.compile(rb"^[^ \n]* std(?:out|err) (?!P[ :\n]).*\n", re.MULTILINE)
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Entry:
     """One entry of a log file. If ``partial`` is set, the line continues in the next entry of the same stream."""
 
@@ -53,6 +61,18 @@ def stamp_ns(stamp: str) -> int:
     return seconds * 10**9 + (int(fraction[1].ljust(9, "0")) if fraction else 0)
 
 
+def line_ns(line: bytes) -> int:
+    """Return the time of a log line in nanoseconds since the epoch, or 0 if the line is malformed."""
+    return stamp_ns(entry.stamp) if (entry := parse(line)) else 0
+
+
+def _time_range(lines: Sequence[bytes]) -> tuple[int, float]:
+    """Return a lower and an upper bound for the times of some log lines, by comparing the lines as text."""
+    if _UNSORTABLE.search(b"\n" + b"".join(lines)):
+        return 0, math.inf
+    return line_ns(min(lines)), line_ns(max(lines)) or math.inf
+
+
 @dataclass
 class Formatter:
     """Filters the entries of one log and turns them into output. Pass it the entries in order."""
@@ -60,6 +80,9 @@ class Formatter:
     streams: Collection[str] = STREAMS
     since_ns: int = 0
     until_ns: int = 0
+    """If this is set, the output ends before the first entry with a later time."""
+    is_contiguous: bool = False
+    """Stop applying ``since_ns`` after the first match, as Docker does. Kubernetes applies it to every entry."""
     timestamps: bool = False
     prefix: str = ""
     """Text between the timestamp and the content."""
@@ -69,19 +92,39 @@ class Formatter:
     """The number of bytes that may still be output, or None for no limit."""
     last_stamp: str = field(default="", init=False)
     """The time of the last entry that passed the filters."""
+    _is_past_until: bool = field(default=False, init=False)
     _is_in_line: dict[str, bool] = field(default_factory=dict, init=False)
 
     @property
     def is_done(self) -> bool:
-        """Whether the output has reached its size limit."""
-        return self.bytes_left == 0
+        """Whether the output has reached its size limit or ``until_ns``."""
+        return self.bytes_left == 0 or self._is_past_until
 
     def format(self, entry: Entry | None) -> bytes:
         """Return the output for an entry, or empty bytes if the entry is None or is filtered out."""
-        if entry is None or self.is_done or not self._selects(entry):
+        return self._render(entry) if entry and self._check_time(entry) else b""
+
+    def format_lines(self, lines: Sequence[bytes]) -> Iterator[tuple[str, bytes]]:
+        """Yield the stream and the output of each line that passes the filters. ``lines`` must not be empty."""
+        convert: Callable[[Entry], bytes] = self._render
+        if self.since_ns or self.until_ns:
+            oldest_ns, newest_ns = _time_range(lines)
+            if newest_ns < self.since_ns:
+                return
+            if oldest_ns < self.since_ns or newest_ns > (self.until_ns or math.inf):
+                convert = self.format
+            elif self.is_contiguous:
+                self.since_ns = 0
+        for line in lines:
+            if (entry := parse(line)) and (text := convert(entry)):
+                yield entry.stream, text
+
+    def _render(self, entry: Entry) -> bytes:
+        """Return the output for an entry that has passed the time filters."""
+        if self.is_done or entry.stream not in self.streams:
             return b""
         text = entry.text
-        if self.prefix_parts or not self._is_in_line.get(entry.stream):
+        if (self.timestamps or self.prefix) and (self.prefix_parts or not self._is_in_line.get(entry.stream)):
             text = ((f"{entry.stamp} " if self.timestamps else "") + self.prefix).encode() + text
         self.last_stamp = entry.stamp
         self._is_in_line[entry.stream] = entry.partial
@@ -90,13 +133,23 @@ class Formatter:
             self.bytes_left -= len(text)
         return text
 
-    def _selects(self, entry: Entry) -> bool:
-        if entry.stream not in self.streams:
-            return False
+    def _check_time(self, entry: Entry) -> bool:
+        """Return whether an entry is in the requested period, and record whether it begins or ends the output."""
         if not (self.since_ns or self.until_ns):
             return True
         at_ns = stamp_ns(entry.stamp)
-        return self.since_ns <= at_ns <= (self.until_ns or at_ns)
+        if at_ns < self.since_ns:
+            return False
+        if self.is_contiguous:
+            self.since_ns = 0
+        if at_ns > (self.until_ns or math.inf):
+            self._is_past_until = True
+        return not self._is_past_until
+
+
+def line_ends(data: bytes, parts: bool) -> list[int]:
+    """Return the offset after each entry in ``data`` that ends a line of output, or after every entry if ``parts``."""
+    return [match.end() for match in (_ENTRY if parts else _FINAL_ENTRY).finditer(data)]
 
 
 def tail_offset(read: Callable[[int, int], bytes], size: int, lines: int, parts: bool = False) -> int:
@@ -107,27 +160,16 @@ def tail_offset(read: Callable[[int, int], bytes], size: int, lines: int, parts:
     """
     if lines <= 0:
         return size
-    ends: list[int] = []  # offsets just after the newline of an F entry, newest first
     position = size
-    tail = b""
+    rest = b""  # the end of an entry that may begin in an earlier block
     while position > 0:
         length = min(BLOCK, position)
         position -= length
-        block = read(position, length) + tail
-        pieces = block.split(b"\n")
-        tail = pieces[0]
-        offset = position + len(pieces[0]) + 1
-        offsets: list[int] = []
-        for piece in pieces[1:]:
-            if piece and offset < size:
-                entry = parse(piece)
-                if entry is not None and (parts or not entry.partial):
-                    offsets.append(offset + len(piece) + 1)
-            offset += len(piece) + 1
-        ends += reversed(offsets)
+        block = read(position, length) + rest
+        start = block.find(b"\n") + 1 if position else 0
+        rest = block[:start]
+        ends = line_ends(block[start:], parts)
         if len(ends) > lines:
-            return ends[lines]
-    first = parse(tail)
-    if first is not None and (parts or not first.partial):
-        ends.append(len(tail) + 1)
-    return ends[lines] if len(ends) > lines else 0
+            return position + start + ends[-lines - 1]
+        lines -= len(ends)
+    return 0

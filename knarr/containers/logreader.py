@@ -6,15 +6,17 @@ because the runtime numbers rotated files as Docker does, while the kubelet adds
 """
 
 import gzip
+import io
 import os
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from itertools import pairwise
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import BinaryIO, Self, cast
 
-from knarr.containers.crilog import parse, stamp_ns, tail_offset
+from knarr.containers.crilog import BLOCK, line_ends, line_ns, tail_offset
 
 RotatedFiles = Callable[[str, Iterable[str]], list[str]]
 """A function that takes a log's file name and a directory listing, and returns the rotated files, oldest first."""
@@ -70,17 +72,21 @@ class LogReader:
 
     def lines(self) -> Iterator[bytes]:
         """Yield the complete lines since the last call, with their newlines."""
+        return chain.from_iterable(self.batches())
+
+    def batches(self) -> Iterator[list[bytes]]:
+        """Like :meth:`lines`, but yield lists that hold about ``BLOCK`` bytes and are never empty."""
         yield from self._read_open_files()
         if self._is_rotated():
             self._files.extend(self._open_newer_files())
             yield from self._read_open_files()  # begins with the lines that were written just before the rotation
 
-    def _read_open_files(self) -> Iterator[bytes]:
+    def _read_open_files(self) -> Iterator[list[bytes]]:
         while True:
             is_current = self._is_current()  # checked before reading, so that the file's last lines are not lost
-            for line in _complete_lines(self._files[0]):
-                self._last_line = line
-                yield line
+            for lines in _read_batches(self._files[0]):
+                self._last_line = lines[-1]
+                yield lines
             if is_current:
                 return
             self._drop(1)
@@ -99,7 +105,7 @@ class LogReader:
         if known:
             newer = files[known[0] + 1 :]
         else:  # it was removed or compressed, and so were all older files
-            last_ns = _time_ns(self._last_line)
+            last_ns = line_ns(self._last_line)
             newer = [file for file in files if not _is_compressed(file) or 0 < last_ns < _first_ns(file)]
         _close(file for file in files if file not in newer)
         return newer
@@ -137,27 +143,26 @@ class LogReader:
             self._files.popleft().close()
 
 
-def _complete_lines(file: BinaryIO) -> Iterator[bytes]:
-    """Yield the complete lines up to the current end of the file.
+def _read_batches(file: BinaryIO) -> Iterator[list[bytes]]:
+    """Yield batches of the complete lines up to the current end of the file.
 
     Later lines are left out, because a fast writer could otherwise keep the reader busy forever.
     """
-    remaining = float("inf") if _is_compressed(file) else os.fstat(file.fileno()).st_size - file.tell()
-    while remaining > 0 and (line := file.readline()):
-        if not line.endswith(b"\n"):  # the runtime is still writing it
-            file.seek(-len(line), os.SEEK_CUR)
-            return
-        remaining -= len(line)
-        yield line
+    remaining = sys.maxsize if _is_compressed(file) else os.fstat(file.fileno()).st_size - file.tell()
+    while remaining > 0 and (data := file.read(min(BLOCK, remaining))):
+        if not data.endswith(b"\n"):
+            data += file.readline()
+        remaining -= len(data)
+        lines = io.BytesIO(data).readlines()  # splitlines() would also split at carriage returns
+        if not data.endswith(b"\n"):  # the runtime is still writing the last line
+            file.seek(-len(lines.pop()), os.SEEK_CUR)
+            remaining = 0
+        if lines:
+            yield lines
 
 
 def _seek_tail(file: BinaryIO, lines: int, parts: bool) -> int:
     """Seek to the last ``lines`` lines of one file. Returns how many lines follow, at most ``lines``."""
-
-    def ends_line(line: bytes) -> bool:
-        entry = parse(line)
-        return entry is not None and (parts or not entry.partial)
-
     fd = file.fileno()
     is_compressed = _is_compressed(file)
     if not is_compressed and (
@@ -165,10 +170,10 @@ def _seek_tail(file: BinaryIO, lines: int, parts: bool) -> int:
     ):
         file.seek(offset)
         return lines
-    count = sum(map(ends_line, _complete_lines(file)))
+    count = sum(len(line_ends(b"".join(batch), parts)) for batch in _read_batches(file))
     file.seek(0)
     for _ in range(count - lines):
-        while (line := file.readline()) and not ends_line(line):
+        while (line := file.readline()) and not line_ends(line, parts):
             pass
     return min(count, lines)
 
@@ -177,11 +182,7 @@ def _first_ns(file: BinaryIO) -> int:
     """Return the time of the file's first entry, or 0 if there is none, and rewind the file."""
     line = file.readline()
     file.seek(0)
-    return _time_ns(line)
-
-
-def _time_ns(line: bytes) -> int:
-    return stamp_ns(entry.stamp) if (entry := parse(line)) else 0
+    return line_ns(line)
 
 
 def _is_compressed(file: BinaryIO) -> bool:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
-from knarr.containers.crilog import BLOCK, STREAMS, Formatter, parse, stamp_ns
+from knarr.containers.crilog import STREAMS, Formatter, stamp_ns
 from knarr.containers.logreader import LogReader
 from knarr.control.kubelet.logs.rotation_plan import rotated_files
 
@@ -85,14 +85,5 @@ def _open_log(path: Path, query: Query) -> LogReader:
 
 def _chunks(reader: LogReader, formatter: Formatter) -> Iterator[bytes]:
     """Yield the output for the new lines, one chunk per block of the file. A chunk may be empty."""
-    texts = []
-    size = 0
-    for line in reader.lines():
-        texts.append(formatter.format(parse(line)))
-        size += len(line)
-        if size >= BLOCK:
-            yield b"".join(texts)
-            texts = []
-            size = 0
-    if texts:
-        yield b"".join(texts)
+    for lines in reader.batches():
+        yield b"".join(text for _, text in formatter.format_lines(lines))

@@ -10,14 +10,16 @@ from typing import Any
 from urllib.parse import quote_plus
 
 from knarr.concurrency.tasks import race
-from knarr.containers.crilog import Formatter, parse
+from knarr.containers.crilog import Formatter
 from knarr.containers.logreader import LogReader
 from knarr.cri_runtime.engine.filters import regex_search
 from knarr.processes import inotify
 from knarr.streams.channels import STDERR, STDOUT
 
 BATCH_BYTES = 64 << 10
-"""The number of log bytes to read per batch, which bounds the memory used for a slow client."""
+"""The number of bytes to send per batch, which bounds the memory used for a slow client."""
+BATCH_ENTRIES = 2000
+"""The number of entries to send per batch. Each entry takes memory, however short it is."""
 POLL_S = 0.2
 """The polling interval for a followed log if the user's inotify instances are exhausted."""
 CHANNELS = {"stdout": STDOUT, "stderr": STDERR}
@@ -52,6 +54,7 @@ class LogOptions:
             streams=[name for name, channel in CHANNELS.items() if channel in self.streams],
             since_ns=self.since_ns,
             until_ns=self.until_ns,
+            is_contiguous=True,
             timestamps=self.timestamps,
             prefix="" if self.details is None else f"{self.details} ",
             prefix_parts=True,
@@ -78,17 +81,19 @@ async def read_log(
             is_last = ended is None or ended.is_set() or remaining_s < 0
             batch = []
             size = 0
-            for line in reader.lines():
-                size += len(line) + len(options.details or "")
-                if (entry := parse(line)) and (text := formatter.format(entry)):
-                    batch.append((CHANNELS[entry.stream], text))
-                if size >= BATCH_BYTES:
-                    yield batch
-                    batch = []
-                    size = 0
-                    await asyncio.sleep(0)  # a long log must not keep other requests waiting
+            for lines in reader.batches():
+                for stream, text in formatter.format_lines(lines):
+                    batch.append((CHANNELS[stream], text))
+                    size += len(text)
+                    if size >= BATCH_BYTES or len(batch) >= BATCH_ENTRIES:
+                        yield batch
+                        batch = []
+                        size = 0
+                if formatter.is_done:
+                    break
+                await asyncio.sleep(0)  # a long log must not keep other requests waiting
             yield batch
-            if is_last or not (ended and changed):
+            if is_last or formatter.is_done or not (ended and changed):
                 return
             await race(changed(), ended.wait(), asyncio.sleep(min(remaining_s, 3600)))
 
