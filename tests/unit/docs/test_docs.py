@@ -26,7 +26,11 @@ DIRECTORIES = (
 )
 FILES = {str(path.relative_to(ROOT)) for directory in DIRECTORIES for path in (ROOT / directory).rglob("*")}
 DOCUMENTS = sorted(
-    [ROOT / "README.md", *(path for directory in DIRECTORIES for path in (ROOT / directory).rglob("*.md"))]
+    [
+        ROOT / "README.md",
+        ROOT / "SECURITY.md",
+        *(path for directory in DIRECTORIES for path in (ROOT / directory).rglob("*.md")),
+    ]
 )
 
 CODE_BLOCK = re.compile(r"^```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
