@@ -117,9 +117,9 @@ def kubernetes_fields() -> Iterator[str]:
     """Yield the sections on unsupported Kubernetes fields and other differences from Kubernetes."""
     yield "## Kubernetes fields"
     yield paragraph("""
-        knarr's API server, as started by `ctl envtest`, was compared with kube-apiserver 1.36.2 on 11,776 generated
-        requests. Each request changed one field or option. The servers agreed on whether to accept 99.9% of the
-        requests, and returned the same response for 96%.
+        The API server of knarr 0.2, as started by `ctl envtest`, was compared with kube-apiserver 1.36.2 on 11,776
+        generated requests. Each request changed one field or option. The servers agreed on whether to accept 99.9% of
+        the requests, and returned the same response for 96%.
     """)
     yield paragraph("""
         The comparison with kube-apiserver ignores the order of validation errors, Go structs that are printed in
@@ -160,15 +160,15 @@ def kubernetes_fields() -> Iterator[str]:
 def _controllers() -> Iterator[str]:
     yield "## Controllers"
     yield paragraph("""
-        In a fresh sample of 200 generated histories, 193 had the same outcome on knarr's controllers as on
-        kube-controller-manager 1.34. Two showed a difference from the list below, one depended on timing, and four
-        showed faults that this version does not have.
+        A development version of knarr 0.6 was compared with kube-controller-manager 1.34 on 200 newly generated
+        sequences of changes, called histories. The outcome was the same for 193 of them. Of the other seven, two showed
+        a difference from the list below, one depended on timing, and four were wrong on knarr.
     """)
     yield paragraph("""
         A history has twelve random steps, such as scaling a workload or failing a pod. Each side has its own API
         server, and the kubelets are simulated. After each step, the test compares the objects, apart from events and
-        from random values such as names and times. `make test-long K=test_many_histories` runs the comparison. It
-        plays a history that differs up to three times, but the figures above count only first attempts.
+        from random values such as names and times. `make test-long K=test_many_histories` runs the comparison. That
+        test tries a history up to three times if the outcomes differ, but the figures above include no retries.
     """)
     yield paragraph("""
         The histories cover every controller that both sides have, except the cleaner of certificate requests, which
@@ -196,15 +196,14 @@ def _controllers() -> Iterator[str]:
 def _pods() -> Iterator[str]:
     yield "## Pods"
     yield paragraph("""
-        In a fresh sample of 100 generated pods, 96 had the same outcome on knarr's kubelet as on Kubernetes' kubelet
-        1.34.3. For two more, Kubernetes' own result varied between runs. The last two had an extra warning event on
-        knarr. One event reported a deleted ConfigMap of a pod that had not started. The other, which appeared in only
-        one of four runs, reported a failed readiness probe during the pod's deletion.
+        A development version of knarr 0.6 was compared with Kubernetes' kubelet 1.34.3 on 100 newly generated pods. The
+        outcome was the same for 98 of them, without retries. For the other two, Kubernetes' own result varied between
+        runs. The host had two cores and a load average of about seven.
     """)
     yield paragraph("""
-        All 34 pods of 29 public charts, from Bitnami and the Prometheus community, had the same outcome in at least one
-        of several runs. A script that reports its environment replaced their programs.
-        `make test-long K=test_many_pods` runs the comparison.
+        With knarr 0.2, all 34 pods of 29 public charts, from Bitnami and the Prometheus community, had the same outcome
+        in at least one of several runs. A script that reports its environment replaced their programs. `make test-long
+        K=test_many_pods` runs the comparison.
     """)
     yield paragraph("""
         The test runs each pod on both knarr's and Kubernetes' kubelet, using knarr's runtime and API server. It
@@ -215,8 +214,7 @@ def _pods() -> Iterator[str]:
     yield paragraph("""
         Load on the host can change the outcome of a race, so the test repeats any pod that behaves differently on the
         two kubelets. The difference is excused only if the values in question also vary between runs on Kubernetes' own
-        kubelet. A result that varies only on knarr counts as a failure. On two cores with a load average of about
-        seven, 98 of 100 new pods were equal at once, and the other two varied on Kubernetes.
+        kubelet. A result that varies only on knarr counts as a failure.
     """)
     yield paragraph("""
         The generated pods use none of the unsupported fields on this page. The generator also avoids three kinds of
