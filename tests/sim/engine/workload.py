@@ -67,7 +67,7 @@ class Workload:
         choice = self._random.choice
         for name in self._networks:
             await gather([self._act_on_resource("network", "create", name) for _ in range(choice([0, 1, 1, 2]))])
-        if self._volume and choice([True, False]):
+        if self._volume and choice([True, True, False]):
             await self._act_on_resource("volume", "create", self._volume)
         count = choice([0, 0, 1, 2, 2] if self._volume else [1, 1, 1, 1, 2])
         await gather([self.act(choice(["create", "run", "run"])) for _ in range(count)])
@@ -76,8 +76,14 @@ class Workload:
         """Let several clients act at once. Often, a container has just exited, or they all begin in the same way."""
         if self._random.random() < (0.6 if "policy" in self._features else 0.15):
             await self._crash_loop()
-        openings = self._random.choices(self._verbs, k=self._random.choice([1, 2, 8, 8]))
-        await gather([self._run_client(self._random.choice(openings)) for _ in range(self._random.randint(3, 5))])
+        await gather([self._run_client(opening) for opening in self._choose_openings()])
+
+    def _choose_openings(self) -> list[str]:
+        """Return the first operation of each client. Sometimes, these are all the operations of one topic."""
+        if self._random.random() < 0.3:
+            return list(dict.fromkeys(TOPICS[self._topics[0]]))
+        verbs = self._random.choices(self._verbs, k=self._random.choice([1, 2, 8, 8]))
+        return self._random.choices(verbs, k=self._random.randint(3, 5))
 
     async def _crash_loop(self) -> None:
         """Let a container exit. With a restart policy, it may do so several times, which lengthens its backoff."""
