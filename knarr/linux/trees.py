@@ -4,10 +4,11 @@ It avoids recursion, because containers can create trees of any depth.
 """
 
 import fcntl
-import itertools
 import os
 import struct
-from collections.abc import Iterator
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from knarr.linux.constants import FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_TOPDIR_FL
@@ -15,6 +16,9 @@ from knarr.linux.constants import FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_TOPDIR_FL
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 OPEN_LEVELS_MAX = 32
 """The number of directory levels that stay open during a walk. Deeper ones are closed and reopened through ``..``."""
+_REMOVAL_THREADS_MAX = 8
+_DIRECTORIES_PER_THREAD = 32
+"""A removal starts one more thread for this many directories, so a small tree needs none."""
 
 
 def make_top(top: Path) -> None:
@@ -53,56 +57,90 @@ def remove_tree(top: Path) -> None:
     Symlinks are not followed. Instead of recursing, this function moves each subdirectory up into ``top`` and empties
     it there. So the stack, the number of open files and the path length do not grow with the tree's depth.
     """
-    token = os.urandom(8).hex()
-    names = (f"{token}-{number}" for number in itertools.count())
-    try:
+    with suppress(OSError):
         fd = os.open(top, _DIRECTORY)
-    except OSError:
-        return
-    try:
-        while _sweep(fd, fd, names):
-            pass
-        top.rmdir()
-    except OSError:
-        pass
-    finally:
-        os.close(fd)
+        try:
+            while _remove_children(fd, _remove_files(fd)):
+                pass
+            top.rmdir()
+        finally:
+            os.close(fd)
 
 
-def _sweep(top: int, directory: int, names: Iterator[str]) -> bool:
-    """Make one pass at emptying ``directory``, and return whether anything was removed or moved.
+def _remove_files(directory: int) -> list[str]:
+    """Remove all but the subdirectories from an open directory, and return their names. Raises OSError."""
+    while True:
+        subdirectories = []
+        has_removed = False
+        with os.scandir(directory) as entries:
+            for entry in entries:
+                with suppress(OSError):
+                    if entry.is_dir(follow_symlinks=False):
+                        subdirectories.append(entry.name)
+                    else:
+                        os.unlink(entry.name, dir_fd=directory)
+                        has_removed = True
+        if not has_removed:  # some file systems skip entries if the directory changes while it is listed
+            return subdirectories
 
-    Files are deleted. Direct subdirectories of ``top`` are deleted too, while deeper ones are moved into ``top`` under
-    a fresh name from ``names``.
+
+def _remove_children(top: int, names: Sequence[str]) -> bool:
+    """Remove subdirectories of ``top``, and return whether that made any progress.
+
+    A removal often waits for the disk, to read an inode or to discard blocks. Threads let these waits overlap.
     """
-    progressed = False
-    with os.scandir(directory) as entries:
-        for entry in entries:
-            try:
-                if not entry.is_dir(follow_symlinks=False):
-                    os.unlink(entry.name, dir_fd=directory)
-                elif directory == top:
-                    _remove_child(top, entry.name, names)
-                else:
-                    os.rename(entry.name, next(names), src_dir_fd=directory, dst_dir_fd=top)
-            except OSError:
-                continue
-            progressed = True
-    return progressed
+    pending = iter(names)
+    outcomes: set[bool] = set()
+
+    def work(fd: int) -> None:
+        try:
+            for name in pending:
+                outcomes.add(_remove_child(fd, name))
+        finally:
+            os.close(fd)
+
+    threads = []
+    for _ in range(min(len(names) // _DIRECTORIES_PER_THREAD, _REMOVAL_THREADS_MAX)):
+        # Each thread has its own descriptor. After Ctrl-C, the number of ``top`` could be reused for another directory.
+        thread = threading.Thread(target=work, args=(fd := os.dup(top),), name="removal", daemon=True)
+        try:
+            thread.start()
+            threads.append(thread)
+        except RuntimeError:  # the process may not have more threads
+            os.close(fd)
+    work(os.dup(top))
+    for thread in threads:
+        thread.join()
+    return any(outcomes)
 
 
-def _remove_child(top: int, name: str, names: Iterator[str]) -> None:
-    """Remove a subdirectory of ``top`` with its contents. Raises OSError for a mount point, which stays."""
-    temp_name = next(names)
-    os.rename(name, temp_name, src_dir_fd=top, dst_dir_fd=top)  # fails for a mount point, which protects its contents
-    name = temp_name
-    fd = os.open(name, _DIRECTORY, dir_fd=top)
-    try:
-        while _sweep(top, fd, names):
-            pass
-    finally:
-        os.close(fd)
-    os.rmdir(name, dir_fd=top)
+def _remove_child(top: int, name: str) -> bool:
+    """Remove a subdirectory of ``top``, after moving its own subdirectories into ``top``.
+
+    Return whether a directory was removed or moved up.
+    """
+    has_progressed = False
+    with suppress(OSError):
+        name = _move_into(top, name, top)  # this fails for a mount point, which protects its contents
+        fd = os.open(name, _DIRECTORY, dir_fd=top)
+        try:
+            for subdirectory in _remove_files(fd):
+                with suppress(OSError):
+                    _move_into(top, subdirectory, fd)
+                    has_progressed = True
+            # The directory is still open, so the kernel frees its blocks only after it has unlocked ``top``.
+            os.rmdir(name, dir_fd=top)
+            has_progressed = True
+        finally:
+            os.close(fd)
+    return has_progressed
+
+
+def _move_into(top: int, name: str, parent: int) -> str:
+    """Move an entry of ``parent`` into ``top``, and return its new, unique name. Raises OSError."""
+    new_name = os.urandom(12).hex()
+    os.rename(name, new_name, src_dir_fd=parent, dst_dir_fd=top)
+    return new_name
 
 
 class _Level:

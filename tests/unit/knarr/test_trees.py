@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import threading
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -85,6 +86,22 @@ def test_links_are_not_followed(tmp_path: Path) -> None:
     top.symlink_to(target)
     remove_tree(top)
     assert (target / "file").exists()
+
+
+@pytest.mark.parametrize("has_threads", [True, False])
+def test_a_wide_tree_is_removed_without_following_links(tmp_path, monkeypatch, has_threads):
+    def refuse(thread):
+        raise RuntimeError("can't start new thread")
+
+    (tmp_path / "outside/kept").mkdir(parents=True)
+    for number in range(100):
+        (directory := tmp_path / f"top/{number}/inner").mkdir(parents=True)
+        (directory / "link").symlink_to(tmp_path / "outside")
+    with monkeypatch.context() as patch:
+        if not has_threads:
+            patch.setattr(threading.Thread, "start", refuse)
+        remove_tree(tmp_path / "top")
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["kept", "outside"]
 
 
 def test_removing_a_missing_tree_succeeds(tmp_path: Path) -> None:
