@@ -28,7 +28,7 @@ from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.pod.rootfs import settle_volume
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount
-from knarr.linux.trees import disk_usage, remove_tree
+from knarr.linux.trees import disk_usage, make_top, remove_tree
 from knarr.linux.unmounting import unmount
 from knarr.storage.files import make_directory, replace_file, sync_directory
 
@@ -161,6 +161,7 @@ class Volumes:
             _check(name, options)
             directory = self._directory / name
             make_directory(self._directory, 0o700)
+            make_top(self._directory)
             make_directory(directory, 0o701)
             metadata = stored.encode({"labels": labels, "options": options})
             replace_file(directory / METADATA_FILE, metadata, 0o600)  # may contain a password

@@ -1,22 +1,18 @@
-"""Copy image layers with remapped file owners, because rootless nodes cannot use ID-mapped mounts.
-
-Layers are immutable, so accessing their files by path is free of races.
-"""
+"""Copy image layers with remapped file owners, because rootless nodes cannot use ID-mapped mounts."""
 
 import os
 import secrets
-import shutil
-import stat
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from knarr.cri_runtime.shim.spec import UserNamespace
 from knarr.linux.bulk_sync import sync_tree
+from knarr.linux.constants import O_PATH
 from knarr.linux.id_swap import IdSwap
+from knarr.linux.paths import Held
+from knarr.linux.tree_copy import OwnerMap, copy_tree
 from knarr.linux.trees import remove_tree
 from knarr.storage.files import sync_directory
-
-OwnerMap = Callable[[int, int], tuple[int, int]]
 
 
 def copy_with_shifted_ids(layers: Sequence[Path], target: Path, ids: UserNamespace) -> list[Path]:
@@ -28,7 +24,7 @@ def copy_with_shifted_ids(layers: Sequence[Path], target: Path, ids: UserNamespa
     target.mkdir()
     copies = [target / str(number) for number in range(len(layers))]
     for layer, copy in zip(layers, copies, strict=True):
-        _copy(layer, copy, shift, {})
+        _copy(layer, copy, shift)
     return copies
 
 
@@ -47,7 +43,7 @@ def copy_atomically(source: Path, target: Path, map_owner: OwnerMap) -> None:
     """Copy a tree that is not in use to a missing or empty directory, durably. Blocks. Raises OSError."""
     scratch = target.with_name(f"copying-{secrets.token_hex(8)}")
     try:
-        _copy(source, scratch, map_owner, {})
+        _copy(source, scratch, map_owner)
         sync_tree(scratch)
         scratch.rename(target)
         sync_directory(target.parent)
@@ -55,18 +51,7 @@ def copy_atomically(source: Path, target: Path, map_owner: OwnerMap) -> None:
         remove_tree(scratch)
 
 
-def _copy(source: Path, target: Path, map_owner: OwnerMap, linked: dict[int, Path]) -> None:
-    """Copy a file or tree with remapped owners. ``linked`` maps inodes to their copies, to preserve hard links."""
-    info = source.lstat()
-    if stat.S_ISDIR(info.st_mode):
-        target.mkdir()
-        for child in source.iterdir():
-            _copy(child, target / child.name, map_owner, linked)
-    elif info.st_nlink > 1 and linked.setdefault(info.st_ino, target) != target:
-        return os.link(linked[info.st_ino], target, follow_symlinks=False)
-    elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode):
-        shutil.copyfile(source, target, follow_symlinks=False)
-    else:
-        os.mknod(target, info.st_mode, info.st_rdev)
-    os.lchown(target, *map_owner(info.st_uid, info.st_gid))
-    shutil.copystat(source, target, follow_symlinks=False)  # after chown, which clears setuid bits and capabilities
+def _copy(source: Path, target: Path, map_owner: OwnerMap) -> None:
+    target.mkdir()
+    with Held(os.open(source, O_PATH)) as source_fd, Held(os.open(target, O_PATH)) as target_fd:
+        copy_tree(source_fd, target_fd, map_owner)

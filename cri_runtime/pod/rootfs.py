@@ -9,12 +9,12 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from knarr.cri_runtime.linux.namespace import unshare
-from knarr.linux.archives import pack, unpack
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.constants import CLONE_NEWNS, MS_PRIVATE, MS_REC, O_PATH
 from knarr.linux.mount import make_all_readonly, make_readonly, mount, move_mount, open_tree
 from knarr.linux.overlay import mount_layers, mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
+from knarr.linux.tree_copy import copy_tree
 from knarr.linux.trees import remove_tree
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 from knarr.storage.files import fsync
@@ -113,15 +113,15 @@ def settle_volume(volume: Path) -> None:
 def _copy_aside(root: int, target: str, volume: Path) -> None:
     """Copy the image's directory ``target``, if it exists, to the volume's ``COMPLETE_COPY``."""
     try:
-        with Held(openat2(root, target, _DIRECTORY)) as directory:
-            info = os.fstat(directory)
+        source = openat2(root, target, _DIRECTORY)
     except (FileNotFoundError, NotADirectoryError):
         return
     copy = volume / PARTIAL_COPY
-    copy.mkdir(0o700)
-    with tempfile.TemporaryFile(dir=volume) as archive, Held(os.open(copy, _DIRECTORY | os.O_NOFOLLOW)) as into:
-        archive.writelines(pack(root, f"{target}/.", ""))
-        unpack(into, "/", archive)
+    with Held(source):
+        info = os.fstat(source)
+        copy.mkdir(0o700)
+        with Held(os.open(copy, _DIRECTORY | os.O_NOFOLLOW)) as into:
+            copy_tree(source, into)
     sync_tree(volume)
     os.chown(volume, info.st_uid, info.st_gid)
     volume.chmod(stat.S_IMODE(info.st_mode))

@@ -32,19 +32,27 @@ CLOCK_TICK_NS = 2 * 10**9
 def sync_tree(top: Path, changed_since_ns: int = 0) -> None:
     """Flush a directory tree to disk, or only the files changed since ``changed_since_ns``. Raises OSError."""
     with Held(os.open(top, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
-        try:
-            changed = {
-                path: info
-                for path, info in walk(top)
-                if info.st_ctime_ns >= changed_since_ns - CLOCK_TICK_NS and not stat.S_ISLNK(info.st_mode)
-            }
-        except OSError:  # the tree is too deep for paths, may not be read, or is changing
-            syscall("syncfs", root, subject=str(top))
-            return
-        if _is_syncfs_faster(len(changed), sum(info.st_size for info in changed.values())):
+        paths = _paths_to_sync(top, changed_since_ns)
+        if paths is None:
             syscall("syncfs", root, subject=str(top))
         else:
-            sync_paths(root, [*changed, "."])
+            sync_paths(root, [*paths, "."])
+
+
+def _paths_to_sync(top: Path, changed_since_ns: int) -> list[str] | None:
+    """List the changed files of a tree. Return None as soon as it is clear that syncfs should be used instead."""
+    paths = []
+    size_bytes = 0
+    try:
+        for path, info in walk(top):
+            if info.st_ctime_ns >= changed_since_ns - CLOCK_TICK_NS and not stat.S_ISLNK(info.st_mode):
+                paths.append(path)
+                size_bytes += info.st_size
+                if len(paths) % MANY_FILES == 0 and _is_syncfs_faster(len(paths), size_bytes):
+                    return None
+    except OSError:  # the tree is too deep for paths, may not be read, or is changing
+        return None
+    return paths
 
 
 def sync_counted_tree(top: Path, files: int, size_bytes: int) -> None:

@@ -9,7 +9,7 @@ import pytest
 from support.recording_engine import serve_node
 
 from knarr.cri_runtime.pod import rootfs
-from knarr.linux import archives
+from knarr.linux import tree_copy
 from knarr.linux.paths import Held
 
 FILES = {"a": "a", "b": "b", "sub/c": "sub/c"}
@@ -49,7 +49,7 @@ def fill_until(volume, step, error):
         return call
 
     with pytest.MonkeyPatch.context() as patch, pytest.raises(type(error)):
-        patch.setattr(archives, "_extract_entry", interrupting(archives._extract_entry))
+        patch.setattr(tree_copy, "_copy_entry", interrupting(tree_copy._copy_entry))
         patch.setattr(os, "rename", interrupting(os.rename))
         rootfs.fill_volumes(None, [("/data", str(volume))])
 
