@@ -15,20 +15,21 @@ from knarr.concurrency.tasks import in_thread
 from knarr.containers import single_id
 from knarr.cri_runtime.build.cache import BuildCache, Record
 from knarr.cri_runtime.build.cache_miss import BELOW, FILE, TEXT, explain_miss
-from knarr.cri_runtime.build.diff import layer_of
-from knarr.cri_runtime.build.download import is_url
+from knarr.cri_runtime.build.copy import Origin
+from knarr.cri_runtime.build.diff import changes_of
 from knarr.cri_runtime.build.errors import BuildError, StepFailed, docker_warning
 from knarr.cri_runtime.build.files import Files
 from knarr.cri_runtime.build.fingerprint import fingerprint, fingerprint_of
-from knarr.cri_runtime.build.git import parse_repository
-from knarr.cri_runtime.build.items import Items, write_layer
+from knarr.cri_runtime.build.items import Items, entries_of
+from knarr.cri_runtime.build.meter import Count, metered
 from knarr.cri_runtime.build.mounts import MountSource, RunMount
+from knarr.cri_runtime.build.new_layer import new_layer
 from knarr.cri_runtime.build.request import BuildRequest, BuildServices
 from knarr.cri_runtime.build.runner import RunError, RunResult
 from knarr.cri_runtime.build.ssh_agent import forward_agent
 from knarr.cri_runtime.build.state import Action, CopyFiles, MakeDirectory, RunCommand
-from knarr.cri_runtime.images.layers.layer import LayerWriter, WrittenLayer
-from knarr.cri_runtime.images.layers.tree import Stack, Tree, split
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, Tree, split
+from knarr.cri_runtime.images.layers.writer import WrittenLayer
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Platform, chain_ids
 from knarr.cri_runtime.linux.binfmt import can_run
@@ -117,48 +118,64 @@ class ActionExecutor:
     async def _copy(self, step: Step, action: CopyFiles, diff_ids: Sequence[Digest]) -> Record:
         with ExitStack() as opened:
             stage = self._open(opened, chain_ids(diff_ids))
-            items = await self._files.plan_copy(opened, action, stage, partial(step.report_status, "warning"))
-            is_local = not (action.from_ or any(is_url(text) or parse_repository(text) for text in action.sources))
-            key = self._key(_SELECTION, chain_ids(diff_ids), repr(action)) if is_local else ""
-            return await self._layer_of(step, items, diff_ids, action.linked, key)
+            plan = await self._files.plan_copy(opened, action, stage, partial(step.report_status, "warning"))
+            selection = self._key(_SELECTION, chain_ids(diff_ids), repr(action))
+            source_key = await in_thread(self._source_key, selection, plan.origins)
+            return await self._layer_of(step, plan.items(), diff_ids, action.linked, source_key)
 
     async def _open_source(self, opened: ExitStack, name: str, line: int) -> Stack:
         return self._open(opened, await self._source_chain(name, line))
 
     async def _layer_of(
-        self, step: Step, items: Items, diff_ids: Sequence[Digest], linked: bool = False, context_key: str = ""
+        self, step: Step, items: Items, diff_ids: Sequence[Digest], linked: bool = False, source_key: str = ""
     ) -> Record:
         """Write a layer that contains ``items``, or reuse a cached layer.
 
         If ``linked`` is true (``COPY --link``), the cache key does not depend on the layers below.
         """
         if (epoch := self._epoch) is not None:
-            items = items.changed(lambda i: replace(i, mtime_ns=min(i.mtime_ns, epoch * 10**9)))
+            items = items.changed(lambda i: i._replace(mtime_ns=min(i.mtime_ns, epoch * 10**9)))
         chain = chain_ids(diff_ids)
         files_digest, file_digests = await self._fingerprint(
-            context_key, partial(fingerprint, items, _FILE_DIGESTS_MAX)
+            step, source_key, partial(fingerprint, items, _FILE_DIGESTS_MAX)
         )
         key = self._key(_LAYER, () if linked else chain, files_digest)
         files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
         record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
         if record is None:
-            record = self._to_record(await in_thread(self._write, items), diff_ids)
+            async with new_layer(self._store, diff_ids, self._epoch is not None) as layer:
+                await _show_work(step, "copying files", partial(layer.write, entries_of(items)))
+            record = self._to_record(layer.written, diff_ids)
             await in_thread(self._tools.cache.put, key, record)
         return record
 
-    async def _fingerprint(self, context_key: str, compute: Callable[[], T]) -> T:
-        """Compute a checksum of files, or reuse the stored checksum if the build context has not changed.
+    async def _fingerprint(self, step: Step, source_key: str, compute: Callable[[Count], T]) -> T:
+        """Compute a checksum of files, or reuse the one that is stored under ``source_key``, if that is not empty."""
 
-        ``context_key`` must identify all inputs other than the build context. An empty key disables the reuse.
+        def remember(count: Count) -> T:
+            return self._tools.cache.fingerprints.remember(source_key, partial(compute, count))
+
+        return await _show_work(step, "checking files", remember if source_key and self._request.use_cache else compute)
+
+    def _source_key(self, selection: str, origins: Sequence[Origin]) -> str:
+        """Return a key that changes with ``selection`` and with any file of ``origins``, without reading the files.
+
+        The key is empty if a source has no version, such as a download, or a context that is not kept between builds.
         """
-        if (kept := self._tools.cached_context) and context_key:
-            # The context must stay locked until the thread has stored its result.
-            return await in_thread(kept.remember, context_key, compute)
-        return await in_thread(compute)
+        parts = []
+        for stack, place, name in origins:
+            entry = stack.lookup(place)
+            trees = [entry.tree] if entry and not entry.is_dir else stack.narrow(place).trees
+            versions = [self._version_of(tree, place) for tree in trees]
+            if None in versions:
+                return ""
+            parts.append(repr((place, name, versions)))
+        return BuildCache.key(selection, parts)
 
-    def _write(self, items: Items) -> WrittenLayer:
-        with LayerWriter(self._store.blobs) as writer:
-            return write_layer(items, writer)
+    def _version_of(self, tree: Tree, place: Rel) -> str | None:
+        if tree is self._context and (kept := self._tools.cached_context):
+            return kept.version_of(place)
+        return self._store.snapshots.version_of(tree.path)
 
     # --- commands
 
@@ -166,7 +183,7 @@ class ActionExecutor:
         chain = chain_ids(diff_ids)
         network = self._network(action)
         async with AsyncExitStack() as used:
-            mounts, marks, variables = await self._mounts(used, action)
+            mounts, marks, variables = await self._mounts(step, used, action)
             inputs = {
                 "command": repr(action.argv) + action.script,
                 "directory": action.working_dir,
@@ -193,7 +210,7 @@ class ActionExecutor:
         return network
 
     async def _mounts(
-        self, used: AsyncExitStack, action: RunCommand
+        self, step: Step, used: AsyncExitStack, action: RunCommand
     ) -> tuple[list[MountSource], list[str], Mapping[str, str]]:
         """Prepare the mounts of a command.
 
@@ -221,9 +238,9 @@ class ActionExecutor:
                     variables.setdefault("SSH_AUTH_SOCK", mount.target)
                 continue
             if mount.kind == "bind":
-                bound, mark = await self._bind(mount, action.line)
+                bound, mark = await self._bind(step, mount, action.line)
             elif mount.kind == "cache" and mount.from_:
-                bound, mark = await self._seeded_cache(used, mount, action.line)
+                bound, mark = await self._seeded_cache(step, used, mount, action.line)
             elif mount.kind == "cache":
                 directory = await used.enter_async_context(self._tools.cache_mounts.use(mount))
                 bound = MountSource(mount.target, directory, readonly=mount.readonly)
@@ -235,13 +252,15 @@ class ActionExecutor:
             marks.append(mark)
         return bounds, marks, variables
 
-    async def _seeded_cache(self, used: AsyncExitStack, mount: RunMount, line: int) -> tuple[MountSource, str]:
+    async def _seeded_cache(
+        self, step: Step, used: AsyncExitStack, mount: RunMount, line: int
+    ) -> tuple[MountSource, str]:
         """Return the mount for a cache whose initial content comes from a stage or image.
 
         Changes made by commands are stored separately. Only one command at a time can use the cache, because overlays
         cannot share a writable directory.
         """
-        bound, mark = await self._bind(mount, line)
+        bound, mark = await self._bind(step, mount, line)
         cache = replace(mount, id=f"{mount.id or mount.target}\0{mark}", sharing="locked")
         directory = await used.enter_async_context(self._tools.cache_mounts.use(cache))
         return replace(bound, kept=directory), f"cache {mount.id} {mark}"
@@ -272,7 +291,7 @@ class ActionExecutor:
             raise StepFailed(line, f'the secret "{mount.id}" is required: pass it with --secret id={mount.id},src=FILE')
         return self._request.secrets.get(mount.id)
 
-    async def _bind(self, mount: RunMount, line: int) -> tuple[MountSource, str]:
+    async def _bind(self, step: Step, mount: RunMount, line: int) -> tuple[MountSource, str]:
         """Prepare the mount of a path in the context, a stage or an image.
 
         For the cache, paths in the context are identified by their content, others by the chain id of the source.
@@ -291,7 +310,8 @@ class ActionExecutor:
                 raise StepFailed(line, f'--mount: "{mount.source}" is not in {mount.from_ or "the build context"}')
             mark = f"{''.join(chain[-1:])} {mount.source}"
             if not mount.from_:
-                mark = await self._fingerprint(self._key("bind", (), place), partial(fingerprint_of, stack, place))
+                source_key = self._source_key("bind", [Origin(stack, place)])
+                mark = await self._fingerprint(step, source_key, partial(fingerprint_of, stack, place))
             return MountSource(mount.target, layers=layers, inside="/".join(place), readonly=mount.readonly), mark
 
     async def _run_uncached(
@@ -322,7 +342,11 @@ class ActionExecutor:
             self._must_warn_of_owners = False
             step.report_status("warning", _ONE_OWNER)
         try:
-            async with self._tools.runner.run(action, lower, output, mounts) as result:
+            # The command's directory is removed before the layer is synced, so its rest need not be written to disk.
+            async with (
+                new_layer(self._store, diff_ids, self._epoch is not None) as layer,
+                self._tools.runner.run(action, lower, output, mounts) as result,
+            ):
                 if result.exit_code:
                     step.report_status("exited", "", command=action.argv, exit_code=result.exit_code)
                     failure = StepFailed(action.line, _exit_text(action, result.exit_code, last))
@@ -331,10 +355,11 @@ class ActionExecutor:
                 for path in result.changed_network_files:
                     step.report_status("warning", docker_warning(action.line, f"{path} is read-only there"))
                 targets = ["/etc/hosts", *(mount.target for mount in mounts)]  # /etc may exist only for its mounts
-                layer = await in_thread(layer_of, self._store.blobs, result.upper, lower, targets, self._epoch)
+                changes = changes_of(result.upper, lower, targets, self._epoch)
+                await _show_work(step, "saving changes", partial(layer.write_if_any, changes, donor=result.upper))
         except RunError as err:
             raise StepFailed(action.line, f"cannot run {_format_command(action)}: {err}") from err
-        return Record(self._now) if layer is None else self._to_record(layer, diff_ids)
+        return self._to_record(layer.written, diff_ids)
 
     async def _offer_debug_shell(self, step: Step, result: RunResult, failure: StepFailed) -> None:
         """Offer a shell in the container of a failed command, if the request asks for one."""
@@ -352,7 +377,9 @@ class ActionExecutor:
         epoch = [] if self._epoch is None else [self._epoch]  # it changes the times in the layer
         return BuildCache.key(kind, chain[-1:], inputs, *epoch)
 
-    def _to_record(self, layer: WrittenLayer, diff_ids: Sequence[Digest]) -> Record:
+    def _to_record(self, layer: WrittenLayer | None, diff_ids: Sequence[Digest]) -> Record:
+        if layer is None:
+            return Record(self._now)
         return Record(self._now, layer.descriptor, layer.diff_id, chain_ids([*diff_ids, layer.diff_id])[-1])
 
     def _lookup_cache(self, step: Step, key: str, parts: Mapping[str, str]) -> Record | None:
@@ -372,6 +399,11 @@ class ActionExecutor:
 
     def _open(self, opened: ExitStack, chain: Sequence[Digest]) -> Stack:
         return Stack([opened.enter_context(Tree(path)) for path in self._paths(chain)])
+
+
+async def _show_work(step: Step, activity: str, work: Callable[[Count], T]) -> T:
+    """Run a file operation of a step in a thread, and show its progress if it takes long."""
+    return await metered(work, lambda done_bytes: step.report_status("working", activity, current_bytes=done_bytes))
 
 
 def _hash_inputs(parts: Mapping[str, str]) -> dict[str, str]:

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.build.fingerprint_cache import FingerprintCache
 from knarr.cri_runtime.build.mounts import RunMount
 from knarr.cri_runtime.images.errors import ImageError
 from knarr.cri_runtime.images.locks import KeyedLocks
@@ -46,6 +47,7 @@ class BuildCache:
         self._root = root
         self._notes = root / "notes"
         make_directory(self._notes, 0o700)
+        self.fingerprints = FingerprintCache(root / "sources")
         for leftover in root.rglob(f"{SHARED_TEMP_PREFIX}*"):
             leftover.unlink(missing_ok=True)
         self._parsed: dict[tuple[str, int, int], Record] = {}
@@ -121,6 +123,8 @@ class BuildCache:
 
     def clear(self, among: Collection[str] = ()) -> None:
         """Remove the records with these keys, or all records if no keys are given."""
+        if not among:
+            self.fingerprints.trim(0)
         for path in [*self._root.iterdir(), *self._notes.iterdir()]:
             is_being_written = path.name.startswith(SHARED_TEMP_PREFIX)
             if path.is_file() and not is_being_written and (not among or path.name in among):

@@ -12,12 +12,14 @@ from tarfile import BLOCKSIZE
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.archives import decompress, is_header
-from knarr.cri_runtime.build.diff import layer_of
+from knarr.cri_runtime.build.diff import changes_of
 from knarr.cri_runtime.build.errors import DockerfileError
 from knarr.cri_runtime.build.instructions import read_triggers
+from knarr.cri_runtime.build.new_layer import new_layer
 from knarr.cri_runtime.build.state import DEFAULT_PATH, MakeDirectory, StageState, apply
 from knarr.cri_runtime.images.errors import ImageInputError, InvalidArchive, UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import LayerReader, LayerWriter, WrittenLayer
+from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.writer import LayerWriter, WrittenLayer
 from knarr.cri_runtime.images.oci.manifest import (
     EPOCH,
     Descriptor,
@@ -74,8 +76,9 @@ async def commit(
     layers = [layer.descriptor for layer in image.layers]
     async with store.holding(digest for layer in image.layers for digest in (layer.descriptor.digest, layer.chain_id)):
         lower = await store.lower_dirs(image.id)
-        layer = await in_thread(layer_of, store.blobs, upper, lower, mount_points, None, swap)
-        return await _add(store, config, layers, layer, " ".join(config.cmd or ()), new, names)
+        async with new_layer(store, config.diff_ids) as layer:
+            await in_thread(layer.write_if_any, changes_of(upper, lower, mount_points, swap=swap))
+        return await _add(store, config, layers, layer.written, " ".join(config.cmd or ()), new, names)
 
 
 async def import_archive(store: ImageStore, archive: Path, platform: Platform, new: NewImage) -> Image:
@@ -112,7 +115,11 @@ def _with_run_config(config: ImageConfig, run_config: bytes) -> ImageConfig:
 
 def _copy_archive(store: ImageStore, archive: Path) -> WrittenLayer:
     try:
-        with archive.open("rb") as file, LayerReader(decompress(file)) as reader, LayerWriter(store.blobs) as writer:
+        with (
+            archive.open("rb") as file,
+            LayerReader(decompress(file)) as reader,
+            LayerWriter(store.blobs, is_reproducible=False) as writer,
+        ):
             head = reader.peek(BLOCKSIZE)
             if not (is_header(head) or head == bytes(BLOCKSIZE)):  # an archive without files has only zeros
                 raise InvalidArchive(_NO_ARCHIVE)

@@ -4,8 +4,7 @@ The container engine updates a context, and the runtime builds from it and evict
 
     files/          the context
     listing         the client's description of the files; only the engine interprets it
-    fingerprints/   what builds have computed from the files
-    state.json      present only while all of the above agree
+    state.json      the versions of the files; present only while the files agree with the listing
 
 The two processes coordinate with flock(2) on that directory: an exclusive lock to update or remove it, a shared lock
 to build from it. Neither waits for a lock: if a context is in use, the next build uses another copy.
@@ -19,23 +18,28 @@ import itertools
 import json
 import os
 import re
-from collections.abc import Callable, Collection, Iterator
+import secrets
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from knarr.cri_runtime.build.errors import BuildError
+from knarr.cri_runtime.images.layers.tree import Rel
 from knarr.cri_runtime.images.layers.unpack import Limits
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.installation.portable import boot_id
-from knarr.linux.trees import disk_usage, remove_tree
-from knarr.storage.files import make_directory, replace_file
+from knarr.linux.trees import disk_usage, make_top, remove_tree
+from knarr.storage.files import replace_file
 
-FORMAT = 1
+FORMAT = 2
+VERSIONS_MAX = 2000
+"""How many changed paths have their own version. With more changes, all files get a new version together."""
+_OTHERS = "/"
+"""The key for the version of all paths that have none of their own. It is not a valid relative path."""
 CONTEXT_LIMITS = Limits(free_bytes=1 << 42)
 """The limits for unpacking a build context. They are very high, because the files are the user's own."""
-
-T = TypeVar("T")
 
 
 class CachedContext:
@@ -69,20 +73,23 @@ class CachedContext:
         return (self._path / "listing").read_bytes()
 
     @contextmanager
-    def updating(self, listing: bytes, size_bytes: int, from_scratch: bool) -> Iterator[None]:
+    def updating(self, listing: bytes, size_bytes: int, changed: Iterable[Rel] | None) -> Iterator[None]:
         """Mark the context as incomplete while the caller updates its files, and then store the new file list.
 
-        If ``from_scratch`` is true, the existing files are removed first.
+        ``changed`` has the paths that the caller adds, modifies or removes. If it is None, all files are removed first.
         """
+        versions = _next_versions(self._versions, changed)
         (self._path / "state.json").unlink(missing_ok=True)
-        for directory in (self._path / "fingerprints", *([self.files] if from_scratch else [])):
-            remove_tree(directory)
-            directory.mkdir(0o700)
+        self._versions = {}
+        if changed is None:
+            remove_tree(self.files)
+            self.files.mkdir(0o700)
         try:
             yield
             (self._path / "listing").write_bytes(listing)
             state = {"format": FORMAT, "boot_id": boot_id(), "size_bytes": size_bytes + len(listing)}
-            replace_file(self._path / "state.json", json.dumps(state), durable=False)
+            replace_file(self._path / "state.json", json.dumps(state | {"versions": versions}), durable=False)
+            self._versions = versions
         finally:
             os.utime(self._path.parent)
 
@@ -91,21 +98,33 @@ class CachedContext:
         fcntl.flock(self._fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
         os.utime(self._fd)
 
-    def remember(self, key: str, compute: Callable[[], T]) -> T:
-        """Return ``compute()``, caching the result as JSON under ``key`` until the context's files change."""
-        path = self._path / "fingerprints" / key
-        result: T | None = _read_json(path)
-        if result is None:
-            result = compute()
-            replace_file(path, json.dumps(result), durable=False, shared=True)
-        return result
+    def version_of(self, place: Rel) -> str | None:
+        """Return a text that changes whenever a file at or below ``place`` does, or None if that is not recorded."""
+        return self._versions.get("/".join(place)) or self._versions.get(_OTHERS)
+
+    @cached_property
+    def _versions(self) -> dict[str, str]:
+        return dict((_read_json(self._path / "state.json") or {}).get("versions", {}))
+
+
+def _next_versions(before: dict[str, str], changed: Iterable[Rel] | None) -> dict[str, str]:
+    """Give a new version to the changed paths and to all directories above them."""
+    new = secrets.token_hex(8)
+    if changed is None:
+        return {_OTHERS: new}
+    versions = dict(before)
+    for path in changed:
+        versions.update(("/".join(path[:depth]), new) for depth in range(len(path) + 1))
+        if len(versions) > VERSIONS_MAX:
+            return {_OTHERS: new}
+    return versions
 
 
 class ContextCache:
     """The build contexts that are cached under ``root``. Methods do blocking I/O and may raise OSError."""
 
     def __init__(self, root: Path) -> None:
-        make_directory(root, 0o700)
+        make_top(root)
         self.root = root
 
     @property
@@ -156,7 +175,7 @@ class ContextCache:
 
 def _size_of(path: Path) -> int:
     recorded = (_read_json(path / "state.json") or {}).get("size_bytes")
-    return recorded + disk_usage(path / "fingerprints")[0] if isinstance(recorded, int) else disk_usage(path)[0]
+    return recorded if isinstance(recorded, int) else disk_usage(path)[0]
 
 
 def _read_json(path: Path) -> Any:

@@ -11,8 +11,9 @@ Source: the Dockerfile reference, "COPY" and "ADD"; where it is silent, what Bui
 
 import stat
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
-from functools import partial
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from typing import NamedTuple
 
 from knarr.cri_runtime.build.archives import IMPLIED_NS
 from knarr.cri_runtime.build.attributes import Attributes, CopyFlags, EntryRole, attributes
@@ -22,9 +23,9 @@ from knarr.cri_runtime.build.items import Item, Items, Stream
 from knarr.cri_runtime.build.matching import has_glob, is_malformed, matches_name
 from knarr.cri_runtime.build.parser import Heredoc
 from knarr.cri_runtime.build.state import CopyFiles
-from knarr.cri_runtime.build.walk import walk
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry, resolve, split
+from knarr.cri_runtime.images.layers.walk import walk
 
 
 @dataclass(frozen=True)
@@ -51,6 +52,15 @@ class Source:
         return Attributes(uid, gid, mode, st.st_mtime_ns if self.mtime_ns is None else self.mtime_ns)
 
 
+class Origin(NamedTuple):
+    """A file or directory that a step reads, with everything below it."""
+
+    stack: Stack
+    place: Rel
+    name: str = ""
+    """The name under which it was found, which differs from that in ``place`` if a link was followed."""
+
+
 Unpack = Callable[[Item, Rel], Stack | None]
 """A callback that unpacks a file into an image directory. It returns the new files, or None for a non-archive."""
 _NO_ATTRIBUTES = Attributes(0, 0, 0, 0)
@@ -69,6 +79,8 @@ class CopyPlan:
         existing = stage.lookup(self.target)
         self._is_directory = action.target.endswith("/") or (existing is not None and existing.is_dir)
         self._streams: list[Stream] = []
+        self.origins: list[Origin] = []
+        """The files and directories that the sources have matched."""
 
     def add(self, text: str, source: Source, unpack: Unpack | None = None) -> None:
         """Add the files that one source argument matches."""
@@ -78,6 +90,8 @@ class CopyPlan:
             return
         reader = _SourceReader(self, source)
         for match in reader.find(text):
+            # --parents also copies the attributes of the directories above the match.
+            self.origins.append(Origin(source.stack, () if self.action.parents else match.place, match.name))
             is_file = stat.S_ISREG(match.entry.st.st_mode)
             if unpack and is_file and (contents := unpack(reader.item_of(match), self.target)):
                 self._is_directory = True
@@ -186,6 +200,8 @@ class _SourceReader:
     def __init__(self, plan: CopyPlan, source: Source) -> None:
         self._action = plan.action
         self._stage = plan.stage
+        self._stage_in = lru_cache(maxsize=1)(plan.stage.narrow)
+        """Returns the layers of the stage that have a directory. Consecutive files usually share their directory."""
         self._flags = plan.flags
         self._base = plan.target
         self._warnings = plan.warnings
@@ -212,7 +228,7 @@ class _SourceReader:
         else:
             items = self._place(EntryRole.COPIED, file_target, match.place, match.entry)
         for item in items:
-            yield replace(item, group=group) if group and item.inode else item
+            yield item._replace(group=group) if group and item.inode else item
 
     def find(self, text: str) -> Iterator[_Match]:
         """Find the files that a source argument refers to. A wildcard may match nothing, as in ``yarn.lock*``."""
@@ -341,7 +357,7 @@ class _SourceReader:
         """
         if not target or stat.S_ISSOCK(entry.st.st_mode):
             return
-        existing = self._stage.lookup(target)
+        existing = self._stage_in(target[:-1]).lookup(target)
         if existing is not None and existing.is_dir != entry.is_dir:
             raise _conflict(self._action.line, target, existing)
         if existing is None or not existing.is_dir:

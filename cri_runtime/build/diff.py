@@ -9,25 +9,31 @@ import stat
 import tarfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
 from pathlib import Path
 
-from knarr.cri_runtime.images.content.blobs import BlobStore
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import (
-    LayerWriter,
-    WrittenLayer,
-    directory_entry,
-    file_entry,
-    link_entry,
-    special_entry,
-    symlink_entry,
+from knarr.cri_runtime.images.layers.entries import EntryReader
+from knarr.cri_runtime.images.layers.tree import (
+    Rel,
+    Stack,
+    StackEntry,
+    Tree,
+    check_depth,
+    has_opaque_mark,
+    is_whiteout,
+    split,
 )
-from knarr.cri_runtime.images.layers.tree import Rel, Stack, Tree, is_whiteout, split
 from knarr.cri_runtime.images.layers.upper import OPAQUE_MARKER
 from knarr.cri_runtime.images.layers.validation import WHITEOUT_PREFIX
+from knarr.cri_runtime.images.layers.walk import open_file, walk_tree
+from knarr.cri_runtime.images.layers.writer import (
+    Entry,
+    directory_entry,
+    file_entry,
+)
 from knarr.cri_runtime.images.layers.xattrs import read_xattrs
 from knarr.linux.id_swap import NO_SWAP, IdSwap
+from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES
 
 _REDIRECT_XATTR = f"{PRIVILEGES.overlay_marks}redirect"
@@ -37,84 +43,59 @@ MOUNT_POINTS: frozenset[Rel] = frozenset(
 """Mount points that the runtime creates in every container, and that are left out of the layer."""
 
 
-@dataclass(frozen=True)
-class Change:
-    """A tar entry of the new layer. ``source`` is the path of its content in the overlay's upper directory."""
-
-    entry: tarfile.TarInfo
-    source: Rel | None = None
-
-
-def layer_of(
-    blobs: BlobStore,
+def changes_of(
     upper: Path,
     lower: Sequence[Path],
     mount_points: Iterable[str],
     mtime_max: int | None = None,
     swap: IdSwap = NO_SWAP,
-) -> WrittenLayer | None:
-    """Store the changes in an overlay's upper directory as a layer blob. Return None if nothing changed.
-
-    ``lower`` lists the overlay's lower directories, topmost first.
-    """
-    with ExitStack() as opened, LayerWriter(blobs) as writer:
-        stack = Stack([opened.enter_context(Tree(path)) for path in lower])
-        mounted = [stack.resolve(split(point), follow_last=True) for point in mount_points]
-        return write_changes(opened.enter_context(Tree(upper)), stack, writer, mtime_max, mounted, swap)
-
-
-def write_changes(
-    upper: Tree,
-    lower: Stack,
-    writer: LayerWriter,
-    mtime_max: int | None = None,
-    mounted: Iterable[Rel] = (),
-    swap: IdSwap = NO_SWAP,
-) -> WrittenLayer | None:
-    """Write an overlay's upper directory as a layer, or return None if nothing changed. Does blocking I/O.
+) -> Iterator[Entry]:
+    """Yield the changes in an overlay's upper directory as the entries of a layer. Does blocking I/O.
 
     Args:
+        lower: The overlay's lower directories, topmost first.
+        mount_points: The paths of additional mounts, whose empty mount points are left out of the layer.
         mtime_max: A Unix time to which later modification times are clamped, for reproducible builds.
-        mounted: The paths of additional mounts, whose empty mount points are left out of the layer.
         swap: Maps the file owners in ``upper`` to the owners in the image.
 
     Raises UnsafeLayer if overlayfs renamed a directory without copying it, because a layer cannot represent that.
     """
-    count = 0
-    for change in _Differ(upper, lower, mounted, swap).changes():
-        count += 1
-        if mtime_max is not None:
-            change.entry.mtime = min(change.entry.mtime, mtime_max)
-        if change.source is None:
-            writer.add(change.entry)
-            continue
-        with open(upper.open(change.source), "rb") as file:  # noqa: PTH123 (a descriptor)
-            writer.add(change.entry, file)
-    return writer.commit() if count else None
+    with ExitStack() as opened:
+        stack = Stack([opened.enter_context(Tree(path)) for path in lower])
+        mounted = [stack.resolve(split(point), follow_last=True) for point in mount_points]
+        yield from _Differ(opened.enter_context(Tree(upper)), stack, mounted, EntryReader(swap, mtime_max)).changes()
 
 
 class _Differ:
-    def __init__(self, upper: Tree, lower: Stack, mounted: Iterable[Rel], swap: IdSwap) -> None:
-        self._swap = swap
+    def __init__(self, upper: Tree, lower: Stack, mounted: Sequence[Rel], reader: EntryReader) -> None:
         self._upper = upper
         self._lower = lower
+        self._reader = reader
         self._mount_paths = {rel[:depth] for rel in mounted for depth in range(1, len(rel) + 1)}
         self._mount_points = MOUNT_POINTS | set(mounted)
-        self._links: dict[tuple[int, int], str] = {}
+        self._deferred: dict[Rel, tarfile.TarInfo] = {}
+        """The directories on the current path that are not in the layer yet, because no change was found in them."""
 
-    def changes(self, at: Rel = ()) -> Iterator[Change]:
-        """The changes below the directory ``at``, sorted, parents first."""
-        for name in sorted(self._upper.listdir(at)):
-            rel = (*at, name)
-            st = self._upper.lstat(rel)
-            if st is None or self._is_mount_point(rel, st):
-                continue
-            if is_whiteout(st):
-                yield Change(file_entry("/".join((*at, WHITEOUT_PREFIX + name)), 0))
-            elif stat.S_ISDIR(st.st_mode):
-                yield from self._directory(rel, st)
-            elif not stat.S_ISSOCK(st.st_mode):
-                yield self._file(rel, st)
+    def changes(self) -> Iterator[Entry]:
+        """Yield the changes in sorted order, parents first."""
+        for rel, found, directory_fd in walk_tree(self._upper):
+            if self._deferred:
+                self._deferred = {path: entry for path, entry in self._deferred.items() if rel[: len(path)] == path}
+            for change in self._entries(rel, found, directory_fd):
+                if self._deferred:
+                    yield from ((entry, None) for entry in self._deferred.values())
+                    self._deferred.clear()
+                yield change
+
+    def _entries(self, rel: Rel, found: StackEntry, directory_fd: int) -> Iterable[Entry]:
+        if self._is_mount_point(rel, found.st):
+            return []
+        if is_whiteout(found.st):
+            return [(file_entry("/".join((*rel[:-1], WHITEOUT_PREFIX + rel[-1])), 0), None)]
+        if not found.is_dir:
+            return self._reader.read(rel, found, directory_fd)
+        with Held(open_file(rel, found, directory_fd)) as fd:
+            return self._directory(rel, found.st, fd)
 
     def _is_mount_point(self, rel: Rel, st: os.stat_result) -> bool:
         if rel not in self._mount_points or (rel not in MOUNT_POINTS and self._lower.lookup(rel)):
@@ -125,61 +106,36 @@ class _Differ:
             return rel == ("etc", "mtab")  # the caller lists it if it is the runtime's link
         return stat.S_ISREG(st.st_mode) and st.st_size == 0
 
-    def _directory(self, rel: Rel, st: os.stat_result) -> Iterator[Change]:
-        if self._is_redirected(rel):
+    def _directory(self, rel: Rel, st: os.stat_result, fd: int) -> list[Entry]:
+        """Return the entries for the open directory ``fd``, or defer it if the directory itself is no change."""
+        check_depth(rel)
+        if _is_redirected(fd):
             raise UnsafeLayer(
                 f'"/{"/".join(rel)}" was renamed in a way that a layer cannot represent; copy and remove it instead'
             )
-        opaque = self._upper.is_opaque(rel)
-        below = list(self.changes(rel))
-        if not opaque and not below and (self._is_unchanged(rel, st) or self._is_new_mount_path(rel)):
-            return
-        entry = directory_entry("/".join(rel), *self._attributes(st))
-        with self._upper.directory(rel) as fd:
-            entry.pax_headers = read_xattrs(fd)
-        yield Change(entry)
-        if opaque:
-            yield Change(file_entry("/".join((*rel, OPAQUE_MARKER)), 0))
-        yield from below
+        entry = directory_entry("/".join(rel), *self._reader.attributes(st))
+        entry.pax_headers = read_xattrs(fd)
+        if has_opaque_mark(fd):
+            return [(entry, None), (file_entry("/".join((*rel, OPAQUE_MARKER)), 0), None)]
+        if self._is_unchanged(rel, entry) or self._is_new_mount_path(rel):
+            self._deferred[rel] = entry
+            return []
+        return [(entry, None)]
 
     def _is_new_mount_path(self, rel: Rel) -> bool:
         """Whether an empty directory was created only as a parent of a mount point."""
         return rel in self._mount_paths and self._lower.lookup(rel) is None
 
-    def _is_unchanged(self, rel: Rel, st: os.stat_result) -> bool:
+    def _is_unchanged(self, rel: Rel, entry: tarfile.TarInfo) -> bool:
         before = self._lower.lookup(rel)
         if before is None or not before.is_dir:
             return False
-        return (before.st.st_mode, before.st.st_uid, before.st.st_gid) == (st.st_mode, *self._owner(st))
+        st = before.st
+        return (stat.S_IMODE(st.st_mode), st.st_uid, st.st_gid) == (entry.mode, entry.uid, entry.gid)
 
-    def _is_redirected(self, rel: Rel) -> bool:
-        try:
-            with self._upper.directory(rel) as fd:
-                return bool(os.getxattr(fd, _REDIRECT_XATTR))
-        except OSError:
-            return False
 
-    def _file(self, rel: Rel, st: os.stat_result) -> Change:
-        name = "/".join(rel)
-        kind = stat.S_IFMT(st.st_mode)
-        if kind == stat.S_IFLNK:
-            return Change(symlink_entry(name, self._upper.readlink(rel) or "", *self._owner(st), int(st.st_mtime)))
-        if kind != stat.S_IFREG:
-            return Change(special_entry(name, st, *self._attributes(st)))
-        first = self._links.setdefault((st.st_dev, st.st_ino), name) if st.st_nlink > 1 else name
-        if first != name:
-            return Change(link_entry(name, first, *self._attributes(st)))
-        entry = file_entry(name, st.st_size, *self._attributes(st))
-        fd = self._upper.open(rel)
-        try:
-            entry.pax_headers = read_xattrs(fd)
-        finally:
-            os.close(fd)
-        return Change(entry, rel)
-
-    def _owner(self, st: os.stat_result) -> tuple[int, int]:
-        return self._swap(st.st_uid, st.st_gid)
-
-    def _attributes(self, st: os.stat_result) -> tuple[int, int, int, int]:
-        """Mode, owner, group, and modification time in whole seconds."""
-        return stat.S_IMODE(st.st_mode), *self._owner(st), int(st.st_mtime)
+def _is_redirected(directory_fd: int) -> bool:
+    try:
+        return bool(os.getxattr(directory_fd, _REDIRECT_XATTR))
+    except OSError:
+        return False

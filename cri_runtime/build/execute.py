@@ -19,13 +19,14 @@ from knarr.cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext,
 from knarr.cri_runtime.build.download import download
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.instructions import read
+from knarr.cri_runtime.build.meter import Count, counted, metered
 from knarr.cri_runtime.build.request import BuildRequest, BuildServices, Download, Report
 from knarr.cri_runtime.build.runner import Runner
 from knarr.cri_runtime.build.stages import Stages
 from knarr.cri_runtime.images.client.hosts import Auth
 from knarr.cri_runtime.images.client.remote import Session
 from knarr.cri_runtime.images.errors import ImageNotFound, InvalidManifest, RegistryError
-from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.layer import ChunkReader, decompressed_chunks
 from knarr.cri_runtime.images.layers.tree import Stack, Tree, split
 from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, Descriptor, ImageConfig, Index, Platform, dump
@@ -69,7 +70,7 @@ class Builder:
     async def _build(self, request: BuildRequest, report: Report) -> Image:
         names = [str(normalize(tag)) for tag in request.tags]
         platforms = [Platform.parse(text.strip()) for text in request.platform.split(",") if text.strip()]
-        async with self._store.holding() as hold, self._open_context(request) as (context, kept):
+        async with self._store.holding() as hold, self._open_context(request, report) as (context, kept):
             base = partial(self._base, request.logins, "," in request.platform)
             tools = BuildServices(self._store, self.cache, self.runner, base, self.download, self.cache_mounts, kept)
             dockerfile = parser.parse(_dockerfile_text(request, context))
@@ -120,7 +121,9 @@ class Builder:
         return await self._store.add(replace(native, platform=None), dict.fromkeys(names, index))
 
     @asynccontextmanager
-    async def _open_context(self, request: BuildRequest) -> AsyncIterator[tuple[Tree, CachedContext | None]]:
+    async def _open_context(
+        self, request: BuildRequest, report: Report
+    ) -> AsyncIterator[tuple[Tree, CachedContext | None]]:
         """Open the request's cached build context, or unpack its tar file into a temporary directory."""
         if request.cached_context:
             with closing(self.contexts.open(request.cached_context)) as kept, Tree(kept.files) as tree:
@@ -128,7 +131,10 @@ class Builder:
             return
         scratch = self._store.blobs.scratch()
         try:
-            await in_thread(_unpack_context, request.context, scratch)
+            await metered(
+                partial(_unpack_context, request.context, scratch),
+                lambda done_bytes: report("", "working", "unpacking the context", current_bytes=done_bytes),
+            )
             with Tree(scratch) as tree:
                 yield tree, None
         except BaseException:
@@ -201,10 +207,11 @@ def login_for(image: Reference, logins: Mapping[str, Auth]) -> Auth | None:
     return logins[max(prefixes, key=len)] if prefixes else None
 
 
-def _unpack_context(tar: Path | None, scratch: Path) -> None:
+def _unpack_context(tar: Path | None, scratch: Path, count: Count) -> None:
     scratch.mkdir(mode=0o700)
     if tar is not None:
-        with tar.open("rb") as file, LayerReader(decompress(file)) as reader:
+        with tar.open("rb") as file:
+            reader = ChunkReader(counted(decompressed_chunks(decompress(file)), count))
             unpack(reader, scratch, limits=CONTEXT_LIMITS, whiteouts=False)
 
 

@@ -53,8 +53,8 @@ class Files:
         items = copy.plan_directory(action.path, stage, CopyFlags(owner, None, self._now_ns))
         return items_from_list(items, stage) if items else None
 
-    async def plan_copy(self, opened: ExitStack, action: CopyFiles, stage: Stack, warn: Warn) -> Items:
-        """Return the layer entries for a COPY or ADD. Their source files stay readable until ``opened`` closes.
+    async def plan_copy(self, opened: ExitStack, action: CopyFiles, stage: Stack, warn: Warn) -> copy.CopyPlan:
+        """Plan a COPY or ADD. The source files stay readable until ``opened`` closes.
 
         Raises BuildError, other ImageErrors, OSError.
         """
@@ -80,7 +80,7 @@ class Files:
             plan.add_document(document)
         for warning in plan.warnings:
             warn(warning)
-        return plan.items()
+        return plan
 
     async def _source(self, opened: ExitStack, action: CopyFiles) -> copy.Source:
         if not action.from_:

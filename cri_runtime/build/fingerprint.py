@@ -9,14 +9,15 @@ from collections.abc import Iterable, Iterator
 from hashlib import sha256
 
 from knarr.cri_runtime.build.items import Item, hard_links, link_target, open_source
-from knarr.cri_runtime.build.walk import walk
+from knarr.cri_runtime.build.meter import Count, uncounted
 from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES
 from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry
+from knarr.cri_runtime.images.layers.walk import walk
 from knarr.cri_runtime.images.layers.xattrs import read_xattrs
 from knarr.cri_runtime.images.oci.digest import Digest, Hasher
 
 
-def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str, Digest]]:
+def fingerprint(items: Iterable[Item], notes: int = 0, count: Count = uncounted) -> tuple[Digest, dict[str, Digest]]:
     """Hash the content and metadata of the files, ignoring modification times. Does blocking I/O.
 
     Return the combined digest, and a dict from path to digest for up to ``notes`` files.
@@ -26,7 +27,7 @@ def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str
     for item, linked in hard_links(items):
         path = "/".join(item.target)
         kind = item.kind
-        content = f"link to {linked}" if linked else _content_digest(item, kind)
+        content = f"link to {linked}" if linked else _content_digest(item, kind, count)
         what = f"{kind}\0{item.uid}\0{item.gid}\0{item.mode}\0{content}"
         digest = _digest_of(os.fsencode(what))
         hasher.update(f"{path}\0{digest}\n".encode("utf-8", "surrogateescape"))
@@ -40,9 +41,9 @@ def _digest_of(data: bytes) -> str:
     return "sha256:" + sha256(data).hexdigest()
 
 
-def fingerprint_of(stack: Stack, place: Rel) -> Digest:
+def fingerprint_of(stack: Stack, place: Rel, count: Count = uncounted) -> Digest:
     """The fingerprint of the file or directory at ``place`` and of everything below it. Blocks."""
-    return fingerprint(_tree_items(stack, place))[0]
+    return fingerprint(_tree_items(stack, place), count=count)[0]
 
 
 def _tree_items(stack: Stack, place: Rel) -> Iterator[Item]:
@@ -60,7 +61,7 @@ def _entry_items(rel: Rel, stack: Stack, place: Rel, entry: StackEntry, fd: int 
         yield Item(rel, st.st_uid, st.st_gid, stat.S_IMODE(st.st_mode), 0, (stack, place, entry), None, fd)
 
 
-def _content_digest(item: Item, kind: str) -> str:
+def _content_digest(item: Item, kind: str, count: Count) -> str:
     if kind == "link":
         return _digest_of(os.fsencode(link_target(item)))
     if kind == "dir" or item.source is None:
@@ -74,9 +75,11 @@ def _content_digest(item: Item, kind: str) -> str:
     try:
         while chunk := os.read(fd, size):
             state.update(chunk)
+            count(len(chunk))
             if len(chunk) < size:
                 break  # a short read of a regular file means EOF
-        attributes = "".join(f"\0{name}={value!a}" for name, value in sorted(read_xattrs(fd).items()))
+        xattrs = read_xattrs(fd)
     finally:
         os.close(fd)
+    attributes = "".join(f"\0{name}={value!a}" for name, value in sorted(xattrs.items())) if xattrs else ""
     return "sha256:" + state.hexdigest() + attributes

@@ -8,28 +8,26 @@ import heapq
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
 from io import BytesIO
-from typing import BinaryIO
+from typing import BinaryIO, NamedTuple
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import (
-    LayerWriter,
-    WrittenLayer,
+from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry
+from knarr.cri_runtime.images.layers.walk import open_file
+from knarr.cri_runtime.images.layers.writer import (
+    Entry,
     directory_entry,
     file_entry,
     link_entry,
     special_entry,
     symlink_entry,
 )
-from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry
 from knarr.cri_runtime.images.layers.xattrs import read_xattrs
 
 _KINDS = {stat.S_IFDIR: "dir", stat.S_IFLNK: "link", stat.S_IFREG: "file"}
 
 
-@dataclass(frozen=True, slots=True)
-class Item:
+class Item(NamedTuple):
     """One file, directory or link to add to the image."""
 
     target: Rel
@@ -106,7 +104,7 @@ class Items:
     def _merge_streams(self) -> Iterator[Item]:
         def numbered(number: int, stream: Stream) -> Iterator[tuple[Rel, int, Item]]:
             for item in stream():
-                yield item.target, number, replace(item, directory_fd=-1) if item.directory_fd >= 0 else item
+                yield item.target, number, item._replace(directory_fd=-1) if item.directory_fd >= 0 else item
 
         last: Item | None = None  # the item to yield next, unless a later stream replaces it
         rows = heapq.merge(
@@ -149,26 +147,25 @@ def hard_links(items: Iterable[Item]) -> Iterator[tuple[Item, str]]:
         yield item, "" if (first_path := first.setdefault(inode, path)) == path else first_path
 
 
-def write_layer(items: Iterable[Item], writer: LayerWriter) -> WrittenLayer:
-    """Write the files to a layer. Identical files and timestamps produce identical bytes. Does blocking I/O."""
+def entries_of(items: Iterable[Item]) -> Iterator[Entry]:
+    """Yield the items as the entries of a layer. Does blocking I/O."""
     for item, linked in hard_links(items):
         name = "/".join(item.target)
         kind = item.kind
         mtime = _seconds(item.mtime_ns)
         if linked:
-            writer.add(link_entry(name, linked, item.mode, item.uid, item.gid, mtime))
+            yield link_entry(name, linked, item.mode, item.uid, item.gid, mtime), None
         elif kind == "dir":
-            writer.add(directory_entry(name, item.mode, item.uid, item.gid, mtime))
+            yield directory_entry(name, item.mode, item.uid, item.gid, mtime), None
         elif kind == "link":
-            writer.add(symlink_entry(name, link_target(item), item.uid, item.gid, mtime))
+            yield symlink_entry(name, link_target(item), item.uid, item.gid, mtime), None
         elif kind == "special" and item.source is not None:
-            writer.add(special_entry(name, item.source[2].st, item.mode, item.uid, item.gid, mtime))
+            yield special_entry(name, item.source[2].st, item.mode, item.uid, item.gid, mtime), None
         else:
             with open_item(item) as file:
                 entry = file_entry(name, item.size_bytes, item.mode, item.uid, item.gid, mtime)
                 entry.pax_headers = {} if item.source is None else read_xattrs(file.fileno())
-                writer.add(entry, file)
-    return writer.commit()
+                yield entry, file
 
 
 def _seconds(mtime_ns: int) -> float:
@@ -197,7 +194,4 @@ def open_source(item: Item) -> int:
     """Open the source file of an item, and return its descriptor. The caller closes it."""
     assert item.source is not None
     _, place, entry = item.source
-    if item.directory_fd >= 0:
-        flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-        return os.open(place[-1], flags, dir_fd=item.directory_fd)
-    return entry.tree.open(place)
+    return open_file(place, entry, item.directory_fd)

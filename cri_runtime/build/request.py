@@ -22,9 +22,9 @@ The container is removed when the callback returns.
 Report = Callable[..., None]
 """A progress callback, called as ``report(step, status, text, **fields)`` with a step such as "2/3".
 
-The status is running, cached, missed, output, exited, failed, ended or warning. The text is the instruction for
-"running", the reason for "missed", and the duration in seconds for "ended". Keyword arguments set other fields of the
-Progress message in images.proto.
+The status is running, cached, missed, working, output, exited, failed, ended or warning. The text is the instruction
+for "running", the reason for "missed", the activity for "working", and the duration in seconds for "ended". Keyword
+arguments set other fields of the Progress message in images.proto.
 """
 
 

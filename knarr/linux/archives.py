@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO
 
+from knarr.formats.tar_headers import encode_header
 from knarr.linux.bulk_sync import sync_paths
 from knarr.linux.constants import O_PATH
 from knarr.linux.id_swap import NO_SWAP, IdSwap
@@ -114,7 +115,7 @@ def _entry_chunks(
         entry.type = tarfile.LNKTYPE
         entry.linkname = first
     if not entry.isreg():
-        yield entry.tobuf()
+        yield encode_header(entry)
         return
     with Path(_proc_fd_path(fd)).open("rb", 0) as file:
         entry.size = remaining = info.st_size
@@ -122,7 +123,7 @@ def _entry_chunks(
             entry.pax_headers = {
                 _PAX_CAPABILITY: os.getxattr(file.fileno(), CAPABILITY).decode(errors="surrogateescape")
             }
-        yield entry.tobuf()
+        yield encode_header(entry)
         while remaining:
             size = min(remaining, CHUNK_BYTES)
             piece = file.read(size) or bytes(size)  # pad a file that has shrunk

@@ -1,7 +1,7 @@
 """Pack a directory as a tar stream, without the files that .dockerignore excludes.
 
 This is not ``knarr.linux.archives.pack``, which copies a tree as it is. A build context belongs to root, has no special
-files or extended attributes, and must not change while it is sent. Its headers come from the layer code.
+files or extended attributes, and must not change while it is sent.
 """
 
 import os
@@ -13,6 +13,7 @@ from pathlib import Path
 
 from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.errors import BuildError
+from knarr.formats.tar_headers import encode_header
 
 CHUNK_BYTES = 1 << 18
 _TAR_MAGIC_AT = 257
@@ -96,7 +97,7 @@ def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int]
             return
         entry.type = tarfile.LNKTYPE
         entry.linkname = first
-        yield entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
+        yield encode_header(entry)
         return
     if stat.S_ISDIR(st.st_mode):
         entry.type = tarfile.DIRTYPE
@@ -105,7 +106,7 @@ def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int]
         entry.linkname = str(Path(dir_entry.path).readlink())
     else:
         return  # skip sockets, fifos and devices
-    yield entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
+    yield encode_header(entry)
 
 
 def _file(path: str, entry: tarfile.TarInfo) -> Iterator[bytes]:
@@ -113,7 +114,7 @@ def _file(path: str, entry: tarfile.TarInfo) -> Iterator[bytes]:
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         left = entry.size = os.fstat(fd).st_size
-        piece = entry.tobuf(tarfile.PAX_FORMAT, "utf-8")
+        piece = encode_header(entry)
         while left:
             try:
                 chunk = os.read(fd, min(left, CHUNK_BYTES))

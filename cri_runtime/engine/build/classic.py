@@ -12,6 +12,7 @@ from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import EngineError
 from knarr.cri_runtime.engine.images.names import publish_tags
 from knarr.cri_runtime.images.docker_format import familiar
+from knarr.formats.units import human_size
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
 
@@ -81,6 +82,8 @@ def _texts(progress: pb.Progress, latest: str) -> Iterator[str]:
             yield f"Step {progress.id} : {progress.text}\n"
         case "cached":
             yield f"{mark} ---> Using cache\n"
+        case "working":
+            yield f"{mark} ---> {progress.text.capitalize()}: {human_size(progress.current_bytes)}\n"
         case "output":
             yield f"{_RED}{mark}{progress.text}\n{_PLAIN}" if progress.is_stderr else f"{mark}{progress.text}\n"
         case "warning":

@@ -4,7 +4,7 @@ import secrets
 import threading
 from pathlib import Path
 
-from knarr.linux.trees import remove_tree
+from knarr.linux.trees import make_top, remove_tree
 
 
 def clear(directory: Path) -> None:
@@ -16,6 +16,6 @@ def clear(directory: Path) -> None:
     aside = f"{directory.name}.gone-"
     if directory.exists() and any(directory.iterdir()):
         directory.rename(directory.with_name(aside + secrets.token_hex(8)))
-    directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+    make_top(directory)
     for renamed in directory.parent.glob(f"{aside}*"):
         threading.Thread(target=remove_tree, args=(renamed,), name="leftovers", daemon=True).start()

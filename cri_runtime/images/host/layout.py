@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from io import BytesIO
 
 from knarr.cri_runtime.images.errors import HostProgramError
-from knarr.cri_runtime.images.layers.layer import LayerWriter, directory_entry, file_entry, symlink_entry
+from knarr.cri_runtime.images.layers.writer import LayerWriter, directory_entry, file_entry, symlink_entry
 
 _LINKS_MAX = 40
 

@@ -22,7 +22,7 @@ from knarr.cri_runtime.images.host.programs import (
     query_python,
 )
 from knarr.cri_runtime.images.host.python import MANYLINUX_LIBRARIES, add_python
-from knarr.cri_runtime.images.layers.layer import LayerWriter, WrittenLayer
+from knarr.cri_runtime.images.layers.writer import LayerWriter, WrittenLayer
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import HistoryEntry, ImageConfig, Platform
 from knarr.cri_runtime.images.oci.reference import normalize

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.layer import ChunkReader
 from knarr.cri_runtime.images.layers.validation import BoundedTarInfo, mtime_ns_of, ns_of
 from knarr.cri_runtime.images.layers.xattrs import XATTR_PREFIX
 
@@ -48,7 +48,7 @@ class Header:
     """The TarInfo that describes the holes of a sparse file, or None for any other entry."""
 
 
-def headers(layer: LayerReader) -> Iterator[tuple[Header, tarfile.TarFile]]:
+def headers(layer: ChunkReader) -> Iterator[tuple[Header, tarfile.TarFile]]:
     """Yield the header of each tar entry. The caller may then read the entry's content from ``layer``.
 
     As with Go's archive/tar, the stream may be empty, and may end right after the content of its last file. Raises
@@ -72,7 +72,7 @@ def headers(layer: LayerReader) -> Iterator[tuple[Header, tarfile.TarFile]]:
         raise UnsafeLayer(f"the layer is not a valid tar stream: {err}") from err
 
 
-def _next(layer: LayerReader, tar: tarfile.TarFile) -> Header | None:
+def _next(layer: ChunkReader, tar: tarfile.TarFile) -> Header | None:
     """Read the next tar header and advance ``tar.offset`` past its entry. Return None at the end of the archive."""
     block = layer.peek(_BLOCK)
     if not tar.pax_headers:  # these are global headers, which apply to every entry: tarfile merges them
@@ -118,7 +118,7 @@ def _from_tarinfo(info: tarfile.TarInfo) -> Header:
 # --- by the fast parser
 
 
-def _read_fast(layer: LayerReader, tar: tarfile.TarFile, block: bytes) -> Header | None:
+def _read_fast(layer: ChunkReader, tar: tarfile.TarFile, block: bytes) -> Header | None:
     """Parse the next header with the fast parser. Return None if it is unusual and must be parsed by tarfile."""
     try:
         if block[156:157] != tarfile.XHDTYPE:
@@ -134,7 +134,7 @@ def _read_fast(layer: LayerReader, tar: tarfile.TarFile, block: bytes) -> Header
         return None
 
 
-def _take(layer: LayerReader, tar: tarfile.TarFile, header: Header, size: int) -> Header:
+def _take(layer: ChunkReader, tar: tarfile.TarFile, header: Header, size: int) -> Header:
     """Skip the ``size`` bytes of a header, and set ``tar.offset`` to the next entry."""
     if header.type == tarfile.REGTYPE:
         tar.offset = layer.tell() + size + header.size + -header.size % _BLOCK

@@ -1,21 +1,15 @@
-"""Read layer blobs as tar streams (gzip, zstd or plain, detected by their first bytes), and write reproducible ones."""
+"""Read layer blobs as tar streams (gzip, zstd or plain, detected by their first bytes)."""
 
 import io
-import os
-import stat
-import tarfile
 import zlib
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, BinaryIO
 
 from isal import isal_zlib
 
-from knarr.cri_runtime.images.content.blobs import BlobStore, BlobWriter
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.oci.digest import Digest, Hasher
-from knarr.cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor
 
 if TYPE_CHECKING:
     from concurrent.futures import Future, ThreadPoolExecutor
@@ -26,8 +20,6 @@ _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 _ZSTD_WINDOW_MAX = 1 << 27  # the default limit of the zstd program
 AHEAD = 4
 """How many chunks are decompressed ahead of the reader."""
-_GZIP_LEVEL = 4  # measured on interpreter files: 2% larger than level 6 in less than half its time
-_SPECIAL = {stat.S_IFIFO: tarfile.FIFOTYPE, stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE}
 
 
 def _thread() -> "ThreadPoolExecutor":
@@ -36,28 +28,13 @@ def _thread() -> "ThreadPoolExecutor":
     return ThreadPoolExecutor(1, thread_name_prefix="layer")
 
 
-class LayerReader(io.RawIOBase):
-    """Reads the uncompressed bytes of a layer blob. A thread decompresses and hashes them ahead of the reader.
+class ChunkReader(io.RawIOBase):
+    """Reads an uncompressed tar stream from an iterator of chunks, none of which may be empty."""
 
-    The caller closes it. Reads raise UnsafeLayer for a broken or truncated compressed stream.
-    """
-
-    def __init__(self, blob: BinaryIO, ahead: int = AHEAD) -> None:
-        """Read from ``blob``, prefetching up to ``ahead`` chunks in a thread. If ``ahead`` is 0, no thread is used."""
-        self._blob = blob
-        self._chunks = _decompress(blob)
-        self._hasher = Hasher()
-        self._ahead = ahead
-        self._worker = _thread() if ahead else None
-        self._prefetched: deque[Future[bytes]] = deque()
+    def __init__(self, chunks: Iterator[bytes]) -> None:
+        self._chunks = chunks
         self._buffer = memoryview(b"")
         self._position = 0
-
-    def close(self) -> None:
-        """Stop the thread. The caller closes the blob."""
-        if self._worker is not None:
-            self._worker.shutdown(cancel_futures=True)
-        super().close()
 
     def readable(self) -> bool:
         return True
@@ -123,6 +100,38 @@ class LayerReader(io.RawIOBase):
 
     @property
     def compressed_bytes(self) -> int:
+        """Bytes of the input read so far."""
+        return self._position
+
+    def _next_chunk(self) -> int:
+        """Load the next chunk into the buffer and return its size, which is 0 at the end of the stream."""
+        self._buffer = memoryview(next(self._chunks, b""))
+        return len(self._buffer)
+
+
+class LayerReader(ChunkReader):
+    """Reads the uncompressed bytes of a layer blob. A thread decompresses and hashes them ahead of the reader.
+
+    The caller closes it. Reads raise UnsafeLayer for a broken or truncated compressed stream.
+    """
+
+    def __init__(self, blob: BinaryIO, ahead: int = AHEAD) -> None:
+        """Read from ``blob``, prefetching up to ``ahead`` chunks in a thread. If ``ahead`` is 0, no thread is used."""
+        super().__init__(decompressed_chunks(blob))
+        self._blob = blob
+        self._hasher = Hasher()
+        self._ahead = ahead
+        self._worker = _thread() if ahead else None
+        self._prefetched: deque[Future[bytes]] = deque()
+
+    def close(self) -> None:
+        """Stop the thread. The caller closes the blob."""
+        if self._worker is not None:
+            self._worker.shutdown(cancel_futures=True)
+        super().close()
+
+    @property
+    def compressed_bytes(self) -> int:
         """Bytes of the blob read so far."""
         return self._blob.tell()
 
@@ -133,7 +142,6 @@ class LayerReader(io.RawIOBase):
         return self._hasher.digest()
 
     def _next_chunk(self) -> int:
-        """Load the next chunk into the buffer and return its size, which is 0 at the end of the stream."""
         if self._worker is None:
             self._buffer = memoryview(self._unpack())
             return len(self._buffer)
@@ -144,18 +152,17 @@ class LayerReader(io.RawIOBase):
 
     def _unpack(self) -> bytes:
         """Decompress and hash the next chunk. Return empty bytes at the end of the stream."""
-        for chunk in self._chunks:
-            if chunk:
-                self._hasher.update(chunk)
-                return chunk
-        return b""
+        chunk = next(self._chunks, b"")
+        self._hasher.update(chunk)
+        return chunk
 
 
-def _decompress(blob: BinaryIO) -> Iterator[bytes]:
+def decompressed_chunks(blob: BinaryIO) -> Iterator[bytes]:
+    """Yield the content of a gzip, zstd or plain file. The iteration raises UnsafeLayer for a damaged one."""
     magic = blob.read(4)
     blob.seek(0)
     if magic.startswith(_GZIP_MAGIC):
-        return _gunzip(blob)
+        return filter(None, _gunzip(blob))
     if magic == _ZSTD_MAGIC:
         return _unzstd(blob)
     return iter(lambda: blob.read(CHUNK_BYTES), b"")
@@ -190,125 +197,3 @@ def _unzstd(blob: BinaryIO) -> Iterator[bytes]:
                 yield chunk
         except zstandard.ZstdError as err:
             raise UnsafeLayer(f"the layer's zstd stream is corrupt: {err}") from err
-
-
-@dataclass(frozen=True)
-class WrittenLayer:
-    """A finished layer: its blob, and the digest of the uncompressed tar in it."""
-
-    descriptor: Descriptor
-    diff_id: Digest
-
-
-class LayerWriter:
-    """Writes one gzip-compressed layer into a blob store. The same entries give the same bytes.
-
-    The caller adds entries in a fixed order. Use it as a context manager: leaving without :meth:`commit` discards the
-    layer.
-    """
-
-    def __init__(self, blobs: BlobStore) -> None:
-        self._blob: BlobWriter = blobs.writer()
-        self._engine = zlib.compressobj(_GZIP_LEVEL, zlib.DEFLATED, zlib.MAX_WBITS | 16)
-        self._hasher = Hasher()
-        self._size = 0
-        self._pending = bytearray()
-
-    def __enter__(self) -> "LayerWriter":
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self._blob.__exit__()
-
-    def add(self, entry: tarfile.TarInfo, content: BinaryIO | None = None) -> None:
-        """Append a tar entry and its content. User and group names are dropped, and numeric IDs are kept.
-
-        Raises OSError if ``content`` is shorter than ``entry.size``.
-        """
-        entry.uname = entry.gname = ""
-        self._write(entry.tobuf(tarfile.PAX_FORMAT, "utf-8"))
-        remaining = entry.size
-        while remaining:
-            chunk = content.read(min(remaining, CHUNK_BYTES)) if content else b""
-            if not chunk:
-                raise OSError(f'"{entry.name}" is shorter than its {entry.size} bytes')
-            self._write(chunk)
-            remaining -= len(chunk)
-        self._write(bytes(-entry.size % tarfile.BLOCKSIZE))
-
-    def commit(self) -> WrittenLayer:
-        """Finish the layer, make its blob durable, and return its descriptor and diff id."""
-        self._write(bytes(2 * tarfile.BLOCKSIZE))
-        self._write(bytes(-self._size % tarfile.RECORDSIZE))
-        return self._finish()
-
-    def copy(self, archive: LayerReader) -> WrittenLayer:
-        """Instead of adding entries, copy a whole tar archive unchanged, and finish as :meth:`commit` does."""
-        while chunk := archive.read(CHUNK_BYTES):
-            self._write(chunk)
-        return self._finish()
-
-    def _finish(self) -> WrittenLayer:
-        self._compress()
-        self._blob.write(self._engine.flush())
-        digest = self._blob.commit()
-        return WrittenLayer(Descriptor(OCI_LAYER + "+gzip", digest, self._blob.size), self._hasher.digest())
-
-    def _write(self, data: bytes) -> None:
-        self._size += len(data)
-        self._pending += data
-        if len(self._pending) >= CHUNK_BYTES:
-            self._compress()
-
-    def _compress(self) -> None:
-        data = bytes(self._pending)
-        self._pending.clear()
-        self._hasher.update(data)
-        self._blob.write(self._engine.compress(data))
-
-
-def directory_entry(name: str, mode: int = 0o755, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
-    """Return the tar header for a directory."""
-    return _entry(name, tarfile.DIRTYPE, mode, uid, gid, mtime)
-
-
-def file_entry(
-    name: str, size: int, mode: int = 0o644, uid: int = 0, gid: int = 0, mtime: float = 0
-) -> tarfile.TarInfo:
-    """Return the tar header for a regular file."""
-    entry = _entry(name, tarfile.REGTYPE, mode, uid, gid, mtime)
-    entry.size = size
-    return entry
-
-
-def link_entry(name: str, target: str, mode: int, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
-    """Return the tar header for a hard link to an earlier entry."""
-    entry = _entry(name, tarfile.LNKTYPE, mode, uid, gid, mtime)
-    entry.linkname = target
-    return entry
-
-
-def symlink_entry(name: str, target: str, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
-    """Return the tar header for a symbolic link."""
-    entry = _entry(name, tarfile.SYMTYPE, 0o777, uid, gid, mtime)
-    entry.linkname = target
-    return entry
-
-
-def special_entry(
-    name: str, st: os.stat_result, mode: int, uid: int = 0, gid: int = 0, mtime: float = 0
-) -> tarfile.TarInfo:
-    """Return the tar header for the device or FIFO that ``st`` describes."""
-    entry = _entry(name, _SPECIAL[stat.S_IFMT(st.st_mode)], mode, uid, gid, mtime)
-    entry.devmajor, entry.devminor = os.major(st.st_rdev), os.minor(st.st_rdev)
-    return entry
-
-
-def _entry(name: str, kind: bytes, mode: int, uid: int, gid: int, mtime: float) -> tarfile.TarInfo:
-    entry = tarfile.TarInfo(name)
-    entry.type = kind
-    entry.mode = mode
-    entry.uid = uid
-    entry.gid = gid
-    entry.mtime = mtime
-    return entry

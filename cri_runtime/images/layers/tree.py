@@ -9,8 +9,8 @@ import os
 import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.linux.privileges import PRIVILEGES
@@ -164,17 +164,8 @@ class Tree:
         with self.directory(rel) as fd:
             return os.listdir(fd)  # noqa: PTH208 (a descriptor is not a path)
 
-    def is_opaque(self, rel: Rel) -> bool:
-        """Whether the directory ``rel`` hides the content of the same directory in the trees below."""
-        try:
-            with self.directory(rel) as fd:
-                return _is_opaque(fd)
-        except OSError:
-            return False
 
-
-@dataclass(frozen=True)
-class StackEntry:
+class StackEntry(NamedTuple):
     """A file in a stack of layers, with its stat result and the layer that contains it."""
 
     st: os.stat_result
@@ -217,19 +208,18 @@ class Stack:
 
     def listdir(self, rel: Rel) -> list[str]:
         """The sorted names in the merged directory ``rel``."""
-        names: set[str] = set()
-        hidden: set[str] = set()
-        for tree in self._candidates((*rel, "")):
-            st = tree.lstat(rel)
-            if st is None or not stat.S_ISDIR(st.st_mode):
-                continue
-            for name in tree.listdir(rel):
-                entry = tree.lstat((*rel, name))
-                if entry is not None and name not in hidden:
-                    hidden.add(name)
-                    if not is_whiteout(entry):
-                        names.add(name)
-        return sorted(names)
+        is_visible: dict[str, bool] = {}
+        for tree in self.narrow(rel).trees:
+            with tree.directory(rel) as fd:
+                for name in tree.listdir(rel):
+                    if name not in is_visible:
+                        is_visible[name] = not is_whiteout(os.lstat(name, dir_fd=fd))
+        return sorted(name for name in is_visible if is_visible[name])
+
+    def narrow(self, rel: Rel) -> "Stack":
+        """Return only the layers that contribute to the directory ``rel``. Below it, they show the same files."""
+        trees = self._candidates((*rel, ""))
+        return Stack([tree for tree in trees if (st := tree.lstat(rel)) and stat.S_ISDIR(st.st_mode)])
 
     def _candidates(self, rel: Rel) -> Iterator[Tree]:
         """Yield the layers to search for ``rel``, topmost first, stopping at a layer that hides the lower layers."""
@@ -247,7 +237,7 @@ class Stack:
                 inner = os.open(name, _DIRECTORY, dir_fd=fd)
                 os.close(fd)
                 fd = inner
-                if _is_opaque(fd):
+                if has_opaque_mark(fd):
                     return True
         except OSError as err:
             if err.errno != errno.ENOENT and err.errno not in _BLOCKED:
@@ -258,7 +248,8 @@ class Stack:
         return False
 
 
-def _is_opaque(fd: int) -> bool:
+def has_opaque_mark(fd: int) -> bool:
+    """Whether an open directory hides the content of the same directory in the trees below."""
     try:
         return os.getxattr(fd, OPAQUE_XATTR) == b"y"
     except OSError:

@@ -17,15 +17,15 @@ import os
 import stat
 import tarfile
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.header_parser import Header, headers
-from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, LayerReader
-from knarr.cri_runtime.images.layers.tree import Rel, StackEntry, check_depth, is_whiteout, resolve
+from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, ChunkReader
+from knarr.cri_runtime.images.layers.tree import Rel, StackEntry, Tree, check_depth, is_whiteout, resolve
 from knarr.cri_runtime.images.layers.upper import Below, Upper
 from knarr.cri_runtime.images.layers.validation import WHITEOUT_PREFIX, check_owner, names_of, target_of
 from knarr.cri_runtime.images.layers.xattrs import set_xattr, xattr_allowed
@@ -60,13 +60,14 @@ class Usage:
 
 
 def unpack(
-    layer: LayerReader,
+    layer: ChunkReader,
     target: Path,
     lowers: Below = (),
     limits: Limits | None = None,
     whiteouts: bool = True,
     below: Rel = (),
     implied_ns: int = 0,
+    donor: Path | None = None,
 ) -> Usage:
     """Unpack ``layer`` into the empty directory ``target``, as the layer on top of ``lowers``.
 
@@ -74,12 +75,14 @@ def unpack(
         whiteouts: False for a plain archive, where ``.wh.x`` is an ordinary name.
         below: the directory of the image to unpack into; it is created too.
         implied_ns: the modification time of directories that have no entry of their own.
+        donor: the directory from which the layer was packed, if the caller is about to remove it. Its files are
+            then moved instead of being written again.
 
     Reads the tar only up to its end marker; ``layer.diff_id()`` reads the rest. Blocks: call it in a thread.
     Raises UnsafeLayer with the entry's name, and OSError with the path. The caller then removes the partial ``target``.
     """
-    with closing(Upper(target, lowers, implied_ns)) as upper:
-        unpacker = _Unpacker(layer, upper, limits or Limits(), whiteouts)
+    with closing(Upper(target, lowers, implied_ns)) as upper, Tree(donor) if donor else nullcontext() as donor_tree:
+        unpacker = _Unpacker(layer, upper, limits or Limits(), whiteouts, donor_tree)
         if below:
             upper.directory(below, "/".join(below))
         for header, tar in headers(layer):
@@ -101,7 +104,8 @@ def _relocate(entry: Header, below: Rel) -> bool:
 class _Unpacker:
     """The state of one unpack operation."""
 
-    def __init__(self, layer: LayerReader, upper: Upper, limits: Limits, whiteouts: bool) -> None:
+    def __init__(self, layer: ChunkReader, upper: Upper, limits: Limits, whiteouts: bool, donor: Tree | None) -> None:
+        self._donor = donor
         self._layer = layer
         self._upper = upper
         self._limits = limits
@@ -179,6 +183,8 @@ class _Unpacker:
 
     def _file(self, tar: tarfile.TarFile, entry: Header, rel: Rel) -> None:
         """Create a regular file, reading its content from the layer stream."""
+        if self._donor and self._move(self._donor, entry, rel):
+            return
         fd = os.open(rel[-1], _CREATE, entry.mode & 0o777, dir_fd=self._upper.at(rel[:-1]))
         try:
             if entry.sparse is not None:
@@ -190,6 +196,22 @@ class _Unpacker:
             os.utime(fd, ns=(entry.mtime_ns, entry.mtime_ns))
         finally:
             os.close(fd)
+
+    def _move(self, donor: Tree, entry: Header, rel: Rel) -> bool:
+        """Move the file from which ``entry`` was packed into the layer. Return False if it must be written instead."""
+        source = donor.cached_fd(rel[:-1])
+        target = self._upper.at(rel[:-1])
+        name = rel[-1]
+        try:
+            # The layer omits some extended attributes, such as ACLs and those of overlayfs.
+            if os.listxattr(f"/proc/self/fd/{source}/{name}", follow_symlinks=False):
+                return False
+            os.rename(name, name, src_dir_fd=source, dst_dir_fd=target)
+        except OSError:  # for example, it is on another file system
+            return False
+        os.utime(name, ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=target, follow_symlinks=False)
+        self.size_bytes += entry.size
+        return True
 
     def _copy(self, entry: Header, fd: int) -> None:
         """Copy the content of a file without holes directly from the stream."""

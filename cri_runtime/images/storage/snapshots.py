@@ -18,9 +18,9 @@ import json
 import logging
 import os
 import secrets
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import asdict, dataclass, replace
-from functools import partial
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
@@ -87,7 +87,7 @@ class Snapshots:
         self._dir = root / "snapshots"
         self._unpacking = root / "unpacking"
         self._blobs = blobs
-        self._limits = limits
+        self.limits = limits
         self.workers = Workers()
         """The pool of processes that unpack layers in parallel during a pull."""
         self._locks = KeyedLocks()
@@ -111,6 +111,15 @@ class Snapshots:
                 return None
             self._known[chain_id] = snapshot
         return self._known[chain_id]
+
+    def version_of(self, directory: Path) -> str | None:
+        """Return a text that identifies the files of a snapshot's directory, or None for any other directory.
+
+        The chain ID alone would not do, because a repair changes the files.
+        """
+        if directory.parent != self._dir:
+            return None
+        return f"{directory.name} {directory.with_suffix('.json').stat().st_mtime_ns}"
 
     def is_usable(self, chain_id: Digest) -> bool:
         """Whether the snapshot exists and needs no check by :meth:`ensure`."""
@@ -177,49 +186,53 @@ class Snapshots:
             snapshot = self.get(chain_id)
             if snapshot is None or not await self._is_intact(snapshot, verify):
                 self.fresh.add(chain_id)
-                size = self._blobs.size(layer)
+                async with self.scratch() as scratch:
+                    size = self._blobs.size(layer)
 
-                def on_read(read_bytes: int) -> None:
-                    report(Progress(layer, "unpacking", read_bytes, size))
+                    def on_read(read_bytes: int) -> None:
+                        report(Progress(layer, "unpacking", read_bytes, size))
 
-                if self.workers.open and size >= _WORKER_BYTES_MIN:
-                    snapshot = await self._unpack_in_process(layer, diff_id, chain, below, on_start, on_read)
-                else:
-                    on_start()  # it occupies no process, so it cannot block the layers above
-                    await below()
-                    on_read(0)
-                    from_thread = partial(asyncio.get_running_loop().call_soon_threadsafe, on_read)
-                    snapshot = await in_thread(self._unpack, layer, diff_id, chain, from_thread)
-                self._known[chain_id] = snapshot
+                    job = Job(self._blobs.path(layer), scratch, self._lowers(chain), self.limits or Limits(), on_read)
+                    is_large = self.workers.open and size >= _WORKER_BYTES_MIN
+                    usage, actual = await (self._unpack_in_process if is_large else _unpack_in_thread)(
+                        job, below, on_start
+                    )
+                    if actual != diff_id:
+                        raise ContentMismatch(
+                            f"layer {layer} unpacks to {actual}, but the image config specifies {diff_id}"
+                        )
+                    # The worker is free, so the next layer is unpacked while this one waits for the disk.
+                    snapshot = self._known[chain_id] = await in_thread(self._install, scratch, diff_id, chain_id, usage)
                 on_read(size)
                 report(Progress(layer, "unpacked", size, size))
             on_start()
             return snapshot
 
-    async def _unpack_in_process(
-        self,
-        layer: Digest,
-        diff_id: Digest,
-        chain: Sequence[Digest],
-        below: Below,
-        on_start: StartCallback,
-        on_read: Callable[[int], None],
-    ) -> Snapshot:
-        """Unpack a layer in a worker process, and install the resulting snapshot."""
-        scratch = self._scratch()
-        job = Job(self._blobs.path(layer), scratch, self._lowers(chain), self._limits or Limits(), on_read)
+    @asynccontextmanager
+    async def scratch(self) -> AsyncIterator[Path]:
+        """Yield an empty directory for unpacking a layer. It is removed afterwards, unless it became a snapshot."""
+        directory = self._unpacking / secrets.token_hex(8)
+        _create_root(directory)
         try:
-            # The slot stays held during a retry. Otherwise a higher layer could take it and wait forever for this
-            # layer.
-            async with self.workers.slots:
-                on_start()
-                on_read(0)
-                usage, actual = await self._run_with_retry(job, below)
-            # The slot is free, so the next layer is unpacked while this one waits for the disk.
-            return await in_thread(self._install, scratch, layer, diff_id, actual, chain[-1], usage)
+            yield directory
         finally:
-            if scratch.exists():
-                await in_thread(_remove_trees, [scratch])
+            if directory.exists():
+                await in_thread(remove_tree, directory)
+
+    async def adopt(self, scratch: Path, diff_id: Digest, chain_id: Digest, usage: Usage) -> None:
+        """Durably install a layer that the caller has unpacked, unless its snapshot exists. Raises OSError."""
+        async with self._locks(chain_id):
+            self.fresh.add(chain_id)
+            if not self.is_usable(chain_id):
+                self._known[chain_id] = await in_thread(self._install, scratch, diff_id, chain_id, usage)
+
+    async def _unpack_in_process(self, job: Job, below: Below, on_start: StartCallback) -> tuple[Usage, Digest]:
+        """Unpack a layer in a worker process. Return its disk usage and diff ID."""
+        # The slot stays held during a retry. Otherwise a higher layer could take it and wait forever for this layer.
+        async with self.workers.slots:
+            on_start()
+            job.on_read(0)
+            return await self._run_with_retry(job, below)
 
     async def _run_with_retry(self, job: Job, below: Below) -> tuple[Usage, Digest]:
         """Run an unpack job, retrying once if the worker process is killed, for example by the OOM killer."""
@@ -235,32 +248,11 @@ class Snapshots:
         async with self.workers.one() as worker:
             return await worker.unpack(job, below)
 
-    def _scratch(self) -> Path:
-        scratch = self._unpacking / secrets.token_hex(8)
-        _create_root(scratch)
-        return scratch
-
     def _lowers(self, chain: Sequence[Digest]) -> list[Path]:
         return [self.path(chain_id) for chain_id in reversed(chain[:-1])]
 
-    def _unpack(
-        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], on_read: Callable[[int], object]
-    ) -> Snapshot:
-        scratch = self._scratch()
-        try:
-            with ReportingReader(self._blobs.open(layer), on_read) as blob, LayerReader(blob) as reader:
-                usage = unpack(reader, scratch, self._lowers(chain), self._limits)
-                actual = reader.diff_id()
-            return self._install(scratch, layer, diff_id, actual, chain[-1], usage)
-        finally:
-            _remove_trees([scratch])
-
-    def _install(
-        self, scratch: Path, layer: Digest, diff_id: Digest, actual: Digest, chain_id: Digest, usage: Usage
-    ) -> Snapshot:
-        """Move an unpacked layer to its final path, durably. Blocks. Raises ContentMismatch for a wrong diff ID."""
-        if actual != diff_id:
-            raise ContentMismatch(f"layer {layer} unpacks to {actual}, but the image config specifies {diff_id}")
+    def _install(self, scratch: Path, diff_id: Digest, chain_id: Digest, usage: Usage) -> Snapshot:
+        """Move an unpacked layer to its final path, durably. Blocks."""
         # The counts from unpacking save listing the layer again, an eighth of the CPU time to pull one with many files.
         size_on_disk = usage.size_bytes if usage.is_exact else file_bytes(scratch)
         snapshot = Snapshot(
@@ -274,7 +266,7 @@ class Snapshots:
             if not target.is_dir():
                 raise
             if count := repair(target, scratch):
-                log.warning("repaired a damaged layer", extra={"layer": layer, "entries": count})
+                log.warning("repaired a damaged layer", extra={"layer": diff_id, "entries": count})
             sync_tree(target)
         record = scratch.with_suffix(".json")
         replace_file(record, json.dumps(asdict(snapshot)))
@@ -302,6 +294,23 @@ class Snapshots:
             sync_directory(self._dir)  # so that a power failure cannot restore it without its files
             _remove_trees(renamed)
         return sum(s.size_bytes for s in unused)
+
+
+async def _unpack_in_thread(job: Job, below: Below, on_start: StartCallback) -> tuple[Usage, Digest]:
+    """Unpack a layer in this process. Return its disk usage and diff ID."""
+    loop = asyncio.get_running_loop()
+
+    def on_read(read_bytes: int) -> None:
+        loop.call_soon_threadsafe(job.on_read, read_bytes)
+
+    def work() -> tuple[Usage, Digest]:
+        with ReportingReader(job.blob.open("rb"), on_read) as blob, LayerReader(blob) as reader:
+            return unpack(reader, job.target, job.lowers, job.limits), reader.diff_id()
+
+    on_start()  # it occupies no process, so it cannot block the layers above
+    await below()
+    job.on_read(0)
+    return await in_thread(work)
 
 
 def _create_root(path: Path) -> None:

@@ -106,6 +106,11 @@ class Steps:
             case "missed":
                 if self._explain:
                     self._print_for_step(progress, f" ---> Cache miss: {progress.text}")
+            case "working":
+                from knarr.formats.units import human_size  # few builds need it
+
+                size = human_size(progress.current_bytes)
+                self._print_for_step(progress, f" ---> {progress.text.capitalize()}: {size}")
             case "failed":
                 self._print_for_step(progress, f" ---> Failed: {progress.text}")
             case "warning":

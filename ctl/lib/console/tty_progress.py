@@ -9,6 +9,8 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TextIO
 
+from knarr.formats.units import human_size
+
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2 import Progress
 
@@ -32,11 +34,15 @@ class LiveSteps:
         self._out = out
         self._explain = explain
         self._steps: dict[str, _Step] = {}
+        self._work: dict[str, str] = {}
+        """The progress of long file operations by step. The key is empty for work on the context."""
         self._drawn = 0
 
     def show(self, progress: "Progress") -> None:
         """Process one progress message."""
         step = self._steps.get(progress.id)
+        self._work.pop("", None)
+        self._work.pop(progress.id, None)
         match progress.status:
             # This begins a stage, which has no "ended" message.
             case "running" if progress.text.startswith("FROM "):
@@ -51,6 +57,8 @@ class LiveSteps:
                 del self._steps[progress.id]
                 outcome = "CACHED" if step.cached else f"{progress.text}s"
                 return self._draw(f" => [{progress.id}] {step.text}", outcome)
+            case "working":
+                self._work[progress.id] = f"{progress.text}: {human_size(progress.current_bytes)}"
             case "output" if step:
                 step.tail.append(_plain(progress.text))
             case "failed":
@@ -69,6 +77,7 @@ class LiveSteps:
         """Print ``line`` permanently, if given, and redraw the running steps below it."""
         columns = shutil.get_terminal_size().columns
         below = [text for number, step in self._steps.items() for text in _lines(number, step)]
+        below += [f"    [{number}] {text}" if number else f" -> {text}" for number, text in self._work.items()]
         rows = [*([_row(line, right, columns)] if line else []), *(_row(text, "", columns) for text in below)]
         up = f"\x1b[{self._drawn}A" if self._drawn else ""
         self._out.write(f"{up}\r\x1b[J" + "".join(f"{row}\n" for row in rows))

@@ -6,12 +6,14 @@ As in BuildKit, a file counts as unchanged if its path, mode, owner, size and mo
 import os
 import struct
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
-from typing import IO, BinaryIO, cast
+from typing import IO
 
 from knarr.cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext
+from knarr.cri_runtime.build.meter import Count, counted, uncounted
 from knarr.cri_runtime.engine.build.buildkit.filesync import is_directory, is_special, parse_entry
-from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, ChunkReader
 from knarr.cri_runtime.images.layers.tree import Tree
 from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.cri_runtime.images.layers.validation import names_of
@@ -34,42 +36,53 @@ class ContextUpdate:
         self._listing = b""
         self._size_bytes = 0
         self._obsolete: list[bk.File] = []
+        self._changed: set[bytes] = set()
+        """The paths that are new, modified or removed."""
 
-    def select(self, entries: Sequence[bytes]) -> list[int]:
+    def select(self, entries: Sequence[bytes]) -> Sequence[int]:
         """Compare the client's file list with the cached list, and return the indexes of the entries to fetch."""
         self._listing = b"".join([_LENGTH.pack(len(entry)) + entry for entry in entries])
         if self._listing == self._previous:
             return []
-        previous = dict.fromkeys(_split(self._previous or b""))
-        selected = []
-        directories = set()
+        if self._previous is None:
+            self._size_bytes = sum(_disk_bytes(parse_entry(entry)) for entry in entries)
+            return range(len(entries))
+        outdated = dict.fromkeys(_split(self._previous))
+        selected = set()
+        directories: dict[bytes, int] = {}
         for index, entry in enumerate(entries):
             file = parse_entry(entry)
-            self._size_bytes += _BLOCK_BYTES if is_directory(file) else file.size + -file.size % _BLOCK_BYTES
+            self._size_bytes += _disk_bytes(file)
             if is_directory(file):
-                directories.add(file.path)
-            # Directories and links are always selected, because the update may reset a directory's time or replace a
-            # link's target. They have no content to transfer.
-            if entry in previous and not (file.link or is_directory(file)):
-                del previous[entry]
+                directories[file.path] = index
+            # A hard link must be created again if its target, which precedes it, is replaced.
+            if entry in outdated and file.link not in self._changed:
+                del outdated[entry]
             else:
-                selected.append(index)
-        self._obsolete = [
-            file
-            for file in map(parse_entry, previous)
-            if not is_special(file) and not (is_directory(file) and file.path in directories)
-        ]
-        return selected
+                selected.add(index)
+                self._changed.add(file.path)
+        for file in map(parse_entry, outdated):
+            self._changed.add(file.path)
+            if not is_special(file) and not (is_directory(file) and file.path in directories):
+                self._obsolete.append(file)
+        # A change in a directory resets the directory's time, so its entry must be applied again.
+        parents = {path.rpartition(b"/")[0] for path in self._changed}
+        return sorted(selected | {directories[path] for path in parents & directories.keys()})
 
-    def apply(self, archive: IO[bytes]) -> None:
+    def apply(self, archive: IO[bytes], count: Count = uncounted) -> None:
         """Delete the outdated files from the cached context, and unpack the archive of new files."""
         if self._listing == self._previous:
             return
-        with self._context.updating(self._listing, self._size_bytes, from_scratch=self._previous is None):
+        changed = None if self._previous is None else (names_of(os.fsdecode(path)) for path in self._changed)
+        with self._context.updating(self._listing, self._size_bytes, changed):
             _remove(self._context.files, self._obsolete)
             archive.seek(0)
-            with LayerReader(cast(BinaryIO, archive)) as reader:
-                unpack(reader, self._context.files, limits=CONTEXT_LIMITS, whiteouts=False)
+            reader = ChunkReader(counted(iter(partial(archive.read, CHUNK_BYTES), b""), count))
+            unpack(reader, self._context.files, limits=CONTEXT_LIMITS, whiteouts=False)
+
+
+def _disk_bytes(file: bk.File) -> int:
+    return _BLOCK_BYTES if is_directory(file) else file.size + -file.size % _BLOCK_BYTES
 
 
 def _split(listing: bytes) -> Iterator[bytes]:

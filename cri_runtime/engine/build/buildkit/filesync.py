@@ -16,6 +16,7 @@ from knarr.cri_runtime.build.context.packing import CHUNK_BYTES
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.parser import BYTES_MAX
 from knarr.cri_runtime.engine.build.buildkit.session import Session
+from knarr.formats.tar_headers import encode_header
 from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.rpc.http2.channel import Stream
 
@@ -26,7 +27,8 @@ _SPECIAL = 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19
 """The Go file mode bits for devices, pipes, sockets and irregular files, which build contexts omit."""
 _FLAGS = {0o4000: 1 << 23, 0o2000: 1 << 22, 0o1000: 1 << 20}
 _TYPE_TAG = bk.Packet.TYPE_FIELD_NUMBER << 3
-_REPORT_BYTES = 4 << 20
+_REPORT_PACKETS = 500
+"""How many packets are received between two progress reports."""
 _REQUESTS_MAX = 256
 """How many files are requested at a time."""
 
@@ -65,12 +67,12 @@ async def receive(
     bytes received so far. Raises BuildError, AioRpcError, OSError.
     """
     fd = spool.fileno()
-    received = 0
     # The client sends several files concurrently, so each file gets a reserved range of the archive.
     gaps: dict[int, _Gap] = {}
     options = {"dir_name": [directory], "followpaths": only, "exclude_patterns": without}
     with session.stream("/moby.filesync.v1.FileSync/DiffCopy", _Encoded, **options) as stream:
-        listing = await _read_listing(stream)
+        packets = _CountingReader(stream, report)
+        listing = await _read_listing(packets)
         pending = _write_headers(fd, listing, await in_thread(select, listing) if select else range(len(listing)))
         while True:
             if len(gaps) <= _REQUESTS_MAX // 2:
@@ -79,30 +81,45 @@ async def receive(
                     await stream.write(bk.Packet(type=bk.Packet.REQUEST, id=number))
             if not gaps:
                 break
-            packet = _decode(await stream.read(), bk.Packet.DATA)
-            _fill(fd, gaps, packet)
-            received += len(packet.data)
-            if received % _REPORT_BYTES < len(packet.data):
-                report(received)
+            _fill(fd, gaps, _decode(await packets.read(), bk.Packet.DATA))
         await _finish(stream)
-    report(received, is_done=True)
+    report(packets.received_bytes, is_done=True)
 
 
-async def _read_listing(stream: Stream) -> list[bytes]:
+class _CountingReader:
+    """Reads packets, and reports their total size. As in BuildKit, that includes the file list."""
+
+    def __init__(self, stream: Stream, report: Callable[[int], None]) -> None:
+        self._stream = stream
+        self._report = report
+        self._packets = 0
+        self.received_bytes = 0
+
+    async def read(self) -> bytes:
+        """Return the next encoded packet. Raises BuildError at the end of the stream."""
+        encoded: bytes = await self._stream.read()
+        if encoded is grpc.aio.EOF:
+            raise BuildError(0, "the client has stopped sending its files")
+        self.received_bytes += len(encoded)
+        self._packets += 1
+        if self._packets % _REPORT_PACKETS == 0:
+            self._report(self.received_bytes)
+        return encoded
+
+
+async def _read_listing(packets: _CountingReader) -> list[bytes]:
     """Read the client's file list as encoded STAT packets, up to the empty packet that ends the list."""
     listing = []
-    while (encoded := await stream.read()) != b"":
+    while (encoded := await packets.read()) != b"":
         # Only packets other than STAT start with the type field. Decoding them raises the right error.
-        if encoded is grpc.aio.EOF or encoded[0] == _TYPE_TAG:
+        if encoded[0] == _TYPE_TAG:
             _decode(encoded, bk.Packet.STAT)
         listing.append(encoded)
     return listing
 
 
 def _decode(encoded: bytes, expected: int) -> bk.Packet:
-    """Decode the result of ``Stream.read``. Raises BuildError unless it is a packet of the ``expected`` type."""
-    if encoded is grpc.aio.EOF:
-        raise BuildError(0, "the client has stopped sending its files")
+    """Decode a packet. Raises BuildError unless it has the ``expected`` type."""
     packet = bk.Packet.FromString(encoded)
     if packet.type != expected:
         raise BuildError(0, f"the client cannot send its files: {packet.data.decode(errors='replace')}")
@@ -130,7 +147,7 @@ def _write_headers(fd: int, listing: Sequence[bytes], selected: Iterable[int]) -
     for number in selected:
         if not is_special(file := parse_entry(listing[number])):
             entry = _entry(file)
-            end += os.pwrite(fd, entry.tobuf(tarfile.PAX_FORMAT, "utf-8"), end)
+            end += os.pwrite(fd, encode_header(entry), end)
             if entry.size:
                 yield number, _Gap(entry.name, end, end + entry.size)
                 end += entry.size + -entry.size % tarfile.BLOCKSIZE

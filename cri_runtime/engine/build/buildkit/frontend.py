@@ -18,6 +18,7 @@ from knarr.cri_runtime.build.context_cache import CachedContext, ContextCache
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.inputs import EVERYTHING, BuildInputs
 from knarr.cri_runtime.build.instructions import read
+from knarr.cri_runtime.build.meter import metered
 from knarr.cri_runtime.build.plan import plan_build
 from knarr.cri_runtime.engine.build import builder
 from knarr.cri_runtime.engine.build.buildkit import filesync, session
@@ -186,7 +187,7 @@ class Frontend:
         context = self._open_files.enter_context(closing(contexts.acquire(key)))
         update = ContextUpdate(context, trusts_listing=not self._start.no_cache)
         with await self._receive(name, step, only, without, update.select) as changes:
-            await in_thread(update.apply, changes)  # the lock must outlast the thread
+            await metered(partial(update.apply, changes), partial(step.transfer, f"unpacking {name}:"))
         context.share()
         return context
 

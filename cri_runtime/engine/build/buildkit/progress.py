@@ -92,6 +92,12 @@ class Step:
             self._transfers.pop(name).completed.CopyFrom(_now())
         self._feed.next().transfers.append(transfer)
 
+    def work(self, activity: str, done_bytes: int) -> None:
+        """Report the progress of the step's current activity, and mark the previous one as done."""
+        for name in self._transfers.keys() - {f"{activity}:"}:
+            self.transfer(name, is_done=True)
+        self.transfer(f"{activity}:", done_bytes)
+
     def blob(self, progress: pb.Progress) -> None:
         """Report the progress of pulling, unpacking or pushing a blob."""
         if progress.id:
@@ -136,6 +142,8 @@ class InstructionProgress:
                     self._running[progress.id] = step, progress.line
             case "cached" if step:
                 step.vertex.cached = True
+            case "working" if step:
+                step.work(progress.text, progress.current_bytes)
             case "output" if step:
                 step.log(progress.text, progress.is_stderr)
             case "ended" if step:

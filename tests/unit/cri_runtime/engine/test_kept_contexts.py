@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from knarr.cri_runtime.build import context_cache
+from knarr.cri_runtime.build import context_cache, fingerprint
 from knarr.cri_runtime.build.context_cache import CachedContext, ContextCache
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.execute import Builder
@@ -112,6 +112,48 @@ async def test_an_update_gives_the_same_files_as_a_full_transfer(contexts: Conte
             assert snapshot(updated.files) == snapshot(full.files)
 
 
+@pytest.mark.parametrize("versions_max", [5, 1000])
+async def test_a_path_never_has_the_same_version_with_other_files(contexts, monkeypatch, versions_max):
+    monkeypatch.setattr(context_cache, "VERSIONS_MAX", versions_max)
+    rng = random.Random(1)
+    parts = {name: [(bk.File(path=name.encode(), mode=DIRECTORY | 0o755), b"")] for name in "xyz"}
+    seen = {}
+    reuses = 0
+    for _ in range(60):
+        name = rng.choice("xyz")
+        parts[name][1:] = random_tree(rng, f"{name}/")
+        with closing(contexts.acquire("key")) as context:
+            await update(context, [entry for part in parts.values() for entry in part])
+        with closing(contexts.open(context.name)) as context:
+            for path in (context.files, *filter(Path.exists, context.files.rglob("*"))):
+                key = path, context.version_of(path.relative_to(context.files).parts)
+                state = path.stat().st_mode, snapshot(path) if path.is_dir() else path.read_bytes()
+                reuses += key in seen
+                assert seen.setdefault(key, state) == state
+    assert reuses
+
+
+async def test_a_build_reads_only_the_sources_that_have_changed(tmp_path, monkeypatch):
+    builder = Builder(ImageStore(tmp_path / "store"), None)
+    dockerfile = b"FROM scratch AS a\nCOPY lib /lib\nCOPY main /\nFROM scratch\nCOPY --from=a /lib /main /app/"
+    read = []
+    open_source = fingerprint.open_source
+    monkeypatch.setattr(fingerprint, "open_source", lambda item: read.append(item.target[-1]) or open_source(item))
+
+    async def build(library, main, text):
+        read.clear()
+        entries = [(bk.File(path=b"lib", mode=DIRECTORY | 0o755), b""), file("lib/x", library), file("main", main)]
+        with closing(builder.contexts.acquire("key")) as context:
+            await update(context, entries)
+        return (await builder.build(BuildRequest(text, None, cached_context=context.name))).layers[0].diff_id
+
+    only_library = dockerfile.replace(b" /main", b"")
+    first = await build(b"1", b"1", only_library)
+    assert (await build(b"1", b"22", only_library), read) == (first, ["main"])
+    assert await build(b"22", b"22", only_library) != first
+    assert await build(b"22", b"22", dockerfile) != await build(b"22", b"333", dockerfile)
+
+
 async def test_only_changed_files_are_requested(contexts: ContextCache) -> None:
     entries = [file(f"{number:03}", b"old") for number in range(300)]
     with closing(contexts.acquire("key")) as context:
@@ -127,7 +169,7 @@ async def test_an_interrupted_update_and_a_reboot_discard_the_files(
     entries = [file("a", b"a")]
     with closing(contexts.acquire("key")) as context:
         await update(context, entries)
-        with pytest.raises(KeyboardInterrupt), context.updating(b"", 0, from_scratch=False):
+        with pytest.raises(KeyboardInterrupt), context.updating(b"", 0, changed=[]):
             (context.files / "partial").touch()
             raise KeyboardInterrupt
         context.share()

@@ -23,7 +23,8 @@ Make = Callable[..., Any]
 WORKER = """
 import asyncio, io, sys, tarfile
 from pathlib import Path
-from knarr.cri_runtime.images.layers.layer import LayerWriter, file_entry
+from knarr.cri_runtime.images.layers.writer import LayerWriter
+from knarr.cri_runtime.images.layers.writer import file_entry
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.images.storage.store import ImageStore
 

@@ -9,7 +9,8 @@ import zstandard
 
 from knarr.cri_runtime.images.content.blobs import BlobStore
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import LayerReader, LayerWriter, directory_entry, file_entry
+from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.writer import LayerWriter, directory_entry, file_entry
 from knarr.cri_runtime.images.oci.digest import Digest
 
 DATA = bytes(range(256)) * 5000

@@ -107,3 +107,11 @@ def test_live_steps_are_chosen_on_a_terminal_or_by_flag(terminal: int) -> None:
         assert isinstance(build_display(tty, "plain"), Steps)
         assert isinstance(build_display(tty, quiet=True), Steps)
     assert isinstance(build_display(io.StringIO(), "tty"), LiveSteps)
+
+
+@pytest.mark.parametrize("style", ["tty", "plain"])
+@pytest.mark.parametrize("step", ["", "1/2"])
+def test_a_long_file_operation_shows_its_progress(style, step):
+    out = io.StringIO()
+    build_display(out, style).show(Progress(id=step, status="working", text="copying files", current_bytes=2_500_000))
+    assert "copying files: 2.5mb" in out.getvalue().lower()

@@ -15,29 +15,26 @@ def walk(stack: Stack, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
 
     The fd refers to the entry's parent directory, or is -1. It is valid only until the next entry is yielded.
     """
-    if len(stack.trees) > 1:
-        yield from ((rel, entry, -1) for rel, entry in _walk_merged(stack, top, ()))
+    return _walk_merged(stack, top, ())
+
+
+def _walk_merged(stack: Stack, top: Rel, below: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
+    """Walk the directory ``top + below``. Large directories usually come from one layer, which needs no merging."""
+    place = (*top, *below)
+    stack = stack.narrow(place)
+    if len(stack.trees) == 1:
+        yield from (found for found in walk_tree(stack.trees[0], top, below) if not is_whiteout(found[1].st))
         return
-    yield from _walk_tree(stack.trees[0], top)
-
-
-def _walk_merged(stack: Stack, top: Rel, below: Rel) -> Iterator[tuple[Rel, StackEntry]]:
-    pending = [iter([(*below, name) for name in stack.listdir((*top, *below))])]
-    while pending:
-        rel = next(pending[-1], None)
-        if rel is None:
-            pending.pop()
-            continue
-        entry = stack.lookup((*top, *rel))
-        if entry is not None:
-            yield rel, entry
+    for name in stack.listdir(place):
+        if entry := stack.lookup((*place, name)):
+            yield (*below, name), entry, -1
             if entry.is_dir:
-                pending.append(iter([(*rel, name) for name in stack.listdir((*top, *rel))]))
+                yield from _walk_merged(stack, top, (*below, name))
 
 
-def _walk_tree(tree: Tree, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
-    """Walk a single directory tree, keeping a limited number of parent directories open for fast lookups."""
-    directories = [_OpenDirectory(tree, top, ())]
+def walk_tree(tree: Tree, top: Rel = (), below: Rel = ()) -> Iterator[tuple[Rel, StackEntry, int]]:
+    """Like :func:`walk`, for the directory ``top + below`` of a single tree. Its whiteouts are included."""
+    directories = [_OpenDirectory(tree, top, below)]
     try:
         while directories:
             directory = directories[-1]
@@ -46,8 +43,9 @@ def _walk_tree(tree: Tree, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
                 directories.pop().close()
                 continue
             fd = directory.open()
-            entry = StackEntry(os.stat(name, dir_fd=fd, follow_symlinks=False), tree)
-            if is_whiteout(entry.st):
+            try:
+                entry = StackEntry(os.lstat(name, dir_fd=fd), tree)
+            except FileNotFoundError:  # the tree belongs to a running container
                 continue
             rel = (*directory.below, name)
             yield rel, entry, fd
@@ -58,6 +56,13 @@ def _walk_tree(tree: Tree, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
     finally:
         for directory in directories:
             directory.close()
+
+
+def open_file(place: Rel, entry: StackEntry, directory_fd: int) -> int:
+    """Open a file that a walk has just found at the full path ``place``. The caller closes it. Raises OSError."""
+    if directory_fd < 0:
+        return entry.tree.open(place)
+    return os.open(place[-1], os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=directory_fd)
 
 
 class _OpenDirectory:

@@ -1,0 +1,51 @@
+"""Reports the progress of file operations that run in a thread, and stops them when the build is canceled."""
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
+
+from knarr.concurrency.tasks import in_thread
+
+INTERVAL_S = 1.0
+"""The time between two reports. An operation that ends sooner is not reported at all."""
+
+T = TypeVar("T")
+
+Count = Callable[[int], None]
+"""A callback that receives the size of each piece of work in bytes. It raises an exception if the work must stop."""
+
+
+class _Stopped(Exception):
+    """Ends the thread of a canceled task."""
+
+
+async def metered(work: Callable[[Count], T], report: Callable[[int], None]) -> T:
+    """Run ``work(count)`` in a thread, and call ``report`` in the event loop with the bytes that it has counted."""
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task()
+    assert task is not None
+    total_bytes = 0
+    reported_s = time.monotonic()
+
+    def count(size_bytes: int) -> None:
+        nonlocal total_bytes, reported_s
+        total_bytes += size_bytes
+        if time.monotonic() - reported_s >= INTERVAL_S:
+            if task.cancelling():
+                raise _Stopped
+            reported_s = time.monotonic()
+            loop.call_soon_threadsafe(report, total_bytes)
+
+    return await in_thread(work, count)
+
+
+def counted(chunks: Iterable[bytes], count: Count) -> Iterator[bytes]:
+    """Pass on the chunks, and count their bytes."""
+    for chunk in chunks:
+        count(len(chunk))
+        yield chunk
+
+
+def uncounted(size_bytes: int) -> None:
+    """Ignore the progress."""
