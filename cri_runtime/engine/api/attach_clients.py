@@ -14,7 +14,7 @@ from knarr.cri_runtime.engine.api.httputils import MULTIPLEXED, RAW, hijack, ver
 from knarr.processes.subprocesses import wait_readable
 from knarr.streams.transport import send
 
-CHUNK_BYTES = 32 << 10
+CHUNK_BYTES = 256 << 10
 
 
 def frame(stream: int, data: bytes, tty: bool) -> bytes:

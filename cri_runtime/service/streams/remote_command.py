@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from knarr.concurrency.tasks import TaskSet, race
-from knarr.cri_runtime.service.streams.descriptors import read_some, write_all
+from knarr.cri_runtime.service.streams.descriptors import BULK_PIPE_BYTES, read_some, write_all
 from knarr.cri_runtime.session import Session, discard
 from knarr.streams import status
 from knarr.streams.channels import RESIZE, STDERR, STDIN, STDOUT, Input
@@ -63,7 +63,7 @@ class Output:
     async def _read(self) -> bytes:
         self.reading = True
         try:
-            return await read_some(self.fd)
+            return await read_some(self.fd, is_bulk=self.moved > BULK_PIPE_BYTES)
         finally:
             self.reading = False
 

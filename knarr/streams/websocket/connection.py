@@ -5,6 +5,7 @@ and 7.
 """
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 
@@ -19,6 +20,7 @@ from knarr.streams.websocket.frames import (
     PONG,
     RESERVED,
     TEXT,
+    ZERO_KEY,
     encode_frame,
     mask,
 )
@@ -46,6 +48,10 @@ class WebSocket:
     """A server or client WebSocket connection. Only one task may receive, but any number of tasks may send.
 
     ``protocol`` is the negotiated subprotocol. ``touch()`` is called after each transfer to report activity.
+
+    RFC 6455 requires random masking keys, so that a web page cannot make a proxy mistake its data for HTTP requests
+    (section 10.3). Masking takes more CPU time than the rest of a transfer. A client with ``is_direct`` therefore uses
+    a key of zeros. Set it only if there can be no proxy between the client and the server.
     """
 
     def __init__(
@@ -56,11 +62,13 @@ class WebSocket:
         touch: Callable[[], None] = lambda: None,
         is_client: bool = False,
         message_bytes: int = MESSAGE_BYTES,
+        is_direct: bool = False,
     ) -> None:
         self.protocol = protocol
         self._reader, self._writer = reader, writer
         self._touch = touch
         self._is_client = is_client
+        self._is_direct = is_direct
         self._message_bytes = message_bytes
         self._closing = False
         self._header, self._parts = b"", bytearray()  # kept here, so that a canceled receive loses nothing
@@ -108,12 +116,17 @@ class WebSocket:
         """Send a ping, which keeps an idle connection open and lets TCP detect a dead peer. Does not wait."""
         self._send_control(PING, b"")
 
+    def _encode(self, opcode: int, payload: bytes) -> bytes:
+        if not self._is_client:
+            return encode_frame(opcode, payload)
+        return encode_frame(opcode, payload, ZERO_KEY if self._is_direct else os.urandom(4))
+
     def _send_control(self, opcode: int, payload: bytes) -> None:
-        send_nowait(self._writer, encode_frame(opcode, payload, masked=self._is_client))
+        send_nowait(self._writer, self._encode(opcode, payload))
 
     async def _send_frame(self, opcode: int, payload: bytes) -> None:
         try:
-            await send(self._writer, encode_frame(opcode, payload, masked=self._is_client))
+            await send(self._writer, self._encode(opcode, payload))
         except ConnectionError as err:
             raise ConnectionBroken(str(err)) from err
         self._touch()
@@ -129,6 +142,8 @@ class WebSocket:
                 with suppress(ConnectionBroken):  # a disconnected peer may have sent more data
                     await self._send_frame(PONG, payload)
             elif opcode in (TEXT, BINARY, CONTINUATION):
+                if final and not self._parts:
+                    return payload
                 self._parts += payload
                 if final:
                     message = bytes(self._parts)
@@ -142,12 +157,16 @@ class WebSocket:
         if first & RESERVED or bool(second & MASKED) == self._is_client:
             raise ProtocolViolation(PROTOCOL_ERROR, "reserved bits are set, or the mask is wrong for this direction")
         size = second & 0x7F
+        key_offset = 2 + {126: 2, 127: 8}.get(size, 0)  # these two values announce a longer size field
+        if len(self._header) < key_offset:
+            self._header += await self._reader.readexactly(key_offset - 2)
         if size >= 126:
-            if len(self._header) == 2:
-                self._header += await self._reader.readexactly(2 if size == 126 else 8)
-            size = int.from_bytes(self._header[2:])
+            size = int.from_bytes(self._header[2:key_offset])
         if received + size > self._message_bytes and not self._is_client:
             raise ProtocolViolation(TOO_BIG, f"a message of more than {self._message_bytes} bytes")
-        body = await self._reader.readexactly(size if self._is_client else 4 + size)
+        if not self._is_client and len(self._header) == key_offset:
+            self._header += await self._reader.readexactly(4)
+        payload = await self._reader.readexactly(size)
+        key = self._header[key_offset:] or ZERO_KEY
         self._header = b""
-        return first & 0xF, bool(first & FIN), body if self._is_client else mask(body[4:], body[:4])
+        return first & 0xF, bool(first & FIN), mask(payload, key)

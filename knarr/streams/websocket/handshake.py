@@ -51,7 +51,7 @@ async def connect(
     try:
         path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         protocol = await _handshake(reader, writer, parts.netloc, path, protocols)
-        socket = WebSocket(reader, writer, protocol, is_client=True)
+        socket = WebSocket(reader, writer, protocol, is_client=True, is_direct=parts.hostname in ("127.0.0.1", "::1"))
         try:
             yield socket
         finally:

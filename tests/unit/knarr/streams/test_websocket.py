@@ -2,11 +2,15 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from aiohttp import WSMsgType, web
+from support.waiting import run_ready_tasks
 
-from knarr.streams.websocket.connection import ConnectionBroken
+from knarr.concurrency.tasks import race
+from knarr.streams.websocket.connection import ConnectionBroken, WebSocket
+from knarr.streams.websocket.frames import BINARY, ZERO_KEY, encode_frame
 from knarr.streams.websocket.handshake import UpgradeRefused, connect
 
 CLOSE_CODE = web.AppKey("ended", asyncio.Future[int])
@@ -74,3 +78,23 @@ async def test_a_server_that_disconnects_or_is_unreachable_is_reported() -> None
     with pytest.raises(ConnectionBroken, match="Connection refused"):
         async with connect(address, ("x",)):
             pass
+
+
+@pytest.mark.parametrize("is_direct", [False, True])
+async def test_only_a_direct_client_leaves_its_data_unchanged(is_direct: bool) -> None:
+    writer = Mock(is_closing=lambda: False, get_extra_info=lambda _: None, drain=AsyncMock())
+    await WebSocket(asyncio.StreamReader(), writer, is_client=True, is_direct=is_direct).send(b"payload")
+    assert writer.write.call_args.args[0].endswith(b"payload") == is_direct
+
+
+@pytest.mark.parametrize("key", [ZERO_KEY, b"abcd"])
+@pytest.mark.parametrize("size", [20, 200, 70_000])
+async def test_a_receive_that_is_canceled_within_a_frame_loses_nothing(size: int, key: bytes) -> None:
+    reader = asyncio.StreamReader()
+    socket = WebSocket(reader, Mock())
+    frame = encode_frame(BINARY, b"x" * size, key)
+    for byte in frame[:16]:
+        reader.feed_data(bytes([byte]))
+        await race(socket.receive(), run_ready_tasks())
+    reader.feed_data(frame[16:])
+    assert await socket.receive() == b"x" * size
