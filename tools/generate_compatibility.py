@@ -181,6 +181,7 @@ def _controllers() -> Iterator[str]:
             "- knarr [updates every outdated pod](#where-knarr-is-more-lenient) that a DaemonSet has adopted.",
             "- knarr updates a PodDisruptionBudget as soon as a pod's labels stop matching it. Kubernetes overlooks"
             " that change, so the test makes it catch up by editing the budget.",
+            "- knarr [starts later indexes](#where-knarr-is-more-lenient) of a Job while a failed index backs off.",
             "- A Deployment with the strategy `Recreate` reports a rollback as progressing while its old pods stop.",
             "- knarr immediately undoes an edit of the Endpoints of a Service that has a selector.",
             "- The conditions of a terminating namespace report the pods that delay its deletion.",

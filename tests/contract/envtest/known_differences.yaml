@@ -75,6 +75,9 @@ histories:
   when: '^(?=.*"OrderedReady")(?=.*"whenDeleted": "Delete").*("minReadySeconds": [1-9]|"broken")'
   reason: knarr applies a retention policy to all claims at once. Kubernetes stops at the first unavailable pod.
   diverges: true
+- match: '^indexed_job: pods/\S+: knarr \{.*, Kubernetes null .*\[.*starts later indexes of a Job'
+  reason: knarr starts a later index of a Job while a failed index backs off. Kubernetes keeps the slot free.
+  diverges: true
 - match: '^daemonset: .*(controller-revision-hash|updatedNumberScheduled): .*\[.*a DaemonSet has adopted as outdated'
   reason: Kubernetes does not update an adopted pod whose template generation the new DaemonSet has reused.
   diverges: true
