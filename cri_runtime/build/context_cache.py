@@ -19,7 +19,7 @@ import json
 import os
 import re
 import secrets
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
@@ -36,6 +36,8 @@ from knarr.storage.files import replace_file
 FORMAT = 2
 VERSIONS_MAX = 2000
 """How many changed paths have their own version. With more changes, all files get a new version together."""
+_HALF_NAME_DIGITS = 32
+"""The first half of a context's name identifies the client's directory."""
 _OTHERS = "/"
 """The key for the version of all paths that have none of their own. It is not a valid relative path."""
 CONTEXT_LIMITS = Limits(free_bytes=1 << 42)
@@ -71,6 +73,20 @@ class CachedContext:
         if (state.get("format"), state.get("boot_id")) != (FORMAT, boot_id()):
             return None
         return (self._path / "listing").read_bytes()
+
+    def take_over(self, is_similar: Callable[[bytes], bool]) -> None:
+        """Move the files of another context of the same source into this empty one, if its listing ``is_similar``."""
+        for path in self._path.parent.glob(f"{self.name[:_HALF_NAME_DIGITS]}*"):
+            with suppress(BlockingIOError, FileNotFoundError), closing(CachedContext(path, fcntl.LOCK_EX)) as other:
+                if (listing := other.listing()) and is_similar(listing):
+                    remove_tree(self.files)
+                    # Neither context has a valid state while the files move.
+                    state = (path / "state.json").rename(path / "moving")
+                    other.files.rename(self.files)
+                    (path / "listing").rename(self._path / "listing")
+                    state.rename(self._path / "state.json")
+                    remove_tree(path)
+                    return
 
     @contextmanager
     def updating(self, listing: bytes, size_bytes: int, changed: Iterable[Rel] | None) -> Iterator[None]:
@@ -132,9 +148,12 @@ class ContextCache:
         """When a context was last added, updated or removed."""
         return self.root.stat().st_mtime_ns
 
-    def acquire(self, key: str) -> CachedContext:
-        """Lock the first unused context with this key for an update. It is created if necessary."""
-        paths = (self.root / Digest.of(f"{number} {key}".encode()).hex for number in itertools.count())
+    def acquire(self, source: str, selection: str = "") -> CachedContext:
+        """Lock an unused context for an update, and create it if necessary.
+
+        ``source`` identifies the client's directory, and ``selection`` the part of it that the build uses.
+        """
+        paths = (self.root / (_half_name(source) + _half_name(f"{number} {selection}")) for number in itertools.count())
         while True:
             (path := next(paths)).mkdir(0o700, exist_ok=True)
             with suppress(BlockingIOError, FileNotFoundError):
@@ -171,6 +190,10 @@ class ContextCache:
                     (path / "state.json").unlink(missing_ok=True)
                     remove_tree(path)
         return freed
+
+
+def _half_name(text: str) -> str:
+    return Digest.of(text.encode()).hex[:_HALF_NAME_DIGITS]
 
 
 def _size_of(path: Path) -> int:

@@ -4,23 +4,24 @@ As in BuildKit, a file counts as unchanged if its path, mode, owner, size and mo
 """
 
 import os
-import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import IO
 
 from knarr.cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext
 from knarr.cri_runtime.build.meter import Count, counted, uncounted
-from knarr.cri_runtime.engine.build.buildkit.filesync import is_directory, is_special, parse_entry
+from knarr.cri_runtime.engine.build.buildkit.filesync import is_directory, is_special
+from knarr.cri_runtime.engine.build.buildkit.listing import files_of, missing_from, selected_files
 from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, ChunkReader
 from knarr.cri_runtime.images.layers.tree import Tree
 from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.cri_runtime.images.layers.validation import names_of
 from knarr.protos.buildkit import buildkit_pb2 as bk
 
-_LENGTH = struct.Struct("<I")
 _BLOCK_BYTES = 4096
+_SHARED_MIN = 0.9
+"""The share of another context that a build must need to take it over. Other builds must fetch the rest again."""
 
 
 class ContextUpdate:
@@ -32,70 +33,67 @@ class ContextUpdate:
 
     def __init__(self, context: CachedContext, trusts_listing: bool) -> None:
         self._context = context
+        self._trusts_listing = trusts_listing
         self._previous = context.listing() if trusts_listing else None
         self._listing = b""
-        self._size_bytes = 0
-        self._obsolete: list[bk.File] = []
+        self._obsolete: list[tuple[bytes, bool]] = []
+        """The paths to remove, parents first, and whether each one is a directory."""
         self._changed: set[bytes] = set()
         """The paths that are new, modified or removed."""
 
-    def select(self, entries: Sequence[bytes]) -> Sequence[int]:
-        """Compare the client's file list with the cached list, and return the indexes of the entries to fetch."""
-        self._listing = b"".join([_LENGTH.pack(len(entry)) + entry for entry in entries])
+    def select(self, listing: bytes) -> Iterable[tuple[int, bk.File]]:
+        """Compare the client's listing with the cached one, and return the entries to fetch with their indexes."""
+        self._listing = listing
+        if self._previous is None and self._trusts_listing:
+            # After an edit of .dockerignore or of a COPY, most of the files are in the previous selection's context.
+            self._context.take_over(partial(_has_most_of, listing))
+            self._previous = self._context.listing()
         if self._listing == self._previous:
             return []
         if self._previous is None:
-            self._size_bytes = sum(_disk_bytes(parse_entry(entry)) for entry in entries)
-            return range(len(entries))
-        outdated = dict.fromkeys(_split(self._previous))
-        selected = set()
-        directories: dict[bytes, int] = {}
-        for index, entry in enumerate(entries):
-            file = parse_entry(entry)
-            self._size_bytes += _disk_bytes(file)
-            if is_directory(file):
-                directories[file.path] = index
-            # A hard link must be created again if its target, which precedes it, is replaced.
-            if entry in outdated and file.link not in self._changed:
-                del outdated[entry]
-            else:
-                selected.add(index)
-                self._changed.add(file.path)
-        for file in map(parse_entry, outdated):
-            self._changed.add(file.path)
-            if not is_special(file) and not (is_directory(file) and file.path in directories):
-                self._obsolete.append(file)
+            return enumerate(files_of(listing))
+        self._compare(self._previous)
         # A change in a directory resets the directory's time, so its entry must be applied again.
         parents = {path.rpartition(b"/")[0] for path in self._changed}
-        return sorted(selected | {directories[path] for path in parents & directories.keys()})
+        is_selected = bytes(file.path in self._changed or file.path in parents for file in files_of(listing))
+        return selected_files(listing, is_selected)
+
+    def _compare(self, previous: bytes) -> None:
+        """Find the changed paths, and those that must be removed first."""
+        directories = set()
+        for file in missing_from(previous, self._listing):
+            self._changed.add(file.path)
+            if is_directory(file):
+                directories.add(file.path)
+        for file in missing_from(self._listing, previous):
+            self._changed.add(file.path)
+            if not is_special(file) and not (is_directory(file) and file.path in directories):
+                self._obsolete.append((file.path, is_directory(file)))
+        # A hard link must be created again if its target is replaced.
+        self._changed.update(file.path for file in files_of(self._listing) if file.link in self._changed)
 
     def apply(self, archive: IO[bytes], count: Count = uncounted) -> None:
         """Delete the outdated files from the cached context, and unpack the archive of new files."""
         if self._listing == self._previous:
             return
         changed = None if self._previous is None else (names_of(os.fsdecode(path)) for path in self._changed)
-        with self._context.updating(self._listing, self._size_bytes, changed):
+        with self._context.updating(self._listing, _disk_bytes(files_of(self._listing)), changed):
             _remove(self._context.files, self._obsolete)
             archive.seek(0)
             reader = ChunkReader(counted(iter(partial(archive.read, CHUNK_BYTES), b""), count))
             unpack(reader, self._context.files, limits=CONTEXT_LIMITS, whiteouts=False)
 
 
-def _disk_bytes(file: bk.File) -> int:
-    return _BLOCK_BYTES if is_directory(file) else file.size + -file.size % _BLOCK_BYTES
+def _has_most_of(listing: bytes, other: bytes) -> bool:
+    return _disk_bytes(missing_from(listing, other)) <= (1 - _SHARED_MIN) * _disk_bytes(files_of(other))
 
 
-def _split(listing: bytes) -> Iterator[bytes]:
-    end = 0
-    while end < len(listing):
-        start = end + _LENGTH.size
-        end = start + _LENGTH.unpack_from(listing, end)[0]
-        yield listing[start:end]
+def _disk_bytes(files: Iterable[bk.File]) -> int:
+    return sum(_BLOCK_BYTES if is_directory(file) else file.size + -file.size % _BLOCK_BYTES for file in files)
 
 
-def _remove(root: Path, files: Sequence[bk.File]) -> None:
-    """Remove files and directories, which are listed parents first."""
+def _remove(root: Path, obsolete: Sequence[tuple[bytes, bool]]) -> None:
     with Tree(root) as tree:
-        for file in reversed(files):
-            *parents, name = names_of(os.fsdecode(file.path))
-            (os.rmdir if is_directory(file) else os.unlink)(name, dir_fd=tree.cached_fd(tuple(parents)))
+        for path, was_directory in reversed(obsolete):
+            *parents, name = names_of(os.fsdecode(path))
+            (os.rmdir if was_directory else os.unlink)(name, dir_fd=tree.cached_fd(tuple(parents)))

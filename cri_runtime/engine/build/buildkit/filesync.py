@@ -4,8 +4,9 @@ import os
 import posixpath
 import shutil
 import tarfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from io import BytesIO
 from itertools import islice
 from typing import IO, BinaryIO, cast
 
@@ -15,6 +16,7 @@ from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.context.packing import CHUNK_BYTES
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.parser import BYTES_MAX
+from knarr.cri_runtime.engine.build.buildkit.listing import encode_entry, files_of
 from knarr.cri_runtime.engine.build.buildkit.session import Session
 from knarr.formats.tar_headers import encode_header
 from knarr.protos.buildkit import buildkit_pb2 as bk
@@ -32,8 +34,8 @@ _REPORT_PACKETS = 500
 _REQUESTS_MAX = 256
 """How many files are requested at a time."""
 
-Select = Callable[[Sequence[bytes]], Iterable[int]]
-"""A callback that takes an encoded file list and returns the indexes of the files to fetch. It may block."""
+Select = Callable[[bytes], Iterable[tuple[int, bk.File]]]
+"""A callback that takes the client's listing, and returns the entries to fetch with their indexes. It may block."""
 
 
 class _Encoded:
@@ -73,7 +75,7 @@ async def receive(
     with session.stream("/moby.filesync.v1.FileSync/DiffCopy", _Encoded, **options) as stream:
         packets = _CountingReader(stream, report)
         listing = await _read_listing(packets)
-        pending = _write_headers(fd, listing, await in_thread(select, listing) if select else range(len(listing)))
+        pending = _write_headers(fd, await in_thread(select, listing) if select else enumerate(files_of(listing)))
         while True:
             if len(gaps) <= _REQUESTS_MAX // 2:
                 for number, gap in islice(pending, _REQUESTS_MAX // 2):
@@ -107,15 +109,15 @@ class _CountingReader:
         return encoded
 
 
-async def _read_listing(packets: _CountingReader) -> list[bytes]:
-    """Read the client's file list as encoded STAT packets, up to the empty packet that ends the list."""
-    listing = []
+async def _read_listing(packets: _CountingReader) -> bytes:
+    """Read the client's file list, up to the empty packet that ends it."""
+    listing = BytesIO()
     while (encoded := await packets.read()) != b"":
         # Only packets other than STAT start with the type field. Decoding them raises the right error.
         if encoded[0] == _TYPE_TAG:
             _decode(encoded, bk.Packet.STAT)
-        listing.append(encoded)
-    return listing
+        listing.write(encode_entry(encoded))
+    return listing.getvalue()
 
 
 def _decode(encoded: bytes, expected: int) -> bk.Packet:
@@ -124,11 +126,6 @@ def _decode(encoded: bytes, expected: int) -> bk.Packet:
     if packet.type != expected:
         raise BuildError(0, f"the client cannot send its files: {packet.data.decode(errors='replace')}")
     return packet
-
-
-def parse_entry(encoded: bytes) -> bk.File:
-    """Decode one entry of the client's file list."""
-    return bk.Packet.FromString(encoded).file
 
 
 def is_directory(file: bk.File) -> bool:
@@ -141,11 +138,11 @@ def is_special(file: bk.File) -> bool:
     return bool(file.mode & _SPECIAL)
 
 
-def _write_headers(fd: int, listing: Sequence[bytes], selected: Iterable[int]) -> Iterator[tuple[int, _Gap]]:
+def _write_headers(fd: int, selected: Iterable[tuple[int, bk.File]]) -> Iterator[tuple[int, _Gap]]:
     """Write the headers and the end of a tar archive. Yield the index and the range of each file that has content."""
     end = 0
-    for number in selected:
-        if not is_special(file := parse_entry(listing[number])):
+    for number, file in selected:
+        if not is_special(file):
             entry = _entry(file)
             end += os.pwrite(fd, encode_header(entry), end)
             if entry.size:
@@ -167,13 +164,14 @@ def _fill(fd: int, gaps: dict[int, _Gap], packet: bk.Packet) -> None:
 
 def _entry(file: bk.File) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(os.fsdecode(file.path))
-    entry.mode = file.mode & 0o777 | sum(bit for bit, go_bit in _FLAGS.items() if file.mode & go_bit)
+    mode = file.mode
+    entry.mode = mode & 0o777 | sum(bit for bit, go_bit in _FLAGS.items() if mode & go_bit)
     entry.mtime = file.mtime_ns // 10**9
     entry.linkname = os.fsdecode(file.link)
-    if file.mode & _DIRECTORY:
+    if mode & _DIRECTORY:
         entry.type = tarfile.DIRTYPE
     elif file.link:
-        entry.type = tarfile.SYMTYPE if file.mode & _SYMLINK else tarfile.LNKTYPE
+        entry.type = tarfile.SYMTYPE if mode & _SYMLINK else tarfile.LNKTYPE
     else:
         entry.size = file.size
     return entry

@@ -183,8 +183,8 @@ class Frontend:
         self, contexts: ContextCache, name: str, step: Step, only: Sequence[str], without: Sequence[str]
     ) -> CachedContext:
         """Fetch the files that changed in a client directory since the last build, or all files with ``--no-cache``."""
-        key = json.dumps([(await self._session_of(name)).shared_key, name, only, without])
-        context = self._open_files.enter_context(closing(contexts.acquire(key)))
+        source = json.dumps([(await self._session_of(name)).shared_key, name])
+        context = self._open_files.enter_context(closing(contexts.acquire(source, json.dumps([only, without]))))
         update = ContextUpdate(context, trusts_listing=not self._start.no_cache)
         with await self._receive(name, step, only, without, update.select) as changes:
             await metered(partial(update.apply, changes), partial(step.transfer, f"unpacking {name}:"))

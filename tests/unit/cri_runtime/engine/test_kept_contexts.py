@@ -163,6 +163,23 @@ async def test_only_changed_files_are_requested(contexts: ContextCache) -> None:
         assert ((context.files / "000").read_bytes(), (context.files / "001").exists()) == (b"new", False)
 
 
+async def test_a_new_selection_takes_over_a_similar_context_of_the_same_source(contexts):
+    async def transferred(source, selection, entries):
+        with closing(contexts.acquire(source, selection)) as context:
+            sent = await update(context, entries)
+            assert sorted(snapshot(context.files)) == [entry.path.decode() for entry, _ in entries]
+            return len(sent)
+
+    entries = [file(f"{number:02}", b"text") for number in range(21)]
+    assert await transferred("app", "first", entries[:20]) == 20
+    assert (await transferred("app", "similar", entries[1:]), len(contexts.sizes())) == (1, 1)
+    with closing(contexts.acquire("app", "similar")):
+        assert await transferred("app", "concurrent", entries) == 21
+    assert await transferred("other app", "first", entries) == 21
+    assert await transferred("app", "small", entries[:2]) == 2
+    assert await transferred("app", "similar", entries[1:]) == 0
+
+
 async def test_an_interrupted_update_and_a_reboot_discard_the_files(
     contexts: ContextCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
