@@ -160,9 +160,9 @@ def kubernetes_fields() -> Iterator[str]:
 def _controllers() -> Iterator[str]:
     yield "## Controllers"
     yield paragraph("""
-        A development version of knarr 0.6 was compared with kube-controller-manager 1.34 on 200 newly generated
-        sequences of changes, called histories. The outcome was the same for 193 of them. Of the other seven, two showed
-        a difference from the list below, one depended on timing, and four were wrong on knarr.
+        A development version of knarr 0.6 was compared with kube-controller-manager 1.34 on 92 newly generated
+        sequences of changes, called histories. The outcome was the same for 91 of them.
+        The other one showed a difference from the list below.
     """)
     yield paragraph("""
         A history has twelve random steps, such as scaling a workload or failing a pod. Each side has its own API
