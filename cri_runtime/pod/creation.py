@@ -201,7 +201,7 @@ def _fill_new_volumes(config: cri.ContainerConfig, paths: spec.HostPaths) -> Non
 
     Only world-writable directories are filled, so that changing their owner grants no new access.
     """
-    from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume  # few pods need it, and it imports tarfile
+    from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume  # few pods need it
 
     targets = config.annotations[FILL_VOLUMES].split("\n")
     sources = {Path(mount.host_path): mount for mount in config.mounts if mount.container_path in targets}

@@ -10,7 +10,7 @@ from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.constants import O_PATH
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.paths import Held
-from knarr.linux.tree_copy import OwnerMap, copy_tree
+from knarr.linux.tree_copy import CopyRules, OwnerMap, copy_tree
 from knarr.linux.trees import remove_tree
 from knarr.storage.files import sync_directory
 
@@ -54,4 +54,4 @@ def copy_atomically(source: Path, target: Path, map_owner: OwnerMap) -> None:
 def _copy(source: Path, target: Path, map_owner: OwnerMap) -> None:
     target.mkdir()
     with Held(os.open(source, O_PATH)) as source_fd, Held(os.open(target, O_PATH)) as target_fd:
-        copy_tree(source_fd, target_fd, map_owner)
+        copy_tree(source_fd, target_fd, CopyRules(map_owner))

@@ -24,6 +24,16 @@ _UNSUPPORTED = (errno.EPERM, errno.EACCES, errno.EINVAL, errno.ENOTSUP)
 """The errors of a file system or user namespace that cannot store an owner or an extended attribute."""
 
 
+class CopyRules(NamedTuple):
+    """How the attributes of files are copied."""
+
+    map_owner: OwnerMap = NO_SWAP
+    """Translates each file's user and group ID."""
+    needs_owners: bool = True
+    """Whether the copy fails if it cannot set an owner. Otherwise, that file only loses its setuid and setgid bits."""
+    keeps_xattr: Callable[[str], bool] = lambda name: True
+
+
 class _Directory(NamedTuple):
     """A directory that is being copied, with the names that are still to copy."""
 
@@ -49,10 +59,10 @@ class _Directory(NamedTuple):
         os.close(self.target)
 
 
-def copy_tree(source: int, target: int, map_owner: OwnerMap = NO_SWAP) -> None:
+def copy_tree(source: int, target: int, rules: CopyRules) -> None:
     """Copy the content and the attributes of the open directory ``source`` to the empty directory ``target``.
 
-    ``map_owner`` translates each file's user and group ID. The source must not change meanwhile. Raises OSError.
+    The source must not change meanwhile. Raises OSError.
     """
     first_links: dict[tuple[int, int], tuple[str, str]] = {}
     directories = [_Directory.open(".", source, target)]
@@ -61,7 +71,7 @@ def copy_tree(source: int, target: int, map_owner: OwnerMap = NO_SWAP) -> None:
             current = directories[-1]
             if (name := next(current.names, None)) is None:
                 # This comes last, because a directory's mode may forbid new entries, and they change its time.
-                _copy_attributes(current.source, current.target, os.fstat(current.source), map_owner)
+                _copy_attributes(current.source, current.target, os.fstat(current.source), rules)
                 directories.pop().close()
                 continue
             info = os.lstat(name, dir_fd=current.source)
@@ -70,7 +80,7 @@ def copy_tree(source: int, target: int, map_owner: OwnerMap = NO_SWAP) -> None:
                 with Held(openat2(target, first_directory, O_PATH)) as parent:
                     os.link(first_name, name, src_dir_fd=parent, dst_dir_fd=current.target, follow_symlinks=False)
                 continue
-            _copy_entry(current, name, info, map_owner)
+            _copy_entry(current, name, info, rules)
             if stat.S_ISDIR(info.st_mode):
                 directories.append(_Directory.open(f"{current.path}/{name}", current.source, current.target))
             elif info.st_nlink > 1:
@@ -80,7 +90,7 @@ def copy_tree(source: int, target: int, map_owner: OwnerMap = NO_SWAP) -> None:
             directory.close()
 
 
-def _copy_entry(parent: _Directory, name: str, info: os.stat_result, map_owner: OwnerMap) -> None:
+def _copy_entry(parent: _Directory, name: str, info: os.stat_result, rules: CopyRules) -> None:
     """Copy a file of any type. A directory is only created."""
     if stat.S_ISDIR(info.st_mode):
         os.mkdir(name, 0o700, dir_fd=parent.target)
@@ -92,7 +102,7 @@ def _copy_entry(parent: _Directory, name: str, info: os.stat_result, map_owner: 
             remaining = info.st_size
             while remaining and (count := os.sendfile(target, source, None, min(remaining, _SENDFILE_BYTES_MAX))):
                 remaining -= count
-            _copy_attributes(source, target, info, map_owner)
+            _copy_attributes(source, target, info, rules)
     else:
         if stat.S_ISLNK(info.st_mode):
             os.symlink(os.readlink(name, dir_fd=parent.source), name, dir_fd=parent.target)
@@ -103,16 +113,22 @@ def _copy_entry(parent: _Directory, name: str, info: os.stat_result, map_owner: 
             Held(os.open(name, O_PATH | _READ, dir_fd=parent.target)) as target,
         ):
             # Such files cannot be opened for I/O, and most calls accept an O_PATH descriptor only as a path.
-            _copy_attributes(f"/proc/self/fd/{source}", f"/proc/self/fd/{target}", info, map_owner)
+            _copy_attributes(f"/proc/self/fd/{source}", f"/proc/self/fd/{target}", info, rules)
 
 
-def _copy_attributes(source: int | str, target: int | str, info: os.stat_result, map_owner: OwnerMap) -> None:
+def _copy_attributes(source: int | str, target: int | str, info: os.stat_result, rules: CopyRules) -> None:
     """Set the owner first, because chown(2) clears setuid bits and capabilities."""
-    _if_supported(os.chown, target, *map_owner(info.st_uid, info.st_gid))
-    for key in _if_supported(os.listxattr, source) or ():
+    mode = stat.S_IMODE(info.st_mode)
+    try:
+        os.chown(target, *rules.map_owner(info.st_uid, info.st_gid))
+    except OSError as err:
+        if rules.needs_owners or err.errno not in _UNSUPPORTED:
+            raise
+        mode &= ~(stat.S_ISUID | stat.S_ISGID)
+    for key in filter(rules.keeps_xattr, _if_supported(os.listxattr, source) or ()):
         _if_supported(os.setxattr, target, key, os.getxattr(source, key))
     if not stat.S_ISLNK(info.st_mode):
-        os.chmod(target, stat.S_IMODE(info.st_mode))
+        os.chmod(target, mode)
     os.utime(target, ns=(info.st_atime_ns, info.st_mtime_ns))
 
 
