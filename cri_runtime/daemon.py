@@ -21,6 +21,7 @@ from typing import Any
 from knarr.concurrency import progress
 from knarr.concurrency.tasks import TaskGroup, in_thread
 from knarr.cri_runtime import engine
+from knarr.cri_runtime.build import context_cache
 from knarr.cri_runtime.build.cache_limit import DEFAULT_BYTES
 from knarr.cri_runtime.build.pod_runner import PodRunner
 from knarr.cri_runtime.cgroups import detect
@@ -172,6 +173,7 @@ async def serve(config: Config) -> None:
         info = {
             **config.describe(),
             "build_contexts": str(images.builder.contexts.root.absolute()),
+            "build_context_format": context_cache.FORMAT,
             "started_at": time.time_ns(),
             "unreadable_records": [*map(str, runtime.unreadable)],
         }

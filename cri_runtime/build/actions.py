@@ -116,12 +116,16 @@ class ActionExecutor:
             return Record(self._now) if items is None else await self._layer_of(step, items, diff_ids)
 
     async def _copy(self, step: Step, action: CopyFiles, diff_ids: Sequence[Digest]) -> Record:
-        with ExitStack() as opened:
+        opened = ExitStack()
+        try:
             stage = self._open(opened, chain_ids(diff_ids))
-            plan = await self._files.plan_copy(opened, action, stage, partial(step.report_status, "warning"))
+            warn = partial(step.report_status, "warning")
+            plan = await self._files.plan_copy(opened, action, stage, warn, _progress_of(step, "unpacking the archive"))
             selection = self._key(_SELECTION, chain_ids(diff_ids), repr(action))
             source_key = await in_thread(self._source_key, selection, plan.origins)
             return await self._layer_of(step, plan.items(), diff_ids, action.linked, source_key)
+        finally:
+            await in_thread(opened.close)  # this removes unpacked archives and cloned repositories
 
     async def _open_source(self, opened: ExitStack, name: str, line: int) -> Stack:
         return self._open(opened, await self._source_chain(name, line))
@@ -144,7 +148,7 @@ class ActionExecutor:
         record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
         if record is None:
             async with new_layer(self._store, diff_ids, self._epoch is not None) as layer:
-                await _show_work(step, "copying files", partial(layer.write, entries_of(items)))
+                await metered(partial(layer.write, entries_of(items)), _progress_of(step, "copying files"))
             record = self._to_record(layer.written, diff_ids)
             await in_thread(self._tools.cache.put, key, record)
         return record
@@ -155,7 +159,9 @@ class ActionExecutor:
         def remember(count: Count) -> T:
             return self._tools.cache.fingerprints.remember(source_key, partial(compute, count))
 
-        return await _show_work(step, "checking files", remember if source_key and self._request.use_cache else compute)
+        return await metered(
+            remember if source_key and self._request.use_cache else compute, _progress_of(step, "checking files")
+        )
 
     def _source_key(self, selection: str, origins: Sequence[Origin]) -> str:
         """Return a key that changes with ``selection`` and with any file of ``origins``, without reading the files.
@@ -342,7 +348,7 @@ class ActionExecutor:
             self._must_warn_of_owners = False
             step.report_status("warning", _ONE_OWNER)
         try:
-            # The command's directory is removed before the layer is synced, so its rest need not be written to disk.
+            # The command's directory is removed before the layer is synced, so what is left in it is never flushed.
             async with (
                 new_layer(self._store, diff_ids, self._epoch is not None) as layer,
                 self._tools.runner.run(action, lower, output, mounts) as result,
@@ -356,7 +362,9 @@ class ActionExecutor:
                     step.report_status("warning", docker_warning(action.line, f"{path} is read-only there"))
                 targets = ["/etc/hosts", *(mount.target for mount in mounts)]  # /etc may exist only for its mounts
                 changes = changes_of(result.upper, lower, targets, self._epoch)
-                await _show_work(step, "saving changes", partial(layer.write_if_any, changes, donor=result.upper))
+                await metered(
+                    partial(layer.write_if_any, changes, donor=result.upper), _progress_of(step, "saving changes")
+                )
         except RunError as err:
             raise StepFailed(action.line, f"cannot run {_format_command(action)}: {err}") from err
         return self._to_record(layer.written, diff_ids)
@@ -401,9 +409,9 @@ class ActionExecutor:
         return Stack([opened.enter_context(Tree(path)) for path in self._paths(chain)])
 
 
-async def _show_work(step: Step, activity: str, work: Callable[[Count], T]) -> T:
-    """Run a file operation of a step in a thread, and show its progress if it takes long."""
-    return await metered(work, lambda done_bytes: step.report_status("working", activity, current_bytes=done_bytes))
+def _progress_of(step: Step, activity: str) -> Callable[[int], None]:
+    """Return a callback that shows how many bytes a long file operation of a step has processed."""
+    return lambda done_bytes: step.report_status("working", activity, current_bytes=done_bytes)
 
 
 def _hash_inputs(parts: Mapping[str, str]) -> dict[str, str]:

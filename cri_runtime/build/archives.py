@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import BinaryIO, cast
 
 from knarr.cri_runtime.build.items import Item, open_item
+from knarr.cri_runtime.build.meter import Count, counted
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.layer import ChunkReader, LayerReader, decompressed_chunks
 from knarr.cri_runtime.images.layers.tree import Rel, Stack, Tree
 from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.linux.trees import remove_tree
@@ -21,7 +22,9 @@ IMPLIED_NS = 1_234_567 * 10**9
 """A sentinel modification time (in 1970) for directories that have no entry of their own in the archive."""
 
 
-def unpack_archive(item: Item, scratch: Path, opened: ExitStack, stage: Stack, target: Rel) -> Tree | None:
+def unpack_archive(
+    item: Item, scratch: Path, opened: ExitStack, stage: Stack, target: Rel, count: Count
+) -> Tree | None:
     """Unpack an archive into ``scratch`` and return the tree, or return None if the item is not an archive.
 
     ``target`` is the destination directory in the image. The tree is removed when ``opened`` closes. Does blocking I/O.
@@ -36,7 +39,8 @@ def unpack_archive(item: Item, scratch: Path, opened: ExitStack, stage: Stack, t
     opened.callback(remove_tree, scratch)
     lowers = [tree.path for tree in stage.trees]
     try:
-        with open_item(item) as file, LayerReader(decompress(file)) as reader:
+        with open_item(item) as file:
+            reader = ChunkReader(counted(decompressed_chunks(decompress(file)), count))
             unpack(reader, scratch, lowers, whiteouts=False, below=target, implied_ns=IMPLIED_NS)
     except (EOFError, lzma.LZMAError) as err:
         raise UnsafeLayer(f"the archive is damaged: {err}") from err

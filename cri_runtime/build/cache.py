@@ -123,13 +123,13 @@ class BuildCache:
 
     def clear(self, among: Collection[str] = ()) -> None:
         """Remove the records with these keys, or all records if no keys are given."""
-        if not among:
-            self.fingerprints.trim(0)
         for path in [*self._root.iterdir(), *self._notes.iterdir()]:
             is_being_written = path.name.startswith(SHARED_TEMP_PREFIX)
             if path.is_file() and not is_being_written and (not among or path.name in among):
                 path.unlink(missing_ok=True)
         sync_directory(self._root)
+        if not any(self.records()):
+            self.fingerprints.trim(0)
 
 
 class CacheMounts:

@@ -11,7 +11,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build import copy
 from knarr.cri_runtime.build.archives import unpack_archive
 from knarr.cri_runtime.build.attributes import CopyFlags
@@ -19,6 +18,7 @@ from knarr.cri_runtime.build.download import is_url
 from knarr.cri_runtime.build.errors import StepFailed, docker_warning
 from knarr.cri_runtime.build.git import Repository, clone, parse_repository
 from knarr.cri_runtime.build.items import Item, Items, items_from_list
+from knarr.cri_runtime.build.meter import Count, metered
 from knarr.cri_runtime.build.request import BuildServices
 from knarr.cri_runtime.build.state import CopyFiles, MakeDirectory
 from knarr.cri_runtime.images.layers.tree import Rel, Stack, Tree, split
@@ -53,29 +53,37 @@ class Files:
         items = copy.plan_directory(action.path, stage, CopyFlags(owner, None, self._now_ns))
         return items_from_list(items, stage) if items else None
 
-    async def plan_copy(self, opened: ExitStack, action: CopyFiles, stage: Stack, warn: Warn) -> copy.CopyPlan:
+    async def plan_copy(
+        self, opened: ExitStack, action: CopyFiles, stage: Stack, warn: Warn, on_unpacked: Callable[[int], None]
+    ) -> copy.CopyPlan:
         """Plan a COPY or ADD. The source files stay readable until ``opened`` closes.
 
+        ``on_unpacked`` receives the progress of unpacking an archive, in bytes.
         Raises BuildError, other ImageErrors, OSError.
         """
         flags = CopyFlags(resolve_owner(action.owner, stage, action.line, warn), action.mode, self._now_ns)
         plan = copy.CopyPlan(action, Stack(()) if action.linked else stage, flags)
         source = await self._source(opened, action)
-        unpack = partial(self._unpack, opened, plan.stage)
+
+        async def add(text: str, files: copy.Source, unpacks: bool) -> None:
+            def work(count: Count) -> None:
+                plan.add(text, files, partial(self._unpack, opened, plan.stage, count) if unpacks else None)
+
+            await metered(work, on_unpacked)
+
         for text in action.sources:
             if action.extract and (repository := parse_repository(text)):
                 cloned = await self._clone(opened, action, repository)
-                await in_thread(plan.add, f"/{repository.subdirectory}", cloned)
+                await add(f"/{repository.subdirectory}", cloned, unpacks=False)
             elif is_url(text):
                 if not action.extract:
                     raise StepFailed(action.line, "COPY cannot download a URL: use ADD")
                 downloaded = await self._download(opened, action, text)
-                await in_thread(plan.add, "*", downloaded, unpack if action.unpack else None)
+                await add("*", downloaded, unpacks=bool(action.unpack))
             elif action.checksum:
                 raise StepFailed(action.line, "--checksum is for URLs and git repositories, not for files")
             else:
-                unpacks = action.extract and action.unpack is not False
-                await in_thread(plan.add, text, source, unpack if unpacks else None)
+                await add(text, source, unpacks=action.extract and action.unpack is not False)
         for document in action.documents:
             plan.add_document(document)
         for warning in plan.warnings:
@@ -88,8 +96,8 @@ class Files:
         stack = await self._source_of(opened, action.from_, action.line)
         return copy.Source(stack, f"--from={action.from_}", keeps_owner=True)
 
-    def _unpack(self, opened: ExitStack, stage: Stack, item: Item, target: Rel) -> Stack | None:
-        contents = unpack_archive(item, self._tools.store.blobs.scratch(), opened, stage, target)
+    def _unpack(self, opened: ExitStack, stage: Stack, count: Count, item: Item, target: Rel) -> Stack | None:
+        contents = unpack_archive(item, self._tools.store.blobs.scratch(), opened, stage, target, count)
         return None if contents is None else Stack([contents])
 
     async def _download(self, opened: ExitStack, action: CopyFiles, url: str) -> copy.Source:

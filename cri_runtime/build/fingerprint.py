@@ -27,6 +27,7 @@ def fingerprint(items: Iterable[Item], notes: int = 0, count: Count = uncounted)
     for item, linked in hard_links(items):
         path = "/".join(item.target)
         kind = item.kind
+        count(0)  # an item may have no content
         content = f"link to {linked}" if linked else _content_digest(item, kind, count)
         what = f"{kind}\0{item.uid}\0{item.gid}\0{item.mode}\0{content}"
         digest = _digest_of(os.fsencode(what))

@@ -21,7 +21,10 @@ class _Stopped(Exception):
 
 
 async def metered(work: Callable[[Count], T], report: Callable[[int], None]) -> T:
-    """Run ``work(count)`` in a thread, and call ``report`` in the event loop with the bytes that it has counted."""
+    """Run ``work(count)`` in a thread, and call ``report`` in the event loop with the bytes that it has counted.
+
+    If the caller is canceled, this waits for the thread to stop, so the caller's locks outlast the work.
+    """
     loop = asyncio.get_running_loop()
     task = asyncio.current_task()
     assert task is not None

@@ -68,7 +68,7 @@ def remove_tree(top: Path) -> None:
 
 
 def _remove_files(directory: int) -> list[str]:
-    """Remove all but the subdirectories from an open directory, and return their names. Raises OSError."""
+    """Remove the files in an open directory, and return the names of its subdirectories. Raises OSError."""
     while True:
         subdirectories = []
         has_removed = False

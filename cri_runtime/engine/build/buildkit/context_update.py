@@ -12,7 +12,7 @@ from typing import IO
 from knarr.cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext
 from knarr.cri_runtime.build.meter import Count, counted, uncounted
 from knarr.cri_runtime.engine.build.buildkit.filesync import is_directory, is_special
-from knarr.cri_runtime.engine.build.buildkit.listing import files_of, missing_from, selected_files
+from knarr.cri_runtime.engine.build.buildkit.listing import difference, files_of, selected_files
 from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, ChunkReader
 from knarr.cri_runtime.images.layers.tree import Tree
 from knarr.cri_runtime.images.layers.unpack import unpack
@@ -21,7 +21,7 @@ from knarr.protos.buildkit import buildkit_pb2 as bk
 
 _BLOCK_BYTES = 4096
 _SHARED_MIN = 0.9
-"""The share of another context that a build must need to take it over. Other builds must fetch the rest again."""
+"""Another context is taken over only if this build needs at least this fraction of its bytes."""
 
 
 class ContextUpdate:
@@ -61,11 +61,11 @@ class ContextUpdate:
     def _compare(self, previous: bytes) -> None:
         """Find the changed paths, and those that must be removed first."""
         directories = set()
-        for file in missing_from(previous, self._listing):
+        for file in difference(self._listing, previous):
             self._changed.add(file.path)
             if is_directory(file):
                 directories.add(file.path)
-        for file in missing_from(self._listing, previous):
+        for file in difference(previous, self._listing):
             self._changed.add(file.path)
             if not is_special(file) and not (is_directory(file) and file.path in directories):
                 self._obsolete.append((file.path, is_directory(file)))
@@ -85,7 +85,7 @@ class ContextUpdate:
 
 
 def _has_most_of(listing: bytes, other: bytes) -> bool:
-    return _disk_bytes(missing_from(listing, other)) <= (1 - _SHARED_MIN) * _disk_bytes(files_of(other))
+    return _disk_bytes(difference(other, listing)) <= (1 - _SHARED_MIN) * _disk_bytes(files_of(other))
 
 
 def _disk_bytes(files: Iterable[bk.File]) -> int:

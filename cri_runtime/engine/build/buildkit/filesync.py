@@ -1,5 +1,6 @@
 """Directory transfer to and from a client with the fsutil protocol. The engine stores directories as tar archives."""
 
+import asyncio
 import os
 import posixpath
 import shutil
@@ -76,14 +77,14 @@ async def receive(
         packets = _CountingReader(stream, report)
         listing = await _read_listing(packets)
         pending = _write_headers(fd, await in_thread(select, listing) if select else enumerate(files_of(listing)))
-        while True:
-            if len(gaps) <= _REQUESTS_MAX // 2:
-                for number, gap in islice(pending, _REQUESTS_MAX // 2):
+        while batch := list(islice(pending, _REQUESTS_MAX // 2)):
+            for number, gap in batch:
+                if gap.at < gap.end:
                     gaps[number] = gap
                     await stream.write(bk.Packet(type=bk.Packet.REQUEST, id=number))
-            if not gaps:
-                break
-            _fill(fd, gaps, _decode(await packets.read(), bk.Packet.DATA))
+            await asyncio.sleep(0)  # entries without content would otherwise keep the event loop from other requests
+            await _fill_until(_REQUESTS_MAX // 2, fd, gaps, packets)
+        await _fill_until(0, fd, gaps, packets)
         await _finish(stream)
     report(packets.received_bytes, is_done=True)
 
@@ -139,16 +140,21 @@ def is_special(file: bk.File) -> bool:
 
 
 def _write_headers(fd: int, selected: Iterable[tuple[int, bk.File]]) -> Iterator[tuple[int, _Gap]]:
-    """Write the headers and the end of a tar archive. Yield the index and the range of each file that has content."""
+    """Write a tar archive's headers and end. Yield the index and the range for the content of each entry."""
     end = 0
     for number, file in selected:
         if not is_special(file):
             entry = _entry(file)
             end += os.pwrite(fd, encode_header(entry), end)
-            if entry.size:
-                yield number, _Gap(entry.name, end, end + entry.size)
-                end += entry.size + -entry.size % tarfile.BLOCKSIZE
+            yield number, _Gap(entry.name, end, end + entry.size)
+            end += entry.size + -entry.size % tarfile.BLOCKSIZE
     os.ftruncate(fd, end + 2 * tarfile.BLOCKSIZE)
+
+
+async def _fill_until(gaps_max: int, fd: int, gaps: dict[int, _Gap], packets: _CountingReader) -> None:
+    """Receive content until at most ``gaps_max`` files are incomplete."""
+    while len(gaps) > gaps_max:
+        _fill(fd, gaps, _decode(await packets.read(), bk.Packet.DATA))
 
 
 def _fill(fd: int, gaps: dict[int, _Gap], packet: bk.Packet) -> None:

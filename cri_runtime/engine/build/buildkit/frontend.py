@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from knarr.concurrency.tasks import gather, in_thread
 from knarr.cri_runtime.build import parser
 from knarr.cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
-from knarr.cri_runtime.build.context_cache import CachedContext, ContextCache
+from knarr.cri_runtime.build.context_cache import FORMAT, CachedContext, ContextCache
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.inputs import EVERYTHING, BuildInputs
 from knarr.cri_runtime.build.instructions import read
@@ -170,8 +170,10 @@ class Frontend:
             ignore = await self._receive_ignore_file(name, f"{title.partition('] ')[0]}] load {DOCKERIGNORE}")
         with self._feed.step(title) as step:
             only = [] if EVERYTHING in paths else sorted(paths)
-            if root := self._engine.runtime.config.get("build_contexts"):  # an older runtime keeps none
-                return await self._update_context(ContextCache(Path(root)), name, step, only, ignore.patterns)
+            config = self._engine.runtime.config
+            if config.get("build_context_format") == FORMAT:  # a runtime of another release gets an archive instead
+                contexts = ContextCache(Path(config["build_contexts"]))
+                return await self._update_context(contexts, name, step, only, ignore.patterns)
             return await self._receive(name, step, only, ignore.patterns)
 
     async def _receive_ignore_file(self, name: str, title: str) -> Ignore:

@@ -28,14 +28,14 @@ def selected_files(listing: bytes, is_selected: Iterable[int]) -> Iterator[tuple
     return ((index, _parse(packet)) for index, packet in compress(enumerate(_packets(listing)), is_selected))
 
 
-def missing_from(other: bytes, listing: bytes) -> Iterator[bk.File]:
-    """Yield the entries of ``listing`` that ``other`` lacks, or has with other attributes.
+def difference(first: bytes, second: bytes) -> Iterator[bk.File]:
+    """Yield the entries of the listing ``first`` that ``second`` lacks, or has with other attributes.
 
     Clients sort their lists, so the two are read side by side. An entry that is out of order may count as missing.
     """
-    candidates = _packets(other)
+    candidates = _packets(second)
     candidate = next(candidates, None)
-    for packet in _packets(listing):
+    for packet in _packets(first):
         while candidate and candidate != packet and _sort_key(candidate) <= _sort_key(packet):
             candidate = next(candidates, None)
         if candidate == packet:

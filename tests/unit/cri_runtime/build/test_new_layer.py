@@ -5,6 +5,7 @@ import errno
 import random
 import shutil
 import subprocess
+import tarfile
 import tracemalloc
 from contextlib import ExitStack
 
@@ -102,9 +103,9 @@ async def test_a_full_disk_in_the_compressing_thread_fails_the_step(build, store
 
 async def test_each_long_phase_reports_its_progress(build, monkeypatch):
     monkeypatch.setattr(meter, "INTERVAL_S", 0)
-    steps = (await build("FROM scratch\nCOPY a /", {"a": "a"})).steps
-    phases = dict.fromkeys((step, text) for step, status, text in steps if status == "working")
-    assert list(phases) == [("", "unpacking the context"), ("2/2", "checking files"), ("2/2", "copying files")]
+    steps = (await build("FROM scratch\nADD a.tar /", {"a.tar": tarfile.TarInfo("empty").tobuf()})).steps
+    phases = dict.fromkeys(text for _, status, text in steps if status == "working")
+    assert list(phases) == ["unpacking the context", "unpacking the archive", "checking files", "copying files"]
 
 
 async def test_a_cancellation_stops_the_thread(monkeypatch):
