@@ -48,6 +48,10 @@ class Expectations:
         entry = self._pending.get(key)
         return entry is None or (not entry.creations and not entry.deletions) or now - entry.since > TIMEOUT_S
 
+    def expires_at(self, key: str) -> float:
+        """Return the time after which an owner's outstanding expectations are ignored."""
+        return self._pending[key].since + TIMEOUT_S
+
     def forget(self, key: str) -> None:
         """Drop the expectations of an owner that is gone."""
         self._pending.pop(key, None)

@@ -54,9 +54,10 @@ class PodOwner(Controller):
 
     def settled(self, key: str) -> bool:
         """Return whether the cache reflects all pod creations and deletions requested for the owner ``key``."""
-        is_satisfied = self.expectations.is_satisfied(key, self.env.now())
+        now = self.env.now()
+        is_satisfied = self.expectations.is_satisfied(key, now)
         if not is_satisfied:
-            self.queue.add_after(key, TIMEOUT_S)  # in case the event never comes
+            self.queue.add_after(key, self.expectations.expires_at(key) - now)  # in case the event never comes
         return is_satisfied
 
     def pods_for(self, owner: Owner) -> list[core.Pod]:

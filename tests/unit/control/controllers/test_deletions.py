@@ -326,6 +326,17 @@ async def test_a_surplus_pod_is_deleted_but_its_namesake_is_neither_deleted_nor_
     assert controller.settled("a/rc") is is_replaced
 
 
+async def test_an_unseen_deletion_is_awaited_only_until_its_expectation_expires():
+    controller = ReplicationManager(environment(REPLICATOR, stored=[pod()]))
+    controller.env.now = lambda: 0
+    await controller.change(REPLICATOR, [], [pod()])
+    delays = {}
+    controller.queue.add_after = delays.__setitem__
+    controller.env.now = lambda: 290
+    assert not controller.settled("a/rc")
+    assert delays == {"a/rc": 10}
+
+
 async def test_a_pod_that_no_longer_matches_is_released_and_keeps_its_other_owners():
     relabeled = pod(ownerReferences=[owner("rc", "ReplicationController", controller=True), owner("other")])
     controller = ReplicationManager(environment(REPLICATOR, relabeled))
