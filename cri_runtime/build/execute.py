@@ -19,7 +19,7 @@ from knarr.cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext,
 from knarr.cri_runtime.build.download import download
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.instructions import read
-from knarr.cri_runtime.build.meter import Count, counted, metered
+from knarr.cri_runtime.build.meter import Count, counted, metered, summarize_pull
 from knarr.cri_runtime.build.request import BuildRequest, BuildServices, Download, Report
 from knarr.cri_runtime.build.runner import Runner
 from knarr.cri_runtime.build.stages import Stages
@@ -31,13 +31,14 @@ from knarr.cri_runtime.images.layers.tree import Stack, Tree, split
 from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, Descriptor, ImageConfig, Index, Platform, dump
 from knarr.cri_runtime.images.oci.reference import Reference, normalize
+from knarr.cri_runtime.images.progress import Progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import Hold, ImageStore
 from knarr.linux.trees import remove_tree
 
 _MTIME_MAX = 10**11  # the year 5138; Python's dates end in 9999
 
-Fetch = Callable[[str, Platform, Auth | None], Awaitable[Image]]
+Fetch = Callable[[str, Platform, Auth | None, Callable[[Progress], None]], Awaitable[Image]]
 """A function that pulls an image, using the given credentials or else the runtime's configured credentials."""
 
 
@@ -71,7 +72,7 @@ class Builder:
         names = [str(normalize(tag)) for tag in request.tags]
         platforms = [Platform.parse(text.strip()) for text in request.platform.split(",") if text.strip()]
         async with self._store.holding() as hold, self._open_context(request, report) as (context, kept):
-            base = partial(self._base, request.logins, "," in request.platform)
+            base = partial(self._base, report, request.logins, "," in request.platform)
             tools = BuildServices(self._store, self.cache, self.runner, base, self.download, self.cache_mounts, kept)
             dockerfile = parser.parse(_dockerfile_text(request, context))
             for warning in (*dockerfile.warnings, *portability.check_file(dockerfile)):
@@ -143,7 +144,13 @@ class Builder:
         asyncio.get_running_loop().run_in_executor(None, remove_tree, scratch)  # takes seconds for a large context
 
     async def _base(
-        self, logins: Mapping[str, Auth], is_strict: bool, reference: str, platform: Platform, pull: bool
+        self,
+        report: Report,
+        logins: Mapping[str, Auth],
+        is_strict: bool,
+        reference: str,
+        platform: Platform,
+        pull: bool,
     ) -> Image:
         """Return the base image for a FROM instruction, pulling it if necessary.
 
@@ -158,8 +165,9 @@ class Builder:
         target = self._store.target(name)
         if local is not None and target is None and not pull:  # the reference is an id
             return local
+        show = summarize_pull(lambda verb, size: report("", "working", f"{verb} a base image", current_bytes=size))
         try:
-            image = await self._fetch(reference, platform, login_for(name, logins))
+            image = await self._fetch(reference, platform, login_for(name, logins), show)
         except RegistryError as err:
             if local is not None and not pull and not is_strict:
                 return local

@@ -1,4 +1,4 @@
-"""Reports the progress of file operations that run in a thread, and stops them when the build is canceled."""
+"""Reports the progress of long pulls and file operations, and stops the latter when the build is canceled."""
 
 import asyncio
 import time
@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
 from knarr.concurrency.tasks import in_thread
+from knarr.cri_runtime.images.progress import Progress, Report
 
 INTERVAL_S = 1.0
 """The time between two reports. An operation that ends sooner is not reported at all."""
@@ -41,6 +42,22 @@ async def metered(work: Callable[[Count], T], report: Callable[[int], None]) -> 
             loop.call_soon_threadsafe(report, total_bytes)
 
     return await in_thread(work, count)
+
+
+def summarize_pull(report: Callable[[str, int], None]) -> Report:
+    """Return a callback for a pull. At intervals, it reports the current activity and its bytes in all layers."""
+    layer_bytes: dict[str, dict[str, int]] = {"downloading": {}, "unpacking": {}}
+    reported_s = time.monotonic()
+
+    def on_progress(progress: Progress) -> None:
+        nonlocal reported_s
+        if (sizes := layer_bytes.get(progress.status)) is not None:
+            sizes[progress.id] = progress.current_bytes
+            if time.monotonic() - reported_s >= INTERVAL_S:
+                reported_s = time.monotonic()
+                report(progress.status, sum(sizes.values()))
+
+    return on_progress
 
 
 def counted(chunks: Iterable[bytes], count: Count) -> Iterator[bytes]:

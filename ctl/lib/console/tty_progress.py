@@ -35,7 +35,7 @@ class LiveSteps:
         self._explain = explain
         self._steps: dict[str, _Step] = {}
         self._work: dict[str, str] = {}
-        """The progress of long file operations by step. The key is empty for work on the context."""
+        """The progress of long file operations by step. The key is empty for the context and base images."""
         self._drawn = 0
 
     def show(self, progress: "Progress") -> None:

@@ -94,7 +94,7 @@ async def world(base: Path, base_images: Path) -> AsyncIterator[RuntimeState]:
 async def build(world: RuntimeState, base: Path) -> Build:
     """``await build(text, {path: content}, lines, **request)`` on a base image with a shell and some programs."""
 
-    async def fetch(reference: str, platform: Any, auth: Any) -> Image:
+    async def fetch(reference: str, platform: Any, auth: Any, report: Any) -> Image:
         raise AssertionError(reference)
 
     store: Any = world.images

@@ -74,7 +74,7 @@ def store(tmp_path: Path) -> ImageStore:
 def builder(store: ImageStore) -> Builder:
     """A builder for the store. Every pull fails with ``NotInRegistry``."""
 
-    async def fetch(reference: str, platform: Platform, auth: Any) -> Image:
+    async def fetch(reference: str, platform: Platform, auth: Any, report: Any) -> Image:
         raise NotInRegistry("registry.example", f"{reference}: not in registry.example/{reference}")
 
     return Builder(store, fetch)

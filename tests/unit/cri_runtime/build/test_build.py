@@ -343,7 +343,7 @@ async def test_a_fixed_epoch_gives_one_digest_everywhere(build: Build, store: Im
     assert image.config.created == "1970-01-01T00:00:01Z"
 
 
-async def builder_fetch(reference: str, platform: Any, auth: Any) -> Any:
+async def builder_fetch(reference: str, platform: Any, auth: Any, report: Any) -> Any:
     """Fail on any attempt to pull."""
     raise AssertionError(reference)
 
@@ -491,7 +491,7 @@ async def test_the_base_image_matches_the_platform(
     native = await build("FROM scratch\nCOPY a /a", {"a": "ours"}, tags=["base"])
     other = await build("FROM scratch\nCOPY a /a", {"a": "other"}, platform="linux/riscv64")
 
-    async def fetch(reference: str, platform: Platform, auth: Any) -> Any:
+    async def fetch(reference: str, platform: Platform, auth: Any, report: Any) -> Any:
         assert (reference, str(platform)) == ("base", "linux/riscv64")
         await store.name(other.image.id, {str(normalize("base")): other.image.manifest})
         return other.image

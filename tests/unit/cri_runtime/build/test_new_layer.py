@@ -16,10 +16,12 @@ from knarr.cri_runtime.build import fingerprint_cache, meter
 from knarr.cri_runtime.build.diff import changes_of
 from knarr.cri_runtime.build.errors import StepFailed
 from knarr.cri_runtime.build.new_layer import new_layer
+from knarr.cri_runtime.build.request import BuildRequest
 from knarr.cri_runtime.images.content.blobs import BlobWriter
 from knarr.cri_runtime.images.layers.tree import Stack, Tree
 from knarr.cri_runtime.images.layers.walk import walk
 from knarr.cri_runtime.images.oci.manifest import chain_ids
+from knarr.cri_runtime.images.progress import Progress
 from knarr.cri_runtime.images.storage.snapshots import Snapshots
 
 pytestmark = pytest.mark.root
@@ -106,6 +108,22 @@ async def test_each_long_phase_reports_its_progress(build, monkeypatch):
     steps = (await build("FROM scratch\nADD a.tar /", {"a.tar": tarfile.TarInfo("empty").tobuf()})).steps
     phases = dict.fromkeys(text for _, status, text in steps if status == "working")
     assert list(phases) == ["unpacking the context", "unpacking the archive", "checking files", "copying files"]
+
+
+async def test_the_pull_of_a_base_image_reports_the_sum_of_its_layers(build, builder, monkeypatch):
+    base = (await build("FROM scratch\nCOPY a /", {"a": "a"})).image
+
+    async def fetch(reference, platform, auth, report):
+        for layer, size in ("a", 1), ("b", 10), ("a", 2):
+            report(Progress(layer, "downloading", size))
+        report(Progress("a", "unpacking", 1))
+        return base
+
+    monkeypatch.setattr(meter, "INTERVAL_S", 0)
+    monkeypatch.setattr(builder, "_fetch", fetch)
+    reports = []
+    await builder.build(BuildRequest(b"FROM remote", None), lambda *_, **fields: reports.append(fields))
+    assert [fields["current_bytes"] for fields in reports if "current_bytes" in fields] == [1, 11, 12, 1]
 
 
 async def test_a_cancellation_stops_the_thread(monkeypatch):
