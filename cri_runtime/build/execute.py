@@ -1,6 +1,5 @@
 """Run a build: unpack the context, read the Dockerfile, plan the stages, and build them."""
 
-import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
@@ -25,6 +24,7 @@ from knarr.cri_runtime.build.runner import Runner
 from knarr.cri_runtime.build.stages import Stages
 from knarr.cri_runtime.images.client.hosts import Auth
 from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.content.cleanup import remove_in_background
 from knarr.cri_runtime.images.errors import ImageNotFound, InvalidManifest, RegistryError
 from knarr.cri_runtime.images.layers.layer import ChunkReader, decompressed_chunks
 from knarr.cri_runtime.images.layers.tree import Stack, Tree, split
@@ -141,7 +141,7 @@ class Builder:
         except BaseException:
             await in_thread(remove_tree, scratch)
             raise
-        asyncio.get_running_loop().run_in_executor(None, remove_tree, scratch)  # takes seconds for a large context
+        remove_in_background(scratch)  # takes seconds for a large context
 
     async def _base(
         self,

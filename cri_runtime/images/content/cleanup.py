@@ -1,4 +1,4 @@
-"""Remove the unfinished files of a killed process in the background."""
+"""Remove temporary files, such as those of a killed process, in the background."""
 
 import secrets
 import threading
@@ -18,4 +18,9 @@ def clear(directory: Path) -> None:
         directory.rename(directory.with_name(aside + secrets.token_hex(8)))
     make_top(directory)
     for renamed in directory.parent.glob(f"{aside}*"):
-        threading.Thread(target=remove_tree, args=(renamed,), name="leftovers", daemon=True).start()
+        remove_in_background(renamed)
+
+
+def remove_in_background(tree: Path) -> None:
+    """Start to remove a tree. The process may exit meanwhile, so the tree must be one that :func:`clear` will find."""
+    threading.Thread(target=remove_tree, args=(tree,), name="leftovers", daemon=True).start()

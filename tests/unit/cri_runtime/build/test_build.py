@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from knarr.cri_runtime.build import execute
 from knarr.cri_runtime.build.errors import BuildError, DockerfileError, StepFailed
 from knarr.cri_runtime.build.execute import Builder, BuildRequest, login_for
 from knarr.cri_runtime.build.runner import RunResult
 from knarr.cri_runtime.images.client.hosts import Auth
+from knarr.cri_runtime.images.content import cleanup
 from knarr.cri_runtime.images.errors import InvalidReference, UnsafeLayer
 from knarr.cri_runtime.images.oci.manifest import Index, Manifest, Platform, parse_config, parse_document
 from knarr.cri_runtime.images.oci.reference import normalize
@@ -306,12 +306,13 @@ async def test_a_build_returns_before_its_context_is_removed(build: Build, monke
     removed = threading.Event()
 
     def remove(path: Path) -> None:
+        assert threading.current_thread().daemon  # or the runtime could not exit before the removal ends
         assert reported.wait(30)
         remove_tree(path)
         assert not path.exists()
         removed.set()
 
-    monkeypatch.setattr(execute, "remove_tree", remove)
+    monkeypatch.setattr(cleanup, "remove_tree", remove)
     await build("FROM scratch\nCOPY a /a", {"a": "A"})
     reported.set()
     assert await asyncio.to_thread(removed.wait, 60)
