@@ -43,6 +43,10 @@ class Expectations:
         if entry is not None:
             entry.deletions.discard(uid)
 
+    def awaiting_deletion(self, uid: str) -> list[str]:
+        """Return the keys of the owners that wait to see the deletion of a pod."""
+        return [key for key, entry in self._pending.items() if uid in entry.deletions]
+
     def is_satisfied(self, key: str, now: float) -> bool:
         """Whether nothing is outstanding, so that the cache can be trusted."""
         entry = self._pending.get(key)

@@ -128,7 +128,10 @@ class PodOwner(Controller):
         pod = new if new is not None else old
         assert pod is not None
         gone = new is None or (meta.is_deleting(new) and (old is None or not meta.is_deleting(old)))
-        for key in {key for seen in (old, new) if seen is not None for key in self.owner_keys(seen)}:
+        keys = {key for seen in (old, new) if seen is not None for key in self.owner_keys(seen)}
+        if gone and meta.controller_of(pod) is None:  # it may have become an orphan while its owner was deleting it
+            keys.update(self.expectations.awaiting_deletion(pod.metadata.uid))
+        for key in keys:
             if gone:
                 self.expectations.deleted(key, pod.metadata.uid)
             elif old is None:

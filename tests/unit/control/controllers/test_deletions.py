@@ -337,6 +337,17 @@ async def test_an_unseen_deletion_is_awaited_only_until_its_expectation_expires(
     assert delays == {"a/rc": 10}
 
 
+async def test_a_deletion_is_seen_although_the_pod_has_lost_its_owner_meanwhile():
+    controller = ReplicationManager(environment(REPLICATOR, stored=[pod()]))
+    await controller.change(REPLICATOR, [], [pod()])
+    queued = []
+    controller.queue.add = queued.append
+    controller._pod_changed(pod(uid="other"), None)
+    assert not controller.settled("a/rc")
+    controller._pod_changed(pod(), None)
+    assert controller.settled("a/rc") and queued == ["a/rc"]
+
+
 async def test_a_pod_that_no_longer_matches_is_released_and_keeps_its_other_owners():
     relabeled = pod(ownerReferences=[owner("rc", "ReplicationController", controller=True), owner("other")])
     controller = ReplicationManager(environment(REPLICATOR, relabeled))
