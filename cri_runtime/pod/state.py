@@ -19,7 +19,7 @@ from knarr.cri_runtime.network.types import HostNetwork, Network
 from knarr.cri_runtime.pod.apparmor import AppArmor
 from knarr.cri_runtime.pod.cgroup_parents import CgroupParents
 from knarr.cri_runtime.pod.claims import Claims
-from knarr.cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, SupervisorExited
+from knarr.cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, StartFailed, SupervisorExited, WrongState
 from knarr.cri_runtime.pod.events import Events
 from knarr.cri_runtime.pod.hooks import Hooks
 from knarr.cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
@@ -163,7 +163,7 @@ class RuntimeState:
     """Limits how many directories are removed at the same time."""
     tasks: TaskGroup | None = None
     """The task group for background work, or None if the runtime is not serving."""
-    operations: TaskSet = field(default_factory=lambda: TaskSet(_log_error))
+    operations: TaskSet = field(default_factory=lambda: TaskSet(_log_abandoned))
     """The starts, stops and removals in progress, which go on if their clients disconnect."""
 
     def __post_init__(self) -> None:
@@ -244,6 +244,13 @@ async def _log_errors(work: Coroutine[Any, Any, None]) -> None:
         await work
     except Exception as err:
         _log_error(err)
+
+
+def _log_abandoned(error: BaseException) -> None:
+    if isinstance(error, NotFound | WrongState | StartFailed):  # these concern only the client
+        log.info("an operation failed after its client had left", extra={"cause": str(error)})
+    else:
+        _log_error(error)
 
 
 def _log_error(error: BaseException) -> None:

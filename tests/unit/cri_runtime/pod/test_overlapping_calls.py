@@ -10,7 +10,7 @@ from support.gates import Gate
 from support.waiting import run_ready_tasks
 
 from knarr.cri_runtime.pod.containers import Containers
-from knarr.cri_runtime.pod.errors import NotFound, WrongState
+from knarr.cri_runtime.pod.errors import NotFound, StartFailed, WrongState
 from knarr.cri_runtime.pod.records import ContainerRecord, Records, SandboxRecord
 from knarr.cri_runtime.pod.resources import update_resources
 from knarr.cri_runtime.pod.sandboxes import Sandboxes
@@ -76,3 +76,20 @@ async def test_a_failed_rollback_does_not_replace_a_cancellation(runtime):
         async with gate.holding(sandboxes.run(config, "")) as creation:
             creation.cancel()
     assert not runtime.names
+
+
+@pytest.mark.parametrize(
+    ("error", "level"),
+    [(StartFailed("no such program"), "INFO"), (WrongState("not ready"), "INFO"), (OSError("disk full"), "ERROR")],
+)
+async def test_an_abandoned_start_is_logged_as_an_error_only_if_the_node_has_a_problem(runtime, caplog, error, level):
+    caplog.set_level("INFO", "knarr")
+    containers = Containers(runtime)
+    containers._start_locked = AsyncMock(side_effect=error)
+    async with runtime.containers["web"].lock:
+        call = asyncio.create_task(containers.start("web"))
+        await run_ready_tasks()
+        call.cancel()
+        await asyncio.wait([call])
+    await runtime.operations.wait()
+    assert [record.levelname for record in caplog.records] == [level]
