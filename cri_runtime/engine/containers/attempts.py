@@ -4,8 +4,10 @@ CRI starts a container only once, so every start is a new attempt: a pod sandbox
 the writable layer of the previous attempt.
 """
 
+import asyncio
 import json
 import os
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -28,7 +30,11 @@ from knarr.cri_runtime.pod import extensions
 from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume
 from knarr.cri_runtime.pod.users import read_from_layers
 from knarr.protos.cri import runtime_pb2 as cri
+from knarr.rpc.blocking_client import CallFailed
 from knarr.storage.files import make_directory, replace_file
+
+ROLLBACK_S = 10
+"""How long a start waits for the runtime to free the name of a half-created sandbox."""
 
 
 class Attempts:
@@ -142,10 +148,7 @@ class Attempts:
         pod = translate.sandbox_config(container, number, wiring)
         config = translate.container_config(container, number, wiring, mounts, groups)
         self._sharing.annotate(config, container)
-        response = await self._cri.RunPodSandbox(
-            cri.RunPodSandboxRequest(config=pod), metadata=self._activation_metadata
-        )
-        attempt = Attempt(number, response.pod_sandbox_id)
+        attempt = Attempt(number, await self._run_sandbox(pod))
         container.attempts.insert(0, attempt)
         try:
             request = cri.CreateContainerRequest(pod_sandbox_id=attempt.sandbox_id, config=config, sandbox_config=pod)
@@ -153,6 +156,24 @@ class Attempts:
         except Exception:
             await self._remove(container, attempt)
             raise
+
+    async def _run_sandbox(self, config: cri.PodSandboxConfig) -> str:
+        """Create a sandbox, and return its ID.
+
+        If an earlier engine exited during the same call, the name stays taken until the runtime has rolled that back.
+        """
+        request = cri.RunPodSandboxRequest(config=config)
+        deadline = time.monotonic() + ROLLBACK_S
+        while True:
+            try:
+                response: cri.RunPodSandboxResponse = await self._cri.RunPodSandbox(
+                    request, metadata=self._activation_metadata
+                )
+                return response.pod_sandbox_id
+            except CallFailed as err:
+                if err.code != "ALREADY_EXISTS" or time.monotonic() > deadline:
+                    raise
+            await asyncio.sleep(0.1)
 
     async def _resolve_mounts(self, container: Container) -> list[Mount]:
         """Return a container's mounts with sources that exist on the node. Missing directories are created."""

@@ -120,3 +120,12 @@ async def test_an_interrupted_start_is_undone_if_it_completes_after_the_networks
         node.engine.networks._members[container.id] = Mock()
     await containers.converge()
     assert container.state.status == ("exited" if is_undone else "running")
+
+
+async def test_a_start_waits_until_the_runtime_has_rolled_back_the_sandbox_of_an_earlier_engine(node, containers):
+    container = node.add("web", NetworkMode="none")
+    taken = CallFailed("ALREADY_EXISTS", "the pod sandbox already exists")
+    node.engine.cri.RunPodSandbox.side_effect = [taken, cri.RunPodSandboxResponse(pod_sandbox_id="second-sandbox")]
+    node.engine.cri.CreateContainer.return_value = cri.CreateContainerResponse(container_id="second")
+    await containers._attempts._renew(container)
+    assert container.attempts == [Attempt(1, "second-sandbox", "second")]
