@@ -129,7 +129,7 @@ class Bridge:
             addresses.setdefault(owner, next(address for address in candidates if address not in addresses.values()))
             (self._records / owner).touch()
 
-        if self._host.world.faults.happens("failed join", 0.03):
+        if self._host.world.faults.happens("failed join", 0.12):
             raise NetworkError("simulated fault: failed join")
         await in_thread(allocate)
         return SimpleNamespace(ips=self.addresses_of(owner))
