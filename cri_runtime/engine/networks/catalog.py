@@ -118,7 +118,8 @@ class Catalog:
                 await self._create_bridge(network)
             except (EngineError, OSError):
                 if self._path(network).exists():
-                    await self._erase(network)
+                    remove_durably(self._path(network))
+                    await self.bridges.remove(network.bridge, network.id)
                 raise
             self._by_name[network.name] = network
         self.announce(network, "create")
@@ -148,14 +149,11 @@ class Catalog:
         """Remove a network that no container uses. Lookups stop finding it immediately."""
         if network.is_predefined:
             raise Forbidden(f"{network.name} is a pre-defined network and cannot be removed")
+        remove_durably(self._path(network))  # before the name is free, or a crash could leave two records with it
         del self._by_name[network.name]
         async with self._lock:
-            await self._erase(network)
+            await self.bridges.remove(network.bridge, network.id)
         self.announce(network, "destroy")
-
-    async def _erase(self, network: Network) -> None:
-        remove_durably(self._path(network))
-        await self.bridges.remove(network.bridge, network.id)
 
     def _path(self, network: Network) -> Path:
         return self._directory / f"{network.id}.json"

@@ -237,3 +237,18 @@ async def test_a_prune_goes_on_if_a_container_has_just_joined_a_network(node):
     networks.remove = AsyncMock(side_effect=[Forbidden("has active endpoints"), None])
     async with node.http.post("/networks/prune") as response:
         assert await response.json() == {"NetworksDeleted": ["b"]}
+
+
+async def test_the_name_of_a_network_is_not_free_while_its_record_exists(node):
+    catalog = node.engine.networks.catalog
+    catalog.bridges.remove = AsyncMock()
+    network = catalog._by_name["a"] = from_request(decode({"Name": "a"}, NetworkCreate), "id-a", S)
+    record = catalog._path(network)
+    record.parent.mkdir()
+    record.touch()
+    async with catalog._lock:
+        removal = asyncio.create_task(catalog.remove(network))
+        await run_ready_tasks()
+        during = catalog.get("a"), record.exists()
+    await removal
+    assert during == (None, False)

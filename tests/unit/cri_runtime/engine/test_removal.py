@@ -268,9 +268,11 @@ async def test_a_build_cache_prune_that_selects_nothing_does_not_send_the_reques
 async def test_only_an_unused_network_that_a_user_has_created_is_removed(node):
     networks = node.engine.networks
     catalog = networks.catalog
-    networks.catalog._erase = AsyncMock()
+    catalog.bridges.remove = AsyncMock()
+    catalog._directory.mkdir()
     for name, labels in (("used", {}), ("unused", {}), ("labeled", {"keep": ""})):
         catalog._by_name[name] = from_request(decode({"Name": name, "Labels": labels}, NetworkCreate), f"id-{name}", S)
+        catalog._path(catalog.get(name)).touch()
     networks._members["id-web"] = SimpleNamespace(networks=[catalog.get("used")])
     networks.members = lambda network: []
     before = {network.name for network in catalog.all()}
