@@ -106,7 +106,9 @@ def short_hash(data: bytes) -> str:
 
 def newest(deployment: apps.Deployment, sets: Iterable[apps.ReplicaSet]) -> apps.ReplicaSet | None:
     """Return the ReplicaSet that matches the Deployment's current template. If several match, return the oldest."""
-    return next((rs for rs in sets if meta.equal(_without_hash(rs.spec.template), deployment.spec.template)), None)
+    matches = (rs for rs in sets if meta.equal(_without_hash(rs.spec.template), deployment.spec.template))
+    # The revision must not decide, because the chosen ReplicaSet gets the highest one. Two would take turns forever.
+    return min(matches, key=lambda rs: (_created(rs), rs.metadata.name), default=None)
 
 
 def _without_hash(template: core.PodTemplateSpec) -> core.PodTemplateSpec:

@@ -328,3 +328,16 @@ def test_after_a_rollback_the_replica_set_that_was_created_first_shrinks_first()
         rs.spec.replicas = rs.status.replicas = rs.status.availableReplicas = 1
         sets.append(rs)
     assert reconcile(desired, sets, NOW).scale == ((sets[1], 0),)
+
+
+@pytest.mark.parametrize("age_s", [0, 5])
+def test_two_replica_sets_with_the_same_template_do_not_take_turns(age_s):
+    cluster = FakeCluster()
+    for name, created_s in ("a", NOW), ("b", NOW - age_s):
+        cluster.sets[name] = rs = reconcile(deployment(), [], NOW).create
+        rs.metadata.name = name
+        rs.metadata.creationTimestamp.seconds = int(created_s)
+    cluster.settle()
+    cluster.run(desired := deployment())
+    assert cluster.step(desired).revise is None
+    assert [name for name, rs in cluster.sets.items() if rs.spec.replicas] == ["b" if age_s else "a"]
