@@ -45,9 +45,10 @@ def test_a_dead_worker_of_the_proxy_reports_no_counters(run):
     assert run(reports()) == ({}, {})
 
 
-def test_a_dead_worker_that_unpacks_layers_is_reported_with_its_status(run):
+def test_a_dead_worker_that_unpacks_layers_is_reported_with_its_status(run, tmp_path):
     async def request():
-        await unpacking._Worker(dying_process(), *await lost_connection())._request({"there": True})
+        job = unpacking.Job(tmp_path / "blob", tmp_path, [], unpacking.Limits(), on_read=None)
+        await unpacking._Worker(dying_process(), *await lost_connection()).unpack(job, below=None)
 
     with pytest.raises(unpacking.WorkerLost, match="status 3"):
         run(request())
