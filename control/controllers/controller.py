@@ -13,6 +13,7 @@ import logging
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
+from contextvars import ContextVar
 from typing import Any, TypeVar
 from weakref import WeakSet
 
@@ -35,6 +36,11 @@ from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 log = logging.getLogger(__name__)
 
 T = TypeVar("T", bound=ApiObject)
+
+CREATION_CHECK_S = 30.0
+"""How long after creating an object a controller checks that the object still exists."""
+_current_key = ContextVar[str]("current_key")
+"""The key that the current worker is syncing."""
 
 WORKERS = 4
 RETRIES_BEFORE_WARNING = 5
@@ -121,6 +127,15 @@ class Controller(ABC):
     async def sync(self, key: str) -> None:
         """Reconcile the object with the given key. If this raises ApiError, it is retried with backoff."""
 
+    async def create(self, obj: T) -> T:
+        """Create an object that must keep existing, and sync the current key once more later. Raises ApiError.
+
+        If the object is created and deleted during a gap in the watch, no event reports either of these changes.
+        """
+        if (key := _current_key.get(None)) is not None:
+            self.queue.add_after(key, CREATION_CHECK_S)
+        return await self.client.create(obj)
+
     async def drop_finalizer(self, obj: ApiObject, finalizer: str) -> None:
         """Remove ``finalizer`` from an object that has it. Raises ApiError."""
         if finalizer in obj.metadata.finalizers:
@@ -176,6 +191,7 @@ class Controller(ABC):
     async def _work(self) -> None:
         while True:
             key = await self.queue.get()
+            _current_key.set(key)
             steps = Steps(self.sync(key))
             try:
                 with keep_cancellation(), progress.Step(f"the {self.name} controller"):

@@ -74,7 +74,9 @@ class HollowReporter(NodeReporter):
             wait_s = self._pacing.every_s * random.uniform(0.8, 1.0)  # jitter, so that nodes do not report in lockstep
             try:
                 async with self._pacing.slots:
-                    if self._changed.is_set() or clock() - reported_at >= STATUS_EVERY_S:
+                    # No event reports a Node that was created and deleted during a gap in the watch.
+                    is_unseen = self._known.get(self.identity.name) is None
+                    if is_unseen or self._changed.is_set() or clock() - reported_at >= STATUS_EVERY_S:
                         self._changed.clear()
                         await self._report()
                         reported_at = clock()

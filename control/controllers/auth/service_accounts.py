@@ -45,11 +45,11 @@ class AccountController(Controller):
         config_map = self.env.informer(core.ConfigMap).get(f"{key}/{ROOT_CA}")
         if self.env.informer(core.ServiceAccount).get(f"{key}/{ACCOUNT}") is None:
             with suppress(errors.AlreadyExists):
-                await self.client.create(core.ServiceAccount(metadata={"name": ACCOUNT, "namespace": key}))
+                await self.create(core.ServiceAccount(metadata={"name": ACCOUNT, "namespace": key}))
         desired = core.ConfigMap(metadata={"name": ROOT_CA, "namespace": key}, data={KEY: self._ca})
         if config_map is None:
             with suppress(errors.AlreadyExists):
-                await self.client.create(desired)
+                await self.create(desired)
         elif config_map.data != desired.data:
             desired.metadata.CopyFrom(config_map.metadata)
             await self.client.update(desired)

@@ -105,7 +105,7 @@ class EndpointsController(Controller):
 
     async def _write(self, desired: core.Endpoints, current: core.Endpoints | None) -> None:
         if current is None:
-            await self.client.create(desired)
+            await self.create(desired)
             return
         same = list(current.subsets) == list(desired.subsets) and current.metadata.labels == desired.metadata.labels
         if not same:

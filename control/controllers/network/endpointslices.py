@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import from_labels
-from knarr.control.client import Client, errors
+from knarr.control.client import errors
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.controllers.indexers import list_selected
 from knarr.control.controllers.network.target_ports import Ports, ports_of, serves
@@ -209,21 +209,21 @@ class EndpointSliceController(Controller):
         plan = plan_slices(service, pods, owned, zones)
         # The other slices were left by an earlier Service of the same name.
         plan.delete.extend(item for item in slices if not meta.is_controlled_by(item, service))
-        await execute(self.client, plan)
+        await execute(self, plan)
 
 
-async def execute(client: Client, plan: Plan) -> None:
+async def execute(controller: Controller, plan: Plan) -> None:
     """Create, update and delete the slices in the plan. Raises ApiError."""
     for item in plan.create:
-        await client.create(item)
+        await controller.create(item)
     for item in plan.update:
-        await client.update(item)
+        await controller.client.update(item)
     for item in plan.delete:
         name = item.metadata.name
         namespace = item.metadata.namespace
         uid = item.metadata.uid
         try:
-            await client.delete(discovery.EndpointSlice, name, namespace=namespace, uid=uid)
+            await controller.client.delete(discovery.EndpointSlice, name, namespace=namespace, uid=uid)
         except errors.NotFound:
             log.debug("endpoint slice already gone", extra={"slice": meta.key(item)})
 

@@ -127,7 +127,7 @@ class GatewayController(Controller):
         if all(obj.metadata.name != names.CLASS for obj in self.list(names.CLASSES)):
             obj = message(metadata={"name": names.CLASS})
             set_content(obj, {"spec": {"controllerName": names.CONTROLLER}})
-            await self.client.create(obj)
+            await self.create(obj)
 
     async def _sync_gateway(self, gateway: Gateway, routes: Sequence[Route], now: str) -> None:
         service = self._services.get(gateway.service_key)

@@ -92,6 +92,6 @@ class IngressController(Controller):
         for name, port in PORTS.items():
             service.spec.ports.add(name=name, port=port, protocol="TCP")
         try:
-            return await self.client.create(service)
+            return await self.create(service)
         except errors.AlreadyExists:
             return service  # the watch will show its address

@@ -122,7 +122,7 @@ class MirroringController(Controller):
         endpoints = self.endpoints.get(key)
         should_mirror = is_mirrored(self.services.get(key), endpoints)
         desired = desired_slices(endpoints) if should_mirror and endpoints is not None else []
-        await execute(self.client, plan(desired, self.slices.by_index("mirrored", key)))
+        await execute(self, plan(desired, self.slices.by_index("mirrored", key)))
 
 
 def _source(item: discovery.EndpointSlice) -> list[str]:

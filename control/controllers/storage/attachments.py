@@ -170,7 +170,7 @@ class AttachmentController(Controller):
                 log.debug("volume is already detached", extra={"attachment": name})
         for attachment in actions.attach:
             try:
-                await self.client.create(attachment)
+                await self.create(attachment)
             except errors.AlreadyExists:
                 log.debug("volume is already being attached", extra={"attachment": attachment.metadata.name})
         self._report(users, actions)

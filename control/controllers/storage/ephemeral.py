@@ -60,7 +60,7 @@ class EphemeralVolumeController(Controller):
 
     async def _create(self, pod: core.Pod, volume: core.Volume) -> None:
         try:
-            await self.client.create(claim_for(pod, volume))
+            await self.create(claim_for(pod, volume))
         except errors.AlreadyExists:
             return  # the cache is stale
         except errors.ApiError as err:

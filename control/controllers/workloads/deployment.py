@@ -89,7 +89,7 @@ class DeploymentController(Controller):
 
     async def _create(self, deployment: apps.Deployment, rs: apps.ReplicaSet) -> None:
         try:
-            await self.client.create(rs)
+            await self.create(rs)
         except errors.AlreadyExists:
             await self._handle_name_conflict(deployment, rs)
             return

@@ -74,7 +74,7 @@ class RevisionedOwner(PodOwner):
         if revision.metadata.uid:
             return await self.client.update(revision)
         try:
-            return await self.client.create(revision)
+            return await self.create(revision)
         except errors.AlreadyExists:
             # The name is a hash of the content. If the revision is this owner's, the cache was stale. Otherwise it
             # belongs to a deleted owner of the same name, and a retry succeeds once it has been adopted or collected.

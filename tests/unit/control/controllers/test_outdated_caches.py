@@ -1,4 +1,7 @@
-"""A controller whose cache lags behind the API server deletes nothing that the user has decided to keep."""
+"""A controller whose cache lags behind the API server deletes nothing that the user has decided to keep.
+
+It also replaces an object of its own whose whole life the cache has missed.
+"""
 
 import asyncio
 import time
@@ -9,14 +12,18 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.control.api.security import jointokens
 from knarr.control.client import errors
 from knarr.control.client.events import EventRecorder
+from knarr.control.controllers import controller
 from knarr.control.controllers.auth.bootstrap_tokens import JoinTokenController
 from knarr.control.controllers.auth.csr_cleaner import CSRCleanerController
 from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector
 from knarr.control.controllers.controller import Environment
+from knarr.control.controllers.workloads.deployment import DeploymentController
 from knarr.control.kubelet.storage.provisioner import Provisioner, volume_for
+from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from knarr.protos.k8s.storage_v1_pb2 import StorageClass
@@ -97,3 +104,21 @@ async def test_a_new_signing_request_with_the_name_of_an_expired_one_is_kept(cli
         await controller.sync("web")
 
     assert bool((await client.list(CertificateSigningRequest)).items) is is_replaced
+
+
+async def test_a_replica_set_that_the_cache_never_saw_is_replaced(client, monkeypatch):
+    monkeypatch.setattr(controller, "CREATION_CHECK_S", 0.05)
+    template = {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "app"}]}}
+    spec = {"selector": {"matchLabels": {"a": "b"}}, "template": template}
+    await client.create(apps.Deployment(metadata={"name": "web", "namespace": "default"}, spec=spec))
+    deployments = DeploymentController(Environment(client))
+    await fill_once(deployments.deployments)
+    async with asyncio.timeout(20), TaskSet() as tasks:
+        tasks.start(deployments._work())
+        uids = set()
+        while len(uids) < 2:
+            for rs in (await client.list(apps.ReplicaSet, "default")).items:
+                uids.add(rs.metadata.uid)
+                await client.delete(apps.ReplicaSet, rs.metadata.name, "default")
+            await asyncio.sleep(0.01)
+    assert not deployments.sets.list()

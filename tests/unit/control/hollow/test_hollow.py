@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
+from knarr.concurrency.tasks import TaskSet
 from knarr.control.api import errors, meta
 from knarr.control.api.codec import from_json
 from knarr.control.apiserver.nodes.relay import kubelet_address
-from knarr.control.client import Client
+from knarr.control.client import Client, Informer
 from knarr.control.hollow.main import simulate
 from knarr.control.hollow.runtime import simulated_exit
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -100,3 +101,19 @@ async def test_pods_run_and_terminate(hollow: Client) -> None:
     assert (await hollow.get(Lease, "hollow-1", namespace="kube-node-lease")).spec.holderIdentity == "hollow-1"
     await hollow.delete(core.Pod, "web", namespace="default")
     await watch_until(hollow, core.Pod, "web", lambda obj: obj is None, "default")
+
+
+async def test_a_deleted_node_is_registered_again_even_if_the_watch_never_saw_it(client, monkeypatch):
+    def blind_informer(client, kind, **selectors):
+        return Informer(client, kind, label_selector="never=true")
+
+    monkeypatch.setattr("knarr.control.hollow.main.Informer", blind_informer)
+    async with TaskSet() as tasks:
+        tasks.start(simulate(client, 1, 0.05))
+        await watch_until(client, Lease, "hollow-1", bool, "kube-node-lease")
+        first = await client.get(core.Node, "hollow-1")
+        await client.delete(core.Node, "hollow-1")
+        second = await watch_until(
+            client, core.Node, "hollow-1", lambda node: node and node.metadata.uid != first.metadata.uid
+        )
+    assert second.status.capacity == first.status.capacity
