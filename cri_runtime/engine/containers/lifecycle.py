@@ -210,7 +210,8 @@ class Lifecycle:
         # Undo a start that the previous engine began, unless it completed in time for the recovery of the networks.
         is_adopted = container.is_running or self._attempts.networks.is_attached(container)
         is_late = status.state == cri.CONTAINER_RUNNING and not is_adopted
-        if is_recovery and (status.state == cri.CONTAINER_CREATED or is_late):
+        must_undo = is_recovery and (status.state == cri.CONTAINER_CREATED or is_late)
+        if must_undo:
             await self._attempts.release(container)
             status, process = await self._status(container)
         if status.state == cri.CONTAINER_RUNNING:
@@ -225,6 +226,8 @@ class Lifecycle:
             await self._after_exit(container)
         elif state.finished_at:  # the previous engine may have left work, and the runtime may have restarted
             await self._after_exit(container)
+        elif container.cri_id and not must_undo:  # its first start may have failed after the previous engine exited
+            await self._attempts.release(container)
 
     async def _status(self, container: Container) -> tuple[cri.ContainerStatus, Process]:
         """Get the container's status from the runtime. A container that no longer exists is reported as killed."""

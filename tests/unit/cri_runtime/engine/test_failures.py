@@ -129,3 +129,12 @@ async def test_a_start_waits_until_the_runtime_has_rolled_back_the_sandbox_of_an
     node.engine.cri.CreateContainer.return_value = cri.CreateContainerResponse(container_id="second")
     await containers._attempts._renew(container)
     assert container.attempts == [Attempt(1, "second-sandbox", "second")]
+
+
+async def test_the_sandbox_is_stopped_if_a_first_start_failed_while_the_engine_exited(node, containers):
+    container = node.add("web", "created")
+    container.state.started_at = container.state.finished_at = 0
+    node.engine.runtime.status.return_value = cri.ContainerStatus(state=cri.CONTAINER_EXITED), Process()
+    await containers.converge()
+    node.engine.cri.StopPodSandbox.assert_awaited_once()
+    assert container.state.status == "created"
