@@ -49,4 +49,5 @@ def test_the_build_cache_stays_within_its_limit(client: docker.DockerClient) -> 
     for number in range(4):
         dockerfile = f"FROM busybox\nRUN head -c 200000 /dev/urandom > /{number}"
         client.images.build(fileobj=io.BytesIO(dockerfile.encode()))[0].remove()
-    assert [entry["Size"] for entry in client.df()["BuildCache"] if entry["Size"]] == [200_000] * 2
+    layer_bytes = pytest.approx(2 * 200_000, rel=0.01)  # the random file, and its archive
+    assert [entry["Size"] for entry in client.df()["BuildCache"] if entry["Size"]] == [layer_bytes] * 2
