@@ -1,4 +1,4 @@
-"""Encodes tar headers. The bytes are those of :mod:`tarfile`, which takes about four times as long.
+"""Encodes tar headers. The bytes are those of :mod:`tarfile`, but plain entries skip its general code.
 
 Source: POSIX.1-2017, pax, "ustar Interchange Format".
 """
