@@ -17,6 +17,7 @@ BEFORE_ENGINE = "0d933ba"
 WITH_SNAPSHOTS = "ed8828ca"
 WITH_KIND = "c2e0cbe7"
 WITH_BORROWED_PORT = "a0878d90"
+BEFORE_KEPT_CONTEXTS = "70e454e3"
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 
 

@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 from support import releases
+from support.builds.runner import BUILDX
 from support.machines import Machines
 from support.waiting import until
 from support.web_pods import start_web
@@ -144,3 +145,42 @@ def test_up_after_an_install_reports_what_changed(host, before_engine):
     login = {"apiVersion": "example.com/v1", "kind": "Login", "metadata": {"name": "a"}, "user": "admin"}
     manifest.write_text(json.dumps(login))
     assert "the pattern '^(?!admin)' of user is not enforced" in host.run("ctl", "create", "-f", str(manifest)).stderr
+
+
+@pytest.mark.skipif(not BUILDX.exists(), reason="needs docker buildx")
+def test_a_project_is_built_at_each_stage_of_an_upgrade_and_a_rollback(host, tmp_path):
+    release = releases.unpack(releases.BEFORE_KEPT_CONTEXTS, tmp_path / "release")
+    installed = tmp_path / "installed"
+    ctl = partial(ctl_of, installed, host)
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "Dockerfile").write_text("FROM busybox\nRUN echo base >/base\nCOPY . /app\n")
+    docker = (f"DOCKER_HOST=unix://{host.state_dir}/run/docker.sock", f"DOCKER_CONFIG={tmp_path}/docker")
+
+    def install(tree):
+        installed.unlink(missing_ok=True)
+        installed.symlink_to(tree)
+
+    def build(stage):
+        (project / "stage").write_text(stage)
+        host.run("env", *docker, str(BUILDX), "build", f"--tag={stage}", str(project))
+
+    def check(*stages):
+        for stage in stages:
+            assert ctl("container", "run", "--rm", stage, "cat", "/base", "/app/stage") == f"base\n{stage}"
+
+    install(release)
+    ctl("image", "from-host", "busybox", "--tag", "busybox")
+    (project / "stage").write_text("old")
+    ctl("image", "build", "--tag=old", str(project))
+    install(releases.PROJECT)
+    build("mixed")  # the engine starts on demand, so it is newer than the runtime
+    ctl("upgrade")
+    build("new")
+    check("old", "mixed", "new")
+
+    ctl("down")
+    install(release)
+    check("new")
+    build("reverted")
+    check("reverted")

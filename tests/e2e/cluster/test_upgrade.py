@@ -19,6 +19,7 @@ COMMITS = os.environ.get("KNARR_OLD", "").split() or [
     releases.WITH_ENGINE,
     releases.WITH_KIND,
     releases.WITH_BORROWED_PORT,
+    releases.BEFORE_KEPT_CONTEXTS,
 ]
 
 
