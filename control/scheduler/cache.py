@@ -275,6 +275,10 @@ class Cache:
         self._place(record)
         self._assumed.add(record.key)
 
+    def is_assumed(self, key: str) -> bool:
+        """Whether the pod has been given a node, and the watch has not confirmed that yet."""
+        return key in self._assumed
+
     def unassume(self, key: str) -> None:
         """Undo ``assume`` after a failed binding. Does nothing if the watch has confirmed the pod meanwhile."""
         if key in self._assumed:

@@ -6,6 +6,7 @@ case a relevant change was missed. This module is pure (it does no I/O).
 """
 
 import heapq
+import itertools
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
@@ -31,7 +32,7 @@ class Entry:
     refused_by: frozenset[str] = field(default_factory=frozenset)
     ready_at: float = 0.0
     """The earliest time of the next attempt."""
-    # Incremented each time the pod is pushed onto a heap. Heap items with an older generation are skipped.
+    # Renewed each time the pod is pushed onto a heap. Heap items with an older generation are skipped.
     generation: int = 0
 
 
@@ -45,6 +46,8 @@ class Queue:
         self._unschedulable: set[str] = set()
         self._in_flight: set[str] = set()
         self._missed: dict[str, set[str]] = {}
+        # All pods share this counter, because the heaps may still have items of a deleted pod with the same key.
+        self._generations = itertools.count(1)
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -131,11 +134,11 @@ class Queue:
 
     def _activate(self, entry: Entry) -> None:
         self._unschedulable.discard(entry.key)
-        entry.generation += 1
+        entry.generation = next(self._generations)
         heapq.heappush(self._active, (-entry.priority, entry.added, entry.key, entry.generation))
 
     def _schedule(self, entry: Entry, at: float) -> None:
-        entry.generation += 1
+        entry.generation = next(self._generations)
         heapq.heappush(self._timers, (at, entry.key, entry.generation))
 
 

@@ -271,6 +271,8 @@ class Scheduler:
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         key = meta.key(latest(old, new))
         if new is not None and self._needs_scheduling(new):
+            if self.cache.is_assumed(key):  # the event is older than the binding, which is retried if it fails
+                return
             if old is None and new.status.nominatedNodeName:  # an earlier leader has preempted pods for it
                 self.preemptor.reserve(new, new.status.nominatedNodeName)
             if old is None or not _same_spec(old, new) or key not in self.queue:

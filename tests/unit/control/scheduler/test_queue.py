@@ -97,3 +97,12 @@ def test_back_off_stays_at_ten_seconds_after_thousands_of_attempts() -> None:
         assert keys(queue, now) == ["p"]
         queue.rest("p", (), now)
     assert queue.next_at() == 20_000
+
+
+def test_a_pod_does_not_inherit_the_turn_of_a_deleted_pod_with_its_name() -> None:
+    queue = Queue()
+    queue.add("p", 10, 0.0)
+    queue.remove("p")
+    queue.add("older", 0, 1.0)
+    queue.add("p", 0, 2.0)
+    assert keys(queue, 2.0) == ["older", "p"]

@@ -62,3 +62,9 @@ def test_a_pod_gets_the_node_that_an_earlier_leader_nominated(scheduler, node, p
     waiting.status.nominatedNodeName = "small"
     scheduler._pod_changed(None, waiting)
     assert scheduler._decide(waiting, record_of(waiting), ()).node == "small"
+
+
+def test_a_late_event_from_before_the_binding_does_not_schedule_a_pod_again(scheduler, pod):
+    scheduler.cache.assume(record_of(pod(), "a"))
+    scheduler._pod_changed(pod(), pod())
+    assert retried(scheduler) == set()
