@@ -33,6 +33,8 @@ class Program:
     @cached_property
     def user(self) -> int:
         """The UID of the cluster's owner."""
+        if os.geteuid() == 0:  # this may be a machine of a rootless lab, which has no record of the lab's namespaces
+            return rootless_user()
         is_roots = os.access(self.layout.settings, os.F_OK) and not os.access(self.layout.rootless, os.F_OK)
         return 0 if is_roots else rootless_user()
 

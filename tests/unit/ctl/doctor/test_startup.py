@@ -1,11 +1,13 @@
 """Which findings keep ``ctl up`` from starting a node, and what its errors tell the user to run."""
 
 import errno
+import os
 import subprocess
 
 import pytest
 
 from knarr.ctl.admin.doctor import check_host
+from knarr.ctl.lib.defaults import USER_VARIABLE
 from knarr.ctl.local.doctor import checks, disk, kernel
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.finding import error
@@ -74,3 +76,14 @@ def test_on_ubuntu_the_error_ends_with_a_command_that_works_without_ctl_on_the_p
     output = subprocess.check_output(["sh", "-c", script], stdin=subprocess.DEVNULL, text=True)
     file = f"/etc/apparmor.d/{apparmor.profile_name()}"
     assert output == f"tee {file}\n{apparmor.profile_text()}apparmor_parser -r {file}\n"
+
+
+@pytest.mark.parametrize(("uid", "outer_uid", "owner"), [(0, 0, 0), (1000, 0, 0), (0, 1000, 1000)])
+def test_a_cluster_without_its_own_namespaces_is_roots_except_in_a_rootless_lab(
+    tmp_path, monkeypatch, uid, outer_uid, owner
+):
+    layout = Layout(tmp_path)
+    layout.settings.touch()
+    monkeypatch.setattr(os, "geteuid", lambda: uid)
+    monkeypatch.setenv(USER_VARIABLE, str(outer_uid))
+    assert Facts(layout, None).user == owner
