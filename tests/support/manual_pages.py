@@ -53,7 +53,7 @@ class Shell:
     def run(self, commands: list[str]) -> list[tuple[int, str]]:
         """The exit code and output of each command."""
         start = f"trap 'kill $(jobs -p) 2> /dev/null; wait' EXIT; cd {self.directory}; {self._setup}\n"
-        marked = "".join(f"{command}\necho; echo '<<'$?'>>'\n" for command in commands)
+        marked = "".join(f"{command}\nprintf '\\n<<%d>>\\n' $?\n" for command in commands)
         with (self.directory / "output").open("w+") as output:  # a pipe would stay open in the processes it starts
             bash = subprocess.Popen(
                 [*self.prefix, "bash", "-c", start + marked],
@@ -91,7 +91,7 @@ def check_page(shell: Shell, page: Path, records: bool = False) -> None:
     results = shell.run([step.command for step in expected])
     assert len(results) == len(expected) > 0, results
     for step, (code, printed) in zip(expected, results, strict=True):
-        assert code == 0, (step.command, printed)
+        assert code == 0 or step.shown, (step.command, printed)  # a page may show an error
         if not records:
             assert {*WORD.findall(step.shown)} - VARYING <= {*WORD.findall(printed)}, (step.command, printed)
     if records:
