@@ -17,7 +17,9 @@ from typing import TYPE_CHECKING, Any, Self
 
 from knarr.ctl.client.client_class import client_class
 from knarr.ctl.client.context import environment_for
+from knarr.ctl.lib.defaults import STATE_DIR
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.doctor.checks import can_hold_containers
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.host.port_offset import free_offset, release_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
@@ -42,6 +44,9 @@ class Cluster:
 
     ``nodes`` is the number of nodes. If ``rest`` is true, the cluster also serves Kubernetes' HTTP API, for kubectl and
     client libraries.
+
+    ``state_dir`` defaults to a temporary directory in /tmp. If containers cannot keep their files there, it is created
+    next to the default cluster's directory instead.
 
     If ``restart`` is true, components that die are restarted. Otherwise they stay stopped until ``up()``, so that a
     test can observe the failure.
@@ -81,8 +86,7 @@ class Cluster:
         self.control_planes = control_planes
         if machines and nodes > 1:
             raise CtlError("each machine has one node: specify either 'nodes' or 'machines'")
-        # A short path, because the paths of sockets are limited.
-        self.state_dir = state_dir or Path(tempfile.mkdtemp(prefix="knarr-", dir="/tmp"))
+        self.state_dir = state_dir or Path(tempfile.mkdtemp(prefix="knarr-", dir=_temporary_parent()))
         self._is_temporary = state_dir is None
         self._lab: Lab | None = None
         if machines:
@@ -258,3 +262,12 @@ class Cluster:
         if planes := self._required_lab.planes():
             return planes[0]
         raise CtlError("no control plane is running: call start(), resume() or up()")
+
+
+def _temporary_parent() -> Path:
+    """Return the directory for temporary clusters. /tmp is preferred, because the paths of sockets must be short."""
+    preferred, fallback = Path("/tmp"), Path(STATE_DIR).parent
+    if can_hold_containers(Layout(preferred)) or not can_hold_containers(Layout(fallback)):
+        return preferred
+    fallback.mkdir(parents=True, exist_ok=True)
+    return fallback

@@ -31,6 +31,11 @@ def find_obstacles(layout: "Layout") -> list[Result]:
     return list(filter(is_obstacle, results))
 
 
+def can_hold_containers(layout: "Layout") -> bool:
+    """Return whether ``ctl up`` accepts the file system of a state directory."""
+    return not any(map(is_obstacle, examine((check for check in CHECKS if check.name == "disk-overlay"), layout)))
+
+
 def is_obstacle(result: Result) -> bool:
     """Return whether a result proves that no container can run, unless the user has overruled the checks."""
     if result.check not in ESSENTIAL or os.environ.get("KNARR_CHECK_HOST") == "no":

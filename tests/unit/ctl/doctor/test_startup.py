@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from knarr.ctl.admin.doctor import check_host
+from knarr.ctl.lab import cluster
 from knarr.ctl.lib.defaults import USER_VARIABLE
 from knarr.ctl.local.doctor import checks, disk, kernel
 from knarr.ctl.local.doctor.facts import Facts
@@ -87,3 +88,15 @@ def test_a_cluster_without_its_own_namespaces_is_roots_except_in_a_rootless_lab(
     monkeypatch.setattr(os, "geteuid", lambda: uid)
     monkeypatch.setenv(USER_VARIABLE, str(outer_uid))
     assert Facts(layout, None).user == owner
+
+
+@pytest.mark.parametrize(("unsuitable", "chosen"), [((), "tmp"), (("tmp",), "share"), (("tmp", "share"), "tmp")])
+def test_a_temporary_cluster_avoids_a_disk_that_would_be_refused(tmp_path, monkeypatch, unsuitable, chosen):
+    def upper_layer(facts):
+        return [error("on overlay", "")] if facts.layout.state_dir.name in unsuitable else []
+
+    monkeypatch.setattr(disk, "upper_layer", upper_layer)
+    monkeypatch.setattr(cluster, "STATE_DIR", str(tmp_path / "share/knarr"))
+    state_dir = cluster.Cluster().state_dir
+    state_dir.rmdir()
+    assert state_dir.parent.name == chosen
