@@ -228,7 +228,7 @@ async def test_keyboard_navigation_reaches_the_logs_of_a_failing_pod(cluster: An
         await browser.run("scrollTo(0, 0)")
         await browser.screenshot(screenshots / "past.png")
         await browser.run("location.hash = '#/pods/default/buyer/log'")
-        await browser.sees("Connection reset", "#details pre")
+        await browser.sees("Connection refused", "#details pre")
         newest = await browser.run("Date.parse([...document.querySelectorAll('.log time')].at(-1).dateTime)")
         assert newest / 1000 < seen_at + 1
         await browser.choose("Back to now")
