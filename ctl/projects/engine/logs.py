@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
+from knarr.containers.crilog import stamp_ns
 from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.lib.console.prefixed_lines import PrefixedLines
@@ -93,17 +94,33 @@ class Logs:
         while True:
             info = self._client.inspect_container(container.path)
             if is_shown and info["HostConfig"]["LogConfig"]["Type"] != "none":
-                self._print(container, name, info["Config"]["Tty"], query)
-                query |= {"since": time.time(), "tail": None}
+                since = self._print(container, name, info["Config"]["Tty"], query)
+                query |= {"since": since, "tail": None}
             state = self._client.inspect_container(container.path)["State"]
             has_more = state["Running"] or state["Restarting"] or state["StartedAt"] != info["State"]["StartedAt"]
             if not (query.get("follow") and has_more) or query.get("until"):
                 return state
             time.sleep(RESTART_POLL_S)
 
-    def _print(self, container: Container, name: str, tty: bool, query: Mapping[str, object]) -> None:
+    def _print(self, container: Container, name: str, tty: bool, query: Mapping[str, object]) -> object:
+        """Print a log until it ends, and return the value of ``since`` that continues it.
+
+        That value comes from the last entry, because the next run may already have written more. A terminal's log has
+        no frames that separate timestamps from the program's text, so it continues at the current time.
+        """
+        since = time.time() if query.get("tail") == 0 else query.get("since")
+        request = query if tty else {**query, "timestamps": True}
+        response = self._client.open("GET", f"{container.path}/logs", stdout=1, stderr=1, **request)
+        stamp = b""
         partial = {1: b"", 2: b""}
-        for stream, data in self._client.open("GET", f"{container.path}/logs", stdout=1, stderr=1, **query).frames(tty):
+        for stream, data in response.frames(tty):
+            if not tty:
+                stamp, _, text = data.partition(b" ")
+                data = data if query.get("timestamps") else text
             *lines, partial[stream] = (partial[stream] + data).split(b"\n")
             self.lines.write(name, lines)
         self.lines.write(name, [rest for rest in partial.values() if rest])
+        if stamp:
+            seconds, nanoseconds = divmod(stamp_ns(stamp.decode(errors="replace")) + 1, 10**9)
+            return f"{seconds}.{nanoseconds:09}"
+        return time.time() if tty else since
