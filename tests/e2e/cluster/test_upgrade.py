@@ -56,7 +56,9 @@ def test_an_upgrade_under_load_fails_no_request(machines: list[Machine], old: Ct
     )
     assert "saved the cluster" in a.ctl("backup", "create")  # by the new version, from the old store
     first = a.start("ctl", "upgrade")
-    until(lambda: "knarr-upgrade" in machines[1].ctl("get", "leases", "-n", "kube-system", "-o", "name"), timeout_s=120)
+    leases = partial(machines[1].ctl, "get", "leases", "-n", "kube-system", "-o", "name")
+    until(lambda: first.poll() is not None or "knarr-upgrade" in leases(), timeout_s=120)
+    assert first.poll() is None, first.communicate()
     assert "cannot be upgraded now: a has been upgrading" in machines[1].refused("upgrade")
     print(a.name, *first.communicate())
     for machine in machines[1:]:
