@@ -23,7 +23,8 @@ controllers:
   reason: knarr reports that it has replaced a stuck pod.
 - match: '^job_replaces_a_deleted_pod, replaced: events/Job/NotPortable'
   reason: knarr reports that it has replaced a deleted pod without a back-off.
-- match: 'PodScheduled message: knarr "(.*)", Kubernetes "\1 .*preemption: '
+# Version 1.34 appends "not found" instead of the result of preemption if a pod has an unbound claim.
+- match: 'PodScheduled message: knarr "(.*)", Kubernetes "\1 (.*preemption: |not found"$)'
   reason: knarr's scheduler does not add why preemption does not help.
 - match: 'PodScheduled message: knarr .*untolerated taint \{.*untolerated taint\(s\)'
   reason: knarr's scheduler names the taint.
