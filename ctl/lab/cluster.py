@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from knarr.ctl.client.client_class import client_class
 from knarr.ctl.client.context import environment_for
-from knarr.ctl.lib.defaults import STATE_DIR
+from knarr.ctl.lib import defaults
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.doctor.checks import can_hold_containers
 from knarr.ctl.local.host.clients import client_of
@@ -266,7 +266,7 @@ class Cluster:
 
 def _temporary_parent() -> Path:
     """Return the directory for temporary clusters. /tmp is preferred, because the paths of sockets must be short."""
-    preferred, fallback = Path("/tmp"), Path(STATE_DIR).parent
+    preferred, fallback = Path("/tmp"), Path(defaults.STATE_DIR).parent
     if can_hold_containers(Layout(preferred)) or not can_hold_containers(Layout(fallback)):
         return preferred
     fallback.mkdir(parents=True, exist_ok=True)

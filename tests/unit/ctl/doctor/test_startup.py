@@ -96,7 +96,7 @@ def test_a_temporary_cluster_avoids_a_disk_that_would_be_refused(tmp_path, monke
         return [error("on overlay", "")] if facts.layout.state_dir.name in unsuitable else []
 
     monkeypatch.setattr(disk, "upper_layer", upper_layer)
-    monkeypatch.setattr(cluster, "STATE_DIR", str(tmp_path / "share/knarr"))
+    monkeypatch.setattr(cluster.defaults, "STATE_DIR", str(tmp_path / "share/knarr"))
     state_dir = cluster.Cluster().state_dir
     state_dir.rmdir()
     assert state_dir.parent.name == chosen
