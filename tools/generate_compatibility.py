@@ -48,8 +48,6 @@ POD_DIFFERENCES = (
     "knarr does not limit a pod's events. Kubernetes drops most events after the first 25 of each type.",
     "knarr applies no crash-loop back-off to a container that cannot be created. Restarting the kubelet "
     "does not reset a back-off.",
-    "knarr updates a pod's volumes before it starts a container. In Kubernetes, the volume of an optional ConfigMap "
-    "that was created while the pod was waiting may still be empty at that time.",
     "knarr keeps a container's previous log and `lastState` even after the container has finished.",
     "The log of a container that could not start is empty, as with containerd.",
     "knarr does not probe a container that has just exited.",
@@ -226,6 +224,10 @@ def _pods() -> Iterator[str]:
     yield "\n".join(f"- {text}" for text in OMITTED_PODS)
     yield "The comparison ignores these deliberate differences:"
     yield "\n".join(f"- {text}" for text in POD_DIFFERENCES)
+    yield paragraph("""
+        The comparison does report one deliberate difference. If an optional ConfigMap is created while a pod is
+        waiting, knarr fills its volume before a container starts. In Kubernetes, the volume may still be empty then.
+    """)
 
 
 def _leniencies() -> Iterator[str]:
