@@ -11,7 +11,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import socket
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -25,6 +24,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.supervisor.fork_client import ForkServer
 from knarr.ctl.supervisor.spec import ComponentSpec
 from knarr.ctl.testkit.options import Options
+from knarr.ctl.testkit.ports import reserve_port
 from knarr.ctl.testkit.rest import RestClient
 from knarr.installation import portable
 
@@ -95,7 +95,6 @@ class _Processes:
         self._is_cancelled = is_cancelled
         self._pids: dict[str, int] = {}
         self._stack = ExitStack()
-        self._reservations = self._stack.enter_context(ExitStack())
         # The store reads its flags from these variables too, which the user may have set for another etcd.
         self._environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
         self._environment["GRPC_ENABLE_FORK_SUPPORT"] = "0"
@@ -108,18 +107,14 @@ class _Processes:
         self._stack.close()
 
     def reserve_port(self, host: str) -> int:
-        """Reserve a free port by binding it with SO_REUSEADDR, which still lets a server listen on that port."""
-        reservation = self._reservations.enter_context(socket.socket())
-        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reservation.bind((host, 0))
+        """Reserve a free port for as long as the cluster runs. Raises CtlError, OSError."""
+        reservation = self._stack.enter_context(reserve_port(host))
         return int(reservation.getsockname()[1])
 
     def start(self, *components: Component) -> None:
         """Start components. Raises CtlError, OSError."""
         if self._forks and not (self._forks.is_ready or self._forks.read_ready()):
             self._forks = None  # each component then fails by itself, and its log shows the cause
-        if not portable.CAN_RESERVE_PORTS:
-            self._reservations.close()
         for component in components:
             log = self._layout.log(component.name)
             process = _fork(self._forks, component, log) if self._forks else _spawn(self._environment, component, log)
