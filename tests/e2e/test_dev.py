@@ -33,10 +33,10 @@ TIMEOUT_S = 120
 INTERRUPTED_OPEN = re.compile(
     r"(ctl/main.py:\d+: ResourceWarning: unclosed <(ssl|socket|knarr.rpc.x509).*\n"
     r"|<frozen importlib\S+ ResourceWarning: unclosed file"
-    r"|ResourceWarning: unclosed .*\n +(with |return io.open))"
+    r"|ResourceWarning: unclosed .*\n +(with |return io.open|\w+ = _socket\.socket\())"
     r".*\nResourceWarning: En"
 )
-"""Ctrl-C can arrive before a new socket or file has an owner: in a TLS handshake, or before ``with`` has taken it.
+"""Ctrl-C can arrive before a new socket or file has an owner: in a TLS handshake, or before ``with`` or ``=``.
 
 Python shows the line of the source after the warning, except for the ``with`` by which an import reads its file.
 """
