@@ -67,7 +67,12 @@ def is_failing(pod: core.Pod, status: core.ContainerStatus, now: float) -> bool:
     This includes a container that was just restarted after an early first crash. Otherwise, the container would briefly
     look healthy at the start of every crash loop.
     """
-    return is_crash_looping(pod, status, now) or (may_crash_again(status, now) and _last_run_s(status) < EARLY_CRASH_S)
+    return is_crash_looping(pod, status, now) or has_crashed_early(status, now)
+
+
+def has_crashed_early(status: core.ContainerStatus, now: float) -> bool:
+    """Whether a container was just restarted after an early first crash, which is how every crash loop begins."""
+    return status.restartCount == 1 and may_crash_again(status, now) and _last_run_s(status) < EARLY_CRASH_S
 
 
 def _last_run_s(status: core.ContainerStatus) -> int:

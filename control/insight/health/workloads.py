@@ -1,0 +1,110 @@
+"""Judges the health of a workload from its status and its pods. This module is pure (it does no I/O)."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from knarr.control.api import meta
+from knarr.control.insight.health.states import Health, State
+from knarr.protos.k8s import apps_v1_pb2 as apps
+from knarr.protos.k8s import batch_v1_pb2 as batch
+from knarr.protos.k8s import core_v1_pb2 as core
+
+FAILED_CREATE = "FailedCreate"
+"""The reason if the API server rejects a workload's pods, or a CronJob's Jobs."""
+MISSING_PODS = "MissingPods"
+"""The reason if a workload has too few ready pods, and none of its pods explains that."""
+SUSPENDED = "Suspended"
+
+JudgedPods = Sequence[tuple[core.Pod, Health]]
+
+
+def judge_workload(owner: Any, pods: JudgedPods | None = None, awaited: str = "", rejection: str = "") -> Health:
+    """Judge a Deployment, ReplicaSet, ReplicationController, StatefulSet or DaemonSet.
+
+    Args:
+        owner: the workload.
+        pods: its pods with their health. If this is None, the number of ready pods is taken from the status.
+        awaited: a normal reason for missing pods, such as "waiting for its old pod to stop".
+        rejection: the error with which the API server rejects the workload's pods.
+    """
+    if rejection:
+        return Health(State.FAILING, FAILED_CREATE, rejection)
+    desired = desired_pods(owner)
+    current = [(pod, health) for pod, health in pods or () if not meta.is_deleting(pod)]
+    active = [(pod, health) for pod, health in current if not meta.pod_is_finished(pod)]
+    # Pods that were evicted or rejected stay after they are replaced.
+    if unready := _worst(active if len(active) >= desired else current):
+        return unready
+    ready = reported_ready(owner) if pods is None else len(active)
+    if ready < desired:
+        state = State.STARTING if awaited else State.FAILING
+        return Health(state, MISSING_PODS, awaited or f"{ready} of {desired} pods are ready")
+    if not ready:
+        return Health(State.STOPPED, "ScaledToZero")
+    has_completed = active and all(health.state is State.COMPLETED for _, health in active)
+    return Health(State.COMPLETED if has_completed else State.READY)
+
+
+def judge_job(job: batch.Job, pods: JudgedPods = (), awaited: str = "", rejection: str = "") -> Health:
+    """Judge a Job, which counts as ready while it runs without failures. ``judge_workload`` describes the arguments."""
+    if meta.condition_is(job.status.conditions, "Complete"):
+        return Health(State.COMPLETED)
+    if rejection:
+        return Health(State.FAILING, FAILED_CREATE, rejection)
+    unready = _worst([(pod, health) for pod, health in pods if not meta.is_deleting(pod)])
+    failure = meta.find_condition(job.status.conditions, "Failed")
+    if failure is not None and failure.status == "True":
+        return Health(State.FAILING, failure.reason or "Failed", failure.message, unready.part if unready else "")
+    if job.spec.suspend:
+        return Health(State.STARTING if awaited else State.PENDING, SUSPENDED, awaited)
+    return unready or Health(State.READY)
+
+
+def judge_cronjob(cronjob: batch.CronJob, jobs: Sequence[tuple[batch.Job, Health]], rejection: str = "") -> Health:
+    """Judge a CronJob by its newest Job, and by the last one that has finished."""
+    if cronjob.spec.suspend:
+        return Health(State.STOPPED, SUSPENDED)
+    newest_first = sorted(jobs, key=lambda pair: -pair[0].metadata.creationTimestamp.seconds)
+    finished = [(job, health) for job, health in newest_first if has_finished(job)]
+    for job, health in (*newest_first[:1], *finished[:1]):
+        if health.is_problem:
+            return health._replace(part=job.metadata.name)
+    return Health(State.FAILING, FAILED_CREATE, rejection) if rejection and not jobs else Health(State.READY)
+
+
+def desired_pods(owner: Any) -> int:
+    """The desired number of pods of a workload."""
+    if isinstance(owner, apps.DaemonSet):
+        return owner.status.desiredNumberScheduled
+    if isinstance(owner, batch.Job):
+        return owner.spec.parallelism if owner.spec.HasField("parallelism") else 1
+    return int(owner.spec.replicas if owner.spec.HasField("replicas") else 1)
+
+
+def reported_ready(owner: Any) -> int:
+    """The number of ready pods in a workload's status."""
+    return int(owner.status.numberReady if isinstance(owner, apps.DaemonSet) else owner.status.readyReplicas)
+
+
+def has_finished(job: batch.Job) -> bool:
+    """Whether a Job has completed or failed."""
+    return any(meta.condition_is(job.status.conditions, condition) for condition in ("Complete", "Failed"))
+
+
+def _worst(pods: JudgedPods) -> Health | None:
+    """Return the health of the pod that best shows why a workload is not ready, or None if all pods are good."""
+
+    def rank(pair: tuple[core.Pod, Health]) -> tuple[bool, bool, int, int]:
+        pod, health = pair
+        return (
+            not health.is_problem,
+            meta.pod_is_finished(pod),
+            health.state.rank,
+            -pod.metadata.creationTimestamp.seconds,
+        )
+
+    unready = [(pod, health) for pod, health in pods if not health.is_good]
+    if not unready:
+        return None
+    pod, health = min(unready, key=rank)
+    return health._replace(part=pod.metadata.name)
