@@ -60,6 +60,8 @@ class ContextUpdate:
 
     def _compare(self, previous: bytes) -> None:
         """Find the changed paths, and those that must be removed first."""
+        self._changed.clear()  # a transfer that starts again selects again
+        self._obsolete.clear()
         directories = set()
         for file in difference(self._listing, previous):
             self._changed.add(file.path)

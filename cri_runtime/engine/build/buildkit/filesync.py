@@ -5,8 +5,8 @@ import os
 import posixpath
 import shutil
 import tarfile
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable
+from contextlib import closing
 from io import BytesIO
 from itertools import islice
 from typing import IO, BinaryIO, cast
@@ -17,9 +17,9 @@ from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.context.packing import CHUNK_BYTES
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.parser import BYTES_MAX
+from knarr.cri_runtime.engine.build.buildkit.incoming_archive import IncomingArchive, NoContent
 from knarr.cri_runtime.engine.build.buildkit.listing import encode_entry, files_of
 from knarr.cri_runtime.engine.build.buildkit.session import Session
-from knarr.formats.tar_headers import encode_header
 from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.rpc.http2.channel import Stream
 
@@ -34,6 +34,8 @@ _REPORT_PACKETS = 500
 """How many packets are received between two progress reports."""
 _REQUESTS_MAX = 256
 """How many files are requested at a time."""
+_ATTEMPTS_MAX = 5
+"""How often a transfer is tried if files disappear between the listing and their request."""
 
 Select = Callable[[bytes], Iterable[tuple[int, bk.File]]]
 """A callback that takes the client's listing, and returns the entries to fetch with their indexes. It may block."""
@@ -44,15 +46,6 @@ class _Encoded:
 
     SerializeToString = bk.Packet.SerializeToString
     FromString = bytes
-
-
-@dataclass
-class _Gap:
-    """The range ``[at, end)`` of the archive that is reserved for a file's content."""
-
-    name: str
-    at: int
-    end: int
 
 
 async def receive(
@@ -69,23 +62,21 @@ async def receive(
     ``only`` and ``without`` are include and exclude patterns for the client. ``report`` is called with the number of
     bytes received so far. Raises BuildError, AioRpcError, OSError.
     """
-    fd = spool.fileno()
-    # The client sends several files concurrently, so each file gets a reserved range of the archive.
-    gaps: dict[int, _Gap] = {}
     options = {"dir_name": [directory], "followpaths": only, "exclude_patterns": without}
-    with session.stream("/moby.filesync.v1.FileSync/DiffCopy", _Encoded, **options) as stream:
-        packets = _CountingReader(stream, report)
-        listing = await _read_listing(packets)
-        pending = _write_headers(fd, await in_thread(select, listing) if select else enumerate(files_of(listing)))
-        while batch := list(islice(pending, _REQUESTS_MAX // 2)):
-            for number, gap in batch:
-                if gap.at < gap.end:
-                    gaps[number] = gap
-                    await stream.write(bk.Packet(type=bk.Packet.REQUEST, id=number))
-            await asyncio.sleep(0)  # entries without content would otherwise keep the event loop from other requests
-            await _fill_until(_REQUESTS_MAX // 2, fd, gaps, packets)
-        await _fill_until(0, fd, gaps, packets)
-        await _finish(stream)
+    previous = None
+    for attempt in range(1, _ATTEMPTS_MAX + 1):
+        with session.stream("/moby.filesync.v1.FileSync/DiffCopy", _Encoded, **options) as stream:
+            packets = _CountingReader(stream, report)
+            listing = await _read_listing(packets)
+            selected = await in_thread(select, listing) if select else enumerate(files_of(listing))
+            try:
+                await _fetch(stream, packets, selected, spool)
+                break
+            except NoContent:
+                # An editor's temporary file is gone from the next listing, whereas an unreadable file is still there.
+                if listing == previous or attempt == _ATTEMPTS_MAX:
+                    raise
+                previous = listing
     report(packets.received_bytes, is_done=True)
 
 
@@ -139,33 +130,32 @@ def is_special(file: bk.File) -> bool:
     return bool(file.mode & _SPECIAL)
 
 
-def _write_headers(fd: int, selected: Iterable[tuple[int, bk.File]]) -> Iterator[tuple[int, _Gap]]:
-    """Write a tar archive's headers and end. Yield the index and the range for the content of each entry."""
-    end = 0
-    for number, file in selected:
-        if not is_special(file):
-            entry = _entry(file)
-            end += os.pwrite(fd, encode_header(entry), end)
-            yield number, _Gap(entry.name, end, end + entry.size)
-            end += entry.size + -entry.size % tarfile.BLOCKSIZE
-    os.ftruncate(fd, end + 2 * tarfile.BLOCKSIZE)
+async def _fetch(
+    stream: Stream, packets: _CountingReader, selected: Iterable[tuple[int, bk.File]], spool: IO[bytes]
+) -> None:
+    """Request the content of the ``selected`` files, write them to ``spool``, and end the call."""
+    pending = ((number, _entry(file)) for number, file in selected if not is_special(file))
+    with closing(IncomingArchive(spool)) as archive:
+        while batch := list(islice(pending, _REQUESTS_MAX // 2)):
+            for number, entry in batch:
+                archive.add(number, entry)
+                if entry.size:
+                    await stream.write(bk.Packet(type=bk.Packet.REQUEST, id=number))
+            await asyncio.sleep(0)  # entries without content would otherwise keep the event loop from other requests
+            await _fill_until(_REQUESTS_MAX // 2, archive, packets)
+        await _fill_until(0, archive, packets)
+        archive.finish()
+    await _finish(stream)
 
 
-async def _fill_until(gaps_max: int, fd: int, gaps: dict[int, _Gap], packets: _CountingReader) -> None:
-    """Receive content until at most ``gaps_max`` files are incomplete."""
-    while len(gaps) > gaps_max:
-        _fill(fd, gaps, _decode(await packets.read(), bk.Packet.DATA))
-
-
-def _fill(fd: int, gaps: dict[int, _Gap], packet: bk.Packet) -> None:
-    """Write a chunk of a file. A file that has grown is truncated to the size in its header."""
-    gap = gaps.get(packet.id)
-    data = packet.data
-    if gap is not None and data:
-        gap.at += os.pwrite(fd, data[: gap.end - gap.at], gap.at)
-    elif gap is None or gaps.pop(packet.id).at < gap.end:
-        name = gap.name if gap else f"file number {packet.id}"
-        raise BuildError(0, f"the client cannot read {name}, or the file was truncated during the transfer")
+async def _fill_until(incomplete_max: int, archive: IncomingArchive, packets: _CountingReader) -> None:
+    """Receive content until at most ``incomplete_max`` files are incomplete."""
+    while archive.incomplete_files > incomplete_max:
+        packet = _decode(await packets.read(), bk.Packet.DATA)
+        if data := packet.data:
+            archive.write(packet.id, data)
+        else:
+            await archive.complete(packet.id)
 
 
 def _entry(file: bk.File) -> tarfile.TarInfo:

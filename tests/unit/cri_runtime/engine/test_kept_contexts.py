@@ -33,15 +33,19 @@ def file(path: str, data: bytes, mtime_ns: int = 10**9) -> Entry:
 
 
 class Client:
-    """A session that serves one directory. ``sent`` has the paths whose content was requested."""
+    """A session that serves one directory. ``sent`` has the paths whose content was requested.
 
-    def __init__(self, entries: list[Entry]) -> None:
-        self._entries = entries
+    Each call gets the next of the directory's ``states``.
+    """
+
+    def __init__(self, *states: list[Entry]) -> None:
+        self._states = iter(states)
         self.sent = []
-        self._packets = deque([*(bk.Packet(file=entry) for entry, _ in entries), bk.Packet()])
 
     @contextmanager
     def stream(self, *_: object, **__: object) -> Iterator["Client"]:
+        self._entries = next(self._states)
+        self._packets = deque([*(bk.Packet(file=entry) for entry, _ in self._entries), bk.Packet()])
         yield self
 
     async def read(self) -> bytes:
@@ -51,7 +55,8 @@ class Client:
         if packet.type == bk.Packet.REQUEST:
             entry, data = self._entries[packet.id]
             self.sent.append(entry.path.decode())
-            self._packets += [bk.Packet(type=bk.Packet.DATA, id=packet.id, data=part) for part in (data, b"")]
+            parts = [*(data[at : at + 32768] for at in range(0, len(data), 32768)), b""]
+            self._packets += [bk.Packet(type=bk.Packet.DATA, id=packet.id, data=part) for part in parts]
 
     async def done_writing(self) -> None:
         pass
@@ -61,8 +66,8 @@ class Client:
             yield packet
 
 
-async def update(context: CachedContext, entries: list[Entry], trusts_listing: bool = True) -> list[str]:
-    client = Client(entries)
+async def update(context: CachedContext, *states: list[Entry], trusts_listing: bool = True) -> list[str]:
+    client = Client(*states)
     change = ContextUpdate(context, trusts_listing)
     with tempfile.TemporaryFile() as spool:
         await filesync.receive(client, "context", spool, lambda *_, **__: None, select=change.select)
@@ -110,6 +115,28 @@ async def test_an_update_gives_the_same_files_as_a_full_transfer(contexts: Conte
             await update(updated, entries)
             await update(full, entries, trusts_listing=False)
             assert snapshot(updated.files) == snapshot(full.files)
+
+
+@pytest.mark.parametrize(("listed", "sent"), [(9, 30), (30, 9), (512, 513), (300_000, 700_000), (700_000, 300_000)])
+async def test_a_file_that_is_replaced_after_the_listing_arrives_whole(contexts, listed, sent):
+    content = random.Random(0).randbytes(sent)
+    replaced = file("a", bytes(listed))[0], content
+    link = bk.File(path=b"b", mode=0o644, link=b"a"), b""
+    later = {f"c{number:03}": b"%d" % number for number in range(300)}
+    with closing(contexts.acquire("key")) as context:
+        await update(context, [replaced, link, *(file(name, data) for name, data in later.items())])
+        arrived = {path.name: path.read_bytes() for path in context.files.iterdir()}
+    assert arrived == {"a": content, "b": content, **later}
+
+
+async def test_a_transfer_starts_again_if_a_file_disappears_but_fails_if_it_is_unreadable(contexts):
+    saving = [file("a", b"old"), (file("a.tmp", b"newer")[0], b"")]
+    with closing(contexts.acquire("key")) as context:
+        await update(context, [file("a", b"old"), file("removed", b"x")])
+        await update(context, saving, [file("a", b"newer")])
+        assert {path.name: path.read_bytes() for path in context.files.iterdir()} == {"a": b"newer"}
+        with pytest.raises(BuildError, match=r"the client cannot read a\.tmp"):
+            await update(context, saving, saving)
 
 
 @pytest.mark.parametrize("versions_max", [5, 1000])
