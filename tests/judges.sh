@@ -13,7 +13,7 @@ fi
 required="etcd:etcd-server etcdctl:etcd-client containerd:containerd runc:runc crun:crun skopeo:skopeo umoci:umoci buildah:buildah docker-registry:docker-registry
         busybox:busybox haproxy:haproxy wrk:wrk nginx:nginx-light nft:nftables iptables:iptables ip:iproute2 faketime:faketime mkfs.ext4:e2fsprogs h2load:nghttp2-client
         qemu-system-x86_64:qemu-system-x86 debootstrap:debootstrap as:binutils aarch64-linux-gnu-as:binutils-aarch64-linux-gnu
-        pasta:passt slirp4netns:slirp4netns setcap:libcap2-bin newuidmap:uidmap gosu:gosu ps:procps curl:curl git:git ssh-add:openssh-client
+        pasta:passt slirp4netns:slirp4netns setcap:libcap2-bin setfattr:attr newuidmap:uidmap gosu:gosu ps:procps curl:curl git:git ssh-add:openssh-client
         zsh:zsh fish:fish cc:gcc openssl:openssl certutil:libnss3-tools systemd-analyze:systemd npm:npm
         bindfs:bindfs chromium:chromium javac:default-jdk-headless $*"
 venv=$(realpath -m "$(dirname "$0")/../.venv")
