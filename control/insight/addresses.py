@@ -45,6 +45,14 @@ SOCKETS = tuple(
         r"\((?P<host>\d+\.\d+\.\d+\.\d+)(?P<port>)\)",
     )
 )
+CLIENT_FIELD = re.compile(
+    r', (?:host|request): "[^"]*"|, client: [^,]*, server: [^,]*|\[(?:client|remote) [^]]*]'  # nginx and Apache
+    r'|"request": ?\{[^}]*|"(?:GET|POST|PUT|HEAD) [^"]*" \d{3} .*'  # Caddy, and access logs
+    r'|\b(?:referr?er|origin|(?:http|request)_?host|(?:remote|client)_?addr)"?[:=] ?"?[^\s",]*'
+    r"|[\d.]+:\d+->",  # the local end of a connection in Go's errors
+    re.IGNORECASE,
+)
+"""Matches the parts of a log line that describe a client and its request. The program does not connect to those."""
 URL = re.compile(
     rf"\b(?!unix:|file:|s3:|gs:)(?P<scheme>[a-z]{{2,12}})://(?:[^/@\s]*@)?{HOST}(?::{PORT})?(?![^/\s]*@)", re.IGNORECASE
 )
@@ -84,11 +92,13 @@ def _address(match: re.Match[str]) -> Address:
 
 def unresolved_in(line: str) -> list[Address]:
     """Extract the host from a DNS error message. The result has at most one item."""
+    line = CLIENT_FIELD.sub("", line)
     return [_address(match) for pattern in UNRESOLVED if (match := pattern.search(line))][:1]
 
 
 def sockets_in(line: str) -> list[Address]:
     """Return everything in a line that looks like a host and port, including false matches such as ``main.go:42``."""
+    line = CLIENT_FIELD.sub("", line)
     return [_address(match) for pattern in SOCKETS for match in pattern.finditer(line)]
 
 

@@ -4,7 +4,15 @@ from collections.abc import Sequence
 
 from knarr.control.api.meta import ApiObject
 from knarr.control.insight.cluster_view import ClusterView
-from knarr.control.insight.formatting import because, build_response, kind_name, namespace_flag, object_arg, sentence
+from knarr.control.insight.formatting import (
+    because,
+    build_response,
+    kind_name,
+    namespace_flag,
+    object_arg,
+    sentence,
+    type_and_name,
+)
 from knarr.protos.knarr import insight_pb2 as pb
 
 SYSTEM_USERS = {
@@ -45,9 +53,8 @@ def why_deleted(last: ApiObject, versions: Sequence[pb.Version], cluster: Cluste
         reasons.append(because("Its last events:", [sentence(event.message) for event in events[-4:]]))
     steps = [(f"ctl history {object_arg(last)}{namespace_flag(last)}", "show its full history")]
     if owner is not None:
-        steps.append(
-            (f"ctl why {owner.kind.lower()}/{owner.name}{namespace_flag(last)}", "check the state of its owner")
-        )
+        target = type_and_name(owner.apiVersion, owner.kind, owner.name)
+        steps.append((f"ctl why {target}{namespace_flag(last)}", "check the state of its owner"))
     else:
         steps.append((f"ctl undo {object_arg(last)}{namespace_flag(last)}", "recreate it"))
     when = f" at {deletion.time[11:19]} UTC" if deletion.time else ""

@@ -99,13 +99,21 @@ class Container:
         """Suggest the command ``ctl container VERB NAME``."""
         return f"ctl container {verb} {quote(self.name)}", purpose
 
+    def compose(self, verb: str) -> str:
+        """Return the ``ctl compose`` command that applies ``verb`` to the container's service, from any directory."""
+        files = self.label("project.config_files").split(",")
+        directory = self.label("project.working_dir")
+        options = [("-p", self.label("project")), *(("-f", file) for file in files)]
+        options += [("--env-file", file) for file in self.label("project.environment_file").split(",")]
+        if directory != files[0].rpartition("/")[0]:
+            options.append(("--project-directory", directory))
+        flags = "".join(f" {flag} {quote(value)}" for flag, value in options if value)
+        return f"ctl compose{flags} {verb} {quote(self.label('service'))}"
+
     def edit(self, change: str) -> Step:
         """Suggest a command for a change that requires recreating the container."""
         if self.label("service"):
-            return (
-                f"ctl compose up -d {quote(self.label('service'))}",
-                f"in the project's directory, after you {change}",
-            )
+            return self.compose("up -d"), f"after you {change}"
         return self.step("inspect", f"show its settings; {change}, and create it again")
 
 
@@ -151,8 +159,7 @@ class DockerSubject(Subject):
         if DEV_PROJECT in (container.details["Config"].get("Labels") or {}):
             return f"ctl dev --reset {name}", f"{RESET}; run this in the project's directory"
         if container.label("service"):
-            command = f"ctl compose down --volumes {name} && ctl compose up -d {name}"
-            return command, f"{RESET}; run this in the project's directory"
+            return f"{container.compose('down --volumes')} && {container.compose('up -d')}", RESET
         return f"ctl container inspect -f '{{{{json .Mounts}}}}' {name}", f"{RESET} from the volume that this shows"
 
     def wrong_architecture(self) -> Finding:
@@ -169,8 +176,8 @@ class DockerSubject(Subject):
         return self.edit(change)
 
     def build(self, change: str, flags: str = "") -> Step:
-        if service := self._container.label("service"):
-            return f"ctl compose up -d --build {quote(service)}", self.edit(change)[1]
+        if self._container.label("service"):
+            return self._container.compose("up -d --build"), self.edit(change)[1]
         return super().build(change, flags)
 
     def add_scratch_space(self, path: str) -> Step:

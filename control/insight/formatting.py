@@ -45,7 +45,14 @@ def reference(obj: "ApiObject") -> pb.ObjectRef:
 
 def object_arg(obj: "ApiObject") -> str:
     """Format an object as a shell-quoted command argument, such as ``pod/web-1``."""
-    return quote(f"{kind_name(obj).lower()}/{obj.metadata.name}")
+    return quote(type_and_name(*type_name(obj) or ("", ""), obj.metadata.name))
+
+
+def type_and_name(api_version: str, kind: str, name: str) -> str:
+    """Return ``TYPE/NAME``. A third party's type includes its group, because several groups may have that kind."""
+    group = api_version.rpartition("/")[0]
+    is_standard = "." not in group or group.endswith(".k8s.io")
+    return f"{kind.lower()}/{name}" if is_standard else f"{kind.lower()}.{group}/{name}"
 
 
 def namespace_flag(obj: "ApiObject") -> str:

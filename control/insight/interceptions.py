@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from knarr.containers import interception
 from knarr.control.api.meta import ApiObject
-from knarr.control.insight.formatting import because, build_response, kind_name
+from knarr.control.insight.formatting import because, build_response, kind_name, namespace_flag
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
@@ -32,7 +32,9 @@ def has_placeholder(pod: core.Pod) -> bool:
 
 def why_placeholder(obj: ApiObject) -> pb.WhyResponse:
     """Explain that a pod or workload runs an idle placeholder instead of its real image."""
-    return build_response(obj, f"{kind_name(obj)} {obj.metadata.name} {PLACEHOLDER_TEXT}", steps=[PLACEHOLDER_STEP])
+    command, purpose = PLACEHOLDER_STEP
+    step = command + namespace_flag(obj), purpose
+    return build_response(obj, f"{kind_name(obj)} {obj.metadata.name} {PLACEHOLDER_TEXT}", steps=[step])
 
 
 def why_container_placeholder(name: str) -> pb.WhyResponse:

@@ -10,7 +10,7 @@ from typing import Any
 from knarr.control.api import meta
 from knarr.control.api.meta import ApiObject
 from knarr.control.insight.cluster_view import ClusterView
-from knarr.control.insight.formatting import Step, kind_name, namespace_flag, object_arg
+from knarr.control.insight.formatting import Step, kind_name, namespace_flag, object_arg, type_and_name
 from knarr.protos.k8s import core_v1_pb2 as core
 
 OWNERS = {
@@ -41,7 +41,7 @@ def change(obj: ApiObject, cluster: ClusterView, verb: str, arguments: str, purp
     kind = kind_name(top)
     command = f"ctl {verb} {object_arg(top)}{flag} {arguments}"
     if (owner := meta.controller_of(top)) is not None:
-        ref = quote(f"{owner.kind.lower()}/{owner.name}")
+        ref = quote(type_and_name(owner.apiVersion, owner.kind, owner.name))
         return f"ctl edit {ref}{flag}", f"{purpose}; this owner would revert a change to {object_arg(top)}"
     if kind == "Job":
         return manifest(obj, cluster, f"a job is immutable: {purpose} in your file, then 'ctl replace --force -f FILE'")
@@ -116,6 +116,16 @@ def logs(pod: core.Pod, container: str, purpose: str, previous: bool = False) ->
     if previous:
         command += " --previous"
     return command + namespace_flag(pod), purpose
+
+
+def relieve_pressure(is_disk: bool) -> list[Step]:
+    """Suggest commands for a node that is short of disk space, or else of memory or process IDs."""
+    if is_disk:
+        return [
+            ("ctl container system df", "on the node's host, show what is using disk space"),
+            ("ctl image prune", "remove dangling images and the build cache there"),
+        ]
+    return [("ctl top pods -A", "find the pods with the highest usage"), ("ctl top nodes", "show node usage")]
 
 
 def is_init(pod: core.Pod, name: str) -> bool:

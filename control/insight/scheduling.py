@@ -186,7 +186,7 @@ class Placement:
     def _describe_rejection(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> str:
         """Describe why a scheduler filter rejected a node, with details such as the free resources."""
         if filter_ == "NodeResourcesFit":
-            return "; ".join(self._describe_shortage(reason, info) for reason in reasons)
+            return " It also ".join(self._describe_shortage(reason, info) for reason in reasons)
         if filter_ == "NodeUnschedulable":
             return "is unschedulable (cordoned)."
         if filter_ == "NodePorts":

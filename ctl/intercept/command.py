@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import PurePath
 
 from knarr.cri_runtime.linux.process import prctl
+from knarr.ctl.client.advice import why_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.intercept import rules
 from knarr.ctl.intercept.cluster_access import Cluster
@@ -67,6 +68,7 @@ def intercept(
     timeout_s = parse_duration(timeout) or float("inf")
     runtimes = Runtimes(context)
     workload = find_workload(context, name, container, runtimes)
+    why = why_command(workload.name, workload.namespace, context)
     user = User.current()
     cluster = Cluster(str(context.layout.state_dir.absolute()), workload.namespace)
     # Arguments may contain secrets, and everyone who may read the pod sees this.
@@ -77,7 +79,7 @@ def intercept(
     program = Program(command, user, cluster, host_ports)
     runtimes.prepare_request(program.pid, description, rules.forwardable_ports(workload.ports, requested))
     session = Session(workload, runtimes, program, is_under_dev)
-    replica = session.take_over(timeout_s)
+    replica = session.take_over(timeout_s, why)
     cli.echo(f"{workload.name} is served by {command[0]} on this host", err=True)
     if workload.note:
         cli.echo(f"Note: {workload.note}", err=True)

@@ -46,10 +46,10 @@ class Session:
         self._is_under_dev = is_under_dev
         self._selectors: list[dict[str, str]] = []
 
-    def take_over(self, timeout_s: float) -> Replica:
+    def take_over(self, timeout_s: float, why_command: str) -> Replica:
         """Wait until all replicas have stopped their own programs, and return the replica for the local program.
 
-        Raises CtlError, ApiError.
+        ``why_command`` is suggested after a timeout. Raises CtlError, ApiError.
         """
         name = self._workload.name
         started_at = time.monotonic()
@@ -61,7 +61,7 @@ class Session:
         while not (replicas and all(replica.stand_in_pid for replica in replicas)):
             now = time.monotonic()
             if now - started_at > timeout_s:
-                fail(f"{name} has no running container on this host after {timeout_s:g}s: see 'ctl why {name}'")
+                fail(f"{name} has no running container on this host after {timeout_s:g}s: see '{why_command}'")
             if now - started_at > NOTICE_AFTER_S and not is_announced:
                 cli.echo(f"Waiting for the containers of {name} to {'stop' if replicas else 'be created'}", err=True)
                 is_announced = True

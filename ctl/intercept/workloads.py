@@ -6,6 +6,7 @@ from typing import Any, Protocol
 
 from knarr.control.api import meta
 from knarr.control.client import Client
+from knarr.ctl.client.advice import why_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker import engine
 from knarr.ctl.client.objects.pods import WORKLOADS, container_of, resolve_object, selector_text
@@ -56,7 +57,7 @@ def find_workload(context: Context, name: str, container: str, runtimes: Runtime
         )
     client = context.client(blocking=True)
     owner = run_blocking(resolve_object(client, name, context.current_namespace()))
-    workload = PodWorkload(client, owner, container)
+    workload = PodWorkload(context, client, owner, container)
     local = runtimes.pod_uids()
     for pod in workload.pods:
         if pod.status.podIP and pod.metadata.uid not in local:
@@ -70,7 +71,7 @@ def find_workload(context: Context, name: str, container: str, runtimes: Runtime
 class PodWorkload:
     """A pod, or a controller of pods."""
 
-    def __init__(self, client: Client, owner: Any, container: str) -> None:
+    def __init__(self, context: Context, client: Client, owner: Any, container: str) -> None:
         self._client = client
         self._owner = owner
         self.name = f"{owner.DESCRIPTOR.name.lower()}/{owner.metadata.name}"
@@ -82,7 +83,7 @@ class PodWorkload:
         self._identity: str | None = None
         self.pods = self._select(pods)
         if not pods:
-            fail(f"{self.name} has no pods: scale it up, or see 'ctl why {self.name}'")
+            fail(f"{self.name} has no pods: scale it up, or see '{why_command(self.name, self.namespace, context)}'")
         self._container = container_of(pods[0], container)
         if not any(spec.name == self._container for spec in pods[0].spec.containers):
             fail(f"{self._container} is an init container or an ephemeral one, which cannot be intercepted")

@@ -8,7 +8,7 @@ from knarr.containers.engine_access import key_file, proof_of
 from knarr.control.client import Client
 from knarr.ctl.client.command import all_namespaces, cluster_command, run_in_loop
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.urls.lookup import local_state_dir
+from knarr.ctl.client.local_cluster import local_state_dir
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host.port_forwarder.start import forwarded_ports, is_forwarded
 from knarr.ctl.local.state.layout import Layout

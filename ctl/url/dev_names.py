@@ -5,8 +5,9 @@ from collections.abc import Iterable
 
 from knarr.control.api.networking.dev_names import DevName, names_of
 from knarr.ctl.client.context import Context
+from knarr.ctl.client.local_cluster import local_state_dir
 from knarr.ctl.client.urls.https import HttpsPorts, https_url
-from knarr.ctl.client.urls.lookup import POLL_S, local_state_dir
+from knarr.ctl.client.urls.lookup import POLL_S
 from knarr.ctl.client.urls.reach import Unreachable
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.local.state.layout import Layout

@@ -1,5 +1,7 @@
 """Explains why a user may or may not make a request: the role that allows it, or the roles that would."""
 
+import re
+import shlex
 from collections.abc import Iterator
 
 from knarr.control.apiserver.auth import rbac
@@ -14,7 +16,7 @@ from knarr.protos.k8s import rbac_v1_pb2
 from knarr.protos.knarr import insight_pb2 as pb
 
 ACCOUNT = "system:serviceaccount:"
-COMPONENT_ROLE_PREFIXES = ("system:kube-", "system:volume-", "knarr:")
+COMPONENT_ROLE_PREFIXES = ("system:", "knarr:", "kubeadm:")
 """The name prefixes of component roles, which are never suggested as roles to grant to a user."""
 
 
@@ -37,26 +39,29 @@ def why_access(user: User, request: Attributes, feed: Feed, sees_roles: bool) ->
     missing = list(dict.fromkeys(_candidate_roles(request, feed)))
     if missing:
         response.reasons.append(because(f"These roles allow it: {join_names([name for _, name in missing])}."))
-    for flag, name in missing[:1] or [("clusterrole", "ROLE")]:
-        if not missing:
-            verb = request.verb
-            resource = request.resource
-            command = f"ctl create clusterrole ROLE --verb={verb} --resource={resource}"
-            response.next.add(command=command, purpose="create a role, since none allows this")
-        response.next.add(
-            command=_binding_command(user, request, flag, name), purpose=f"grant this role to {user.name}"
-        )
+    # Nobody should be told to grant everything in order to allow one request.
+    grantable = [role for role in missing if role != ("clusterrole", "cluster-admin") or request.resource == "*"]
+    if grantable:
+        command = _binding_command(user, request, *grantable[0])
+        response.next.add(command=command, purpose=f"grant this role to {user.name}")
+        return response
+    plural, slash, subresource = request.resource.partition("/")
+    resource = (f"{plural}.{request.group}" if request.group else plural) + slash + subresource
+    role = f"{request.verb}-{resource}".replace("/", "-").replace("*", "all")
+    create = shlex.join(["ctl", "create", "clusterrole", role, f"--verb={request.verb}", f"--resource={resource}"])
+    command = f"{create} && {_binding_command(user, request, 'clusterrole', role)}"
+    response.next.add(command=command, purpose=f"create a role that allows only this, and grant it to {user.name}")
     return response
 
 
 def _binding_command(user: User, request: Attributes, flag: str, role: str) -> str:
     """The command that grants the user a role in the scope of the request."""
-    name = user.name.rpartition(":")[2]
+    name = re.sub("[/%]", "-", user.name.removeprefix(ACCOUNT).removeprefix(f"{request.namespace}:"))
     subject = f"--user={user.name}"
     if user.name.startswith(ACCOUNT):
         subject = f"--serviceaccount={user.name.removeprefix(ACCOUNT)}"
     kind, where = ("rolebinding", f" -n {request.namespace}") if request.namespace else ("clusterrolebinding", "")
-    return f"ctl create {kind} {name}-{role} --{flag}={role} {subject}{where}"
+    return shlex.join(["ctl", "create", kind, f"{name}-{role}", f"--{flag}={role}", subject]) + where
 
 
 def _bindings(user: User, request: Attributes, feed: Feed) -> Iterator[tuple[rbac.Binding, str]]:
@@ -95,5 +100,6 @@ def _candidate_roles(request: Attributes, feed: Feed) -> Iterator[tuple[str, str
             rules = list(rbac.rules_of(ref, request.namespace if kind is rbac.ROLES else "", feed))
             if any(rbac.allows(rule, *attributes) for rule in rules):
                 has_wildcard = any("*" in rule.verbs for rule in rules)
-                candidates.append((has_wildcard, len(rules), flag, entry.obj.metadata.name))
+                breadth = sum(len(rule.verbs) * len(rule.resources) for rule in rules)
+                candidates.append((has_wildcard, breadth, flag, entry.obj.metadata.name))
         yield from ((flag, name) for _, _, flag, name in sorted(candidates))

@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 from urllib.parse import urlsplit
 
+from knarr.ctl.client.advice import for_cluster, why_command
 from knarr.ctl.client.context import Context
+from knarr.ctl.client.local_cluster import local_state_dir
 from knarr.ctl.client.urls.model import NeedsPortForwardError, NotReady, Target, Url
 from knarr.ctl.client.urls.reach import Shell, Unreachable, is_local, proxy_request_dir
 from knarr.ctl.lib.errors import CtlError
@@ -161,16 +163,16 @@ async def object_urls(
         with KindDiscovery(context):
             kind, name = one_object(words)
         if not has_url(kind):
-            remedy = f"'ctl expose {kind.singular}/{name} --type=LoadBalancer --port=PORT' creates a Service for it"
+            flag = "" if namespace == "default" else f" -n {namespace}"
+            expose = for_cluster(f"ctl expose {kind.singular}/{name}{flag} --type=LoadBalancer --port=PORT", context)
+            remedy = f"'{expose}' creates a Service for it"
             text = "only routes, Gateways, Ingresses, Services and containers have a URL"
             raise CtlError(f"{text}; {remedy}" if kind.native in EXPOSABLE else text)
         if state_dir and kind.native == "Service" and (request_dir := report_dir or proxy_request_dir(state_dir)):
             await withdraw_stale_requests(client, request_dir)
         runtime = context.runtime_endpoint if context.is_own_cluster() else ""
         subject = ClusterObject(client, kind, f"{namespace}/{name}", host, not is_remote, runtime)
-        advice = (
-            f"For details, run: ctl why {kind.singular}/{name}{'' if namespace == 'default' else f' -n {namespace}'}"
-        )
+        advice = "For details, run: " + why_command(f"{kind.singular}/{name}", namespace, context)
         return await wait_for_urls(
             subject,
             lambda: Shell(report_dir, bool(state_dir), is_remote, state_dir=state_dir),
@@ -180,22 +182,6 @@ async def object_urls(
             timeout_s,
             warn,
         )
-
-
-def local_state_dir(context: Context) -> Path | None:
-    """The state directory of the selected cluster, if it is on this host."""
-    from knarr.control.client.kubeconfig import entries, mark_of
-    from knarr.ctl.client.config_source import source_of
-
-    if context.is_own_cluster():
-        return context.layout.state_dir
-    try:
-        source = source_of(context)
-    except (CtlError, OSError, ValueError):
-        return None
-    cluster = entries(source.config, "contexts").get(source.name, {}).get("cluster")
-    directory = mark_of(entries(source.config, "clusters").get(str(cluster), {})).get("state-dir", "")
-    return Path(directory) if os.path.isdir(directory) else None  # noqa: PTH112 - it never raises
 
 
 async def container_urls(context: Context, name: str, every: bool, timeout_s: float) -> list[Url]:

@@ -7,8 +7,9 @@ from pathlib import Path
 from knarr.control.api.kind import Kind
 from knarr.control.client import Client, errors
 from knarr.ctl.client.context import Context
+from knarr.ctl.client.local_cluster import local_state_dir
 from knarr.ctl.client.urls.cluster import ClusterObject, has_url
-from knarr.ctl.client.urls.lookup import forwarder_report_dir, local_state_dir
+from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.client.urls.model import NotReady, Socket, Target, Url
 from knarr.ctl.client.urls.reach import Shell, Unreachable
 from knarr.ctl.lib.errors import CtlError

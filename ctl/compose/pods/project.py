@@ -10,6 +10,7 @@ from typing import Any, NoReturn
 from knarr.control.api.meta import is_deleting
 from knarr.control.api.serialization.encode import to_json
 from knarr.control.client import Client
+from knarr.ctl.client.advice import why_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.compose.pods.choice import Copy
@@ -130,7 +131,7 @@ class PodProject:
 
     def why(self, target: str) -> str:
         """Return the advice to run ``ctl why`` for an object such as ``deployment/web``."""
-        return f"see 'ctl why {target} -n {self.copy.namespace}'"
+        return f"see '{why_command(target, self.copy.namespace, self.context)}'"
 
     def down(self, project: Project | None, names: Sequence[str], deletes_data: bool, removes_orphans: bool) -> None:
         """Do what ``ctl dev --down`` does, unless the user has asked for more or for less than that."""

@@ -1,0 +1,87 @@
+"""Completes suggested commands, so that they act on the same cluster as the command that prints them."""
+
+import re
+import shlex
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from knarr.ctl.client.config import configured_target
+from knarr.ctl.client.context import Context
+from knarr.ctl.client.local_cluster import local_state_dir
+from knarr.ctl.client.target_flags import FLAGS, RUNTIME, flags_read_by
+from knarr.ctl.lib.errors import CtlError
+
+_QUOTED = r"""'[^']*'|"[^"]*\""""
+_INVOCATION = re.compile(rf"{_QUOTED}|(?:^|[|&] |\$\()ctl(?= (?P<verb>[\w-]+))")
+"""Matches ``ctl`` at the start of a shell command. Quoted text is matched too, so that it is never searched."""
+
+
+def for_cluster(command: str, context: Context, keeps_user: bool = True) -> str:
+    """Add the flags that select the current cluster to each ``ctl`` in a line of shell commands.
+
+    A line without ``-n`` is meant for the namespace "default". Unless ``keeps_user`` is set, ``--as`` is left out.
+    """
+    flags = _given_flags(context)
+    omitted = ["--namespace", "--runtime-endpoint", *(() if keeps_user else ("--as", "--as-group"))]
+    flags = {flag: words for flag, words in flags.items() if flag not in omitted}
+    host_flags = flags
+    with suppress(CtlError, OSError, ValueError):  # --server needs no config
+        has_namespace = re.search(r" -[nA]\b", re.sub(_QUOTED, "", command))
+        if not has_namespace and configured_target(context).namespace != "default":
+            flags["--namespace"] = ["-n", "default"]
+        # Commands such as 'ctl status' ignore the kubeconfig, which may select another cluster of this host.
+        state_dir = local_state_dir(context)
+        if state_dir not in (None, context.layout.state_dir):
+            host_flags = {"--state-dir": ["--state-dir", str(state_dir)]}
+    return _add_flags(command, flags, host_flags)
+
+
+def for_engine(command: str, context: Context) -> str:
+    """Add the flags that select the current Docker engine to each ``ctl`` in a line of shell commands."""
+    flags = {flag: words for flag, words in _given_flags(context).items() if flag in RUNTIME}
+    return _add_flags(command, flags, flags)
+
+
+def why_command(target: str, namespace: str, context: Context) -> str:
+    """Return the command that explains an object such as ``pod/web``, or a container such as ``container/db``."""
+    command = f"ctl why {shlex.quote(target)}"
+    if target.startswith("container/"):
+        return for_engine(command, context)
+    if namespace not in ("", "default"):
+        command += f" -n {namespace}"
+    return for_cluster(command, context)
+
+
+def needs_other_host(command: str, context: Context) -> bool:
+    """Return whether a command acts only on the host that runs it, although the selected cluster is elsewhere."""
+    verbs = [verb for verb in _INVOCATION.findall(command) if verb]
+    return any(map(_acts_on_host, verbs)) and local_state_dir(context) is None
+
+
+def _acts_on_host(verb: str) -> bool:
+    return "--context" not in flags_read_by([verb])
+
+
+def _given_flags(context: Context) -> dict[str, list[str]]:
+    """Map each flag with which the user has selected the target to the words that repeat it."""
+    flags: dict[str, list[str]] = {}
+    for name, flag in FLAGS.items():
+        value = getattr(context, name) if name in context.given_flags else None
+        if isinstance(value, Path):  # some commands are to be run in another directory
+            value = str(value.absolute())
+        for item in [value] if isinstance(value, str) else value or ():
+            flags.setdefault(flag, []).extend((flag, item))
+    return flags
+
+
+def _add_flags(command: str, api_flags: Mapping[str, list[str]], host_flags: Mapping[str, list[str]]) -> str:
+    def complete(match: re.Match[str]) -> str:
+        verb = match["verb"]
+        if not verb:
+            return match[0]
+        flags = host_flags if _acts_on_host(verb) else api_flags
+        added = [shlex.join(words) for flag, words in flags.items() if flag in flags_read_by([verb])]
+        return " ".join([match[0], *added])
+
+    return _INVOCATION.sub(complete, command)
