@@ -15,15 +15,12 @@ from knarr.control.insight.container_failures import EXIT_CODES, SIGNALS
 from knarr.control.insight.dependencies import LOOPBACK
 from knarr.control.insight.docker_subject import Container, DockerSubject
 from knarr.control.insight.formatting import Finding, Step, amount, because, count, error_line, join_names, sentence
+from knarr.control.insight.health.containers import OUT_OF_MEMORY, START_ERROR
+from knarr.control.insight.health.pods import REACTION_S
+from knarr.control.insight.health.states import CRASH_LOOP, NOT_READY, State
 from knarr.control.insight.interceptions import is_placeholder, why_container_intercepted, why_container_placeholder
-from knarr.control.insight.progress import REACTION_S
 from knarr.control.insight.shared import causes, databases, files, programs
 from knarr.protos.knarr import insight_pb2 as pb
-
-STOPPED_CODES = (0, 130, 137, 143)
-"""The exit codes of a program that completes, or that is stopped by the user."""
-STABLE_S = 10
-"""How long a restarted container must run to no longer count as crash-looping, in seconds."""
 
 
 def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
@@ -102,7 +99,7 @@ def _is_starting(container: Container) -> bool:
     if not container.is_running or container.details["RestartCount"]:
         return False
     is_silent = bool(container.published) and container.sockets == [] and container.uptime_s < REACTION_S
-    return is_silent or container.health == "starting"
+    return is_silent or container.judge().state is State.STARTING
 
 
 def _healthy(container: Container) -> str:
@@ -125,15 +122,20 @@ def _failure(container: Container) -> tuple[str, list[Step]]:
 
     The description is empty if there is no failure.
     """
+    health = container.judge()
+    if not health.is_problem:
+        return "", []
     state = container.state
-    host_config = container.details["HostConfig"]
     code = state["ExitCode"]
     restarts = container.details["RestartCount"]
     steps = [container.step("logs", "show its logs")]
-    if state["Error"] and not container.is_running:
+    if health.reason == START_ERROR:
         cause, steps = _start_failure(container)
         return f"cannot start: {cause}", steps
-    if state["OOMKilled"] and (limit := host_config.get("Memory")) and code != 0:
+    if health.reason == OUT_OF_MEMORY:
+        limit = container.details["HostConfig"].get("Memory")
+        if not limit:
+            return "was killed, because the host ran out of memory", steps
         text = f"was killed, because it exceeded its memory limit of {amount('memory', limit)}"
         fixes = [container.edit("raise its memory limit")]
         if container.facts is not None and container.facts.lacks_cgroups:
@@ -148,15 +150,13 @@ def _failure(container: Container) -> tuple[str, list[Step]]:
         meaning = f" ({SIGNALS[code - 128]})"
     elif code in EXIT_CODES:
         meaning = f", {EXIT_CODES[code]}"
-    if state["Status"] == "restarting":
+    if health.reason == CRASH_LOOP and not container.is_running:
         if not code:
             steps.insert(0, container.edit("run a server in the foreground, or remove its restart policy"))
         return f"is crash-looping ({count(restarts, 'restart')}): it exited with code {code}{meaning}", steps
-    if container.is_running and restarts > 1 and container.uptime_s < STABLE_S:
+    if health.reason == CRASH_LOOP:
         return f"is crash-looping ({count(restarts, 'restart')})", steps
-    if state["Status"] in ("exited", "dead") and code not in STOPPED_CODES:
-        return f"exited with code {code}{meaning}", steps
-    if container.is_running and container.health == "unhealthy":
+    if health.reason == NOT_READY:
         detail = "no result was recorded"
         if results := state["Health"].get("Log"):
             detail = error_line(results[-1].get("Output", "")) or f"exit code {results[-1].get('ExitCode')}"
@@ -165,7 +165,7 @@ def _failure(container: Container) -> tuple[str, list[Step]]:
         elif container.sockets is not None and re.search("refused", detail, re.IGNORECASE):
             detail += f" (the program listens on {_describe_ports(container)})"
         return f"is unhealthy: its health check fails: {detail}", steps
-    return "", []
+    return f"exited with code {code}{meaning}", steps
 
 
 def _start_failure(container: Container) -> Finding:

@@ -10,6 +10,8 @@ from shlex import quote
 
 from knarr.containers.docker_responses import ContainerDetails, ContainerState, Endpoint, ImageConfig
 from knarr.control.insight.formatting import Finding, Step
+from knarr.control.insight.health.containers import judge_container
+from knarr.control.insight.health.states import Health
 from knarr.control.insight.shared.subject import DEFAULT_SHM_BYTES, DEV_PROJECT, RESET, Mount, Subject
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr.node_pb2 import DeniedFile, InspectResponse
@@ -85,6 +87,10 @@ class Container:
     def environment(self) -> dict[str, str]:
         """The container's environment variables, including variables from the image."""
         return dict(item.partition("=")[::2] for item in self.details["Config"].get("Env") or ())
+
+    def judge(self) -> Health:
+        """Return the container's state, and the reason for it."""
+        return judge_container(self.state, self.details["RestartCount"], self.uptime_s)
 
     def label(self, name: str) -> str:
         """The value of one of Compose's labels, such as ``project``."""

@@ -9,6 +9,7 @@ from knarr.control.api.storage import claims
 from knarr.control.controllers.storage.claims import plan
 from knarr.control.insight import progress, remedies
 from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.conditions import why_reported
 from knarr.control.insight.formatting import (
     Finding,
     ago,
@@ -21,13 +22,12 @@ from knarr.control.insight.formatting import (
     object_arg,
     sentence,
 )
+from knarr.control.insight.health.pods import is_stopping
 from knarr.control.insight.real_kind import why_ignored
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
 LEASES = "kube-node-lease"
-BAD_IF_TRUE = ("Pressure", "Unavailable", "Failure", "Failed", "Remaining")
-"""Suffixes of the condition types that report a problem when they are True."""
 
 
 def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.WhyResponse:
@@ -74,8 +74,8 @@ def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.Why
 
 def _is_releasing(pod: core.Pod, claim: core.PersistentVolumeClaim, cluster: ClusterView) -> bool:
     """Return whether a pod is stopping, or may stop soon because its controller was deleted along with the claim."""
-    may_follow = bool(pod.metadata.ownerReferences) and progress.is_stopping(claim, cluster)
-    return may_follow or progress.is_stopping(pod, cluster)
+    may_follow = bool(pod.metadata.ownerReferences) and is_stopping(claim, cluster.now)
+    return may_follow or is_stopping(pod, cluster.now)
 
 
 def _users_of(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> list[core.Pod]:
@@ -174,21 +174,11 @@ def why_generic(obj: Any, cluster: ClusterView) -> pb.WhyResponse:
     if meta.is_deleting(obj):
         finalizers = join_names(list(obj.metadata.finalizers))
         notes = ["The controller that set a finalizer removes it after cleaning up."]
-        if progress.is_stopping(obj, cluster) and not users:
+        if is_stopping(obj, cluster.now) and not users:
             return progress.report(obj, "is being deleted", [f"Its finalizers: {finalizers}.", *notes])
         if not obj.metadata.finalizers:
             return build_response(obj, f"{name} is being deleted.")
         show = f"ctl get {object_arg(obj)}{namespace_flag(obj)} -o yaml", "show its finalizers"
         text = f"{name} is being deleted, and is waiting for the finalizer {finalizers}."
         return build_response(obj, text, notes, [show, remedies.without_finalizers(obj)])
-    conditions = getattr(getattr(obj, "status", None), "conditions", ())
-    problems = [
-        because(f"{condition.type}: {sentence(condition.message or condition.reason or condition.status)}")
-        for condition in conditions
-        if hasattr(condition, "status") and (condition.status == "True") == condition.type.endswith(BAD_IF_TRUE)
-    ]
-    warnings = [event for event in cluster.events(obj) if event.type == "Warning"][-3:]
-    problems += [because(f"{ago(event.lastTimestamp, cluster.now)}: {sentence(event.message)}") for event in warnings]
-    if problems:
-        return build_response(obj, f"{name} reports a problem.", problems)
-    return build_response(obj, f"{name} reports no problems.", is_problem=False)
+    return why_reported(obj, cluster)

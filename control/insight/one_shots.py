@@ -10,7 +10,8 @@ from knarr.control.insight import remedies
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.endpoints import selected_pods
 from knarr.control.insight.formatting import build_response, builtin_kind
-from knarr.control.insight.workloads import pods_of
+from knarr.control.insight.health.pods import is_kept_completed
+from knarr.control.insight.object_health import pods_of
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
@@ -27,7 +28,7 @@ def why_completed(obj: Any, cluster: ClusterView) -> pb.WhyResponse | None:
         pods = selected_pods(obj, cluster)
     else:
         pods = [obj] if kind == "Pod" else []
-    if not pods or not all(map(_is_kept, pods)):
+    if not pods or not all(map(is_kept_completed, pods)):
         return None
     text = f"{kind} {obj.metadata.name} has completed: its container exited with code 0, and is not restarted."
     if not any(map(_looks_like_server, pods)):
@@ -41,12 +42,3 @@ def why_completed(obj: Any, cluster: ClusterView) -> pb.WhyResponse | None:
 
 def _looks_like_server(pod: core.Pod) -> bool:
     return any(container.ports or container.HasField("readinessProbe") for container in pod.spec.containers)
-
-
-def _is_kept(pod: core.Pod) -> bool:
-    states = [status.state for status in pod.status.containerStatuses]
-    return (
-        pod.metadata.annotations.get(KEEP_COMPLETED) == "true"
-        and bool(states)
-        and all(state.HasField("terminated") and not state.terminated.exitCode for state in states)
-    )

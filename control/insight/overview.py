@@ -8,7 +8,8 @@ from knarr.control.api.gateway import names as gateway_api
 from knarr.control.insight import remedies, workloads
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import because, count, is_noteworthy, join_names, kind_name
-from knarr.control.insight.tree import REPLICATED_KINDS, state_of
+from knarr.control.insight.object_health import REPLICATED_KINDS, pods_of
+from knarr.control.insight.tree import state_of
 from knarr.control.insight.why import explain_with_causes
 from knarr.protos.knarr import insight_pb2 as pb
 
@@ -79,5 +80,5 @@ def _rank(obj: Any, cluster: ClusterView) -> int:
     if kind == "Node":
         return 3 if meta.condition_is(obj.status.conditions, "Ready") else 0
     if kind in REPLICATED_KINDS:
-        return 3 if workloads.count_ready(workloads.pods_of(obj, cluster)) else 1
+        return 3 if workloads.count_ready(pods_of(obj, cluster)) else 1
     return 1 if kind in ("Pod", "Job", "CronJob") else 2

@@ -1,6 +1,6 @@
 """Explains why a pod is pending, restarting, not ready, evicted or stuck terminating.
 
-The kubelet records its decisions in the pod's status and events, and this module interprets them.
+``health/pods.py`` decides the pod's state. This module finds the cause in the pod's events, logs and sockets.
 """
 
 import re
@@ -9,7 +9,6 @@ from knarr.containers import interception
 from knarr.control.api import meta
 from knarr.control.api.formats import times
 from knarr.control.api.pods import crash_loops, resources
-from knarr.control.api.pods.waiting import CRASHED, start_failure
 from knarr.control.insight import (
     configuration,
     container_failures,
@@ -36,7 +35,10 @@ from knarr.control.insight.formatting import (
     sentence,
 )
 from knarr.control.insight.generic import pinned_claim
+from knarr.control.insight.health.pods import RESTARTED, all_statuses, is_warming_up
+from knarr.control.insight.health.states import CRASH_LOOP, CRASHED, NOT_READY, Health, State
 from knarr.control.insight.interceptions import has_placeholder, why_intercepted, why_placeholder
+from knarr.control.insight.object_health import health_of
 from knarr.control.insight.scheduling import Placement
 from knarr.control.insight.start_failures import why_stuck
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -45,22 +47,23 @@ from knarr.protos.knarr import insight_pb2 as pb
 
 def why_pod(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
     """Explain the state of a pod. ``placement`` is the scheduler's decision, if available."""
+    health = health_of(pod, cluster)
     if meta.is_deleting(pod):
-        return _explain_terminating(pod, cluster)
+        return _explain_terminating(pod, health, cluster)
     if pod.spec.nodeName and pod.status.phase != "Succeeded" and not meta.pod_is_ready(pod):
         for text, steps in units.mistyped(pod, cluster, "limits"):
             return build_response(pod, f"{_name(pod)} cannot run: {text}.", steps=steps)
     if pod.status.phase in ("Succeeded", "Failed"):
-        return _explain_finished(pod, cluster)
+        return _explain_finished(pod, health, cluster)
     if not pod.spec.nodeName:
         return _explain_unscheduled(pod, cluster, placement)
-    if blocked := _explain_not_running(pod, cluster):
+    if blocked := _explain_not_running(pod, health, cluster):
         return blocked
     if has_placeholder(pod):
         return why_placeholder(pod)
     if pod.status.reason == interception.REASON and meta.pod_is_ready(pod):
         return why_intercepted(pod, [pod], traffic(pod, cluster))
-    return _explain_running(pod, cluster, placement)
+    return _explain_running(pod, health, cluster, placement)
 
 
 def _name(pod: core.Pod) -> str:
@@ -115,30 +118,34 @@ def _explain_unscheduled(pod: core.Pod, cluster: ClusterView, placement: Placeme
 # -- scheduled, but not running ---------------------------------------------------------------------------------------
 
 
-def _explain_not_running(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse | None:
+def _explain_not_running(pod: core.Pod, health: Health, cluster: ClusterView) -> pb.WhyResponse | None:
     """Explain why a pod's containers are not running, or return None if they are running."""
     name = pod.spec.nodeName
     node = cluster.get("nodes", name)
-    if node is not None and not meta.condition_is(node.status.conditions, "Ready"):
+    if health.state is State.UNREACHABLE:
         return build_response(pod, f"{_name(pod)} is on a node that is not ready.", cause=node)
     if cluster.lacks("nodes", name):
         steps = [("ctl get nodes", "list the nodes; pods on nodes that do not exist are deleted after a while")]
         return build_response(pod, f"{_name(pod)} is on node {name}, which does not exist.", steps=steps)
     if pod.status.phase in ("", "Pending") and (finding := pinned_claim(pod, cluster)):
         return build_response(pod, f"{_name(pod)} cannot start: {finding[0]}.", steps=finding[1])
-    for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
-        failure = start_failure(status.state.waiting)
-        if failure not in ("", *CRASHED):
-            return why_stuck(pod, status.name, failure, status.state.waiting.message, cluster)
+    if health.is_problem and health.part:
+        status = _responsible_container(pod, health)
         if status.state.terminated.reason == "ContainerStatusUnknown":
             return _explain_missing_container(pod)
-        if crash_loops.is_crash_looping(pod, status, cluster.now, _has_backed_off(pod, status, cluster)):
+        if health.reason in (CRASHED, CRASH_LOOP):
             return _explain_exit(pod, status, cluster)
+        if health.reason not in (NOT_READY, RESTARTED):
+            return why_stuck(pod, status.name, health.reason, health.message, cluster)
     if pod.status.phase in ("", "Pending") or any(s.state.HasField("waiting") for s in pod.status.containerStatuses):
-        response = _explain_starting(pod, cluster)
-        response.is_progressing = not response.is_problem and progress.is_new(pod, cluster, progress.START_S)
+        response = _explain_starting(pod, health, cluster)
+        response.is_progressing = not response.is_problem and health.state is State.STARTING
         return response
     return _explain_missing_container(pod) if cluster.is_absent(pod) else None
+
+
+def _responsible_container(pod: core.Pod, health: Health) -> core.ContainerStatus:
+    return next(status for status in all_statuses(pod) if status.name == health.part)
 
 
 def _explain_missing_container(pod: core.Pod) -> pb.WhyResponse:
@@ -162,7 +169,7 @@ def _explain_exit(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterV
     return container_failures.why_exited(pod, status, cluster)
 
 
-def _explain_starting(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
+def _explain_starting(pod: core.Pod, health: Health, cluster: ClusterView) -> pb.WhyResponse:
     if name := next(
         (status.name for status in pod.status.initContainerStatuses if status.state.HasField("running")), ""
     ):
@@ -171,6 +178,8 @@ def _explain_starting(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
         steps = [remedies.logs(pod, name, "show its logs")]
         logs.check_log(checks, pod, name, cluster)
         dependencies.check_awaited(checks, pod, name, cluster)
+        if health.is_problem:
+            checks.issues.append(Issue(health.message))
         for issue in checks.issues[:1]:
             text = f"{_name(pod)} is waiting for its init container {name}, and {issue.text}."
             steps = [*issue.steps, *steps]
@@ -187,6 +196,9 @@ def _explain_starting(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
     events = sorted(cluster.events(pod), key=lambda event: event.reason != "Scheduled")
     if events and events[-1].reason in ("FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox", "Failed"):
         return why_stuck(pod, pod.spec.containers[0].name, events[-1].reason, events[-1].message, cluster)
+    if health.is_problem:
+        step = remedies.logs(pod, health.part, "show its logs")
+        return build_response(pod, f"{_name(pod)} is starting, but {health.message}.", steps=[step])
     text = f"{_name(pod)} is starting on node {pod.spec.nodeName}."
     return build_response(pod, text, [sentence(event.message) for event in events[-1:]], is_problem=False)
 
@@ -194,7 +206,9 @@ def _explain_starting(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
 # -- running ----------------------------------------------------------------------------------------------------------
 
 
-def _explain_running(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
+def _explain_running(
+    pod: core.Pod, health: Health, cluster: ClusterView, placement: Placement | None
+) -> pb.WhyResponse:
     checks = Checklist(checked=["readiness", "restarts"])
     steps = list[Step]()
     lines = list[str]()  # only one log is attached: the first that may show a problem
@@ -211,7 +225,8 @@ def _explain_running(pod: core.Pod, cluster: ClusterView, placement: Placement |
         if status.restartCount and status.lastState.HasField("terminated"):
             checks.reasons.append(_describe_restarts(status, cluster.now))
             if crash_loops.may_crash_again(status, cluster.now, _has_backed_off(pod, status, cluster)):
-                _warn_of_crash(checks, pod, status, cluster)
+                is_failing = health.reason == RESTARTED and health.part == status.name
+                _report_crash(checks, pod, status, cluster, is_failing)
                 if not lines:
                     lines = logs.last_lines(pod, status.name, cluster, previous=True)
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
@@ -220,10 +235,10 @@ def _explain_running(pod: core.Pod, cluster: ClusterView, placement: Placement |
         checks.warnings += [Issue(*finding) for finding in units.mistyped(pod, cluster, part)]
 
     # The next three apply only if nothing more specific was found.
-    if not checks.issues:
-        _check_exited_containers(checks, pod, cluster)
-    if not meta.pod_is_ready(pod) and not (checks.issues or checks.pending):
-        checks.issues.append(_unready_issue(pod))
+    if health.is_problem and not checks.issues:
+        checks.issues.append(_partly_exited_issue(pod, cluster) or _unready_issue(pod, health))
+    if not (health.is_good or checks.issues or checks.pending):
+        checks.pending.append("is completing" if health.state is State.TERMINATING else "is not ready yet")
     if lines and not (checks.issues or checks.warnings):
         checks.warnings.append(Issue("the log mentions errors"))
 
@@ -252,33 +267,39 @@ def _describe_restarts(status: core.ContainerStatus, now: float) -> pb.Reason:
     return because(f"{text}, most recently {ago(last.finishedAt, now)}.", [container_failures.describe_exit(last)])
 
 
-def _warn_of_crash(checks: Checklist, pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> None:
-    """Add a warning for a container that has not run long enough since its last crash."""
+def _report_crash(
+    checks: Checklist, pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView, is_failing: bool
+) -> None:
+    """Add an issue or a warning for a container that has not run long enough since its last crash."""
+    findings = checks.issues if is_failing else checks.warnings
     last = status.lastState.terminated
     text = f"container {status.name} exited {ago(last.finishedAt, cluster.now)} with code {last.exitCode}"
     kind = probes.killing_probe(pod, status.name, last, cluster)
     if not kind:
-        checks.warnings.append(Issue(f"{text}, and may do so again"))
+        findings.append(Issue(f"{text}, and may do so again"))
         return
     cause, fixes = probes.failing_probe(pod, status.name, kind, cluster)
     is_reported = any(cause in issue.text for issue in checks.issues)  # as when the probe still fails
     if not is_reported:
-        # A known cause comes first, because the summary has only the first warning.
-        checks.warnings.insert(0, Issue(f"{text}: it was killed, because {cause}", fixes))
+        # A known cause comes first, because the summary has only the first finding.
+        findings.insert(0, Issue(f"{text}: it was killed, because {cause}", fixes))
 
 
-def _check_exited_containers(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> None:
-    """Add an issue if some containers have exited, and others keep the pod from completing."""
+def _partly_exited_issue(pod: core.Pod, cluster: ClusterView) -> Issue | None:
+    """Return an issue if some containers have exited, and others keep the pod from completing."""
     exited = [status.name for status in pod.status.containerStatuses if status.state.HasField("terminated")]
     running = [status.name for status in pod.status.containerStatuses if status.state.HasField("running")]
     if exited and running:
         text = f"container {join_names(exited)} has exited, and the pod completes only when {join_names(running)} does"
         purpose = "if that is a sidecar, move it to initContainers and give it restartPolicy: Always"
-        checks.issues.append(Issue(text, [remedies.manifest(pod, cluster, purpose)]))
+        return Issue(text, [remedies.manifest(pod, cluster, purpose)])
+    return None
 
 
-def _unready_issue(pod: core.Pod) -> Issue:
-    """Return the issue to report for a pod that is not ready although its containers look healthy."""
+def _unready_issue(pod: core.Pod, health: Health) -> Issue:
+    """Return the issue to report for a pod that is not ready although its regular containers look healthy."""
+    if health.part:  # a sidecar
+        return Issue(health.message, [remedies.logs(pod, health.part, "show its logs")])
     gates = [gate.conditionType for gate in pod.spec.readinessGates]
     unmet = [gate for gate in gates if not meta.condition_is(pod.status.conditions, gate)]
     text = "is not ready"
@@ -307,7 +328,9 @@ def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerSta
     if not status.ready:
         kind = "startup" if spec.HasField("startupProbe") and not status.started else "readiness"
         cause, steps = probes.failing_probe(pod, name, kind, cluster)
-        if progress.is_warming_up(spec, status, cluster) and not probes.is_misconfigured(pod, name, kind, cluster):
+        was_killed = status.restartCount and probes.killing_probe(pod, name, status.lastState.terminated, cluster)
+        has_time = is_warming_up(spec, status, cluster.now) and not was_killed
+        if has_time and not probes.is_misconfigured(pod, name, kind, cluster):
             checks.pending.append(f"is starting: its {kind} probe has not succeeded yet")
             checks.reasons.append(because(sentence(f"So far, {cause}")))
         else:
@@ -321,16 +344,14 @@ def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerSta
 # -- terminated -------------------------------------------------------------------------------------------------------
 
 
-def _explain_finished(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
+def _explain_finished(pod: core.Pod, health: Health, cluster: ClusterView) -> pb.WhyResponse:
     if pod.status.phase == "Succeeded":
         text = f"{_name(pod)} has completed: all its containers exited successfully."
         return build_response(pod, text, steps=[remedies.logs(pod, "", "show its logs")], is_problem=False)
     if pod.status.reason == "Evicted":
         return _explain_eviction(pod, cluster)
-    statuses = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
-    failed = next((status for status in statuses if status.state.terminated.exitCode), None)
-    if failed is not None and not pod.status.reason:
-        return _explain_exit(pod, failed, cluster)
+    if health.part:
+        return _explain_exit(pod, _responsible_container(pod, health), cluster)
     text = f"{_name(pod)} has failed: {sentence(pod.status.message or pod.status.reason or 'its node gave no reason')}"
     return build_response(pod, text, steps=[remedies.describe(pod, "show its events")])
 
@@ -360,7 +381,7 @@ def _explain_eviction(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
     return build_response(pod, f"{start} node {node} was low on a resource.", notes, steps)
 
 
-def _explain_terminating(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
+def _explain_terminating(pod: core.Pod, health: Health, cluster: ClusterView) -> pb.WhyResponse:
     remaining_s = pod.metadata.deletionTimestamp.seconds - cluster.now
     node = cluster.get("nodes", pod.spec.nodeName) if pod.spec.nodeName else None
     target = meta.find_condition(pod.status.conditions, "DisruptionTarget")
@@ -385,6 +406,6 @@ def _explain_terminating(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
     steps.append(
         (f"ctl delete {object_arg(pod)}{namespace_flag(pod)} --grace-period=0 --force", "delete it immediately")
     )
-    if progress.is_stopping(pod, cluster):
+    if health.state is State.TERMINATING:
         return progress.report(pod, "is being deleted", reasons, steps)
     return build_response(pod, f"{_name(pod)} is being deleted.", reasons, steps)

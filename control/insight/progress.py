@@ -11,10 +11,11 @@ from typing import Any
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import from_labels
 from knarr.control.api.meta import ApiObject
-from knarr.control.api.pods.waiting import start_failure
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.endpoints import selected_pods
 from knarr.control.insight.formatting import Step, build_response, kind_name, namespace_flag, sentence
+from knarr.control.insight.health.pods import REACTION_S, is_stopping, judge_pod
+from knarr.control.insight.health.states import State
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
@@ -22,10 +23,6 @@ WAITING = "knarr.dev/waiting"
 """The annotation that says why ``ctl dev`` is holding an object back, such as "waiting for db to be healthy"."""
 APPLY_S = 3
 """How long a client may take to create objects that belong together."""
-REACTION_S = 10
-"""The time allowed for a controller to react to a change, or for a new container to open its port."""
-START_S = 60
-"""The time allowed for a pod's containers to start. It also caps the time allowed for readiness probe attempts."""
 
 
 def report(
@@ -44,11 +41,6 @@ def report(
 def is_new(obj: ApiObject, cluster: ClusterView, limit_s: float = REACTION_S) -> bool:
     """Whether an object was created only a moment ago."""
     return bool(abs(cluster.now - obj.metadata.creationTimestamp.seconds) < limit_s)
-
-
-def is_stopping(obj: ApiObject, cluster: ClusterView) -> bool:
-    """Whether an object is being deleted, and is not overdue. A pod's deletionTimestamp includes its grace period."""
-    return meta.is_deleting(obj) and cluster.now - obj.metadata.deletionTimestamp.seconds < REACTION_S
 
 
 def announced_wait(obj: Any) -> str:
@@ -76,7 +68,7 @@ def awaited_by(owner: Any, cluster: ClusterView) -> str:
     controllers = [owner, *replica_sets]
     for controller in controllers:
         for pod in cluster.of(controller, "pods"):
-            if is_stopping(pod, cluster):
+            if is_stopping(pod, cluster.now):
                 return f"waiting for its old pod {pod.metadata.name} to stop"
     # The removal of an old pod leaves no timestamp. It may be a whole grace period after the last change.
     changes = [entry.time.seconds for controller in controllers for entry in controller.metadata.managedFields]
@@ -85,15 +77,6 @@ def awaited_by(owner: Any, cluster: ClusterView) -> str:
         limit_s += owner.spec.template.spec.terminationGracePeriodSeconds
     is_recent = is_new(owner, cluster) or cluster.now - max(changes, default=0) < limit_s
     return "waiting for its pods to be created" if is_recent else ""
-
-
-def is_warming_up(spec: core.Container, status: core.ContainerStatus, cluster: ClusterView) -> bool:
-    """Whether a container is in its first run, and within the time that its probes allow it to become ready."""
-    limit_s = REACTION_S
-    for probe, most_s in ((spec.startupProbe, None), (spec.readinessProbe, START_S)):
-        attempts_s = probe.periodSeconds * probe.failureThreshold
-        limit_s += probe.initialDelaySeconds + min(attempts_s, most_s or attempts_s)
-    return not status.restartCount and abs(cluster.now - status.state.running.startedAt.seconds) < limit_s
 
 
 def has_just_started(pod: core.Pod, cluster: ClusterView) -> bool:
@@ -130,6 +113,4 @@ def expects_endpoints(service: core.Service, cluster: ClusterView) -> bool:
 def _is_starting(pod: core.Pod, cluster: ClusterView) -> bool:
     if meta.pod_is_ready(pod):
         return may_open_port(pod, cluster)
-    statuses = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
-    has_failed = any(item.restartCount or start_failure(item.state.waiting) for item in statuses)
-    return is_new(pod, cluster, START_S if pod.spec.nodeName else REACTION_S) and not has_failed
+    return judge_pod(pod, cluster.now).state is State.STARTING

@@ -14,13 +14,17 @@ from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.endpoints import exclusion_reason, selected_pods
 from knarr.control.insight.formatting import builtin_kind, reference
 from knarr.control.insight.gatewayapi import gateway_kind
+from knarr.control.insight.generic import why_claim
+from knarr.control.insight.health.custom import NO_STATUS
+from knarr.control.insight.health.states import Health, State
+from knarr.control.insight.health.workloads import desired_pods, reported_ready
 from knarr.control.insight.ingresses import targets
-from knarr.control.insight.workloads import count_ready, desired_pods, pods_of
+from knarr.control.insight.object_health import REPLICATED_KINDS, health_of, hides_pods, pods_of
+from knarr.control.insight.workloads import count_ready
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.networking_v1_pb2 import Ingress
 from knarr.protos.knarr import insight_pb2 as pb
 
-REPLICATED_KINDS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
 DEPTH_MAX = 12
 """The maximum depth of the tree. Owner references may form a cycle."""
 REFERENCED = {
@@ -192,7 +196,8 @@ def _endpoint_branches(service: core.Service, cluster: ClusterView) -> Iterator[
         branch = _branch(pod, "sends no requests to" if reason else "sends requests to", cluster, ())
         if reason:
             branch.state = branch.state if reason == "it is not ready" else f"{branch.state}; {reason}"
-            branch.is_problem = True
+            # A pod that is starting, stopping or finished is not expected to get requests.
+            branch.is_problem |= health_of(pod, cluster).state is State.READY
         yield branch
 
 
@@ -205,27 +210,36 @@ def _branch(obj: ApiObject, relation: str, cluster: ClusterView, children: Itera
 
 def state_of(obj: Any, cluster: ClusterView) -> tuple[str, bool]:
     """A short description of the state of an object, and whether that state is a problem."""
+    if gateway_kind(obj) and not meta.is_deleting(obj):
+        return _gateway_api_state(obj, cluster)
+    health = health_of(obj, cluster)
+    if builtin_kind(obj) == "PersistentVolumeClaim" and health.state is State.UNKNOWN:
+        return obj.status.phase, why_claim(obj, cluster).is_problem
+    return _describe(obj, health, cluster), health.is_problem
+
+
+def _describe(obj: Any, health: Health, cluster: ClusterView) -> str:
     kind = builtin_kind(obj)
     if kind == "Pod":
         word = status_of(obj)
-        is_good = meta.pod_is_ready(obj) or obj.status.phase == "Succeeded"
-        return (word if is_good or word != "Running" else "Running, not ready"), not is_good
+        if health.is_good or word != "Running":
+            return word
+        return f"Running, but {health.message}" if meta.pod_is_ready(obj) else "Running, not ready"
     if meta.is_deleting(obj):
-        return "is being deleted", True
-    if gateway_kind(obj):
-        return _gateway_api_state(obj, cluster)
+        return "is being deleted"
     if kind in REPLICATED_KINDS:
-        ready_count = count_ready(pods_of(obj, cluster))
+        ready_count = reported_ready(obj) if hides_pods(obj, cluster) else count_ready(pods_of(obj, cluster))
         desired = desired_pods(obj)
-        return f"{ready_count}/{desired} ready" if desired or ready_count else "no pods", ready_count < desired
+        return f"{ready_count}/{desired} ready" if desired or ready_count else "no pods"
     if kind == "Service":
         address = next(
             (ingress.ip or ingress.hostname for ingress in obj.status.loadBalancer.ingress), obj.spec.clusterIP
         )
         ports = ",".join(str(port.port) for port in obj.spec.ports)
-        return f"{address}:{ports}" if ports else address, False
+        return f"{address}:{ports}" if ports else address
     if kind == "Job":
-        return f"{obj.status.succeeded} succeeded, {obj.status.active} active", obj.status.failed > 0
+        return f"{obj.status.succeeded} succeeded, {obj.status.active} active"
     if kind in ("PersistentVolumeClaim", "Namespace"):
-        return obj.status.phase, obj.status.phase not in ("Bound", "Active")
-    return "", False
+        return str(obj.status.phase)
+    is_quiet = health.reason == NO_STATUS or (kind and not health.is_problem)
+    return "" if is_quiet else health.reason or "health unknown"

@@ -10,6 +10,7 @@ from knarr.control.insight.checklist import describe_checks
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import because, builtin_kind
 from knarr.control.insight.gatewayapi import gateway_kind
+from knarr.control.insight.object_health import REPLICATED_KINDS
 from knarr.control.insight.one_shots import why_completed
 from knarr.control.insight.pods import why_pod
 from knarr.control.insight.real_kind import add_differences
@@ -17,10 +18,8 @@ from knarr.control.insight.scheduling import Placement
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
-WORKLOADS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
-
 EXPLAINERS: dict[str, Callable[[Any, ClusterView], pb.WhyResponse]] = {
-    **dict.fromkeys(WORKLOADS, workloads.why_workload),
+    **dict.fromkeys(REPLICATED_KINDS, workloads.why_workload),
     "Job": workloads.why_job,
     "CronJob": workloads.why_cronjob,
     "HorizontalPodAutoscaler": workloads.why_autoscaler,

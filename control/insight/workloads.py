@@ -8,7 +8,6 @@ from typing import Any
 
 from knarr.control.api import meta
 from knarr.control.api.meta import ApiObject
-from knarr.control.api.pods.waiting import start_failure
 from knarr.control.api.printers.pods import status_of
 from knarr.control.api.storage import claims
 from knarr.control.controllers.workloads.deployment_plan import newest
@@ -27,7 +26,18 @@ from knarr.control.insight.formatting import (
     object_arg,
     sentence,
 )
+from knarr.control.insight.health.states import Health, State
+from knarr.control.insight.health.workloads import (
+    FAILED_CREATE,
+    MISSING_PODS,
+    SUSPENDED,
+    desired_pods,
+    has_finished,
+    least_healthy,
+    reported_ready,
+)
 from knarr.control.insight.interceptions import has_placeholder, intercepted_pods, why_intercepted, why_placeholder
+from knarr.control.insight.object_health import health_of, hides_pods, pods_of, with_health
 from knarr.control.insight.pods import why_pod
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
@@ -37,23 +47,6 @@ from knarr.protos.knarr import insight_pb2 as pb
 
 EXAMINED_MAX = 6
 """The maximum number of ready pods of a workload that are checked."""
-
-
-def pods_of(owner: ApiObject, cluster: ClusterView) -> list[core.Pod]:
-    """The pods of a workload, including those of its ReplicaSets or Jobs."""
-    between = {"Deployment": "replicasets", "CronJob": "jobs"}.get(kind_name(owner))
-    if between is None:
-        return list(cluster.of(owner, "pods"))
-    return [pod for middle in cluster.of(owner, between) for pod in cluster.of(middle, "pods")]
-
-
-def desired_pods(owner: Any) -> int:
-    """The desired number of pods of a workload."""
-    if kind_name(owner) == "DaemonSet":
-        return int(owner.status.desiredNumberScheduled)
-    if kind_name(owner) == "Job":
-        return int(owner.spec.parallelism if owner.spec.HasField("parallelism") else 1)
-    return int(owner.spec.replicas if owner.spec.HasField("replicas") else 1)
 
 
 def count_ready(pods: Iterable[core.Pod]) -> int:
@@ -72,10 +65,12 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     name = f"{kind} {owner.metadata.name}"
     desired = desired_pods(owner)
     ready_count = count_ready(pods)
-    if "pods" in cluster.hidden or (kind == "Deployment" and "replicasets" in cluster.hidden):
-        ready_count = owner.status.numberReady if kind == "DaemonSet" else owner.status.readyReplicas
-        text = f"{name} has {ready_count} of {count(desired, 'pod')} ready. You may not list them."
-        return build_response(owner, text, is_problem=ready_count < desired)
+    health = health_of(owner, cluster)
+    if hides_pods(owner, cluster):
+        text = f"{name} has {reported_ready(owner)} of {count(desired, 'pod')} ready. You may not list them."
+        response = build_response(owner, text, is_problem=health.is_problem)
+        response.is_progressing = health.state is State.STARTING
+        return response
 
     readiness = f"{ready_count} of {count(desired, 'pod')} ready"
     state = f"has {readiness}"
@@ -83,7 +78,8 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     reasons = list(_rollout(owner, cluster)) if kind == "Deployment" else []
     steps = list[Step]()
     unready = [pod for pod in pods if not meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
-    if ready_count >= desired:  # pods that were evicted or rejected stay after they are replaced
+    responsible = _responsible_pod(health, pods)
+    if responsible is None or not meta.pod_is_finished(responsible):  # then the finished pods have been replaced
         unready = [pod for pod in unready if not meta.pod_is_finished(pod)]
     if kind == "Deployment" and owner.spec.paused and not progress.announced_wait(owner):
         steps.append((f"ctl rollout resume {argument}", "resume the rollout"))
@@ -93,7 +89,8 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     text = f"{name} {state}."
     reasons += _unready_reasons(unready)
 
-    if error := _creation_error(owner, cluster):
+    if health.reason == FAILED_CREATE:
+        error = health.message
         cause, fixes = why_rejected(owner, error, cluster)
         summary = sentence(f"{name} {state}: {cause}")
         return build_response(owner, summary, [sentence(error), *reasons], [*fixes, *steps])
@@ -106,15 +103,15 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
             command = f"ctl delete {object_arg(stuck)}{namespace_flag(owner)}"
             step = command, "replace it with a pod of the current template"
             return build_response(owner, f"{name} {state}: {cause}.", reasons, [step])
-    if starting := why_starting(unready, cluster):
-        return progress.report(owner, f"{state}. {starting}", reasons)
-    if unready:
-        return build_response(owner, text, reasons, steps, cause=_least_healthy_pod(unready))
-    if desired == 0 and not pods:
+    if responsible is not None:
+        if starting := why_starting([responsible, *unready], cluster):
+            return progress.report(owner, f"{state}. {starting}", reasons)
+        return build_response(owner, text, reasons, steps, cause=responsible)
+    if health.state is State.STOPPED and not pods:
         return build_response(owner, f"{name} has no pods, because it is scaled to 0.", reasons, is_problem=False)
-    if ready_count < desired:
-        if wait := progress.awaited_by(owner, cluster):
-            return progress.report(owner, f"is {wait} ({ready_count}/{desired} pods ready)", reasons)
+    if health.reason == MISSING_PODS:
+        if not health.is_problem:
+            return progress.report(owner, f"is {health.message} ({ready_count}/{desired} pods ready)", reasons)
         reasons.append(because(f"It has {count(len(pods), 'pod')}; the controller has not created the others yet."))
         steps.append((f"ctl describe {argument}", "show its events"))
         steps.append(("ctl status", "check that the controllers are running"))
@@ -124,7 +121,7 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     if intercepted := intercepted_pods(alive):
         return why_intercepted(owner, intercepted, reasons)
     checks = Checklist(reasons=reasons, checked=["replicas"])
-    # Recently restarted pods come first, because a crash-looping pod is ready during its short runs.
+    # Recently restarted pods come first, because they are the most likely to have warnings.
     alive.sort(key=lambda pod: (-_last_restart(pod), pod.metadata.creationTimestamp.seconds))
     if failing := _examine_ready_pods(checks, alive, cluster):
         return checks.record(build_response(owner, text, reasons, steps, cause=failing))
@@ -157,7 +154,7 @@ def _examine_ready_pods(checks: Checklist, pods: Sequence[core.Pod], cluster: Cl
 def why_starting(pods: Sequence[core.Pod], cluster: ClusterView) -> str:
     """Return a summary of one pod's state if the unready pods appear to be starting normally, or else ""."""
     oldest = sorted(pods, key=lambda pod: pod.metadata.creationTimestamp.seconds)[:EXAMINED_MAX]
-    examined = [_least_healthy_pod(pods), *oldest] if pods else []
+    examined = [least_healthy(with_health(pods, cluster))[0], *oldest] if pods else []
     if examined and all(why_pod(pod, cluster, None).is_progressing for pod in examined):
         return why_pod(examined[0], cluster, None).summary
     return ""
@@ -212,31 +209,8 @@ def _last_restart(pod: core.Pod) -> int:
     return max((status.lastState.terminated.finishedAt.seconds for status in pod.status.containerStatuses), default=0)
 
 
-def _least_healthy_pod(pods: Iterable[core.Pod]) -> core.Pod:
-    """The pod that best shows a failure: the newest one, preferring pods that are neither starting nor finished."""
-
-    def rank(pod: core.Pod) -> tuple[bool, bool, int]:
-        is_blocked = any(start_failure(status.state.waiting) for status in pod.status.containerStatuses)
-        is_starting = status_of(pod) in ("ContainerCreating", "PodInitializing") and not is_blocked
-        return not is_starting, not meta.pod_is_finished(pod), pod.metadata.creationTimestamp.seconds
-
-    return max(pods, key=rank)
-
-
-def _creation_error(owner: ApiObject, cluster: ClusterView) -> str:
-    """Return the error with which the API server rejects a workload's pods, or "" if there is no error."""
-    controllers: Sequence[Any] = cluster.of(owner, "replicasets") if kind_name(owner) == "Deployment" else [owner]
-    for controller in controllers:
-        event = cluster.last_event(controller, "FailedCreate", "SuccessfulCreate")
-        message = event.message if event is not None and event.reason == "FailedCreate" else ""
-        if failure := meta.find_condition(controller.status.conditions, "ReplicaFailure"):
-            return (message or str(failure.message)).removeprefix("Error creating: ")
-        unfinished = sum(not meta.pod_is_finished(pod) for pod in cluster.of(controller, "pods"))
-        is_short = unfinished < desired_pods(controller)
-        lacks_condition = kind_name(controller) in ("Job", "StatefulSet", "DaemonSet")
-        if message and is_short and lacks_condition:
-            return message.removeprefix("Error creating: ")
-    return ""
+def _responsible_pod(health: Health, pods: Iterable[core.Pod]) -> core.Pod | None:
+    return next((pod for pod in pods if pod.metadata.name == health.part), None)
 
 
 def _old_pods(deployment: apps.Deployment, cluster: ClusterView) -> list[core.Pod]:
@@ -276,9 +250,12 @@ def why_job(job: batch.Job, cluster: ClusterView) -> pb.WhyResponse:
     pods = cluster.of(job, "pods")
     logs = [(f"ctl logs {object_arg(job)}{namespace_flag(job)}", "show the logs of its pods")] if pods else []
     unready = [pod for pod in pods if not meta.pod_is_ready(pod) and pod.status.phase != "Succeeded"]
-    if meta.condition_is(job.status.conditions, "Complete"):
+    health = health_of(job, cluster)
+    responsible = _responsible_pod(health, pods)
+    if health.state is State.COMPLETED:
         return build_response(job, f"{name} has completed.", steps=logs, is_problem=False)
-    if error := _creation_error(job, cluster):
+    if health.reason == FAILED_CREATE:
+        error = health.message
         cause, steps = why_rejected(job, error, cluster)
         return build_response(job, sentence(f"{name} cannot create pods: {cause}"), [sentence(error)], steps)
     failure = meta.find_condition(job.status.conditions, "Failed")
@@ -288,25 +265,21 @@ def why_job(job: batch.Job, cluster: ClusterView) -> pb.WhyResponse:
         if failure.reason == "DeadlineExceeded":
             text = f"{name} has failed: it ran longer than its deadline of {job.spec.activeDeadlineSeconds} s."
             return build_response(job, text, notes, [show])
-        if not unready:
+        if responsible is None:
             detail = "You may not list its pods." if "pods" in cluster.hidden else "No failed pod is left to inspect."
             return build_response(job, f"{name} has failed. {detail}", notes, [show])
-        return build_response(job, f"{name} has failed.", notes, cause=_least_healthy_pod(unready))
+        return build_response(job, f"{name} has failed.", notes, cause=responsible)
     if progress.announced_wait(job):
         return progress.why_held(job)
-    if job.spec.suspend:
+    if health.reason == SUSPENDED:
         patch = remedies.as_patch({"spec": {"suspend": False}})
         step = f"ctl patch {object_arg(job)}{namespace_flag(job)} {patch}", "resume it"
         return build_response(job, f"{name} is suspended, so it creates no pods.", steps=[step])
     text = (
         f"{name} is running: {job.status.succeeded} succeeded, {job.status.failed} failed, {job.status.active} active."
     )
-    if unready:
-        return build_response(job, text, _unready_reasons(unready), cause=_least_healthy_pod(unready))
-    ready = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
-    for pod in ready[:EXAMINED_MAX]:
-        if _last_restart(pod) and why_pod(pod, cluster, None).is_problem:  # it is ready during its short runs
-            return build_response(job, text, cause=pod)
+    if responsible is not None:
+        return build_response(job, text, _unready_reasons(unready), cause=responsible)
     return build_response(job, text, steps=logs, is_problem=False)
 
 
@@ -314,26 +287,22 @@ def why_cronjob(cronjob: batch.CronJob, cluster: ClusterView) -> pb.WhyResponse:
     """Explain the state of a CronJob, based on its most recent Jobs."""
     name = f"CronJob {cronjob.metadata.name}"
     job = max(cluster.of(cronjob, "jobs"), key=lambda job: job.metadata.creationTimestamp.seconds, default=None)
-    if cronjob.spec.suspend:
+    health = health_of(cronjob, cluster)
+    if health.state is State.STOPPED:
         return build_response(cronjob, f"{name} is suspended, so it creates no jobs.", is_problem=False)
     if job is not None and why_job(job, cluster).is_problem:
         return build_response(cronjob, f"The last job of {name} has not succeeded.", cause=job)
-    finished = (item for item in cluster.of(cronjob, "jobs") if _has_finished(item))
-    last = max(finished, key=lambda item: item.metadata.creationTimestamp.seconds, default=None)
-    if last is not None and meta.condition_is(last.status.conditions, "Failed"):  # a newer one may still be running
+    if health.part:  # a newer job is still running
+        last = cluster.get("jobs", f"{cronjob.metadata.namespace}/{health.part}")
         return build_response(cronjob, f"The last finished job of {name} has failed.", cause=last)
-    if job is not None and cronjob.spec.concurrencyPolicy == "Forbid" and not _has_finished(job):
+    if job is not None and cronjob.spec.concurrencyPolicy == "Forbid" and not has_finished(job):
         text = f"{name} creates no jobs while job {job.metadata.name} runs, because its concurrencyPolicy is Forbid."
         step = remedies.manifest(cronjob, cluster, "if jobs can hang, set activeDeadlineSeconds in its jobTemplate")
         started = f"The job was created {ago(job.metadata.creationTimestamp, cluster.now)}."
         return build_response(cronjob, text, [started], [step], is_problem=False)
-    if job is None and (warning := cluster.last_event(cronjob, "FailedCreate")):
-        return build_response(cronjob, f"{name} cannot create jobs: {sentence(warning.message)}")
+    if health.reason == FAILED_CREATE:
+        return build_response(cronjob, f"{name} cannot create jobs: {sentence(health.message)}")
     return build_response(cronjob, f"{name} creates jobs on the schedule '{cronjob.spec.schedule}'.", is_problem=False)
-
-
-def _has_finished(job: batch.Job) -> bool:
-    return any(meta.condition_is(job.status.conditions, condition) for condition in ("Complete", "Failed"))
 
 
 def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, cluster: ClusterView) -> pb.WhyResponse:

@@ -16,8 +16,8 @@ from knarr.control.apiserver.objects.registry import Registry
 from knarr.control.apiserver.requests.request import Attributes
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.endpoints import selected_pods
+from knarr.control.insight.object_health import pods_of
 from knarr.control.insight.timeline import seconds, text, timeline
-from knarr.control.insight.workloads import pods_of
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Pod, Service
 from knarr.protos.knarr import insight_pb2 as pb
 

@@ -71,7 +71,7 @@ def judge_pod_container(
     if status.ready:
         return Health(State.READY, part=name)
     state = State.STARTING if is_warming_up(spec, status, now) else State.FAILING
-    return Health(state, NOT_READY, f"container {name} is running, but is not ready", name)
+    return Health(state, NOT_READY, f"container {name} has not passed its probe", name)
 
 
 def all_statuses(pod: core.Pod) -> list[core.ContainerStatus]:
@@ -129,18 +129,21 @@ def _judge_unscheduled(pod: core.Pod, now: float) -> Health:
 
 def _judge_unready(pod: core.Pod, containers: list[Health], now: float) -> Health:
     """Judge a scheduled pod that is not ready, although none of its containers is failing."""
+    names = {spec.name for spec in pod.spec.containers}
+    if names and names <= {health.part for health in containers if health.state is State.COMPLETED}:
+        return Health(State.TERMINATING, "Completed", "its containers have completed")  # but not yet its sidecars
     starting = next((health for health in containers if health.state is State.STARTING), None)
     if starting is None and pod.status.phase == "Running":
         # A readiness gate is not met, or one container has exited while another keeps running.
-        ready = meta.find_condition(pod.status.conditions, "Ready")
-        return Health(State.FAILING, NOT_READY, ready.message if ready is not None else "")
+        ready = meta.find_condition(pod.status.conditions, "Ready") or core.PodCondition()
+        is_recent = abs(now - ready.lastTransitionTime.seconds) < REACTION_S
+        return Health(State.STARTING if is_recent else State.FAILING, NOT_READY, ready.message)
     health = starting or Health(State.STARTING, "ContainerCreating")
-    has_run = any(not status.state.HasField("waiting") or status.restartCount for status in all_statuses(pod))
     started_at = pod.status.startTime.seconds or pod.metadata.creationTimestamp.seconds
-    if has_run or now - started_at < START_S:
+    if health.reason == NOT_READY or abs(now - started_at) < START_S:
         return health
-    # A slow pull looks the same as a volume that Kubernetes' own kubelet cannot mount. Only the events differ.
-    return health._replace(state=State.UNKNOWN, message="no container has started yet")
+    # The status does not show whether a pull, a mount or an init container is slow or stuck.
+    return health._replace(state=State.UNKNOWN)
 
 
 def _spec_of(pod: core.Pod, name: str) -> core.Container:

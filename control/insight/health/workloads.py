@@ -34,7 +34,8 @@ def judge_workload(owner: Any, pods: JudgedPods | None = None, awaited: str = ""
     active = [(pod, health) for pod, health in current if not meta.pod_is_finished(pod)]
     # Pods that were evicted or rejected stay after they are replaced.
     if unready := _worst(active if len(active) >= desired else current):
-        return unready
+        # Even if its pod is only slow, the workload has lacked a replica for too long.
+        return unready._replace(state=State.PENDING) if unready.state is State.UNKNOWN else unready
     ready = reported_ready(owner) if pods is None else len(active)
     if ready < desired:
         state = State.STARTING if awaited else State.FAILING
@@ -91,20 +92,21 @@ def has_finished(job: batch.Job) -> bool:
     return any(meta.condition_is(job.status.conditions, condition) for condition in ("Complete", "Failed"))
 
 
-def _worst(pods: JudgedPods) -> Health | None:
-    """Return the health of the pod that best shows why a workload is not ready, or None if all pods are good."""
+def least_healthy(pods: JudgedPods) -> tuple[core.Pod, Health]:
+    """Return the pod that best shows a failure. Among equally bad pods, that is the newest unfinished one."""
 
     def rank(pair: tuple[core.Pod, Health]) -> tuple[bool, bool, int, int]:
         pod, health = pair
-        return (
-            not health.is_problem,
-            meta.pod_is_finished(pod),
-            health.state.rank,
-            -pod.metadata.creationTimestamp.seconds,
-        )
+        created_at = pod.metadata.creationTimestamp.seconds
+        return not health.is_problem, meta.pod_is_finished(pod), health.state.rank, -created_at
 
+    return min(pods, key=rank)
+
+
+def _worst(pods: JudgedPods) -> Health | None:
+    """Return the health of the least healthy pod, or None if all pods are ready or have completed."""
     unready = [(pod, health) for pod, health in pods if not health.is_good]
     if not unready:
         return None
-    pod, health = min(unready, key=rank)
+    pod, health = least_healthy(unready)
     return health._replace(part=pod.metadata.name)

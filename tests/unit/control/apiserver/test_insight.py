@@ -120,7 +120,7 @@ async def test_responses_show_only_what_the_caller_may_read(server: Any, client:
     await client.create(ship)
     ref = pb.ObjectRef(api_version="example.com/v1", kind="Ship", namespace="default", name="knarr")
     assert (await client.tree(pb.TreeRequest(object=ref))).root.object.kind == "Ship"
-    assert (await client.why(pb.WhyRequest(object=ref))).summary == "Ship knarr reports no problems."
+    assert (await client.why(pb.WhyRequest(object=ref))).summary.startswith("Ship knarr has no status")
     await client.delete(Pod, "web", namespace="default", grace_period_seconds=0)
     response = await client.why(pb.WhyRequest(object=WEB))
     assert response.summary.startswith("Pod web no longer exists: it was deleted at ")

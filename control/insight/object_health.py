@@ -1,0 +1,84 @@
+"""Looks up the pods, nodes and events that the package ``health`` needs to judge an object of a cluster.
+
+This module is pure (it does no I/O).
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from knarr.concurrency.cpu_budget import check_budget
+from knarr.control.api import meta
+from knarr.control.api.meta import ApiObject
+from knarr.control.insight import progress
+from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.formatting import builtin_kind, kind_name
+from knarr.control.insight.health.other_kinds import judge_object
+from knarr.control.insight.health.pods import all_statuses, judge_pod
+from knarr.control.insight.health.states import Health
+from knarr.control.insight.health.workloads import JudgedPods, desired_pods, judge_cronjob, judge_job, judge_workload
+from knarr.protos.k8s import core_v1_pb2 as core
+
+REPLICATED_KINDS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
+
+
+def health_of(obj: Any, cluster: ClusterView) -> Health:
+    """Judge an object of any kind, without asking a node."""
+    check_budget(3)
+    kind = builtin_kind(obj)
+    if kind == "Pod":
+        node = cluster.peek("nodes", obj.spec.nodeName) if obj.spec.nodeName else None
+        return judge_pod(obj, cluster.now, node, _backed_off_at(obj, cluster))
+    if meta.is_deleting(obj) or kind not in (*REPLICATED_KINDS, "Job", "CronJob"):
+        return judge_object(obj, cluster.now)
+    if kind == "CronJob":
+        jobs = [(job, health_of(job, cluster)) for job in cluster.of(obj, "jobs")]
+        rejection = cluster.last_event(obj, "FailedCreate")
+        return judge_cronjob(obj, jobs, rejection.message if rejection is not None else "")
+    pods = with_health(pods_of(obj, cluster), cluster)
+    error = _creation_error(obj, cluster)
+    if kind == "Job":
+        return judge_job(obj, pods, progress.announced_wait(obj), error)
+    return judge_workload(obj, None if hides_pods(obj, cluster) else pods, progress.awaited_by(obj, cluster), error)
+
+
+def with_health(pods: Iterable[core.Pod], cluster: ClusterView) -> JudgedPods:
+    """Pair each pod with its health."""
+    return [(pod, health_of(pod, cluster)) for pod in pods]
+
+
+def hides_pods(owner: ApiObject, cluster: ClusterView) -> bool:
+    """Whether the user lacks a permission that is needed to find a workload's pods."""
+    plurals = ("pods", "replicasets") if kind_name(owner) == "Deployment" else ("pods",)
+    return any(cluster.visible(plural, owner.metadata.namespace) is None for plural in plurals)
+
+
+def pods_of(owner: ApiObject, cluster: ClusterView) -> list[core.Pod]:
+    """The pods of a workload, including those of its ReplicaSets or Jobs."""
+    between = {"Deployment": "replicasets", "CronJob": "jobs"}.get(kind_name(owner))
+    if between is None:
+        return list(cluster.of(owner, "pods"))
+    return [pod for middle in cluster.of(owner, between) for pod in cluster.of(middle, "pods")]
+
+
+def _backed_off_at(pod: core.Pod, cluster: ClusterView) -> float | None:
+    has_restarted = any(status.restartCount for status in all_statuses(pod))
+    if not has_restarted or cluster.visible("events", pod.metadata.namespace) is None:
+        return None
+    event = cluster.last_event(pod, "BackOff")
+    return event.lastTimestamp.seconds if event is not None else 0
+
+
+def _creation_error(owner: ApiObject, cluster: ClusterView) -> str:
+    """Return the error with which the API server rejects a workload's pods, or "" if there is no error."""
+    controllers: Sequence[Any] = cluster.of(owner, "replicasets") if kind_name(owner) == "Deployment" else [owner]
+    for controller in controllers:
+        event = cluster.last_event(controller, "FailedCreate", "SuccessfulCreate")
+        message = event.message if event is not None and event.reason == "FailedCreate" else ""
+        if failure := meta.find_condition(controller.status.conditions, "ReplicaFailure"):
+            return (message or str(failure.message)).removeprefix("Error creating: ")
+        unfinished = sum(not meta.pod_is_finished(pod) for pod in cluster.of(controller, "pods"))
+        is_short = unfinished < desired_pods(controller)
+        lacks_condition = kind_name(controller) in ("Job", "StatefulSet", "DaemonSet")
+        if message and is_short and lacks_condition:
+            return message.removeprefix("Error creating: ")
+    return ""
