@@ -37,9 +37,9 @@ export function actions({ plural, namespace, name, object }) {
     ["Delete", `ctl delete ${what}`, () => remove(list, path)],
   ].filter(Boolean);
   const isOn = byId("allow-changes").checked;
-  const row = ([label, text, work]) => el("li", {}, isOn && el("button", { onclick: () => run(text, work) }, label), ...command(text));
+  const row = ([label, text, work]) => el("li", { "data-key": label }, isOn && el("button", { onclick: () => run(text, work) }, label), ...command(text));
   const items = el("ul", { class: "actions" }, rows.map(row));
-  return isOn ? el("div", {}, el("h3", {}, "Actions"), items) : el("details", {}, el("summary", {}, "Commands"), items);
+  return isOn ? el("div", { "data-key": "actions" }, el("h3", {}, "Actions"), items) : el("details", {}, el("summary", {}, "Commands"), items);
 }
 
 /** Ask `ctl dev` to rebuild a service, or the whole project if none is given. `ctl dev` confirms by deleting the request's key. */

@@ -1,6 +1,6 @@
 // Recent activity: pods that are created, change state or are deleted, and warnings about other objects.
 
-import { byId, el, setChildren } from "./dom.js";
+import { byId, el, setChildren, setText } from "./dom.js";
 import { linkTo } from "./links.js";
 import { formatDuration } from "./quantities.js";
 import { HEALTH, timeOf } from "./status.js";
@@ -56,7 +56,7 @@ function draw() {
   section.hidden = !shown.length;
   for (const entry of shown) {
     entry.item ??= entryItem(entry);
-    entry.item.firstChild.textContent = `${formatDuration(Date.now() - entry.at)} ago`;
+    setText(entry.item.firstChild, `${formatDuration(Date.now() - entry.at)} ago`);
   }
   setChildren(section.querySelector("ol"), shown.map((entry) => entry.item));
 }

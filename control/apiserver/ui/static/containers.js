@@ -27,7 +27,7 @@ export function drawContainers({ containers, network, error }, filter, devProjec
   const row = (container) =>
     el(
       "li",
-      {},
+      { "data-key": container.name },
       el("span", { class: "tile", "data-health": healthOf(container), role: "img", "aria-label": HEALTH[healthOf(container)].name }),
       el("a", { href: linkToContainer(container), title: container.name }, container.service ? container.name.replace(`${container.project}-`, "") : container.name),
       el("span", { class: "addresses" }, container.image),
@@ -35,16 +35,11 @@ export function drawContainers({ containers, network, error }, filter, devProjec
       el("span", { class: "status" }, container.status),
     );
   const projects = [...new Set(matching.map(({ project }) => project))].sort((a, b) => !a - !b || a.localeCompare(b));
-  const lists = section.querySelector(".projects");
-  const group = (project) => [el("h3", {}, project ? `Compose project ${project}` : "Standalone"), el("ul")];
-  // The rows are updated one by one, so that a link keeps the focus while a status changes.
-  if (lists.dataset.key !== JSON.stringify(projects)) lists.replaceChildren(...projects.flatMap(group));
-  lists.dataset.key = JSON.stringify(projects);
-  lists.querySelectorAll("ul").forEach((list, index) => {
-    const rows = matching.filter(({ project }) => project === projects[index]).map(row);
-    if (list.children.length !== rows.length) list.replaceChildren(...rows);
-    else rows.forEach((item, position) => reconcile(list.children[position], [...item.children]));
-  });
+  const group = (project) => [
+    el("h3", { "data-key": project }, project ? `Compose project ${project}` : "Standalone"),
+    el("ul", { "data-key": project }, matching.filter((container) => container.project === project).map(row)),
+  ];
+  reconcile(section.querySelector(".projects"), projects.flatMap(group));
 }
 
 /** Render the overview tab of a container into `body`. */

@@ -1,7 +1,7 @@
 // The projects of `ctl dev` in the overview: each service with its state, URL, last build and problem.
 
 import { requestRebuild } from "./actions.js";
-import { byId, el, reconcile, setChildren } from "./dom.js";
+import { byId, el, reconcile } from "./dom.js";
 import { linkToProject, linkToService } from "./links.js";
 import { stripControls } from "./logbuffer.js";
 import { formatDuration } from "./quantities.js";
@@ -9,34 +9,25 @@ import { appLinks } from "./services.js";
 
 const EXCERPT_LINES = 3;
 
-const blocks = new Map(); // by the ConfigMap's uid
-
 /** Draw the projects. Only services that match `filter` are shown. */
 export function drawProjects(projects, filter) {
-  for (const uid of blocks.keys()) if (!projects.some((project) => project.uid === uid)) blocks.delete(uid);
   const section = byId("dev");
   section.hidden = !projects.length;
-  setChildren(section.querySelector(".projects"), projects.map((project) => block(project, filter)));
+  reconcile(section.querySelector(".projects"), projects.map((project) => block(project, filter)));
 }
 
 function block(project, filter) {
-  if (!blocks.has(project.uid)) blocks.set(project.uid, el("article", {}, el("div"), el("ul")));
-  const root = blocks.get(project.uid);
-  const [head, list] = root.children;
   const where = project.isOnEngine ? "on the Compose engine" : `on pods in namespace ${project.namespace}`;
   const place = el("p", { class: "place", title: project.runsOnReason || null }, [project.directory, where].filter(Boolean).join(", "));
-  reconcile(head, [el("h3", {}, el("a", { href: linkToProject(project) }, project.name)), place, project.error && errorText(project.error)].filter(Boolean));
-  // The rows are updated one by one, so that a link keeps the focus while the age of a build changes.
+  const head = el("div", {}, el("h3", {}, el("a", { href: linkToProject(project) }, project.name)), place, project.error && errorText(project.error));
   const rows = project.services.filter(({ name, health }) => filter.matches(name.toLowerCase(), health)).map((service) => row(project, service));
-  if (list.children.length !== rows.length) list.replaceChildren(...rows);
-  else rows.forEach((item, index) => reconcile(list.children[index], [...item.children]));
-  return root;
+  return el("article", { "data-key": project.uid }, head, el("ul", {}, rows));
 }
 
 function row(project, service) {
   const name = el("a", { class: "service", href: linkToService(project, service), title: service.name }, service.name);
   const actions = el("span", { class: "logs" }, el("a", { href: linkToProject(project, service), "aria-label": `Logs of ${service.name}` }, "Logs"));
-  return el("li", {}, name, stateBadge(service), urlOf(service), buildSummary(service), actions, rebuildButton(project, service), problemOf(project, service));
+  return el("li", { "data-key": service.name }, name, stateBadge(service), urlOf(service), buildSummary(service), actions, rebuildButton(project, service), problemOf(project, service));
 }
 
 export const errorText = (text) => el("pre", { class: "error", tabindex: "0" }, stripControls(text));

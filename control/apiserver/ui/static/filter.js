@@ -69,7 +69,7 @@ export class Filter {
     setText(section.querySelector("p"), entries.length ? `The filter matches ${count(entries.length, "pod")}${shown}:` : "No pods match the filter.");
     const namespaceOf = ({ metadata }) => showsNamespaces && el("span", { class: "in-namespace" }, `in ${metadata.namespace}`);
     const item = ({ pod, state: { health } }) =>
-      el("li", {}, el("span", { class: "tile", "data-health": health, role: "img", "aria-label": HEALTH[health].name }), el("a", { href: linkTo(pod) }, pod.metadata.name), namespaceOf(pod));
+      el("li", { "data-key": pod.metadata.uid }, el("span", { class: "tile", "data-health": health, role: "img", "aria-label": HEALTH[health].name }), el("a", { href: linkTo(pod) }, pod.metadata.name), namespaceOf(pod));
     reconcile(section.querySelector("ul"), entries.slice(0, MAX_LISTED).map(item));
   }
 }

@@ -81,9 +81,7 @@ export class LogView {
     const query = this.search.value.toLowerCase();
     const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
     const shown = lines.filter(({ label, text }) => `${label} ${text}`.toLowerCase().includes(query));
-    const rows = new Set(shown.map((line) => this.#rows.get(line) ?? this.#addRow(line)));
-    for (const row of [...box.children]) if (!rows.has(row)) row.remove(); // otherwise all later rows would be moved
-    setChildren(box, rows);
+    setChildren(box, shown.map((line) => this.#rows.get(line) ?? this.#addRow(line)));
     setText(this.state, [query && `${shown.length} of ${lines.length} lines.`, ...remarks].filter(Boolean).join(" "));
     if (isAtEnd) box.scrollTop = box.scrollHeight;
   }

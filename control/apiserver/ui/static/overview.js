@@ -218,7 +218,7 @@ function eventList({ events, object }) {
     const times = event.count > 1 ? ` (${event.count} times)` : "";
     const text = ROUTINE_EVENTS[event.reason]?.(event) ?? event.message;
     const when = el("time", { datetime: new Date(timeOf(event)).toISOString() }, `${formatDuration(now() - timeOf(event))} ago`);
-    return el("li", { class: event.type === "Warning" && "warning" }, when, el("span", {}, text, times));
+    return el("li", { "data-key": event.metadata.uid, class: event.type === "Warning" && "warning" }, when, el("span", {}, text, times));
   });
   return [el("h3", {}, "Events"), el("ol", { class: "events" }, created, items)];
 }

@@ -71,8 +71,8 @@ export function steps({ why }) {
   if (!why?.next.length) return null;
   const step = ({ command: text, purpose }) => {
     const [label, href] = linkForCommand(text) ?? [];
-    if (href) return el("li", {}, el("a", { class: "button", href, title: text }, label), ` ${purpose}`);
-    return el("li", {}, ...command(text), el("br"), purpose);
+    if (href) return el("li", { "data-key": text }, el("a", { class: "button", href, title: text }, label), ` ${purpose}`);
+    return el("li", { "data-key": text }, ...command(text), el("br"), purpose);
   };
   const pod = [why.cause, why.object].find((reference) => reference?.kind === "Pod");
   const runs = pod && why.summary.includes(`Pod ${pod.name} is running`);
@@ -103,7 +103,7 @@ export function timeline({ trace }) {
     return el("li", { class: isError && "warning" }, el("b", {}, service), ` ${name} `, el("span", {}, time), el("span", { class: "lane", "aria-hidden": "true" }, bar));
   };
   const title = `Timeline: ${end < 1 ? `${Math.round(end * 1000)} ms` : `${end.toFixed(1)} s`}`;
-  return el("details", {}, el("summary", {}, title), el("ol", { class: "spans" }, trace.spans.map(row)));
+  return el("details", { "data-key": "timeline" }, el("summary", {}, title), el("ol", { class: "spans" }, trace.spans.map(row)));
 }
 
 /** Render the tree of owned and related objects. */
@@ -113,7 +113,7 @@ export function tree({ tree: found }) {
     const plural = pluralWithDetails(object);
     const link = plural ? { href: linkTo({ metadata: object }, plural) } : {};
     const text = [`${relation} ${object.kind.toLowerCase()} `, el("a", link, object.name), ` ${state}`];
-    return el("li", { class: isProblem && "warning" }, el("span", {}, text), children.length > 0 && el("ul", {}, children.map(branch)));
+    return el("li", { "data-key": `${object.kind}/${object.name}`, class: isProblem && "warning" }, el("span", {}, text), children.length > 0 && el("ul", {}, children.map(branch)));
   };
   return el("div", {}, el("h3", {}, "Related objects"), el("ul", { class: "tree" }, found.root.children.map(branch)));
 }
@@ -121,10 +121,10 @@ export function tree({ tree: found }) {
 /** Who changed the object, and how. */
 export function changes({ history }) {
   if (!history?.versions.length) return null;
-  const item = ({ time, user, program, changes: all }) =>
+  const item = ({ resourceVersion, time, user, program, changes: all }) =>
     el(
       "li",
-      {},
+      { "data-key": resourceVersion },
       el("time", { datetime: time }, `${formatDuration(now() - Date.parse(time))} ago`),
       el("span", {}, el("b", {}, program || user || "unknown"), el("br"), all.map((text) => [text, el("br")]).flat()),
     );
