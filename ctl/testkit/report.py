@@ -21,19 +21,26 @@ def diagnose(run: Run, namespace: str, has_logs: bool) -> str:
             del lines[1:-EVENTS_MAX]
         return "\n".join([f"$ ctl -n {namespace} {' '.join(words)}", *lines])
 
-    listing = run("--request-timeout=20s", "get", "pods", "--output=json")
-    pods = sorted([] if listing.returncode else json.loads(listing.stdout)["items"], key=_is_healthy)
-    commands = [["why"], *(["why", f"pod/{pod['metadata']['name']}"] for pod in pods[:1] if not _is_healthy(pod))]
+    unready = _unready_pods(run)
+    pods = _read_json(run, "get", "pods").get("items", [])
+    pods.sort(key=lambda pod: pod["metadata"]["name"] not in unready)
+    commands = [["why"], *(["why", f"pod/{name}"] for name in unready[:1])]
     commands += [["get", "pods"], ["events"]]
     commands += [words for pod in pods[:PODS_MAX] if has_logs for words in _log_commands(pod)]
     with ThreadPoolExecutor(CONCURRENCY) as pool:
         return "\n\n".join(pool.map(section, commands))
 
 
-def _is_healthy(pod: dict[str, Any]) -> bool:
-    status = pod.get("status", {})
-    is_ready = any(item["type"] == "Ready" and item["status"] == "True" for item in status.get("conditions", ()))
-    return is_ready or status.get("phase") == "Succeeded"
+def _unready_pods(run: Run) -> list[str]:
+    """Return the names of the pods that ``ctl why`` mentions, with the failing ones first."""
+    response = _read_json(run, "why", "pods")
+    entries = [*response.get("problems", ()), *response.get("reasons", ())]
+    return [entry["object"]["name"] for entry in entries if "object" in entry]
+
+
+def _read_json(run: Run, *words: str) -> dict[str, Any]:
+    result = run("--request-timeout=20s", *words, "--output=json")
+    return {} if result.returncode else dict(json.loads(result.stdout))
 
 
 def _log_commands(pod: dict[str, Any]) -> Iterator[list[str]]:

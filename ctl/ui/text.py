@@ -3,28 +3,29 @@
 This module is pure (it does no I/O).
 """
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from knarr.control.api.formats.quantity import milli
-from knarr.control.api.meta import condition_is, pod_is_ready
-from knarr.control.api.pods.crash_loops import is_failing
+from knarr.control.api.meta import condition_is
 from knarr.control.api.pods.resources import pod_requests
-from knarr.control.api.printers.pods import status_of
+from knarr.control.insight.health.pods import judge_pod
+from knarr.control.insight.health.states import State
 from knarr.ctl.lib.sanitize import printable
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 SYMBOLS = {
-    "failing": ("!", "31"),
-    "waiting": ("?", "33"),
-    "starting": ("□", "36"),
-    "stopping": ("·", "2"),
-    "done": ("✓", "2"),
-    "ready": ("■", "32"),
+    State.FAILING: ("!", "31"),
+    State.UNREACHABLE: ("x", "31"),
+    State.PENDING: ("?", "33"),
+    State.UNKNOWN: ("~", "33"),
+    State.STARTING: ("□", "36"),
+    State.TERMINATING: ("·", "2"),
+    State.COMPLETED: ("✓", "2"),
+    State.READY: ("■", "32"),
 }
 """The symbol and ANSI color for each pod state, ordered from worst to best."""
 
@@ -44,26 +45,6 @@ class Objects:
     now: float = 0.0
 
 
-def state_of(pod: core.Pod, now: float) -> str:
-    """Classify a pod as failing, waiting, starting, stopping, done or ready."""
-    if pod.status.phase == "Succeeded":
-        return "done"
-    if pod.metadata.HasField("deletionTimestamp"):
-        return "stopping"
-    if not pod.spec.nodeName:
-        return "waiting"
-    status = status_of(pod)
-    if pod.status.phase == "Failed" or re.search(r"Err|BackOff|OOMKilled|InvalidImage|^Init:Error", status):
-        return "failing"
-    if any(is_failing(pod, container, now) for container in _containers(pod)):
-        return "failing"
-    return "ready" if pod_is_ready(pod) else "starting"
-
-
-def _containers(pod: core.Pod) -> list[core.ContainerStatus]:
-    return [*pod.status.initContainerStatuses, *pod.status.containerStatuses]
-
-
 def application(pod: core.Pod) -> str:
     """The name of the pod's workload, or its own name."""
     owner = next((reference.name for reference in pod.metadata.ownerReferences if reference.controller), "")
@@ -77,12 +58,15 @@ def draw(objects: Objects, width: int = 100, colors: bool = False) -> list[str]:
     def paint(text: str, color: str) -> str:
         return f"\x1b[{color}m{text}\x1b[0m" if colors and text else text
 
-    states = {pod.metadata.uid: state_of(pod, objects.now) for pod in objects.pods}
+    nodes = {node.metadata.name: node for node in objects.nodes}
+    healths = {pod.metadata.uid: judge_pod(pod, objects.now, nodes.get(pod.spec.nodeName)) for pod in objects.pods}
+    states = {uid: health.state for uid, health in healths.items()}
     lines = [summary(objects, states), ""]
     for pod in objects.pods:
-        if states[pod.metadata.uid] in ("failing", "waiting"):
-            sign, color = SYMBOLS[states[pod.metadata.uid]]
-            lines.append(paint(sign, color) + f" {pod.metadata.name}: {printable(pending_reason(pod))}"[: width - 1])
+        health = healths[pod.metadata.uid]
+        if health.is_problem:
+            line = f" {pod.metadata.name}: {printable(health.describe())}"
+            lines.append(paint(*SYMBOLS[health.state]) + line[: width - 1])
     if lines[-1]:
         lines.append("")
     pods_by_node = defaultdict(list)
@@ -104,40 +88,21 @@ def draw(objects: Objects, width: int = 100, colors: bool = False) -> list[str]:
     return [*lines, *(line[:width] for line in _services(objects))]
 
 
-def summary(objects: Objects, states: dict[str, str]) -> str:
+def summary(objects: Objects, states: dict[str, State]) -> str:
     """Return a summary such as "2 of 3 pods are ready, on 1 node." """
     counts = Counter(states.values())
     not_ready = sum(not condition_is(node.status.conditions, "Ready") for node in objects.nodes)
     up = len(objects.nodes) - not_ready
-    parts = [f"{counts['ready']} of {len(states)} pods are ready, on {up} node{'s' if up != 1 else ''}."]
-    wording = {"failing": "failing", "waiting": "waiting for a node", "starting": "starting"}
-    parts += [f"{counts[state]} {words}." for state, words in wording.items() if counts[state]]
+    parts = [f"{counts[State.READY]} of {len(states)} pods are ready, on {up} node{'s' if up != 1 else ''}."]
+    wording = {State.PENDING: "waiting for a node", State.UNKNOWN: "slow to start"}
+    others = [state for state in SYMBOLS if counts[state] and state is not State.READY]
+    parts += [f"{counts[state]} {wording.get(state, state)}." for state in others]
     if not_ready:
         parts.append(f"Nodes not ready: {not_ready}.")
     return " ".join(parts)
 
 
-def pending_reason(pod: core.Pod) -> str:
-    """Why a pod is not running, as reported by its status."""
-    if not pod.spec.nodeName:
-        messages = (
-            condition.message
-            for condition in pod.status.conditions
-            if condition.type == "PodScheduled" and condition.message
-        )
-        return next(messages, "the scheduler has not processed it yet")
-    waiting = (
-        status.state.waiting.message for status in pod.status.containerStatuses if status.state.HasField("waiting")
-    )
-    message = next(filter(None, waiting), pod.status.message)
-    if not message and (restarted := [container for container in _containers(pod) if container.restartCount]):
-        container = max(restarted, key=lambda container: container.restartCount)
-        last = container.state if container.state.HasField("terminated") else container.lastState
-        message = f"exited with code {last.terminated.exitCode}; restarts: {container.restartCount}"
-    return f"{status_of(pod)}{f': {message}' if message else ''}"
-
-
-def _groups(pods: Iterable[core.Pod], states: dict[str, str]) -> dict[str, list[str]]:
+def _groups(pods: Iterable[core.Pod], states: dict[str, State]) -> dict[str, list[State]]:
     """The states of the pods of each application."""
     groups = defaultdict(list)
     for pod in sorted(pods, key=lambda pod: (application(pod), pod.metadata.name)):

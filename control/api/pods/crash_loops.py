@@ -1,9 +1,7 @@
-"""Detect crash-looping containers, for ``ctl why``, ``ctl wait`` and ``ctl ui``.
+"""Detect crash-looping containers, for ``control/insight/health`` and ``ctl wait``.
 
 Kubernetes shows CrashLoopBackOff only between runs, so a crashing container looks healthy during each short run. Here,
 a container that has crashed repeatedly counts as crash-looping until it has run clearly longer than last time.
-
-The web UI has a JavaScript copy of ``is_failing`` in ``status.js``. Both are tested with the same cases.
 
 This module is pure (it does no I/O).
 """
@@ -59,15 +57,6 @@ def is_crash_looping(
 ) -> bool:
     """Whether a container is down after a crash, or is running between repeated crashes."""
     return has_crashed(pod, status) or (status.restartCount > 1 and may_crash_again(status, now, has_backed_off))
-
-
-def is_failing(pod: core.Pod, status: core.ContainerStatus, now: float) -> bool:
-    """Return whether a container should be shown as failing.
-
-    This includes a container that was just restarted after an early first crash. Otherwise, the container would briefly
-    look healthy at the start of every crash loop.
-    """
-    return is_crash_looping(pod, status, now) or has_crashed_early(status, now)
 
 
 def has_crashed_early(status: core.ContainerStatus, now: float) -> bool:

@@ -3,6 +3,7 @@
 import time
 
 from knarr.containers.docker_responses import ContainerSummary, Port
+from knarr.control.insight.health.pods import judge_pod_container
 from knarr.ctl.lib.printing.formatting import ago
 from knarr.ctl.projects.engine.containers import Container
 from knarr.formats.units import human_duration
@@ -21,9 +22,7 @@ class PodContainer(Container):
         self.health = ""
         state, text = _describe_state(status)
         if state == "running" and spec.HasField("readinessProbe"):
-            probe = spec.readinessProbe
-            is_new = time.time() - status.state.running.startedAt.seconds < probe.periodSeconds * probe.failureThreshold
-            unready = "starting" if is_new else "unhealthy"
+            unready = "unhealthy" if judge_pod_container(pod, status, time.time()).is_problem else "starting"
             self.health = "healthy" if status.ready else unready
             text += " (health: starting)" if self.health == "starting" else f" ({self.health})"
         summary = ContainerSummary(

@@ -14,6 +14,7 @@ from knarr.control.api.meta import ApiObject
 from knarr.control.api.pods.waiting import STARTING
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import errors
+from knarr.control.insight.health.pods import all_statuses
 from knarr.cri_runtime.linux.idle import idle_program
 from knarr.ctl.compose.pods import manifests, services
 from knarr.ctl.compose.pods.containers import status_of
@@ -23,7 +24,6 @@ from knarr.ctl.dev.project.application import assign_namespaces
 from knarr.ctl.dev.targets.origin import image_owner
 from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
 from knarr.ctl.dev.targets.pods.compose.ports import find_taken, ports_of
-from knarr.ctl.dev.targets.pods.pod_states import all_statuses
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.state.settings_file import read_settings

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from knarr.control.insight.health.containers import judge_container
+from knarr.control.insight.health.states import State
 from knarr.ctl.lib.errors import fail
 
 if TYPE_CHECKING:
@@ -41,15 +43,15 @@ class Wait:
             return False
         age = now - self._runs.setdefault(state["StartedAt"], now)
         is_stable = age >= STABLE_S or self._condition != RUNNING_OR_HEALTHY
-        self._was_met = self._is_healthy(state) and state["Status"] == "running" and is_stable
+        self._was_met = self._is_ready(state) and is_stable
         return self._was_met
 
-    def _is_healthy(self, state: ContainerState) -> bool:
-        if not (health := state.get("Health")):
-            return self._condition == RUNNING_OR_HEALTHY or fail(
-                f"container {self._name} has no healthcheck configured"
-            )
-        if health["Status"] == "unhealthy":
+    def _is_ready(self, state: ContainerState) -> bool:
+        health = state.get("Health")
+        if not health and self._condition != RUNNING_OR_HEALTHY:
+            fail(f"container {self._name} has no healthcheck configured")
+        # Like Docker Compose, this gives up on an unhealthy container even if it is being restarted.
+        if health and health["Status"] == "unhealthy":
             output = "".join(result["Output"] for result in (health.get("Log") or [])[-1:]).strip()
             fail(f"container {self._name} is unhealthy" + (f": {output}" if output else ""))
-        return health["Status"] == "healthy"
+        return judge_container(state).state is State.READY

@@ -2,6 +2,8 @@
 
 Otherwise the first test could fail because a webhook or a database is still starting. Objects are identified by strings
 such as ``pods/NAMESPACE/NAME`` and ``endpoints/NAMESPACE/SERVICE/POD``.
+
+The test's process imports this module and must not load protobuf, so the functions import what they need for judging.
 """
 
 import time
@@ -13,7 +15,6 @@ from knarr.ctl.testkit.rest import RestClient
 
 POLL_S = 0.1
 TIMEOUT_S = 300.0
-WORKLOADS = ("deployments", "statefulsets", "daemonsets")
 
 
 def ready_names(api: RestClient) -> list[str]:
@@ -64,15 +65,24 @@ def _list(api: RestClient, group: str, plural: str) -> Iterator[tuple[str, Any]]
 
 def _pods(api: RestClient, stopped: Collection[str] = ()) -> dict[str, str]:
     """Map each unfinished pod to the reason why it is not ready, or to an empty string if it is ready."""
+    from knarr.control.api import meta
+    from knarr.control.api.codec import from_json
+    from knarr.control.insight.health.pods import judge_pod
+    from knarr.protos.k8s.core_v1_pb2 import Pod
+
     states = {}
-    for name, pod in _list(api, "/api/v1", "pods"):
-        status = pod["status"]
-        if status.get("phase") in ("Succeeded", "Failed"):
+    for name, item in _list(api, "/api/v1", "pods"):
+        pod = from_json(item, Pod, unknown=[])
+        if meta.pod_is_finished(pod):
             continue
-        is_ready = any(item["type"] == "Ready" and item["status"] == "True" for item in status.get("conditions", ()))
-        waiting = (item["state"].get("waiting", {}) for item in status.get("containerStatuses", ()))
-        reason = "; ".join(": ".join(state.values()) for state in waiting if state) or "it is not ready"
-        states[name] = "" if is_ready and not any(id_ in stopped for id_ in _running_ids(pod)) else reason
+        # The snapshot itself has stopped the containers, so their last exits are no sign of a crash loop.
+        for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
+            status.ClearField("lastState")
+        health = judge_pod(pod, time.time())
+        if any(id_ in stopped for id_ in _running_ids(item)):
+            states[name] = "it has not been restarted"
+        else:
+            states[name] = "" if health.is_good else health.describe()
     return states
 
 
@@ -92,11 +102,13 @@ def _endpoints(api: RestClient) -> dict[str, str]:
 
 
 def _workloads(api: RestClient) -> dict[str, str]:
+    from knarr.control.api.codec import from_json
+    from knarr.control.insight.health.workloads import judge_workload
+    from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, StatefulSet
+
     states = {}
-    for plural in WORKLOADS:
+    for plural, message in (("deployments", Deployment), ("statefulsets", StatefulSet), ("daemonsets", DaemonSet)):
         for name, item in _list(api, "/apis/apps/v1", plural):
-            status = item.get("status", {})
-            ready = status.get("readyReplicas", status.get("numberReady", 0))
-            desired = item["spec"].get("replicas", status.get("desiredNumberScheduled", 0))
-            states[name] = "" if ready >= desired else f"{ready} of {desired} pods are ready"
+            health = judge_workload(from_json(item, message, unknown=[]))
+            states[name] = health.describe() if health.is_problem else ""
     return states

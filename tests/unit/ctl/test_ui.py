@@ -42,7 +42,8 @@ def test_the_overview_shows_pod_placement_and_problems() -> None:
     pods = [
         pod("web-1", on="a", cpu="1"),
         pod("web-2", on="a"),
-        pod("job", on="b", waits_for="ImagePullBackOff", message="no \x1b[2Jimage"),
+        pod("db", on="b"),
+        pod("job", on="a", waits_for="ImagePullBackOff", message="no \x1b[2Jimage"),
         pod("big", message="0/2 nodes are available: 2 Insufficient cpu."),
     ]
     web = core.Service(metadata={"name": "web", "namespace": "default"}, spec={"selector": {"run": "web"}})
@@ -53,15 +54,16 @@ def test_the_overview_shows_pod_placement_and_problems() -> None:
     endpoint_slice.endpoints.add(addresses=["10.244.0.3"], conditions={"ready": False})
     lines = draw(Objects([node("a"), node("b", ready=False)], pods, [web], [endpoint_slice]))
     assert [line.rstrip() for line in lines] == [
-        "2 of 4 pods are ready, on 1 node. 1 failing. 1 waiting for a node. Nodes not ready: 1.",
+        "2 of 5 pods are ready, on 1 node. 1 failing. 1 unreachable. 1 waiting for a node. Nodes not ready: 1.",
         "",
+        "x db: NodeNotReady: node b is not ready",
         "! job: ImagePullBackOff: no ^[[2Jimage",
-        "? big: 0/2 nodes are available: 2 Insufficient cpu.",
+        "? big: Pending: 0/2 nodes are available: 2 Insufficient cpu.",
         "",
-        "a  ▕██████      ▏  web ■■",
-        "b  ▕            ▏  not ready  job !",
+        "a  ▕██████      ▏  job !   web ■■",
+        "b  ▕            ▏  not ready  db x",
         "",
-        "■ ready   ? waiting   ! failing",
+        "■ ready   ? pending   x unreachable   ! failing",
         "",
         "web  10.96.0.7:80              1 pod ready",
     ]

@@ -12,6 +12,7 @@ from dataclasses import replace
 
 from knarr.control.client import Client as ApiClient
 from knarr.control.insight.docker_subject import Container as Inspected
+from knarr.control.insight.health.states import State as HealthState
 from knarr.control.insight.interceptions import is_placeholder
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker import why
@@ -23,7 +24,7 @@ from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.client.urls.reach import Shell, Unreachable
 from knarr.ctl.dev.plan.https_names import SchemePort, label_ports
 from knarr.ctl.dev.project.documents import Key
-from knarr.ctl.dev.targets.engine.service import EngineService, has_succeeded
+from knarr.ctl.dev.targets.engine.service import EngineService
 from knarr.ctl.dev.targets.https import HttpsNames
 from knarr.ctl.dev.targets.remedies import advise_on_crash
 from knarr.ctl.dev.targets.status import (
@@ -55,23 +56,23 @@ def state_of(
     ``last_run_s`` is how long the container ran before its last crash. ``exposed`` lists the ports on which it is
     expected to listen if it publishes none.
     """
-    health = container.health
+    judged = container.judge().state
     # A container that publishes a port is a server, for which even the exit code 0 is a failure.
-    if has_succeeded(container) and (is_task or not container.published):
+    if judged is HealthState.COMPLETED and (is_task or not container.published):
         return State.COMPLETED
     if container.is_running and container.is_intercepted:
         return _state_of_program(container)
     if container.is_running and is_placeholder(container.image):
         return State.STARTING
-    if not container.is_running or health == "unhealthy":
+    if judged not in (HealthState.STARTING, HealthState.READY):
         return State.FAILED
-    if is_task or health == "starting":
+    if is_task or judged is HealthState.STARTING:
         return State.STARTING
-    # A crash-looping container runs for a moment after each restart, and is not ready then.
+    # The engine does not report how long the last run was, so a slow crash loop is only seen here.
     if container.details["RestartCount"] and container.uptime_s < last_run_s + STABLE_S:
         return State.STARTING
     if not container.published or container.sockets is None:
-        is_checked = health or any(_listens(container, port) for port in exposed)
+        is_checked = container.health or any(_listens(container, port) for port in exposed)
         wait_s = EXPOSED_S if exposed else FIRST_RUN_S
         return State.READY if is_checked or container.uptime_s >= wait_s else State.STARTING
     if any(_listens(container, port) for _, port in container.published):
@@ -202,7 +203,7 @@ class Reporter:
             return
         published = {port for _, port in current.published}
         bound = {port for _, port in current.sockets or ()}
-        if current.is_running and current.health != "unhealthy" and published.isdisjoint(bound):
+        if current.is_running and not current.judge().is_problem and published.isdisjoint(bound):
             if message := service.linger(published, [port for port in bound if _listens(current, port)]):
                 report_progress(f"service {service.name} {message}")
         else:

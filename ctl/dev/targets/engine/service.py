@@ -17,6 +17,7 @@ from enum import Enum, auto
 
 from knarr.control.api.pods.crash_loops import EARLY_CRASH_S
 from knarr.control.insight.docker_subject import Container
+from knarr.control.insight.health.states import State as HealthState
 from knarr.control.insight.interceptions import is_placeholder
 from knarr.ctl.dev.targets.start_order import COMPLETED, HEALTHY, is_program_healthy
 from knarr.ctl.dev.targets.status import CHECK_S, ServiceStatus, State
@@ -83,7 +84,7 @@ class EngineService(ServiceStatus):
             # It has no replicas, or else its container was removed.
             return self.state is State.COMPLETED
         if condition == COMPLETED:
-            return all(has_succeeded(container) for container in self.inspected)
+            return all(container.judge().state is HealthState.COMPLETED for container in self.inspected)
         if condition == HEALTHY:
             return all(_is_healthy(container, definition) for container in self.inspected)
         return True
@@ -149,11 +150,6 @@ class EngineService(ServiceStatus):
         self.awaits_dependency = False
 
 
-def has_succeeded(container: Container) -> bool:
-    """Whether a container has exited with the code 0."""
-    return container.state["Status"] == "exited" and not container.state["ExitCode"]
-
-
 def _is_healthy(container: Container, definition: Service) -> bool:
     if container.is_intercepted:
         listening = [port for _, port in container.sockets or ()]
@@ -161,4 +157,4 @@ def _is_healthy(container: Container, definition: Service) -> bool:
     # A placeholder keeps the health of its last interception until its checks have failed.
     if is_placeholder(container.image):
         return False
-    return container.is_running and container.health == "healthy"
+    return bool(container.health) and container.judge().state is HealthState.READY

@@ -1,11 +1,11 @@
-"""Helpers that interpret a pod's status."""
+"""Helpers that read a pod's status. Whether a pod is ready or failing is decided in ``control/insight/health``."""
 
 import time
 from collections.abc import Sequence
 
 from knarr.control.api import meta
-from knarr.control.api.pods import crash_loops
-from knarr.control.api.pods.waiting import CRASHED, start_failure
+from knarr.control.insight.health.pods import RESTARTED, all_statuses, judge_pod
+from knarr.control.insight.health.states import CRASH_LOOP, CRASHED, State
 from knarr.ctl.dev.targets.status import STABLE_S
 from knarr.protos.k8s.core_v1_pb2 import ContainerPort, ContainerStateTerminated, ContainerStatus, Pod
 
@@ -24,29 +24,16 @@ def probe_delay_s(pods: Sequence[Pod]) -> int:
 
 
 def is_ready(pod: Pod) -> bool:
-    """Return whether a pod has succeeded, or is ready and not crash-looping.
-
-    Without a readiness probe, Kubernetes reports a crash-looping pod as ready after each restart.
-    """
-    if pod.status.phase == "Succeeded":
-        return True
-    return meta.pod_is_ready(pod) and not is_crashing(pod)
+    """Return whether a pod is ready or has completed, and none of its containers was restarted a moment ago."""
+    now = time.time()
+    restarted = [status for status in pod.status.containerStatuses if status.restartCount]
+    is_stable = all(now - status.state.running.startedAt.seconds >= STABLE_S for status in restarted)
+    return is_stable and judge_pod(pod, now).is_good
 
 
 def is_crashing(pod: Pod) -> bool:
-    """Return whether a container has crashed, or restarted too recently to be considered stable."""
-    return any(_may_crash(pod, status, time.time()) for status in pod.status.containerStatuses)
-
-
-def _may_crash(pod: Pod, status: ContainerStatus, now: float) -> bool:
-    state = status.state
-    if not status.restartCount or not state.HasField("running"):
-        return state.waiting.reason in CRASHED or bool(state.terminated.exitCode)
-    if now - state.running.startedAt.seconds < STABLE_S:
-        return True
-    if has_probe(pod):
-        return crash_loops.is_crash_looping(pod, status, now)
-    return crash_loops.is_failing(pod, status, now)
+    """Return whether a container has crashed, and has not recovered yet."""
+    return judge_pod(pod, time.time()).reason in (CRASHED, CRASH_LOOP, RESTARTED)
 
 
 def last_crash(status: ContainerStatus) -> ContainerStateTerminated | None:
@@ -54,11 +41,6 @@ def last_crash(status: ContainerStatus) -> ContainerStateTerminated | None:
     end = status.lastState.terminated
     is_stop = end.exitCode in (0, 137, 143) or end.reason.endswith("Unknown")
     return None if is_stop and end.reason != "OOMKilled" else end
-
-
-def has_probe(pod: Pod) -> bool:
-    """Return whether any container has a readiness or startup probe."""
-    return any(item.HasField("readinessProbe") or item.HasField("startupProbe") for item in pod.spec.containers)
 
 
 def tcp_ports(pod: Pod) -> list[ContainerPort]:
@@ -76,16 +58,10 @@ def has_completed(pod: Pod) -> bool:
 
 
 def has_failed(pod: Pod) -> bool:
-    """Return whether the pod has failed, or a container has exited with an error or cannot start."""
-    if pod.status.phase == "Failed":
-        return True
-    states = [status.state for status in all_statuses(pod)]
-    return any(state.terminated.exitCode or start_failure(state.waiting) for state in states)
-
-
-def all_statuses(pod: Pod) -> list[ContainerStatus]:
-    """Return the statuses of a pod's init containers and regular containers."""
-    return [*pod.status.initContainerStatuses, *pod.status.containerStatuses]
+    """Return whether a pod has failed, or is failing because one of its containers is down."""
+    health = judge_pod(pod, time.time())
+    down = [status.name for status in all_statuses(pod) if not status.state.HasField("running")]
+    return health.state is State.FAILING and (meta.pod_is_finished(pod) or health.part in down)
 
 
 def running_ids(pod: Pod) -> dict[str, str]:

@@ -20,10 +20,11 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from knarr.control.api.serialization.documents import Document
+from knarr.control.insight.health.pods import has_probe
 from knarr.ctl.client.urls.listeners import Observation
 from knarr.ctl.client.urls.published import service_name
 from knarr.ctl.dev.project.documents import key_of
-from knarr.ctl.dev.targets.pods.pod_states import has_probe, tcp_ports
+from knarr.ctl.dev.targets.pods.pod_states import tcp_ports
 from knarr.ctl.dev.targets.status import EXPOSED_S, STABLE_S, format_ports
 from knarr.protos.k8s.core_v1_pb2 import Pod
 
@@ -72,7 +73,7 @@ def judge(
     if must_serve and published and can_see_ports and published.isdisjoint(listening):
         # Django keeps running after an error in the code.
         return Verdict(False, closed_ports=published)
-    if has_probe(pod):
+    if any(map(has_probe, pod.spec.containers)):
         return Verdict(True)
     if follows_failure and running_s < STABLE_S:
         return Verdict(False)

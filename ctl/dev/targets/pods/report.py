@@ -9,9 +9,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from knarr.control.api import meta
+from knarr.control.api.kinds import by_kind
 from knarr.control.api.pods.crash_loops import EARLY_CRASH_S
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
+from knarr.control.insight.health.pods import is_kept_completed
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.explanations import explain_object
 from knarr.ctl.client.urls.listeners import Observation, observe
@@ -41,6 +43,7 @@ from knarr.rpc.blocking_client import run_blocking
 SCHEDULING_S = 5.0
 """How long a workload's pods may be missing or unscheduled before the cause is investigated."""
 REASONS_SHOWN = 4
+DELETED = "It was deleted. To deploy it again, restart 'ctl dev'."
 
 
 @dataclass(kw_only=True)
@@ -268,9 +271,13 @@ class Reporter:
         is_complete = self._is_complete(service, pods, may_complete)
         if is_complete and (workload.is_task or may_complete):
             return State.COMPLETED
+        if pods and all(map(is_kept_completed, pods)):
+            return State.COMPLETED
         if kind == "CronJob" and not pods:
             return State.COMPLETED
         if workload.is_task or not all(map(is_ready, pods)):
+            return State.STARTING
+        if workload.replicas and not pods:  # it may have been stopped or deleted after it was ready
             return State.STARTING
         # Once it is settled, an autoscaler or the user may scale it below its manifest's replicas.
         if not service.is_settled:
@@ -307,15 +314,35 @@ class Reporter:
         service.next_check = time.monotonic() + CHECK_S
         # Always the same pod is chosen, or one problem would be reported for each replica in turn.
         pod = min(failed or unready, key=lambda pod: pod.metadata.name, default=None)
-        key = service.key if pod is None else Key("Pod", service.key.namespace, pod.metadata.name)
-        api_version = service.desired.api_version if pod is None else "v1"
-        reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
+        if pod is None:
+            self._diagnose_workload(service, has_pods=bool(pods))
+            return
+        key = Key("Pod", service.key.namespace, pod.metadata.name)
         with suppress(errors.NotFound):
-            response = run_blocking(explain_object(self._client, pb.WhyRequest(object=reference)))
-            if pod is None or self._is_current(pod):
+            response = self._explain(key, "v1")
+            if self._is_current(pod):
                 self._report_problem(service, key, response)
             else:
                 service.next_check = 0
+
+    def _diagnose_workload(self, service: PodService, has_pods: bool) -> None:
+        """Report why a workload lacks pods, which includes that another command has stopped or deleted it."""
+        key = service.key
+        workload = service.desired
+        try:
+            kind = by_kind(workload.api_version, key.kind)
+            run_blocking(self._client.get(kind.message, key.name, key.namespace))
+            response = self._explain(key, workload.api_version)
+        except errors.NotFound:
+            # A finished Job may be removed by its ttlSecondsAfterFinished.
+            response = pb.WhyResponse(is_problem=not workload.is_task, summary=DELETED)
+        self._report_problem(service, key, response)
+        if not (response.is_problem or has_pods or workload.is_task):
+            service.wait(response.summary)
+
+    def _explain(self, key: Key, api_version: str) -> pb.WhyResponse:
+        reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
+        return run_blocking(explain_object(self._client, pb.WhyRequest(object=reference)))
 
     def _is_overdue(self, service: PodService, pods: Sequence[Pod]) -> bool:
         """Return whether a workload is taking too long to start."""
@@ -382,7 +409,7 @@ class Reporter:
         return [pod for pod in pods if pod.metadata.annotations.get(REVISION) not in self._services]
 
     def _serves_old_code(self, workload: Workload) -> bool:
-        return any(is_ready(pod) for pod in self._old_pods(workload))
+        return any(is_ready(pod) and not has_completed(pod) for pod in self._old_pods(workload))
 
     def _delete_stuck_pods(self, workload: Workload) -> None:
         """Delete a StatefulSet's failed old pods, which its controller would never replace."""

@@ -13,10 +13,10 @@ from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import TaskSet
 from knarr.control.api.meta import controller_of, is_deleting
 from knarr.control.client import Client, WatchEvent, errors
+from knarr.control.insight.health.pods import all_statuses
 from knarr.ctl.client.context import Context
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.logs import OLD_LINES, ServiceLogs
-from knarr.ctl.dev.targets.pods.pod_states import all_statuses
 from knarr.ctl.dev.targets.pods.templates import REVISION
 from knarr.ctl.lib.console.streams import exec_with_files
 from knarr.ctl.lib.errors import CtlError

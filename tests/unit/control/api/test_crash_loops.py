@@ -3,8 +3,8 @@
 import pytest
 
 from knarr.control.api.codec import from_json
-from knarr.control.api.pods.crash_loops import has_crashed, is_crash_looping, is_failing
-from knarr.ctl.ui.text import state_of
+from knarr.control.api.pods.crash_loops import has_crashed, is_crash_looping
+from knarr.control.insight.health.pods import judge_pod
 from tests.support import crash_loops
 from tests.support.crash_loops import CASES, COMPLETED, NOW, restarted
 
@@ -15,8 +15,8 @@ def test_a_container_is_crash_looping_until_it_outlives_its_last_run(name: str) 
     pod = from_json(case.pod)
     [status] = pod.status.containerStatuses
     assert is_crash_looping(pod, status, NOW) == case.is_crash_looping
-    assert is_failing(pod, status, NOW) == case.is_failing
-    assert (state_of(pod, NOW) == "failing") == case.is_failing
+    pod.status.conditions.add(type="Ready", status=str(status.ready))
+    assert (judge_pod(pod, NOW).state == "failing") == case.is_failing
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from knarr.control.api.pods.annotations import KEEP_COMPLETED
+from knarr.control.client import errors
 from knarr.ctl.client.urls.listeners import Observation
 from knarr.ctl.dev.targets.pods import report
 from knarr.ctl.dev.targets.pods.pod_states import is_ready
@@ -177,7 +179,7 @@ def test_only_a_server_on_localhost_is_told_to_listen_on_all_addresses(capsys, m
 def test_a_restarted_container_must_outlive_its_last_run(last_run_s, uptime_s, expected):
     last = {"terminated": {"exitCode": 1, "finishedAt": {"seconds": last_run_s}}}
     running = {"running": {"startedAt": {"seconds": int(time.time()) - uptime_s}}}
-    status = {"restartCount": 1, "state": running, "lastState": last}
+    status = {"ready": True, "restartCount": 1, "state": running, "lastState": last}
     assert is_ready(Pod(status={**RUNNING, "containerStatuses": [status]})) is expected
 
 
@@ -214,9 +216,44 @@ def test_a_first_crash_is_reported_even_if_the_container_was_never_seen_down(cap
     reporter.expect(workload("Pod"), [])
     reporter.poll()
     last = {"terminated": {"exitCode": code, "finishedAt": {"seconds": 20}}}
-    pod.status.containerStatuses.add(name="web", restartCount=1, state={"running": {}}, lastState=last)
+    pod.status.containerStatuses.add(name="web", ready=True, restartCount=1, state={"running": {}}, lastState=last)
     for seconds, expected in (1, state), (25, state), (40, "ready"):
         now = seconds
         reporter.poll()
         assert [status.state for status in reporter.statuses()] == [expected]
     assert capsys.readouterr().err.count(f"exited with code {code}") == (state == "failed")
+
+
+@pytest.mark.parametrize(
+    ("lookup_error", "state", "text"),
+    [(errors.NotFound("gone"), "failed", "was deleted"), (None, "starting", "scaled to 0")],
+)
+def test_a_workload_is_no_longer_ready_once_its_pods_are_gone(monkeypatch, lookup_error, state, text):
+    now = 0
+    monkeypatch.setattr(report, "time", SimpleNamespace(monotonic=lambda: now))
+    client = AsyncMock(is_http=False)
+    client.get.side_effect = lookup_error
+    client.why.return_value = WhyResponse(summary="It is scaled to 0.")
+    pods = []
+    reporter = reporter_of(pods, client)
+    reporter.expect(workload("Deployment", "apps/v1"), [])
+    for seconds, current, expected in (
+        (0, [READY], "ready"),
+        (1, [], "starting"),
+        (9, [], state),
+        (10, [READY], "ready"),
+    ):
+        now = seconds
+        pods[:] = current
+        reporter.poll()
+        [status] = reporter.statuses()
+        assert status.state == expected
+        assert (text in status.error) == (now == 9)
+
+
+def test_replicas_that_have_all_exited_are_completed_instead_of_ready():
+    status = {"containerStatuses": [{"state": {"terminated": {"exitCode": 0}}}]}
+    reporter = reporter_of([Pod(metadata={"annotations": {KEEP_COMPLETED: "true"}}, status=status)] * 2)
+    reporter.expect(workload("Deployment", "apps/v1"), [])
+    reporter.poll()
+    assert [status.state for status in reporter.statuses()] == ["completed"]

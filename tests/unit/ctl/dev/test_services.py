@@ -88,7 +88,8 @@ def container(status="running", code=0, health="", restarts=0, ports=(), sockets
     [
         ({}, "ready"),
         ({"uptime_s": 0.1}, "starting"),
-        ({"restarts": 3}, "starting"),
+        ({"restarts": 1}, "starting"),
+        ({"restarts": 3}, "failed"),
         ({"health": "starting"}, "starting"),
         ({"health": "unhealthy"}, "failed"),
         ({"ports": [80]}, "starting"),
