@@ -44,13 +44,11 @@ _FOREIGN_ARCHITECTURE = (
 )
 _ONE_OWNER = "without subordinate IDs, root owns all files that RUN writes, also after chown; COPY --chown is recorded"
 _LAST_LINES = 10
-_LAYER = "files"
+_LAYER_VERSION = 2
 """A version tag in the cache keys.
 
-Change it whenever the builder starts to write different layers for the same files.
+Raise it whenever the builder starts to select different files, or to write different layers for the same files.
 """
-_SELECTION = "selection"
-"""Part of the keys of cached COPY checksums. Change it if a new version selects different files for the same COPY."""
 _FILE_DIGESTS_MAX = 2000
 
 T = TypeVar("T")
@@ -121,7 +119,7 @@ class ActionExecutor:
             stage = self._open(opened, chain_ids(diff_ids))
             warn = partial(step.report_status, "warning")
             plan = await self._files.plan_copy(opened, action, stage, warn, _progress_of(step, "unpacking the archive"))
-            selection = self._key(_SELECTION, chain_ids(diff_ids), repr(action))
+            selection = self._key("selection", chain_ids(diff_ids), repr(action))
             source_key = await in_thread(self._source_key, selection, plan.origins)
             return await self._layer_of(step, plan.items(), diff_ids, action.linked, source_key)
         finally:
@@ -143,7 +141,7 @@ class ActionExecutor:
         files_digest, file_digests = await self._fingerprint(
             step, source_key, partial(fingerprint, items, _FILE_DIGESTS_MAX)
         )
-        key = self._key(_LAYER, () if linked else chain, files_digest)
+        key = self._key("files", () if linked else chain, files_digest)
         files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
         record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
         if record is None:
@@ -383,7 +381,7 @@ class ActionExecutor:
 
     def _key(self, kind: str, chain: Sequence[Digest], inputs: object) -> str:
         epoch = [] if self._epoch is None else [self._epoch]  # it changes the times in the layer
-        return BuildCache.key(kind, chain[-1:], inputs, *epoch)
+        return BuildCache.key(_LAYER_VERSION, kind, chain[-1:], inputs, *epoch)
 
     def _to_record(self, layer: WrittenLayer | None, diff_ids: Sequence[Digest]) -> Record:
         if layer is None:

@@ -128,7 +128,7 @@ class _Differ:
 
     def _is_unchanged(self, rel: Rel, entry: tarfile.TarInfo) -> bool:
         before = self._lower.lookup(rel)
-        if before is None or not before.is_dir:
+        if before is None or not before.is_dir or Stack._hides(self._upper, rel):
             return False
         st = before.st
         return (stat.S_IMODE(st.st_mode), st.st_uid, st.st_gid) == (entry.mode, entry.uid, entry.gid)

@@ -85,7 +85,7 @@ class Items:
 
     def __iter__(self) -> Iterator[Item]:
         one = len(self._streams) == 1
-        above: Rel = ()  # this directory and its parents exist in the stage or were yielded
+        above: Rel = ()  # this directory and its parents have been yielded
         for item in self._streams[0]() if one else self._merge_streams():
             parent = item.target[:-1]
             while parent[: len(above)] != above:
@@ -97,6 +97,10 @@ class Items:
                     yield self._new_directory(above)
                 elif not existing.is_dir:
                     raise UnsafeLayer(f'"/{"/".join(above)}" is not a directory in the image')
+                else:  # dockerd's overlay2 driver gives a directory to root if a layer does not list it
+                    st = existing.st
+                    source = self._stage, above, existing
+                    yield Item(above, st.st_uid, st.st_gid, stat.S_IMODE(st.st_mode), st.st_mtime_ns, source)
             yield item
             if item.kind == "dir":
                 above = item.target

@@ -235,6 +235,11 @@ NOTES = (
         _has_cluster,
         "if 'ctl dev' has created a StorageClass such as manual, delete it, or new claims can get empty disks",
     ),
+    Note(
+        "Images that knarr has built can fail on other engines",
+        _has_cluster,
+        "if you have pushed or saved such an image, build it again, starting with your own base images",
+    ),
 )
 
 

@@ -51,11 +51,11 @@ def test_items_are_sorted_and_can_be_iterated_again(tmp_path: Path, empty: Path)
         assert later["f2"] is not None and later["f2"][1] == ("d1", "f2")
 
 
-def test_directories_of_the_stage_are_items_only_below_the_target(tmp_path: Path, empty: Path) -> None:
+def test_existing_directories_are_items_too(tmp_path: Path, empty: Path) -> None:
     (empty / "app/d0").mkdir(parents=True)
     with Tree(make(tmp_path / "c", 2)) as context, Tree(empty) as stage:
         targets = ["/".join(item.target) for item in plan(context, stage, action("."))]
-        assert "app" not in targets and {"app/d0", "app/d0/f0", "app/d1"} <= {*targets}
+        assert {"app", "app/d0", "app/d0/f0", "app/d1"} <= {*targets}
         (empty / "app/d1").write_text("no directory")
         with pytest.raises(StepFailed, match='"/app/d1" is not a directory in the image'):
             list(plan(context, stage, action(".")))
