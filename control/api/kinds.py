@@ -182,7 +182,8 @@ class Kinds:
         if self._by_name is None:
             self._by_name = {}
             for kind in self.served():
-                full = (f"{name}.{kind.group}".rstrip(".") for name in (kind.plural, kind.singular))
+                names = (kind.plural, kind.singular, kind.kind.lower())
+                full = (f"{name}.{kind.group}".rstrip(".") for name in names)
                 for name in (kind.plural, kind.singular, *kind.short_names, *full):
                     self._by_name.setdefault(name, kind)
                 for name in (kind.plural, kind.singular):

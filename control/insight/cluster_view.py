@@ -86,6 +86,8 @@ class ClusterView:
         self._read = read
         self.now = now
         self._kinds = kinds
+        self._custom = {resource: versions[0] for resource, versions in kinds.defined().items()}
+        """The custom kinds when the view was created. A CRD may be deleted while an explanation runs."""
         self.allows = allows
         self.questions: dict[NodeQuery, None] = {}
         self.responses: dict[NodeQuery, Any] = {}
@@ -129,7 +131,11 @@ class ClusterView:
 
     def custom_kind(self, resource: str) -> Kind | None:
         """Return the preferred version of the custom resource ``plural.group``, or None if its CRD is not installed."""
-        return next(iter(self._kinds.defined().get(resource, ())), None)
+        return self._custom.get(resource)
+
+    def custom_kinds(self) -> Sequence[Kind]:
+        """Return the preferred version of each custom resource."""
+        return [*self._custom.values()]
 
     def lacks(self, plural: str, key: str) -> bool:
         """Return whether an object definitely does not exist.
@@ -226,9 +232,12 @@ class ClusterView:
     def _load(self, plural: str, namespace: str) -> Mapping[str, Any] | None:
         if (plural, namespace) not in self._known:
             is_uninstalled = plural in gateway_api.RESOURCES and self.custom_kind(plural) is None
-            objects = () if is_uninstalled else self._read(self._kinds.by_name(plural), namespace)
+            objects = () if is_uninstalled else self._read(self._kind(plural), namespace)
             self._known[plural, namespace] = None if objects is None else {meta.key(obj): obj for obj in objects}
         return self._known[plural, namespace]
+
+    def _kind(self, plural: str) -> Kind:
+        return self.custom_kind(plural) or self._kinds.by_name(plural)
 
     def events(self, obj: ApiObject) -> Sequence[core.Event]:
         """The events about an object, the oldest first."""

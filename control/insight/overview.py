@@ -1,13 +1,15 @@
 """Lists all objects that need attention, for ``ctl why`` without arguments."""
 
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from knarr.control.api import meta
 from knarr.control.api.gateway import names as gateway_api
+from knarr.control.api.kind import Kind
 from knarr.control.insight import remedies, workloads
 from knarr.control.insight.cluster_view import ClusterView
-from knarr.control.insight.formatting import because, count, is_noteworthy, join_names, kind_name
+from knarr.control.insight.formatting import because, builtin_kind, count, is_noteworthy, join_names, object_arg
 from knarr.control.insight.object_health import REPLICATED_KINDS, pods_of
 from knarr.control.insight.tree import state_of
 from knarr.control.insight.why import explain_with_causes
@@ -20,24 +22,70 @@ PLURALS = (
 )
 EXPLAINED_MAX = 200
 """The maximum number of objects to check. Each may cost a scheduler run or requests to a node."""
+CUSTOM_MAX = 1000
+"""The maximum number of custom resources to explain. They cost little, so this mainly limits the response's size."""
+NAMESPACES_MAX = 5
 
 
-def overview(cluster: ClusterView, namespace: str, plural: str = "") -> pb.WhyResponse:
+def overview(
+    cluster: ClusterView, namespace: str, plural: str = "", with_other_namespaces: bool = False
+) -> pb.WhyResponse:
     """List the problems in a namespace ("" for all), optionally for one resource.
 
     Pods are reported through their workloads.
     """
+    kinds = [kind for kind in _custom_kinds(cluster) if plural in ("", kind.resource)]
+    built_in = [] if plural and kinds else list(_objects(cluster, namespace, plural))
+    custom = [obj for kind in kinds for obj in cluster.list(kind.resource, namespace if kind.namespaced else "")]
+    custom_results = _explain(custom, CUSTOM_MAX, cluster)
+    results = [*_explain(built_in, EXPLAINED_MAX, cluster), *custom_results]
 
-    def is_ready(obj: meta.ApiObject) -> bool:
-        _, is_problem = state_of(obj, cluster)
-        return not is_problem
+    response = _summarize(results, namespace, cluster)
+    total = len(built_in) + len(custom)
+    if total > len(results):
+        response.reasons.append(because(f"Checked {len(results)} of {total} objects, those not ready first."))
+    if unknown := [object_arg(obj) for obj, result in custom_results if result.not_checked]:
+        _skip(response, f"The status of {join_names(unknown)} shows neither success nor failure.")
+    if hidden := [resource for resource in ([plural] if plural else PLURALS) if resource in cluster.hidden]:
+        _skip(response, f"You may not list {join_names(hidden, limit=len(hidden))}, so they were not checked.")
+    if unlisted := [kind.resource for kind in kinds if kind.resource in cluster.hidden and not plural]:
+        _skip(response, f"The custom resources {join_names(unlisted)} were not checked, because you cannot list them.")
+    if namespace and with_other_namespaces:
+        _add_other_namespaces(response, namespace, cluster)
+    return response
 
-    # Only so many objects are explained, so those that are not ready come first.
-    objects = sorted(_objects(cluster, namespace, plural), key=is_ready)
-    results = [(obj, explain_with_causes(obj, cluster)) for obj in objects[:EXPLAINED_MAX]]
+
+def _custom_kinds(cluster: ClusterView) -> list[Kind]:
+    """Return the custom kinds, except those of the Gateway API that have their own explanation or no status."""
+    known = (*PLURALS, gateway_api.CLASSES, gateway_api.GRANTS)
+    return [kind for kind in cluster.custom_kinds() if kind.resource not in known]
+
+
+def _objects(cluster: ClusterView, namespace: str, plural: str) -> Iterator[Any]:
+    if plural:
+        yield from cluster.list(plural, namespace)
+        return
+    for resource in PLURALS:
+        objects = cluster.list(resource, "" if resource == "nodes" else namespace)
+        yield from (obj for obj in objects if remedies.top_owner(obj, cluster) is obj)
+    if not namespace:  # in a namespace, a GatewayClass shows up as the cause for its Gateways
+        yield from cluster.list(gateway_api.CLASSES)
+
+
+def _explain(objects: Sequence[Any], limit: int, cluster: ClusterView) -> list[tuple[Any, pb.WhyResponse]]:
+    """Explain at most ``limit`` objects, starting with those whose status shows a problem."""
+    ordered = sorted(objects, key=lambda obj: not _shows_problem(obj, cluster))
+    return [(obj, explain_with_causes(obj, cluster)) for obj in ordered[:limit]]
+
+
+def _shows_problem(obj: meta.ApiObject, cluster: ClusterView) -> bool:
+    _, is_problem = state_of(obj, cluster)
+    return is_problem
+
+
+def _summarize(results: Sequence[tuple[Any, pb.WhyResponse]], namespace: str, cluster: ClusterView) -> pb.WhyResponse:
     problems = [(obj, result) for obj, result in results if result.is_problem]
     problems.sort(key=lambda pair: _rank(pair[0], cluster))
-
     where = f"in namespace {namespace}" if namespace else "in the cluster"
     progressing = 0
     if problems:
@@ -54,31 +102,42 @@ def overview(cluster: ClusterView, namespace: str, plural: str = "") -> pb.WhyRe
         del problem.reasons[:], problem.nodes[:], problem.log_lines[:]
         response.problems.append(problem)
     response.reasons.extend(because(result.summary, about=obj) for obj, result in results if is_noteworthy(result))
-    if len(objects) > EXPLAINED_MAX:
-        response.reasons.append(because(f"Checked {EXPLAINED_MAX} of {len(objects)} objects, those not ready first."))
-    requested = [plural] if plural else PLURALS
-    if hidden := [resource for resource in requested if resource in cluster.hidden]:
-        all_hidden = join_names(hidden, limit=len(hidden))
-        response.reasons.append(because(f"You may not list {all_hidden}, so they were not checked."))
     return response
-
-
-def _objects(cluster: ClusterView, namespace: str, plural: str) -> Iterator[Any]:
-    if plural:
-        yield from cluster.list(plural, namespace)
-        return
-    for resource in PLURALS:
-        objects = cluster.list(resource, "" if resource == "nodes" else namespace)
-        yield from (obj for obj in objects if remedies.top_owner(obj, cluster) is obj)
-    if not namespace:  # in a namespace, a GatewayClass shows up as the cause for its Gateways
-        yield from cluster.list(gateway_api.CLASSES)
 
 
 def _rank(obj: Any, cluster: ClusterView) -> int:
     """Return a sort key that orders problems by severity, with unready nodes first and partial failures last."""
-    kind = kind_name(obj)
+    kind = builtin_kind(obj)
     if kind == "Node":
         return 3 if meta.condition_is(obj.status.conditions, "Ready") else 0
     if kind in REPLICATED_KINDS:
         return 3 if workloads.count_ready(pods_of(obj, cluster)) else 1
     return 1 if kind in ("Pod", "Job", "CronJob") else 2
+
+
+def _skip(response: pb.WhyResponse, text: str) -> None:
+    response.not_checked.append(text)
+    response.reasons.append(because(text))
+
+
+def _add_other_namespaces(response: pb.WhyResponse, namespace: str, cluster: ClusterView) -> None:
+    """Mention the objects in other namespaces whose status shows a problem. No node is asked about them."""
+    if cluster.visible("pods") is None:
+        _skip(response, "Other namespaces were not checked, because you may not list pods in all of them.")
+        return
+    resources = [*PLURALS, *(kind.resource for kind in _custom_kinds(cluster))]
+    objects = [obj for resource in resources for obj in cluster.visible(resource) or ()]
+    failing = defaultdict[str, list[str]](list)
+    for obj in objects:
+        is_elsewhere = obj.metadata.namespace not in ("", namespace)
+        if is_elsewhere and remedies.top_owner(obj, cluster) is obj and _shows_problem(obj, cluster):
+            failing[obj.metadata.namespace].append(object_arg(obj))
+    names = sorted(failing)
+    for name in names[:NAMESPACES_MAX]:
+        verb = "needs" if len(failing[name]) == 1 else "need"
+        response.reasons.append(because(f"In namespace {name}, {join_names(failing[name])} {verb} attention."))
+    if more := names[NAMESPACES_MAX:]:
+        response.reasons.append(because(f"There are also problems in {count(len(more), 'more namespace')}."))
+    if failing:
+        response.summary += f" There are problems in {count(len(failing), 'other namespace')}."
+        response.next.add(command="ctl why -A", purpose="explain the problems in all namespaces")

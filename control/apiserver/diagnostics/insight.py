@@ -54,7 +54,7 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
 
     namespace, name = request.object.namespace, request.object.name
     if not name:
-        return await _problems(registry, user, request.object, request.passive)
+        return await _problems(registry, user, request)
     kind = _require_readable(registry, user, request.object)
     await registry.feed.reach(await registry.revision(), FRESH_S)
     try:
@@ -72,12 +72,13 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
     )
 
 
-async def _problems(registry: Registry, user: User, ref: pb.ObjectRef, passive: bool) -> pb.WhyResponse:
-    """List the problems in a namespace. If ``ref`` specifies a kind, list only the problems of that kind."""
+async def _problems(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyResponse:
+    """List the problems in a namespace. If the request specifies a kind, list only the problems of that kind."""
     from knarr.control.apiserver.diagnostics.node_queries import explain_with_node_data
     from knarr.control.apiserver.objects.pods import PODS
     from knarr.control.insight.overview import overview
 
+    ref = request.object
     kind = _kind(registry, ref) if ref.kind else PODS
     namespace = ref.namespace if kind.namespaced else ""
     plural = kind.resource if ref.kind else ""
@@ -85,7 +86,12 @@ async def _problems(registry: Registry, user: User, ref: pb.ObjectRef, passive: 
     if stored_kind(kind) not in registry.feed.kinds.stored():
         raise errors.BadRequest(f"{kind.resource} are not stored, so they have no problems to list")
     await registry.feed.reach(await registry.revision(), FRESH_S)
-    return await explain_with_node_data(registry, user, lambda cluster: overview(cluster, namespace, plural), passive)
+    return await explain_with_node_data(
+        registry,
+        user,
+        lambda cluster: overview(cluster, namespace, plural, request.with_other_namespaces),
+        request.passive,
+    )
 
 
 async def _state_at_scheduling(registry: Registry, user: User, pod: Pod) -> "ClusterView | None":

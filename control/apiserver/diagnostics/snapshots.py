@@ -37,7 +37,11 @@ def current_snapshot(registry: Registry, user: User | None) -> ClusterView:
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
         if user is not None and not _can_list(registry, user, kind, namespace):
             return None
-        objects = [entry.obj for entry in registry.feed.cache(kind).items(prefix_of(kind, namespace))]
+        try:
+            cache = registry.feed.cache(kind)
+        except errors.NotFound:  # its CRD has just been deleted
+            return ()
+        objects = [entry.obj for entry in cache.items(prefix_of(kind, namespace))]
         check_budget(len(objects))
         return objects
 

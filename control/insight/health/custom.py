@@ -1,11 +1,8 @@
 """Judges the health of a custom resource by the conventions that most operators follow.
 
-No rule is specific to a product. The evidence is read in this order, and the first that applies decides:
-
-1. A condition or a field such as ``phase`` reports a failure.
-2. The status was written for an older generation of the object, so its health is unknown.
-3. A condition or a field reports work in progress.
-4. A condition or a field reports success.
+No rule is specific to a product. Each condition, and each field with a name such as ``phase``, indicates a state or
+nothing, depending on the English words in it. The worst of those states is the result. Whatever was written for an
+older generation of the object indicates that its health is unknown.
 
 A status can have any shape, so every value is checked before it is used. This module is pure (it does no I/O).
 """
@@ -19,14 +16,19 @@ from knarr.control.insight.health.states import Health, State
 NO_STATUS = "NoStatus"
 OUTDATED = "Outdated"
 
-STATE_FIELDS = ("phase", "state", "status", "health")
-MESSAGE_FIELDS = ("message", "errorMessage", "failureMessage", "error", "reason")
+ERROR_FIELDS = ("errorMessage", "failureMessage", "failureReason", "error")
+MESSAGE_FIELDS = ("message", *ERROR_FIELDS, "reason")
+NAME_MAX = 100
+"""How many characters of a name are searched for known words."""
 
 # These patterns match the lowercase words that ``_words`` returns.
+STATE_FIELD = re.compile(r"(?!desired|target|last|previous).*\b(phase|state|status|health)$")
 SUCCESS = re.compile(
     r"\b(ready|available|healthy|synced|succeeded|success|successful|reconciled|established|accepted|valid)$"
 )
-FAILURE = re.compile(r"\b(fail\w*|err|error\w*|degraded|stalled|invalid|unhealthy|unavailable|denied|rejected)\b")
+FAILURE = re.compile(
+    r"\b(fail(ed|ing|ures?)?|err|error(s|ed)?|degraded|stalled|invalid|unhealthy|unavailable|denied|rejected|lost)\b"
+)
 PROGRESS = re.compile(
     r"\b(progress\w*|pending|waiting|initiali[sz]ing|(creat|start|provision|reconcil|updat|upgrad|deploy|install)ing)\b"
 )
@@ -57,33 +59,58 @@ def conditions_of(status: object) -> list[dict[str, Any]]:
 
 def _findings(status: Mapping[str, Any], generation: int) -> Iterator[Health]:
     observed = _observed_generation(status, default=generation)
-    for condition in conditions_of(status):
-        health = _judge_condition(condition)
-        if health is not None:
-            own = _observed_generation(condition, default=observed)
-            yield health if own >= generation else _outdated(own, generation)
+    # The routes and policies of the Gateway API have conditions for each object that they are attached to.
+    attachments = status.get("parents") or status.get("ancestors")
+    for part in (status, *(attachments if isinstance(attachments, list) else ())):
+        yield from _judge_conditions(conditions_of(part), observed, generation)
     if observed < generation:
         yield _outdated(observed, generation)
         return
-    for field in STATE_FIELDS:
-        value = _text(status, field)
-        if state := _state_of_phase(_words(value)):
-            yield Health(state, f"{field}={value}", _text(status, *MESSAGE_FIELDS))
+    yield from _judge_fields(status)
+    for name, part in status.items():
+        if isinstance(part, dict) and STATE_FIELD.match(_words(name)):  # such as health: {status: Degraded}
+            yield from _judge_fields(part, f"{name}.")
 
 
-def _judge_condition(condition: Mapping[str, Any]) -> Health | None:
-    value = str(condition.get("status")).title()
-    state = _state_of_condition(_words(condition["type"]), value, _words(_text(condition, "reason")))
-    return Health(state, f"{condition['type']}={value}", _text(condition, "message", "reason")) if state else None
+def _judge_conditions(conditions: list[dict[str, Any]], observed: int, generation: int) -> Iterator[Health]:
+    is_ready = False
+    for condition in conditions:
+        name = condition["type"]
+        value = str(condition.get("status")).title()
+        state = _state_of_condition(_words(name), value, _words(_text(condition, "reason")), is_ready)
+        if state is None:
+            continue
+        own = _observed_generation(condition, default=observed)
+        if own >= generation:
+            is_ready |= name == "Ready" and state is State.READY
+            yield Health(state, f"{name}={value}", _text(condition, "message", "reason"))
+        elif not is_ready:  # some operators update only the conditions that have changed
+            yield _outdated(own, generation)
 
 
-def _state_of_condition(name: str, value: str, reason: str) -> State | None:
-    """Return the state that a condition indicates, or None if it indicates none."""
+def _judge_fields(fields: Mapping[str, Any], prefix: str = "") -> Iterator[Health]:
+    message = _text(fields, *MESSAGE_FIELDS)
+    for name, value in fields.items():
+        is_phase = isinstance(value, str) and STATE_FIELD.match(_words(name))
+        if is_phase and (state := _state_of_phase(_words(value))):
+            yield Health(state, f"{prefix}{name}={value}", message)
+    if error := _text(fields, *ERROR_FIELDS):
+        yield Health(State.FAILING, "Error", error)
+    if fields.get("ready") is True:
+        yield Health(State.READY, f"{prefix}ready=true")
+    elif fields.get("ready") is False:
+        yield Health(State.UNKNOWN, f"{prefix}ready=false", message)
+
+
+def _state_of_condition(name: str, value: str, reason: str, is_ready: bool) -> State | None:
+    """Return the state that a condition indicates, if any. ``is_ready`` says whether the object has Ready=True."""
     if _is_failure(name):
         return State.FAILING if value == "True" else None
-    if value == "False" and _is_failure(reason):
+    if value == "False" and FAILURE.search(reason) and not NEGATION.search(reason):
         return State.FAILING
-    if not SUCCESS.search(name):
+    if name == "reconciling" and value == "True" and not is_ready:
+        return State.STARTING
+    if is_ready or not SUCCESS.search(name):  # a ready object may have optional parts that are not available
         return None
     if value == "True":
         return State.READY
@@ -95,7 +122,7 @@ def _state_of_condition(name: str, value: str, reason: str) -> State | None:
 
 
 def _state_of_phase(phase: str) -> State | None:
-    if _is_failure(phase):
+    if _is_failure(phase) or phase == "red":
         return State.FAILING
     if PROGRESS.search(phase):
         return State.STARTING
@@ -125,4 +152,5 @@ def _text(fields: Mapping[str, Any], *names: str) -> str:
 
 def _words(name: str) -> str:
     """Split a name such as ``TLSNotReady`` or ``CREATE_FAILED`` into lowercase words."""
-    return " ".join(re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", name)).lower()
+    words = re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", name[:NAME_MAX])
+    return " ".join(words).lower()

@@ -17,15 +17,15 @@ from google.protobuf.message import Message
 from knarr.control.api.gateway.names import GROUP as GATEWAY_API
 from knarr.control.api.gateway.names import is_gateway_service
 from knarr.control.api.kind import Kind
-from knarr.control.api.kinds import KNOWN, by_kind
+from knarr.control.api.kinds import KNOWN, SERVED, by_kind
 from knarr.control.client import Client, errors
-from knarr.control.insight.cluster_view import ClusterView, NodeQuery, log_lines, log_request
+from knarr.control.insight.cluster_view import ClusterView, NodeQuery, Read, log_lines, log_request
 from knarr.control.insight.gatewayapi import gateway_kind
 from knarr.control.insight.node_queries import ROUNDS, run_query, timeout_of
 from knarr.control.insight.overview import overview
 from knarr.control.insight.tree import tree as grow
 from knarr.control.insight.why import why as explain
-from knarr.ctl.client.objects.discovery import discover_gateway_api
+from knarr.ctl.client.objects.discovery import discover_gateway_api, discover_kinds
 from knarr.protos.k8s.authorization_v1_pb2 import SubjectAccessReview
 from knarr.protos.k8s.core_v1_pb2 import Node
 from knarr.protos.knarr import insight_pb2 as pb
@@ -35,6 +35,9 @@ from knarr.rpc.blocking_client import run_blocking
 PAGE = 500
 CONCURRENCY = 8
 """How many kinds are listed at the same time."""
+CUSTOM_TIMEOUT_S = 5
+LISTED_BY_NAMESPACE = ("Secret", "ConfigMap")
+"""The large kinds that the check of other namespaces rarely needs."""
 QUERIES_MAX = 200
 WITHOUT_OWNER = ("Event", "Lease", "Endpoints")
 ROUTING_KINDS = ("Service", "Ingress")
@@ -42,7 +45,7 @@ ROUTING_KINDS = ("Service", "Ingress")
 
 
 def _read(client: Client, kind: Kind, namespace: str) -> Sequence[Any] | None:
-    """List all objects of a kind, or return None if that is forbidden."""
+    """List all objects of a kind, or return None if that is forbidden or if a custom kind cannot be listed."""
     objects: list[Any] = []
     token = ""
     try:
@@ -55,6 +58,39 @@ def _read(client: Client, kind: Kind, namespace: str) -> Sequence[Any] | None:
         return None
     except errors.NotFound:  # the cluster does not have this kind
         return ()
+    except errors.ApiError:
+        if not kind.custom:
+            raise
+        return None  # its conversion webhook or its aggregated API server may be down
+
+
+def _overview_reader(client: Client, request: pb.WhyRequest) -> Read:
+    """Return a reader that lists each kind only once, and has already listed the custom kinds concurrently."""
+    impatient = client.with_timeout(CUSTOM_TIMEOUT_S)
+
+    @cache
+    def fetch(kind: Kind, namespace: str) -> Sequence[Any] | None:
+        return _read(impatient if kind.custom else client, kind, namespace)
+
+    is_wide = request.with_other_namespaces and fetch(by_kind("v1", "Pod"), "") is not None
+
+    @cache
+    def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
+        everywhere = fetch(kind, "") if is_wide and kind.native not in LISTED_BY_NAMESPACE else None
+        if everywhere is None:
+            return fetch(kind, namespace)
+        return [obj for obj in everywhere if namespace in ("", obj.metadata.namespace)]
+
+    kinds = [kind for kind in KNOWN.stored() if kind.custom]
+    namespaces = [request.object.namespace if kind.namespaced else "" for kind in kinds]
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
+        list(pool.map(read, kinds, namespaces))
+    return read
+
+
+def _is_custom_group(group: str) -> bool:
+    """Whether an API group may have custom resources. The metrics APIs store no objects."""
+    return not group.endswith("metrics.k8s.io") and all(kind.group != group for kind in SERVED)
 
 
 def _may_be_owned(kind: Kind, namespace: str) -> bool:
@@ -65,11 +101,14 @@ def _may_be_owned(kind: Kind, namespace: str) -> bool:
 async def why(client: Client, request: pb.WhyRequest) -> pb.WhyResponse:
     """Explain an object's state, or list all problems if no name is given. ``client`` must be a blocking client."""
     ref = request.object
-    read = cache(partial(_read, client))
+    read: Read = cache(partial(_read, client))
     allows = cache(partial(_allows, client))
     kind = by_kind(ref.api_version, ref.kind) if ref.kind else None
     obj = await client.get(kind.message, ref.name, ref.namespace) if kind and ref.name else None
-    if kind is None or kind.group == GATEWAY_API:
+    if kind is None:
+        await discover_kinds(client, _is_custom_group)
+        read = _overview_reader(client, request)
+    elif kind.group == GATEWAY_API:
         await discover_gateway_api(client)
 
     results: dict[NodeQuery, Any] = {}
@@ -79,7 +118,7 @@ async def why(client: Client, request: pb.WhyRequest) -> pb.WhyResponse:
         cluster.is_passive = request.passive
         cluster.responses = results
         if obj is None:
-            response = overview(cluster, ref.namespace, kind.resource if kind else "")
+            response = overview(cluster, ref.namespace, kind.resource if kind else "", request.with_other_namespaces)
         else:
             response = explain(obj, cluster, None, [stored.resource for stored in KNOWN.stored() if stored.namespaced])
         questions = [*cluster.questions][: QUERIES_MAX - len(results)]

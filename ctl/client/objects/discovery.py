@@ -8,6 +8,8 @@ from knarr.rpc.blocking_client import run_blocking
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from knarr.control.client import Client
 
 
@@ -52,12 +54,18 @@ class KindDiscovery:
 
 
 async def discover_gateway_api(client: "Client") -> None:
-    """Register the server's Gateway API kinds using discovery data, which is much smaller than their CRDs."""
-    from knarr.control.api.custom.definitions import kinds_of
+    """Register the server's Gateway API kinds."""
     from knarr.control.api.gateway.names import GROUP
+
+    await discover_kinds(client, lambda group: group == GROUP)
+
+
+async def discover_kinds(client: "Client", is_wanted: "Callable[[str], bool]") -> None:
+    """Register the custom kinds of the wanted API groups using discovery data, which is much smaller than CRDs."""
+    from knarr.control.api.custom.definitions import kinds_of
     from knarr.control.client.http.discovery import synthesize_definitions
 
-    served = [resource for resource in await client.resources() if resource.type.api_version.startswith(f"{GROUP}/")]
+    served = [item for item in await client.resources() if is_wanted(item.type.api_version.rpartition("/")[0])]
     for resource in served:
         resource.message = ""
     for definition in synthesize_definitions(served, KNOWN.defined()):
