@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from knarr.control.insight.formatting import Step, because, build_response, kind_name, sentence
+from knarr.control.insight.log_errors import find_error, tail
 from knarr.protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
@@ -116,11 +117,12 @@ def _without_repeats(issues: Sequence[Issue]) -> list[Issue]:
     return list(by_text.values())
 
 
-def attach_log(response: pb.WhyResponse, lines: Sequence[str]) -> None:
-    """Add the last lines of a log to an explanation."""
-    if lines:
+def attach_log(response: pb.WhyResponse, log: Sequence[str]) -> None:
+    """Add the last lines of a log, and its error, to an explanation."""
+    if lines := tail(log):
         response.log_lines[:] = lines
         response.last_line = lines[-1].strip()
+        response.error_line = find_error(log).text
 
 
 def describe_checks(response: pb.WhyResponse) -> list[pb.Reason]:

@@ -11,6 +11,7 @@ from knarr.control.api.gateway import names as gateway_api
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import KNOWN, Kinds
 from knarr.control.api.meta import ApiObject
+from knarr.control.insight.log_errors import LINES_READ
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr.insight_pb2 import ObjectRef
 from knarr.protos.knarr.stream_pb2 import ContainerRef, LogRequest
@@ -57,12 +58,15 @@ class NodeQuery(NamedTuple):
     host: str = ""
     path: str = ""
     node: str = ""
+    lines: int = LINES_READ
 
 
 def log_request(question: NodeQuery) -> LogRequest:
-    """Build a request for the last 50 lines of a container's log."""
+    """Build a request for the last lines of a container's log."""
     target = ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
-    return LogRequest(target=target, previous=question.topic == "previous log", tail_lines=50, limit_bytes=64 << 10)
+    previous = question.topic == "previous log"
+    limit = (64 if question.lines <= LINES_READ else 256) << 10
+    return LogRequest(target=target, previous=previous, tail_lines=question.lines, limit_bytes=limit)
 
 
 def log_lines(data: bytes) -> list[str]:
@@ -155,9 +159,9 @@ class ClusterView:
         members: Sequence[Any] = self._groups[plural, namespace].get(obj.metadata.uid, ())
         return members
 
-    def log(self, pod: core.Pod, container: str, previous: bool = False) -> Sequence[str]:
+    def log(self, pod: core.Pod, container: str, previous: bool = False, lines: int = LINES_READ) -> Sequence[str]:
         """Return the last lines of a container's log, or an empty sequence if the log is unavailable."""
-        return self._query("previous log" if previous else "log", pod, container) or ()
+        return self._query("previous log" if previous else "log", pod, container, lines=lines) or ()
 
     def sockets(self, pod: core.Pod) -> "Sequence[Socket] | None":
         """Return the listening sockets in a pod's network namespace, or None if they are unknown."""

@@ -13,7 +13,8 @@ from knarr.control.api.pods.restarts import should_restart
 from knarr.control.insight import configuration, logs, probes, remedies
 from knarr.control.insight.checklist import Checklist, attach_log
 from knarr.control.insight.cluster_view import ClusterView
-from knarr.control.insight.formatting import Step, amount, build_response, count, error_line, sentence
+from knarr.control.insight.formatting import Step, amount, build_response, count, sentence
+from knarr.control.insight.log_errors import describe_error, find_error
 from knarr.control.insight.probes import RECENT_S
 from knarr.control.insight.shared.programs import shell_script
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -61,9 +62,9 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
     is_final = pod.status.phase == "Failed" or not should_restart(spec, pod.spec, last.exitCode)
     state = "has failed" if is_final else "is crash-looping"
     role = "init container" if remedies.is_init(pod, status.name) else "container"
-    start = f"Pod {pod.metadata.name} {state}: {role} {status.name}"
+    start = f"{role} {status.name}"
 
-    lines = logs.last_lines(pod, status.name, cluster, previous)
+    lines = logs.crash_log(pod, status.name, cluster, previous)
     checks = Checklist()
     logs.check_log(checks, pod, status.name, cluster, previous)
     configuration.check_optional(checks, pod, spec, cluster)
@@ -73,16 +74,17 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
     # A kill comes first, because it is certain, whatever the log suggests.
     if kill := _why_killed(pod, status, start, cluster):
         text, fixes = kill
+        brief = text
         steps = [*fixes, *steps]
     elif checks.issues:
         issue = checks.issues.pop(0)
         text = f"{start} exited with code {last.exitCode}, and {issue.text}."
+        brief = issue.text.removeprefix("it ")
         steps = [*issue.steps, *steps]
     else:
         how = f"with code {last.exitCode}" if last.exitCode else "successfully, but is expected to keep running"
-        text = f"{start} exited {how}."
-        if lines:
-            text += f" Last log line: {lines[-1].strip()}"
+        text = f"{start} exited {how}. {describe_error(lines)}".rstrip()
+        brief = (find_error(lines).text if last.exitCode else "") or text
         reasons += [f"A possible cause: {warning.text}." for warning in checks.warnings]
         steps += checks.steps()
         if last.exitCode == 0 and not checks.warnings:
@@ -92,7 +94,8 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
         reasons.append(f"It has restarted {count(status.restartCount, 'time')}. The back-off grows with each restart.")
     reasons += [f"Also, {issue.text}." for issue in (*checks.issues, *checks.warnings)]
 
-    explanation = build_response(pod, text, [*reasons, *checks.reasons], steps)
+    summary = f"Pod {pod.metadata.name} {state}: {text}"
+    explanation = build_response(pod, summary, [*reasons, *checks.reasons], steps, brief=brief)
     explanation.not_checked.extend(checks.not_checked)
     attach_log(explanation, lines)
     return explanation
@@ -103,7 +106,7 @@ def _why_killed(
 ) -> tuple[str, list[Step]] | None:
     """Return a summary and suggested fixes if a memory limit, probe or hook killed the container, or else None.
 
-    ``start`` is the beginning of the summary sentence.
+    ``start`` is the subject of the summary, such as "container web".
     """
     last = last_termination(status)
     spec = remedies.container_named(pod, status.name)
@@ -131,7 +134,7 @@ def _why_killed(
         cause, fixes = probes.failing_probe(pod, status.name, kind, cluster)
         return sentence(f"{start} was killed, because {cause}"), fixes
     if hook is not None and abs(hook.lastTimestamp.seconds - last.finishedAt.seconds) < RECENT_S:
-        detail = error_line(hook.message.partition("failed: ")[2])
+        detail = find_error(hook.message.partition("failed: ")[2].splitlines()).text
         step = remedies.manifest(pod, cluster, "check its lifecycle.postStart")
         return sentence(f"{start} was killed, because its postStart hook failed: {detail}"), [step]
     return None

@@ -14,11 +14,12 @@ from knarr.control.insight.checklist import Checklist, Issue, attach_log, descri
 from knarr.control.insight.container_failures import EXIT_CODES, SIGNALS
 from knarr.control.insight.dependencies import LOOPBACK
 from knarr.control.insight.docker_subject import Container, DockerSubject
-from knarr.control.insight.formatting import Finding, Step, amount, because, count, error_line, join_names, sentence
+from knarr.control.insight.formatting import Finding, Step, amount, because, count, join_names, sentence
 from knarr.control.insight.health.containers import OUT_OF_MEMORY, START_ERROR
 from knarr.control.insight.health.pods import REACTION_S
 from knarr.control.insight.health.states import CRASH_LOOP, NOT_READY, State
 from knarr.control.insight.interceptions import is_placeholder, why_container_intercepted, why_container_placeholder
+from knarr.control.insight.log_errors import describe_error, find_error, mentions_errors
 from knarr.control.insight.shared import causes, databases, files, programs
 from knarr.protos.knarr import insight_pb2 as pb
 
@@ -30,12 +31,11 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
     if container.is_running and is_placeholder(container.image):
         return why_container_placeholder(container.name)
     checks = Checklist(checked=["state", "log"])
-    lines = logs.tail(container.log)
-    _check_state(checks, container, others)
+    cause = _check_state(checks, container, others)
     show_logs = container.step("logs", "show its logs")
     if container.is_running:
         _check_running(checks, container)
-        if logs.has_errors(lines) and not (checks.issues or checks.warnings):
+        if mentions_errors(container.log) and not (checks.issues or checks.warnings):
             checks.warnings.append(Issue("the log mentions errors", [show_logs]))
 
     if checks.issues:
@@ -56,19 +56,19 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
         reasons=[because(sentence(reason)) for reason in reasons] + checks.reasons,
         next=[pb.Step(command=command, purpose=purpose) for command, purpose in purposes.items()],
         is_problem=bool(checks.issues),
+        brief=cause or text,
         observations=[warning.text for warning in checks.warnings],
     )
     if checks.issues or checks.warnings:
-        attach_log(response, lines)
+        attach_log(response, container.long_log)
     checks.record(response)
     response.reasons.extend(describe_checks(response))
     return response
 
 
-def _check_state(checks: Checklist, container: Container, others: Sequence[Container]) -> None:
-    """Report a container's failure together with its most likely cause. Any other findings become warnings."""
+def _check_state(checks: Checklist, container: Container, others: Sequence[Container]) -> str:
+    """Report a container's failure, and return its most likely cause, if any. Other findings become warnings."""
     subject = DockerSubject(container, others)
-    lines = logs.tail(container.log)
     found = [Issue(*finding) for finding in databases.find(subject, logs.clean(container.log))]
     found += [*_dependencies(container, others), *_connections(container, others)]
     found += [Issue(*finding) for finding in causes.in_log(subject, logs.recent_lines(container.log))]
@@ -78,13 +78,17 @@ def _check_state(checks: Checklist, container: Container, others: Sequence[Conta
     if "devcontainer.metadata" in (container.details["Config"].get("Labels") or {}):
         doubts += [Issue(*finding) for finding in files.unwritable_workspace(subject)]
     text, steps = _failure(container)
+    cause = ""
     if text and found:
         first = found.pop(0)
+        cause = first.text.removeprefix("it ")
         checks.issues.append(Issue(f"{text}, and {first.text}", [*first.steps, *steps]))
     elif text:
-        has_exited = not container.is_running and not container.state["Error"]
-        last_line = f". Last log line: {lines[-1].strip()}" if has_exited and lines else ""
-        checks.issues.append(Issue(text + last_line, steps))
+        reason = container.judge().reason
+        log = [] if reason in (START_ERROR, NOT_READY) else container.long_log
+        checks.issues.append(Issue(f"{text}. {describe_error(log)}".removesuffix(". "), steps))
+        if reason != OUT_OF_MEMORY:
+            cause = find_error(log).text
     checks.warnings += [item for item in (*found, *doubts) if item.text not in text]
     if text and container.state["Error"] not in text:
         checks.reasons.append(because(sentence(f"The engine reports: {container.state['Error']}")))
@@ -92,6 +96,7 @@ def _check_state(checks: Checklist, container: Container, others: Sequence[Conta
     if container.facts is None and subject.mounts():
         checks.skip("mounts", "the engine does not report their content")
     files.check_mounts(checks, subject)
+    return cause
 
 
 def _is_starting(container: Container) -> bool:
@@ -159,7 +164,8 @@ def _failure(container: Container) -> tuple[str, list[Step]]:
     if health.reason == NOT_READY:
         detail = "no result was recorded"
         if results := state["Health"].get("Log"):
-            detail = error_line(results[-1].get("Output", "")) or f"exit code {results[-1].get('ExitCode')}"
+            output = results[-1].get("Output", "").splitlines()
+            detail = find_error(output).text or f"exit code {results[-1].get('ExitCode')}"
         if re.search(r"not found$|no such program", detail):
             steps.insert(0, container.edit("install that program in the image, or change the health check"))
         elif container.sockets is not None and re.search("refused", detail, re.IGNORECASE):
@@ -227,7 +233,7 @@ def _connections(container: Container, others: Sequence[Container]) -> Iterator[
     network_mode = str(container.details["HostConfig"].get("NetworkMode"))
     if network_mode.startswith(("host", "container:")):  # it has no network of its own to check
         return
-    lines = [line[: logs.SCANNED_MAX] for line in reversed(container.log)]
+    lines = logs.clean(container.log)[::-1]
     lookups = [line for line in lines if addresses.LOOKUP_FAILED.search(line)]
     refusals = [line for line in lines if addresses.CONNECTION_FAILED.search(line) and line not in lookups]
     variables = container.environment

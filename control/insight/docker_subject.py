@@ -34,6 +34,13 @@ class Container:
     """The runtime's report on the container's files, if available."""
     image_config: ImageConfig = field(default_factory=ImageConfig)
     """The ``Config`` section of the container's image."""
+    older_log: Sequence[str] = ()
+    """The lines before ``log``, which are searched only for the error above a long stack trace."""
+
+    @property
+    def long_log(self) -> list[str]:
+        """All lines of the log that were read."""
+        return [*self.older_log, *self.log]
 
     @property
     def name(self) -> str:

@@ -1,6 +1,5 @@
 """Helpers that build explanations: responses, reasons, and formatted names and amounts."""
 
-import re
 from collections.abc import Iterable, Sequence
 from difflib import get_close_matches
 from shlex import quote
@@ -22,9 +21,6 @@ Finding = tuple[str, list[Step]]
 
 NAME = r"[a-z0-9][-a-z0-9.]*"
 """The pattern of an object's name."""
-TRAILER = re.compile(r"\s|[]})]+$|Node\.js v\d")
-"""Matches lines that typically follow an error message, such as stack frames or the Node.js version."""
-ERROR_LINE_MAX = 300
 
 
 def kind_name(obj: "ApiObject") -> str:
@@ -78,14 +74,19 @@ def build_response(
     steps: Iterable[Step] = (),
     is_problem: bool = True,
     cause: "ApiObject | None" = None,
+    brief: str = "",
 ) -> pb.WhyResponse:
-    """Build a ``ctl why`` response. ``cause`` is another object that is responsible for the problem."""
+    """Build a ``ctl why`` response. ``cause`` is another object that is responsible for the problem.
+
+    ``brief`` is the part of the summary that a status line shows.
+    """
     return pb.WhyResponse(
         object=reference(obj),
         summary=summary,
         reasons=[reason if isinstance(reason, pb.Reason) else pb.Reason(text=reason) for reason in reasons],
         next=[pb.Step(command=command, purpose=purpose) for command, purpose in dict(steps).items()],
         is_problem=is_problem,
+        brief=brief,
         cause=reference(cause) if cause is not None else None,
     )
 
@@ -125,12 +126,6 @@ def sentence(text: str) -> str:
     """Normalize the whitespace of another component's message, and end it with a period."""
     text = " ".join(text.split())
     return text if text.endswith((".", "!", "?")) else f"{text}."
-
-
-def error_line(output: str) -> str:
-    """Return the last line of a program's output that is not part of a stack trace."""
-    lines = [line for line in output.splitlines() if line.strip()] or [""]
-    return next((line for line in reversed(lines) if not TRAILER.match(line)), lines[-1]).strip()[:ERROR_LINE_MAX]
 
 
 def amount(name: str, value: int) -> str:

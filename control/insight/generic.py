@@ -127,7 +127,7 @@ def why_node(node: core.Node, cluster: ClusterView) -> pb.WhyResponse:
         )
     if pressures:
         resource_names = join_names([condition.type.removesuffix("Pressure").lower() for condition in pressures])
-        steps = [("ctl top pods -A", "find the pods with the highest usage"), ("ctl top nodes", "show node usage")]
+        steps = [step for item in pressures for step in remedies.relieve_pressure(item.type == "DiskPressure")]
         return build_response(
             node, f"{name} is under {resource_names} pressure, so it accepts fewer pods.", reasons, steps
         )

@@ -6,25 +6,16 @@ does no I/O).
 
 import re
 from collections.abc import Sequence
-from itertools import groupby
 
-from knarr.control.insight import addresses, configuration, dependencies, remedies, spec_checks, spec_mistakes
+from knarr.control.insight import configuration, dependencies, log_lines, remedies, spec_checks, spec_mistakes
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import Finding
+from knarr.control.insight.log_errors import LINES_READ, LINES_READ_MAX, LINES_SHOWN, find_error
 from knarr.control.insight.pod_subject import PodSubject
 from knarr.control.insight.shared import causes, databases, files
 from knarr.protos.k8s import core_v1_pb2 as core
 
-LINES_MAX = 10
-LINE_MAX = 200
-SCANNED_MAX = 1000
-"""How many characters of a line are searched."""
-ERROR = re.compile(
-    r"(error|exception|\bfatal|\bpanic|\btraceback|\bemerg|\berrno|\brefused|\btimed out)\b", re.IGNORECASE
-)
-HARMLESS = re.compile(r"\b(info|notice|debug)\b[]:]|TLS handshake error.*(EOF|reset)", re.IGNORECASE)
-"""Matches low-severity log lines, and the TLS handshake errors that port checks cause in Go servers."""
 FORBIDDEN = re.compile(
     r'User "system:serviceaccount:(?P<account>[-a-z0-9.:]+)" cannot (?P<verb>[a-z]+) '
     r'resource "(?P<resource>[-a-z0-9/]+)" in API group "(?P<group>[-a-z0-9.]*)"'
@@ -36,33 +27,27 @@ Logs are untrusted, so the pattern captures only characters that are safe in a s
 """
 
 
-def last_lines(pod: core.Pod, container: str, cluster: ClusterView, previous: bool = False) -> list[str]:
-    """Return the last lines of a container's log, or an empty list if the log is unavailable."""
-    return tail(cluster.log(pod, container, previous))
-
-
-def tail(log: Sequence[str]) -> list[str]:
-    """The last lines of a log, shortened, and without repetitions and control characters."""
-    groups = groupby(line for line in clean(log) if line.strip())
-    lines = [line for line, _ in groups][-LINES_MAX:]
-    return [line if len(line) <= LINE_MAX else line[: LINE_MAX - 3] + "..." for line in lines]
-
-
-def has_errors(lines: Sequence[str]) -> bool:
-    """Whether some of these lines look like error messages."""
-    relevant = (line for line in lines if not HARMLESS.search(line))
-    return any(ERROR.search(line) or addresses.LOOKUP_FAILED.search(line) for line in relevant)
+def crash_log(pod: core.Pod, container: str, cluster: ClusterView, previous: bool) -> Sequence[str]:
+    """Return enough of a failed container's log to include the error, even above a long stack trace."""
+    log = cluster.log(pod, container, previous)
+    if len(log) < LINES_READ or find_error(log).is_error:
+        return log
+    longer = cluster.log(pod, container, previous, LINES_READ_MAX)
+    return longer if log[-1] in longer[-1:] else log  # the size limit may have cut off its end
 
 
 def recent_lines(log: Sequence[str]) -> list[str]:
-    """Return the last few lines of a log, without low-severity messages."""
-    return [line for line in clean(log[-LINES_MAX:]) if not HARMLESS.search(line)]
+    """Return the error in a log and its last few lines, without low-severity messages."""
+    lines = log[-LINES_SHOWN:]
+    error = find_error(log)
+    if error.is_error and error.position < len(log) - LINES_SHOWN:
+        lines = [log[error.position], *lines]
+    return clean([line for line in lines if log_lines.classify(line)[0] is not log_lines.Rank.ROUTINE])
 
 
 def clean(log: Sequence[str]) -> list[str]:
     """Truncate log lines, and remove colors and control characters."""
-    lines = (re.sub(r"\x1b\[[0-9;]*m", "", line[:SCANNED_MAX]) for line in log)
-    return ["".join(char if char.isprintable() else " " for char in line).rstrip() for line in lines]
+    return [log_lines.clean(line) for line in log]
 
 
 def check_log(checks: Checklist, pod: core.Pod, container: str, cluster: ClusterView, previous: bool = False) -> None:

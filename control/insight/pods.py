@@ -4,6 +4,7 @@
 """
 
 import re
+from collections.abc import Sequence
 
 from knarr.containers import interception
 from knarr.control.api import meta
@@ -38,6 +39,7 @@ from knarr.control.insight.generic import pinned_claim
 from knarr.control.insight.health.pods import RESTARTED, all_statuses, is_warming_up
 from knarr.control.insight.health.states import CRASH_LOOP, CRASHED, NOT_READY, Health, State
 from knarr.control.insight.interceptions import has_placeholder, why_intercepted, why_placeholder
+from knarr.control.insight.log_errors import mentions_errors
 from knarr.control.insight.object_health import health_of
 from knarr.control.insight.scheduling import Placement
 from knarr.control.insight.start_failures import why_stuck
@@ -128,7 +130,7 @@ def _explain_not_running(pod: core.Pod, health: Health, cluster: ClusterView) ->
         steps = [("ctl get nodes", "list the nodes; pods on nodes that do not exist are deleted after a while")]
         return build_response(pod, f"{_name(pod)} is on node {name}, which does not exist.", steps=steps)
     if pod.status.phase in ("", "Pending") and (finding := pinned_claim(pod, cluster)):
-        return build_response(pod, f"{_name(pod)} cannot start: {finding[0]}.", steps=finding[1])
+        return build_response(pod, f"{_name(pod)} cannot start: {finding[0]}.", steps=finding[1], brief=finding[0])
     if health.is_problem and health.part:
         status = _responsible_container(pod, health)
         if status.state.terminated.reason == "ContainerStatusUnknown":
@@ -190,7 +192,7 @@ def _explain_starting(pod: core.Pod, health: Health, cluster: ClusterView) -> pb
             )
         notes = [sentence(f"Note that {warning.text}") for warning in checks.warnings]
         explanation = build_response(pod, text, notes, steps, is_problem=bool(checks.issues))
-        attach_log(explanation, logs.last_lines(pod, name, cluster))
+        attach_log(explanation, cluster.log(pod, name))
         return explanation
     # Within one second, the event of the scheduler may sort after those of the kubelet.
     events = sorted(cluster.events(pod), key=lambda event: event.reason != "Scheduled")
@@ -211,16 +213,16 @@ def _explain_running(
 ) -> pb.WhyResponse:
     checks = Checklist(checked=["readiness", "restarts"])
     steps = list[Step]()
-    lines = list[str]()  # only one log is attached: the first that may show a problem
+    lines: Sequence[str] = ()  # only one log is attached: the first that may show a problem
     for status in pod.status.containerStatuses:
         if status.state.HasField("running"):
             issues_before = len(checks.issues)
-            log = logs.last_lines(pod, status.name, cluster)
+            log = cluster.log(pod, status.name)
             _check_container(checks, pod, status, cluster)
             has_issues = len(checks.issues) > issues_before
             if has_issues:
                 steps.append(remedies.logs(pod, status.name, "show the container's logs"))
-            if not lines and (has_issues or checks.warnings or logs.has_errors(log)):
+            if not lines and (has_issues or checks.warnings or mentions_errors(log)):
                 lines = log
         if status.restartCount and status.lastState.HasField("terminated"):
             checks.reasons.append(_describe_restarts(status, cluster.now))
@@ -228,7 +230,7 @@ def _explain_running(
                 is_failing = health.reason == RESTARTED and health.part == status.name
                 _report_crash(checks, pod, status, cluster, is_failing)
                 if not lines:
-                    lines = logs.last_lines(pod, status.name, cluster, previous=True)
+                    lines = logs.crash_log(pod, status.name, cluster, previous=True)
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
     portability.check_pod(checks, pod, cluster)
     for part in ("limits", "requests"):
@@ -376,7 +378,8 @@ def _explain_eviction(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
             steps=[remedies.describe(pod, "show its events")],
         )
     node = pod.spec.nodeName
-    steps = [(f"ctl why node/{node}", "check the node"), ("ctl top pods -A", "find the pods with the highest usage")]
+    is_disk = bool(re.search("ephemeral-storage|inodes|DiskPressure", message))
+    steps = [(f"ctl why node/{node}", "check the node"), *remedies.relieve_pressure(is_disk)]
     notes = [sentence(message), "Pods that use more than they requested are evicted first."]
     return build_response(pod, f"{start} node {node} was low on a resource.", notes, steps)
 

@@ -9,7 +9,8 @@ from typing import Any
 
 from knarr.control.insight import remedies
 from knarr.control.insight.cluster_view import ClusterView
-from knarr.control.insight.formatting import Finding, Step, error_line, join_names
+from knarr.control.insight.formatting import Finding, Step, join_names
+from knarr.control.insight.log_errors import find_error
 from knarr.control.insight.sockets import open_ports, port_problem
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -78,7 +79,7 @@ class _FailingProbe:
 
 def _examine(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> _FailingProbe:
     event = probe_event(pod, name, kind, cluster)
-    detail = error_line(event.message.partition(": ")[2]) if event is not None else ""
+    detail = find_error(event.message.partition(": ")[2].splitlines()).text if event is not None else ""
     return _FailingProbe(pod, remedies.container_named(pod, name), kind, detail, cluster)
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from knarr.control.api.networking.precedence import H2C
 from knarr.control.controllers.network.target_ports import target_port
-from knarr.control.insight import configuration, logs, remedies
+from knarr.control.insight import configuration, remedies
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import Step, because
@@ -210,4 +210,4 @@ def _container_at(pod: core.Pod, port: int) -> str:
 
 
 def _log(pod: core.Pod, port: int, cluster: ClusterView) -> list[str]:
-    return logs.last_lines(pod, _container_at(pod, port), cluster)
+    return list(cluster.log(pod, _container_at(pod, port)))

@@ -38,8 +38,11 @@ def why_stuck(pod: core.Pod, name: str, reason: str, message: str, cluster: Clus
     start = f"Pod {pod.metadata.name} cannot start:"
     report = sentence(message or reason)
     if finding := _find_cause(PodSubject(pod, name, cluster), f"{reason}: {message[:2000]}"):
-        return build_response(pod, f"{start} {finding[0]}.", [f"The kubelet reports: {report}"], finding[1])
-    return build_response(pod, f"{start} {report}", steps=[remedies.describe(pod, "show its events and configuration")])
+        return build_response(
+            pod, f"{start} {finding[0]}.", [f"The kubelet reports: {report}"], finding[1], brief=finding[0]
+        )
+    steps = [remedies.describe(pod, "show its events and configuration")]
+    return build_response(pod, f"{start} {report}", steps=steps, brief=report)
 
 
 def _find_cause(stuck: PodSubject, error: str) -> Finding | None:

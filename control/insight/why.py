@@ -81,6 +81,8 @@ def explain_with_causes(
         is_problem=last.is_problem or builtin_kind(obj) != "Job",  # a job whose pod is merely starting is healthy
         is_progressing=last.is_progressing and builtin_kind(obj) == "Job",
         cause=last.object,
+        brief=last.brief,
+        error_line=last.error_line,
         last_line=last.last_line,
         log_lines=last.log_lines,
         checked=dict.fromkeys(check for link in chain for check in link.checked),
@@ -95,7 +97,10 @@ def _explain_object(
     if not meta.is_deleting(obj) and (completed := why_completed(obj, cluster)):
         return completed
     if kind == "Pod":
-        return why_pod(obj, cluster, _placement(obj, cluster, then))
+        response = why_pod(obj, cluster, _placement(obj, cluster, then))
+        if response.is_problem and not response.brief:
+            response.brief = response.summary.removeprefix(f"Pod {obj.metadata.name} ")
+        return response
     if kind == "Namespace":
         return generic.why_namespace(obj, cluster, namespaced)
     explain = EXPLAINERS.get(kind) or GATEWAY_API.get(gateway_kind(obj))

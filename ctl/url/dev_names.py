@@ -4,6 +4,7 @@ import time
 from collections.abc import Iterable
 
 from knarr.control.api.networking.dev_names import DevName, names_of
+from knarr.ctl.client.advice import for_cluster
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.local_cluster import local_state_dir
 from knarr.ctl.client.urls.https import HttpsPorts, https_url
@@ -52,7 +53,8 @@ async def https_urls(context: Context, subject: str, every: bool, timeout_s: flo
                     shown = names if every else names[:1]
                     return [https_url(item.host, ports.find(item.host)) for item in shown]
             except Unreachable as err:
-                problem = f"{names[0].host} is not served: {err}. For details, run: ctl status"
+                command = for_cluster("ctl status", context)
+                problem = f"{names[0].host} is not served: {err}. For details, run: {command}"
             if time.monotonic() >= deadline:
                 fail(problem)
             time.sleep(POLL_S)  # noqa: ASYNC251 - the command runs without an event loop

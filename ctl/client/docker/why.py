@@ -13,6 +13,7 @@ from knarr.containers import single_id
 from knarr.control.insight import docker
 from knarr.control.insight.docker_subject import Container
 from knarr.control.insight.formatting import because, count, is_noteworthy
+from knarr.control.insight.log_errors import LINES_READ, LINES_READ_MAX
 from knarr.ctl.client.docker.engine import Client, path_of
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.client.docker.streams import has_single_id
@@ -23,7 +24,6 @@ from knarr.protos.knarr import insight_pb2 as pb
 from knarr.protos.knarr.node_pb2 import InspectResponse
 
 CONTAINERS_MAX = 200
-LOG_LINES = 50
 
 
 def explain(engine: Client, name: str) -> pb.WhyResponse:
@@ -82,10 +82,12 @@ def inspect(engine: Client, name: str) -> Container:
 
 def _explain(engine: Client, container: Container, containers: Sequence[Container]) -> pb.WhyResponse:
     details = container.details
+    tail = LINES_READ_MAX if container.judge().is_problem else LINES_READ
     with suppress(DaemonError):  # its log driver is none
-        response = engine.open("GET", f"{path_of(details['Id'])}/logs", stdout=True, stderr=True, tail=LOG_LINES)
+        response = engine.open("GET", f"{path_of(details['Id'])}/logs", stdout=True, stderr=True, tail=tail)
         output = b"".join(data for _, data in response.frames(details["Config"]["Tty"]))
-        container = replace(container, log=output.decode(errors="replace").splitlines())
+        lines = output.decode(errors="replace").splitlines()
+        container = replace(container, log=lines[-LINES_READ:], older_log=lines[:-LINES_READ])
     with suppress(DaemonError):  # the name was removed
         current = engine.inspect_image(details["Config"]["Image"])["Id"]
         container = replace(container, is_image_replaced=current != details["Image"])

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 from urllib.parse import urlsplit
 
-from knarr.ctl.client.advice import for_cluster, why_command
+from knarr.ctl.client.advice import for_cluster, for_engine, why_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.local_cluster import local_state_dir
 from knarr.ctl.client.urls.model import NeedsPortForwardError, NotReady, Target, Url
@@ -191,5 +191,5 @@ async def container_urls(context: Context, name: str, every: bool, timeout_s: fl
 
     subject = Container(connect(context), name)
     report_dir = forwarder_report_dir(context.layout.state_dir)
-    advice = f"For details, run: ctl container logs {name}"
+    advice = "For details, run: " + for_engine(f"ctl container logs {name}", context)
     return await wait_for_urls(subject, lambda: Shell(report_dir), f"container {name}", advice, every, timeout_s)

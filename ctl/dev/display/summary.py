@@ -5,8 +5,8 @@ import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 
-from knarr.ctl.dev.targets.remedies import find_cause, find_error_line
-from knarr.ctl.dev.targets.status import ServiceStatus
+from knarr.control.insight.log_errors import find_error
+from knarr.ctl.dev.targets.status import ServiceStatus, State
 from knarr.ctl.lib.printing.table import render
 from knarr.ctl.projects.watch.builder import Build
 
@@ -103,11 +103,11 @@ def table(statuses: Sequence[ServiceStatus], now: float) -> str:
 
 def _cause(status: ServiceStatus) -> str:
     """Return a one-line cause of a service's build or runtime error."""
-    if not status.build.error or not status.error:
-        return find_cause(status.error)
-    lines = status.error.splitlines()
-    line = find_error_line(lines) or lines[-1]
-    return _BUILD_PREFIX.sub("", line)
+    if status.build.error:
+        return _BUILD_PREFIX.sub("", find_error(status.error.splitlines()).text)
+    if status.state is State.FAILED and status.brief:
+        return status.brief
+    return status.error.partition("\n")[0]
 
 
 def _build_progress(build: Build) -> str:

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from knarr.control.client import Client, errors
+from knarr.control.insight.log_errors import find_error
 from knarr.ctl.dev.targets.status import ServiceStatus
 from knarr.ctl.projects.markers import STATUS_PREFIX
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap
@@ -120,12 +121,5 @@ def _describe_service(status: ServiceStatus, log_size: int) -> dict[str, object]
         "canRebuild": status.has_build,
         "buildFailed": bool(build.error),
         "buildLog": log,
-        "buildErrorLine": _find_error_line(log) if build.error else -1,
+        "buildErrorLine": find_error(log.split("\n")).position if build.error else -1,
     }
-
-
-def _find_error_line(log: str) -> int:
-    """Return the index of the last error line in a build log, or -1 if there is none."""
-    lines = log.split("\n")
-    indexes = [index for index, line in enumerate(lines) if line.startswith("error: ")]
-    return max(indexes, default=-1)

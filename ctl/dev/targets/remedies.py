@@ -4,17 +4,9 @@ import re
 from collections.abc import Sequence
 
 from knarr.control.api.networking.ingress import CLASS, CONTROLLER, class_of
+from knarr.control.insight import addresses
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 
-_ERROR_LINE = re.compile(r"(Error|Exception)( \[\w+\])?: |\b(ERROR|FATAL|error:|panic:)|: (command )?not found$")
-_NO_SERVICE = re.compile(r"cannot resolve \S+ namespace \S+ has no Service ([\w-]+)")
-_UNRESOLVED = re.compile(
-    r'could not translate host name "([\w.-]+)"'
-    r"|getaddrinfo (?:ENOTFOUND|EAI_AGAIN) ([\w.-]+)"
-    r"|Unknown (?:MySQL )?server host '([\w.-]+)'"
-    r"|lookup ([\w.-]+)(?: on \S+)?: no such host"
-    r"|UnknownHostException: ([\w.-]+)"
-)
 _NO_BASE_IMAGE = re.compile(r"(?<!\S)((?!docker\.io/)[\w-]+\.[\w.:-]+)(/\S+): no such local image, and ")
 _NO_PACKAGE = re.compile(r"node_modules missing|Cannot find (module|package) '[^./]")
 _NO_PROGRAM = re.compile(r"sh: (?:(?:line )?\d+: )?(\S+): (?:command )?not found")
@@ -25,36 +17,17 @@ _NO_VARIABLE = re.compile(
 )
 
 
-def find_error_line(log: Sequence[str]) -> str:
-    """Return the last log line that looks like an error message, or an empty string."""
-    errors = [line.strip() for line in log if _ERROR_LINE.search(line)]
-    return errors[-1] if errors else ""
+def advise_on_crash(log: Sequence[str], has_succeeded: bool = False) -> str:
+    """Return advice for a failing container, or an empty string if the cause is not recognized.
 
-
-def find_cause(explanation: str) -> str:
-    """Extract the root cause from a failure explanation, dropping symptoms such as "is crash-looping"."""
-    summary = explanation.partition("\n")[0]
-    if ", and it " in summary:  # the cause was checked, so it outranks the log
-        return summary.partition(", and it ")[2]
-    for marker in ("Error in the log: ", "Last log line: "):
-        _, is_found, rest = explanation.partition(marker)
-        if is_found:
-            return rest.partition("\n")[0]
-    return re.sub(r"^(Pod|Container) \S+ ((is crash-looping|cannot start): )?", "", summary)
-
-
-def advise_on_crash(summary: str, log: Sequence[str]) -> str:
-    """Return advice for a failing container, or an empty string if the cause is not recognized."""
-    text = "\n".join([summary, *log])
-    if service := _find_name(_NO_SERVICE, summary):
+    ``has_succeeded`` says that the container has exited with code 0, although it should keep running.
+    """
+    text = "\n".join(log)
+    lookups = filter(addresses.LOOKUP_FAILED.search, log)
+    if hosts := [address.host for line in lookups for address in addresses.unresolved_in(line)]:
         return (
-            f"Add the service {service} to the project, or replace that name in the application's "
-            "settings or code with one that 'ctl get services' lists."
-        )
-    if host := _find_name(_UNRESOLVED, text):
-        return (
-            f"The name {host} does not resolve. Replace it in the application's settings or code "
-            "with the name of a service of the project, or of a host that can be reached."
+            f"The name {hosts[0]} does not resolve. Add that service to the project, or replace the name in the "
+            "application's settings or code with that of a service or host that can be reached."
         )
     program = _find_name(_NO_PROGRAM, text)
     if _NO_PACKAGE.search(text) or (program and "npm " in text):
@@ -66,7 +39,7 @@ def advise_on_crash(summary: str, log: Sequence[str]) -> str:
         return f"The image has no program {program}. Install it in the Dockerfile."
     if variable := _find_name(_NO_VARIABLE, text):
         return f"Set the variable {variable} in the container's environment."
-    if "exited with code 0" in summary:
+    if has_succeeded:
         return (
             "Make the container run its server in the foreground. If the image's ENTRYPOINT is a "
             'script, end it with: exec "$@"'

@@ -75,6 +75,8 @@ class ServiceStatus:
     """The ready or completed state that was last printed, or None if the state has changed since then."""
     reported: frozenset[str] = frozenset()
     """The problems printed since the service was last ready, with numbers removed to detect repeats."""
+    brief: str = ""
+    """The cause of the last failure in one line, if ``error`` has a short form."""
 
     @property
     def url(self) -> str:
@@ -134,7 +136,7 @@ class ServiceStatus:
             self.state = State.STARTING
             self.announced = None
 
-    def fail(self, problem: str, identity: str = "") -> bool:
+    def fail(self, problem: str, identity: str = "", brief: str = "") -> bool:
         """Record a failure, and return whether it has not been reported before.
 
         If ``identity`` is given, it is used instead of ``problem`` to detect repeats.
@@ -143,6 +145,7 @@ class ServiceStatus:
         is_new = identity not in self.reported
         self.state = State.FAILED
         self.error = problem
+        self.brief = brief
         self.announced = None
         self.reported |= {identity}
         return is_new
@@ -199,7 +202,7 @@ def _with_build(status: ServiceStatus, builds: Mapping[str, Build], delays: Mapp
         return replace(status, state=State.FAILED, error=build.error)
     if delay:
         state = State.FAILED if delay.is_failure else State.STARTING
-        return replace(status, state=state, error=delay.reason)
+        return replace(status, state=state, error=delay.reason, brief="")
     return status
 
 

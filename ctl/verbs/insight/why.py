@@ -11,6 +11,8 @@ from knarr.control.api.kinds import KNOWN, UnknownKind
 from knarr.control.client import Client, errors
 from knarr.control.commands.listing import page_size
 from knarr.control.commands.output import json_text
+from knarr.control.insight.formatting import type_and_name
+from knarr.ctl.client import advice
 from knarr.ctl.client.command import all_namespaces
 from knarr.ctl.client.config import NoCluster
 from knarr.ctl.client.context import Context
@@ -62,7 +64,8 @@ def why(
         from knarr.ctl.client.docker.engine import connect
 
         engine = connect(context)
-        return _print(why_containers.explain(engine, name) if name else why_containers.overview(engine), output_format)
+        response = why_containers.explain(engine, name) if name else why_containers.overview(engine)
+        return _print(context, response, output_format)
     if context.chunk_size is not None:
         page_size.set(context.chunk_size)
     may_be_container = not (verb or name or context.namespace or context.act_as)
@@ -76,13 +79,13 @@ def why(
         if found is None:
             raise
         cli.echo(f"No object is named {kind}: using container/{found.object.name}" if kind else str(err), err=True)
-        return _print(found, output_format)
-    _print(response, output_format, all_namespaces, urls)
+        return _print(context, found, output_format)
+    _print(context, response, output_format, all_namespaces, urls, keeps_user=not verb)
     if may_be_container and not (words or output_format):
         found = _explain_containers(context, "", True)
         if found is not None and (found.is_problem or found.reasons):
             cli.echo("")
-            _print(found, "")
+            _print(context, found, "")
 
 
 def _explain_containers(context: Context, name: str, has_cluster: bool) -> pb.WhyResponse | None:
@@ -111,17 +114,36 @@ async def _explain(
 
 
 def _print(
-    response: pb.WhyResponse, output_format: str, all_namespaces: bool = False, urls: Sequence[str] = ()
+    context: Context,
+    response: pb.WhyResponse,
+    output_format: str,
+    all_namespaces: bool = False,
+    urls: Sequence[str] = (),
+    keeps_user: bool = True,
 ) -> None:
+    for explanation in (response, *response.problems):
+        _complete_steps(context, explanation, keeps_user)
     if output_format:
         from google.protobuf.json_format import MessageToDict
 
         return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
     # In a terminal, the wrapping is left to cli.inform, which keeps commands and URLs whole.
     width = sys.maxsize if columns_of(sys.stdout) else min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX)
-    summary, *details = render(response, width, all_namespaces)
+    summary, *details = render(context, response, width, all_namespaces)
     for line in (summary, *urls, *details):
         cli.inform(line)
+
+
+def _complete_steps(context: Context, response: pb.WhyResponse, keeps_user: bool) -> None:
+    """Add the flags that select this cluster to the suggested commands. The API server does not know them."""
+    is_container = response.object.kind == "Container" and not response.object.api_version
+    for step in response.next:
+        if is_container:
+            step.command = advice.for_engine(step.command, context)
+            continue
+        if advice.needs_other_host(step.command, context):
+            step.purpose += " (only for a cluster of knarr, on its own host)"
+        step.command = advice.for_cluster(step.command, context, keeps_user)
 
 
 async def _resolve_target(context: Context, client: Client, words: Sequence[str], verb: str) -> pb.ObjectRef:
@@ -157,7 +179,7 @@ async def _find_gateway_object(client: Client, name: str, namespace: str) -> str
     return ""
 
 
-def render(response: pb.WhyResponse, width: int, with_namespaces: bool = False) -> Iterator[str]:
+def render(context: Context, response: pb.WhyResponse, width: int, with_namespaces: bool = False) -> Iterator[str]:
     """The lines of an explanation. The summary is not wrapped, so that the first line contains the cause."""
     yield response.summary
     names = [
@@ -167,7 +189,7 @@ def render(response: pb.WhyResponse, width: int, with_namespaces: bool = False) 
     ]
     for name, problem in zip(names, response.problems, strict=True):
         text = problem.summary.removeprefix(f"{problem.object.kind} {problem.object.name} ")
-        log = f" Last log line: {problem.last_line}" if problem.last_line not in text else ""
+        log = f" From the log: {problem.error_line}" if problem.error_line not in text else ""
         yield f"{name:{max(map(len, names))}}   {text}{log}"
     if response.last_line not in response.summary and not response.log_lines:  # from an older API server
         yield from _lines(pb.Reason(text=f"The last line of its log: {response.last_line}"), 0, width)
@@ -176,7 +198,9 @@ def render(response: pb.WhyResponse, width: int, with_namespaces: bool = False) 
     if response.log_lines:
         yield from ("", "The end of the log:", *(f"  {line}" for line in response.log_lines))
     if names:
-        yield from ("", f"For reasons and next steps: ctl why {names[0]}")
+        first = response.problems[0].object
+        target = type_and_name(first.api_version, first.kind, first.name)
+        yield from ("", f"For reasons and next steps: {advice.why_command(target, first.namespace, context)}")
     if response.next:
         yield ""
         yield "Try next:"

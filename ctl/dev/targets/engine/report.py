@@ -14,6 +14,7 @@ from knarr.control.client import Client as ApiClient
 from knarr.control.insight.docker_subject import Container as Inspected
 from knarr.control.insight.health.states import State as HealthState
 from knarr.control.insight.interceptions import is_placeholder
+from knarr.ctl.client.advice import why_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker import why
 from knarr.ctl.client.docker.engine import Client
@@ -119,10 +120,10 @@ def _first_address(container: Inspected) -> str:
     return next((network["IPAddress"] for network in networks.values() if network["IPAddress"]), "")
 
 
-def report_failure(service: EngineService, problem: str, advice: str = "") -> None:
+def report_failure(service: EngineService, problem: str, advice: str = "", brief: str = "") -> None:
     """Record why a service is not ready, and print the problem if it is new."""
     service.lacks_service = False
-    if service.fail(problem):
+    if service.fail(problem, brief=brief):
         report_progress(f"service {service.name} is not ready: {problem}{advice}")
 
 
@@ -130,6 +131,7 @@ class Reporter:
     """Updates and prints each service's status, based on its containers. The methods raise CtlError."""
 
     def __init__(self, context: Context, client: Client, cluster: ApiClient) -> None:
+        self._context = context
         self._client = client
         self._https = HttpsNames(context, cluster)
         self._plain_urls: dict[str, list[str]] = {}
@@ -165,7 +167,7 @@ class Reporter:
             # The first restart is so quick that the container is rarely seen while it is down.
             if has_crashed and not service.has_failed:
                 crashed = min(inspected, key=lambda container: container.uptime_s)
-                advice = f"\n  For details, run: ctl why container/{crashed.name}"
+                advice = f"\n  {self._suggest_why(crashed)}"
                 report_failure(service, "Its container exited, and was restarted.", advice)
         self._announce_urls(service)
         self._name_container(service)
@@ -192,7 +194,7 @@ class Reporter:
         """Report why a container failed. If its logs mention a service that had not started yet, show it as waiting."""
         container_id = container.details["Id"]
         response = why.explain(self._client, container_id)
-        words = re.findall(r"[\w.-]*\w", " ".join(response.log_lines))
+        words = re.findall(r"[\w.-]*\w", " ".join([response.error_line, *response.log_lines]))
         needed = service.started_without.intersection(words)
         if needed:
             service.wait(f"waiting for {min(needed)} to start")
@@ -207,10 +209,14 @@ class Reporter:
             if message := service.linger(published, [port for port in bound if _listens(current, port)]):
                 report_progress(f"service {service.name} {message}")
         else:
-            remedy = advise_on_crash(response.summary, response.log_lines)
-            details = f"For details, run: ctl why container/{container.name}"
+            has_succeeded = not (current.is_running or current.state["ExitCode"] or current.state["Error"])
+            remedy = advise_on_crash([response.error_line, *response.log_lines], has_succeeded)
+            details = self._suggest_why(container)
             advice = "".join(f"\n  {line}" for line in (remedy, details) if line)
-            report_failure(service, response.summary, advice)
+            report_failure(service, response.summary, advice, response.brief)
+
+    def _suggest_why(self, container: Inspected) -> str:
+        return "For details, run: " + why_command(f"container/{container.name}", "", self._context)
 
     def _announce_urls(self, service: EngineService) -> None:
         running = [container for container in service.inspected if container.is_running]

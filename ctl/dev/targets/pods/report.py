@@ -14,6 +14,7 @@ from knarr.control.api.pods.crash_loops import EARLY_CRASH_S
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client, errors
 from knarr.control.insight.health.pods import is_kept_completed
+from knarr.ctl.client.advice import why_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.explanations import explain_object
 from knarr.ctl.client.urls.listeners import Observation, observe
@@ -32,7 +33,7 @@ from knarr.ctl.dev.targets.pods.readiness import judge, published_ports
 from knarr.ctl.dev.targets.pods.templates import REVISION, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods, workload_name
 from knarr.ctl.dev.targets.pods.urls import Health, Urls
-from knarr.ctl.dev.targets.remedies import advise_on_crash, find_error_line
+from knarr.ctl.dev.targets.remedies import advise_on_crash
 from knarr.ctl.dev.targets.status import CHECK_S, STABLE_S, STARTUP_S, ServiceStatus, State, format_ports
 from knarr.ctl.projects.progress import report_detail, report_progress
 from knarr.protos.k8s.batch_v1_pb2 import Job
@@ -106,6 +107,7 @@ class Reporter:
     ) -> None:
         """``runtimes`` are the CRI endpoints of this host's nodes."""
         self._find_exposed = find_exposed
+        self._context = context
         self._client = client
         self._pods = pods
         self._runtimes = runtimes
@@ -379,25 +381,21 @@ class Reporter:
         if not response.is_problem:
             return
         details = []
-        if response.last_line not in response.summary:
-            details.append(f"  Last log line: {response.last_line}")
-        error = find_error_line(response.log_lines)
-        if error and error != response.last_line and error not in response.summary:
-            details.append(f"  Error in the log: {error}")
+        if response.error_line not in response.summary:
+            details.append(f"  From the log: {response.error_line}")
         for reason in response.reasons[:REASONS_SHOWN]:
             details.append(f"  - {reason.text}")
         text = "\n".join([response.summary, *details])
         summary_without_name = response.summary.replace(key.name, "")
-        if not service.fail(text, summary_without_name):
+        if not service.fail(text, summary_without_name, response.brief):
             return
         lines = [f"{service.key} is not ready: {response.summary}", *details]
         if self._serves_old_code(service.desired):
             lines.append("  Pods of the previous version still receive the requests.")
-        advice = advise_on_crash(response.summary, response.log_lines)
+        advice = advise_on_crash([response.error_line, *response.log_lines])
         if advice:
             lines.append(f"  {advice}")
-        namespace = "" if key.namespace == "default" else f" -n {key.namespace}"
-        lines.append(f"  For details, run: ctl why {key}{namespace}")
+        lines.append(f"  For details, run: {why_command(str(key), key.namespace, self._context)}")
         report_progress("\n".join(lines))
 
     def _pods_of(self, key: Key) -> list[Pod]:

@@ -10,6 +10,7 @@ import pytest
 from knarr.control.api.kinds import KNOWN
 from knarr.control.api.serialization.documents import from_json
 from knarr.control.client import errors
+from knarr.ctl.client.context import Context
 from knarr.ctl.dev.command import _exclusive
 from knarr.ctl.dev.plan.exposure import exposed_objects
 from knarr.ctl.dev.project.application import Selection, load_application
@@ -277,7 +278,9 @@ class Watched:
         self._pods = []
         self.client.why.return_value = WhyResponse(is_problem=True, summary="It is crash-looping.")
         self._reporter = Reporter(
-            None, self.client, SimpleNamespace(of_revision=lambda _: self._pods, all=list, terminating=list)
+            Context(server="127.0.0.1:1"),
+            self.client,
+            SimpleNamespace(of_revision=lambda _: self._pods, all=list, terminating=list),
         )
         self._reporter.expect(prepare(loaded.documents, "p", loaded.service_of, {}), [], loaded.possible_one_shots())
 

@@ -8,6 +8,7 @@ import pytest
 
 from knarr.control.api.pods.annotations import KEEP_COMPLETED
 from knarr.control.client import errors
+from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.listeners import Observation
 from knarr.ctl.dev.targets.pods import report
 from knarr.ctl.dev.targets.pods.pod_states import is_ready
@@ -38,7 +39,9 @@ def test_a_deployment_needs_all_its_replicas_and_a_job_must_succeed(kind, pods, 
     version, spec = ("batch/v1", {}) if kind == "Job" else ("apps/v1", {"replicas": 2})
     spec["template"] = {"spec": {"containers": [{"name": "web", "image": "web"}]}}
     document = {"apiVersion": version, "kind": kind, "metadata": {"name": "web", "namespace": "a"}, "spec": spec}
-    reporter = Reporter(None, None, SimpleNamespace(of_revision=lambda _: pods, all=list, terminating=list))
+    reporter = Reporter(
+        Context(server="127.0.0.1:1"), None, SimpleNamespace(of_revision=lambda _: pods, all=list, terminating=list)
+    )
     reporter.expect(prepare([document], "shop", lambda *_: None, {}), [])
     reporter.poll()
     assert [status.state for status in reporter.statuses()] == [expected]
@@ -56,7 +59,7 @@ def test_a_job_of_several_pods_has_not_completed_with_its_first(field):
         return job
 
     listed = SimpleNamespace(of_revision=lambda _: pods, all=list, terminating=list)
-    reporter = Reporter(None, SimpleNamespace(get=get), listed)
+    reporter = Reporter(Context(server="127.0.0.1:1"), SimpleNamespace(get=get), listed)
     reporter.expect(prepare([document], "shop", lambda *_: None, {}), [])
     for expected in ("starting", "completed"):
         reporter.poll()
@@ -86,7 +89,9 @@ def workload(kind, version="v1", **pod):
 
 
 def reporter_of(pods, client=None):
-    return Reporter(None, client, SimpleNamespace(of_revision=lambda _: pods, all=list, terminating=list))
+    return Reporter(
+        Context(server="127.0.0.1:1"), client, SimpleNamespace(of_revision=lambda _: pods, all=list, terminating=list)
+    )
 
 
 @pytest.mark.parametrize(

@@ -3,35 +3,37 @@
 import pytest
 
 from knarr.ctl.dev.display.summary import summary_lines
-from knarr.ctl.dev.targets.remedies import advise_on_build, advise_on_crash, explain_unserved, find_error_line
+from knarr.ctl.dev.targets.remedies import advise_on_build, advise_on_crash, explain_unserved
 from knarr.ctl.dev.targets.status import ServiceStatus, State
 from knarr.ctl.projects.watch.builder import Build
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 
 CRASH = "Pod web-82tbrlxbsp-d5h59 is crash-looping: container web exited with code 1"
-NO_SERVICE = f"{CRASH}, and it cannot resolve db.default.svc: namespace default has no Service db."
 
 
 @pytest.mark.parametrize(
-    ("summary", "log", "advice"),
+    ("log", "advice"),
     [
-        (NO_SERVICE, ["getaddrinfo ENOTFOUND db.default.svc"], "Add the service db to the project"),
-        (CRASH, ['could not translate host name "db.shop.test" to address'], "db.shop.test does not resolve"),
-        (CRASH, ["dial tcp: lookup db.test on 10.96.0.10:53: no such host"], "db.test does not resolve"),
-        (CRASH, ["sh: 1: nodemon: not found", "npm ERR! code ELIFECYCLE"], "'npm install'"),
-        (CRASH, ["Error: Cannot find module 'express'"], "'npm install'"),
-        (CRASH, ["sh: gunicorn: not found"], "no program gunicorn"),
-        (CRASH, ["KeyError: 'DATABASE_URL'"], "Set the variable DATABASE_URL"),
-        ("Container web has exited with code 0: a container stops", [], "in the foreground"),
+        (["getaddrinfo ENOTFOUND db.default.svc"], "db.default.svc does not resolve. Add that service"),
+        (['could not translate host name "db.shop.test" to address'], "db.shop.test does not resolve"),
+        (["dial tcp: lookup db.test on 10.96.0.10:53: no such host"], "db.test does not resolve"),
+        (["sh: 1: nodemon: not found", "npm ERR! code ELIFECYCLE"], "'npm install'"),
+        (["Error: Cannot find module 'express'"], "'npm install'"),
+        (["sh: gunicorn: not found"], "no program gunicorn"),
+        (["KeyError: 'DATABASE_URL'"], "Set the variable DATABASE_URL"),
     ],
 )
-def test_a_known_cause_has_a_next_step(summary, log, advice):
-    assert advice in advise_on_crash(summary, log)
+def test_a_known_cause_has_a_next_step(log, advice):
+    assert advice in advise_on_crash(log)
+
+
+def test_a_server_that_exits_successfully_should_run_in_the_foreground():
+    assert "in the foreground" in advise_on_crash([], has_succeeded=True)
 
 
 @pytest.mark.parametrize("line", ["Error: Cannot find module './app'", "KeyError: 'name'", "ZeroDivisionError"])
 def test_an_unknown_cause_gets_no_guess(line):
-    assert not advise_on_crash(CRASH, [line])
+    assert not advise_on_crash([line])
     assert not advise_on_build(line)
 
 
@@ -47,24 +49,14 @@ def test_a_base_image_of_a_private_registry_can_be_replaced():
     assert not advise_on_build(error.format("python:3.13"))
 
 
-def test_a_missing_program_is_the_error_of_a_log():
-    log = ["sh: 1: nodemon: not found", "npm ERR!     /root/.npm/_logs/debug.log"]
-    assert find_error_line(log) == log[0]
-
-
-@pytest.mark.parametrize(
-    ("error", "cause"),
-    [
-        (NO_SERVICE + "\n  Last log line: Node.js v20", "cannot resolve db.default.svc: namespace"),
-        (f"{CRASH}. Last log line: KeyError: 'A'\n  - a reason", "KeyError: 'A'"),
-        (f"{CRASH}. Last log line: Node.js v20\n  Error in the log: Error: a", "Error: a"),
-        (CRASH, "container web exited with code 1"),
-        ("Container shop-web-1 has exited with code 0.", "has exited with code 0."),
-    ],
-)
-def test_the_status_line_begins_with_the_cause(error, cause):
-    [line] = summary_lines([ServiceStatus("web", State.FAILED, error=error)], 80, 1)
-    assert line.startswith(f"1 web  failed     {cause}")
+def test_the_status_line_begins_with_the_cause():
+    status = ServiceStatus("web")
+    status.fail(f"{CRASH}\n  - a reason", brief="KeyError: 'A'")
+    assert summary_lines([status], 80, 1) == ["1 web  failed     KeyError: 'A'"]
+    status.wait("waiting for db")
+    assert summary_lines([status], 80, 1) == ["1 web  starting   waiting for db"]
+    status.fail("It was deleted.\n  - a reason")
+    assert summary_lines([status], 80, 1) == ["1 web  failed     It was deleted."]
 
 
 def test_the_status_line_of_a_build_has_no_directory():

@@ -12,7 +12,6 @@ from knarr.ctl.dev.display.summary import error_lines, summary_lines
 from knarr.ctl.dev.project.application import Selection, load_application
 from knarr.ctl.dev.project.selection import select_services
 from knarr.ctl.dev.targets.pods.helm.releases import condense_error
-from knarr.ctl.dev.targets.remedies import find_error_line
 from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.lib.console.progress import Steps
 from knarr.ctl.lib.console.thread_output import LineWriter
@@ -34,7 +33,7 @@ READY = [ServiceStatus("api", "ready", ["app"]), ServiceStatus("worker", "ready"
         (READY[:1], {"app": Build(finished_at=1)}, {"app": Delay("waiting")}, "1 api starting waiting"),
         (READY[:1], {"app": Build(finished_at=1)}, {"app": Delay("refused", True)}, "1 api failed refused"),
         ([ServiceStatus("db", "failed", error="it exits\n  - a detail")], {}, {}, "1 db failed it exits"),
-        ([ServiceStatus("db", "failed", error="Pod db-1 is crash-looping")], {}, {}, "1 db failed is crash-looping"),
+        ([ServiceStatus("db", State.FAILED, error="Pod db-1 exits", brief="exits")], {}, {}, "1 db failed exits"),
         ([ServiceStatus("db", "failed", error="not deployed: a cause")], {}, {}, "1 db failed not deployed"),
         ([ServiceStatus("a", "ready", urls=["http://" + "a" * 70, "http://b"])], {}, {}, "1 a ready http://b"),
         ([ServiceStatus("a", "ready", urls=["http://" + "a" * 70])], {}, {}, "1 a ready (s shows its URL)"),
@@ -74,12 +73,6 @@ def test_the_cause_of_an_error_is_not_cut_off_behind_a_path():
 )
 def test_an_error_of_helm_has_each_cause_once(text, condensed):
     assert condense_error(text) == condensed
-
-
-def test_the_error_above_a_stack_trace_is_found():
-    log = ["  throw err;", "Error: Cannot find module 'a'", "    at Module._load (loader:1)", "Node.js v20.20.2"]
-    assert find_error_line(log) == log[1]
-    assert not find_error_line(log[2:])
 
 
 def test_a_warning_that_all_builds_have_is_printed_once(capsys):
