@@ -58,7 +58,7 @@ async def capture(cluster: Cluster, profile: Path) -> None:
         await browser.call("Network.enable")
         await browser.call("Network.setBlockedURLs", urls=["*/metrics.k8s.io/*"])  # the load of this host
         await browser.sign_in(lambda: cluster.ctl("ui", "--no-browser", "-n", "shop").split()[0])
-        await browser.sees("8 pods are running on 3 nodes. One is failing.", "#summary")
+        await browser.sees("9 pods: 8 ready, 1 failing.", "#summary")
         await browser.sees("KeyError", "#failing")
         await browser.sees("crash-looping", "#failing")
         await browser.sees("http://shop.localhost", "#services")

@@ -30,6 +30,7 @@ from knarr.control.insight.formatting import (
     sentence,
     similar_names,
 )
+from knarr.control.insight.health.services import BUILT_IN
 from knarr.control.insight.interceptions import describe_programs, intercepted_pods
 from knarr.control.insight.pods import why_pod
 from knarr.control.insight.remedies import set_field
@@ -40,10 +41,6 @@ from knarr.protos.knarr import insight_pb2 as pb
 
 EXAMINED_MAX = 6
 """The maximum number of pods of a service that are checked."""
-BUILT_IN = {
-    "default/kubernetes": "the API server",
-    **dict.fromkeys(("kube-system/kube-dns", "kube-system/ingress"), "the proxy of each node"),
-}
 CLIENTS_MAX = 10
 REFUSALS_S = 600
 """How long a refused connection is reported, in seconds."""

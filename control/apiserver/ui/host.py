@@ -2,7 +2,8 @@
 
 - ``network`` returns a rootless cluster's forwarded ports, the open node ports and the names in /etc/hosts. Every
   session may read it.
-- ``containers``, ``images`` and ``volumes`` return summaries of Docker objects.
+- ``containers``, ``images`` and ``volumes`` return summaries of Docker objects. A container's summary includes the
+  verdict on its health, and the error from its log if it is failing.
 - ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given.
 
 The Docker endpoints require a session whose user may open the engine's socket (see ``knarr.containers.engine_access``).
@@ -17,10 +18,13 @@ import re
 import secrets
 import socket
 import stat
+import time
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from knarr.concurrency import offload
 from knarr.containers.engine_access import key_file, proof_of
 from knarr.control.api import errors
 from knarr.linux.port_holder import servers
@@ -38,6 +42,8 @@ NODE_PORTS = range(30_000, 32_768)
 ENGINE_URL = "http://engine/v1.45"
 ENGINE_TIMEOUT_S = 30.0
 LOG_LINES, NEW_LOG_LINES = 500, 5000
+VERDICT_S = 30
+"""The longest time for which the verdict on a container is reused while its status text stays the same."""
 BODY_BYTES_MAX = 16 << 20
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 
@@ -54,6 +60,7 @@ class Host:
         self._port_report = port_report
         self._key = b""
         self._key_permissions = (0, 0, 0)
+        self._judged: dict[tuple[str, str, float], dict[str, Any]] = {}
 
     def publish_key(self) -> None:
         """Write a secret key file that only users with access to the Docker socket can read.
@@ -92,9 +99,7 @@ class Host:
         if not has_engine_access:
             raise errors.Forbidden("containers are shown only if the user of 'ctl ui' may open the engine's socket")
         if match[1]:
-            body, content_type = await self._get(f"/containers/{match[1]}/logs?{_log_query(since)}")
-            output = demultiplex(body) if content_type == MULTIPLEXED else body
-            return web.Response(text=output.decode(errors="replace"))
+            return web.Response(text=await self._read_log(match[1], _log_query(since)))
         containers = await self._get_json("/containers/json?all=1")
         if path == "images":
             items = [summarize_image(image, containers) for image in await self._get_json("/images/json")]
@@ -102,8 +107,40 @@ class Host:
             volumes = (await self._get_json("/volumes"))["Volumes"] or ()
             items = [summarize_volume(volume, containers) for volume in volumes]
         else:
-            items = sorted(map(summarize, containers), key=lambda item: item["name"])
+            items = sorted(await self._with_verdicts(containers), key=lambda item: item["name"])
         return web.json_response({"items": items})
+
+    async def _with_verdicts(self, containers: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Summarize and judge containers. The browser polls, so only those whose status has changed are inspected."""
+        judged = {}
+        items = []
+        for container in containers:
+            key = container["Id"], container["Status"], time.monotonic() // VERDICT_S
+            with suppress(errors.NotFound):  # it has just been removed
+                judged[key] = self._judged.get(key) or await self._judge(container["Id"])
+                items.append(summarize(container) | judged[key])
+        self._judged = judged
+        return items
+
+    async def _judge(self, container_id: str) -> dict[str, Any]:
+        from knarr.control.apiserver.ui.verdicts import to_verdict
+        from knarr.control.insight.health.containers import judge_container
+        from knarr.control.insight.log_errors import LINES_READ_MAX, find_error
+
+        details = await self._get_json(f"/containers/{container_id}/json")
+        uptime_s = time.time() - datetime.fromisoformat(details["State"]["StartedAt"]).timestamp()
+        health = judge_container(details["State"], details["RestartCount"], uptime_s)
+        error_line = ""
+        if health.is_problem:
+            with suppress(errors.Unavailable):  # a container may have no log
+                output = await self._read_log(container_id, f"stdout=1&stderr=1&tail={LINES_READ_MAX}")
+                error_line = await offload.compute(lambda text: find_error(text.splitlines()).text, output)
+        return {"verdict": to_verdict(health), "errorLine": error_line}
+
+    async def _read_log(self, container_id: str, query: str) -> str:
+        body, content_type = await self._get(f"/containers/{container_id}/logs?{query}")
+        output = demultiplex(body) if content_type == MULTIPLEXED else body
+        return output.decode(errors="replace")
 
     async def _get_json(self, path: str) -> Any:
         return json.loads((await self._get(path))[0])

@@ -15,13 +15,15 @@ Until the user allows changes, the UI has a read-only token (``POST /ui/session?
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+from knarr.concurrency import offload
 from knarr.control.api import errors
+from knarr.control.api.serialization.errors import DecodeError
 from knarr.control.apiserver.identity import User
-from knarr.control.apiserver.ui import rules
 from knarr.control.apiserver.ui.host import Host
 from knarr.control.apiserver.ui.sessions import SESSION_S, Credential, Sessions
 from knarr.linux.socket_owner import owner_of
@@ -43,6 +45,7 @@ FILES = Path(__file__).parent / "static"
 PREFIX = "/ui/"
 SESSION = PREFIX + "session"
 HOST = PREFIX + "host/"
+VERDICTS = PREFIX + "verdicts"
 STORED = b"/registry/.page/"
 STORE_S = 2.0
 """The timeout, in seconds, for reading or writing the UI sessions in the store."""
@@ -196,6 +199,9 @@ class WebUI:
             return await self._host.handle(
                 request.path.removeprefix(HOST), session.has_engine_access, request.query.get("since")
             )
+        if request.path == VERDICTS and request.method == "POST":
+            self._session_of(_token(request))
+            return web.json_response(await offload.compute(_verdicts, await request.read(), time.time()))
         if request.path.startswith(PREFIX) and request.method in ("GET", "HEAD"):
             return _file(request.path.removeprefix(PREFIX) or "index.html")
         if request.path == "/" and "Authorization" not in request.headers:
@@ -250,19 +256,26 @@ def _owner(request: "web.Request") -> int | None:
     return owner_of(client, server)
 
 
+def _verdicts(body: bytes, now: float) -> dict[str, object]:
+    """Judge the objects in a request's body. Raises BadRequest or TooLarge."""
+    from knarr.control.apiserver.rest.bodies import parse_body
+    from knarr.control.apiserver.ui.verdicts import answer
+
+    try:
+        return answer(parse_body(body, "application/json"), now)
+    except DecodeError as err:
+        raise errors.BadRequest(str(err)) from err
+
+
 def _file(name: str) -> "web.StreamResponse":
     """Serve one of the web UI's files. Raises NotFound."""
     from aiohttp import web
 
     path = FILES / name
-    if name == rules.NAME:
-        body = rules.render_module().encode()
-    elif "/" not in name and path.suffix in TYPES and path.is_file():
-        body = path.read_bytes()
-    else:
+    if "/" in name or path.suffix not in TYPES or not path.is_file():
         raise errors.NotFound(f"the web UI has no file {name}")
     return web.Response(
-        body=body,
+        body=path.read_bytes(),
         content_type=TYPES[path.suffix],
         charset="utf-8",
         headers={"Cache-Control": "no-cache"},

@@ -54,7 +54,7 @@ async def test_the_web_ui_shows_why_a_pod_is_pending(cluster: Any, tmp_path: Pat
     cluster.ctl("wait", "--for=condition=Ready", "pod/web")
     async with Browser(tmp_path) as browser:
         await sign_in(browser, cluster)
-        await browser.sees("One pod is running on one node. One is pending.", "#summary")
+        await browser.sees("2 pods: 1 ready, 1 pending.", "#summary")
         seen_at = time.time()
         assert await browser.run("location.hash") == "", "the secret is out of the address"
 
@@ -91,7 +91,7 @@ async def test_the_web_ui_shows_why_a_pod_is_pending(cluster: Any, tmp_path: Pat
 
         await browser.sees("Time", "#time")
         await go_back(browser, seen_at)
-        await browser.sees("One pod is running on one node. One is pending.", "#summary")
+        await browser.sees("2 pods: 1 ready, 1 pending.", "#summary")
         await browser.run("location.hash = '#/pods/default/heavy'")
         await browser.sees("0/1 nodes are available: 1 Insufficient cpu", "#details")
         await browser.run("location.hash = '#/pods/default/heavy/yaml'")
@@ -172,7 +172,7 @@ async def test_keyboard_navigation_reaches_the_logs_of_a_failing_pod(cluster: An
             == "You are kubernetes-admin"
         )
 
-        await browser.choose("2 are failing.")
+        await browser.choose("2 failing.")
         await browser.sees("The filter matches 2 pods:", "#matches")
         await browser.press("Escape")
         await until_async(partial(browser.run, "matches.hidden"), "the filter to be cleared")

@@ -1,8 +1,9 @@
-// The cards above the node overview: failing and pending pods, each with the findings of `ctl why`.
+// The cards above the node overview: failing and pending pods with the findings of `ctl why`, and failing containers.
 
-import { byId, el, reconcile, setAttribute, setChildren, setText } from "./dom.js";
-import { linkTo } from "./links.js";
+import { byId, el, reconcile, setText } from "./dom.js";
+import { linkTo, linkToContainer } from "./links.js";
 import { appKey } from "./nodes.js";
+import { describe } from "./status.js";
 import { moment } from "./timetravel.js";
 import { Insight } from "./why.js";
 
@@ -10,80 +11,89 @@ const SHOWN = 4;
 const FILTERED = 40;
 const REASONS_SHOWN = 4;
 
-const cards = new Map(); // by application and reason
+let insights = new Map(); // the explanations on the cards, by pod and moment
 
-/** Draw the cards of the pods that match `filter`. */
-export function drawCards({ byHealth, showsNamespaces }, filter) {
-  const alive = new Set();
+/** Draw the cards of the pods and containers that match `filter`. `changed` is called when an explanation arrives. */
+export function drawCards({ byHealth, showsNamespaces }, containers, filter, changed) {
+  const previous = insights;
+  insights = new Map();
+  const explain = ({ metadata: { namespace, name, uid, resourceVersion } }) => {
+    const key = `${uid} ${moment()?.version}`;
+    const insight = previous.get(key) ?? new Insight({ plural: "pods", namespace, name }, changed, ["why"]);
+    insights.set(key, insight);
+    insight.follow(resourceVersion);
+    return insight.data.why;
+  };
+  const limit = filter.text ? FILTERED : SHOWN;
   for (const [health, entries] of byHealth.filter(([health]) => health === "failing" || health === "pending")) {
-    const grouped = new Map(); // a hundred replicas with the same reason are one card
-    for (const entry of entries.filter(filter.pod)) {
-      const key = `${health} ${appKey(entry)} ${entry.state.reason}`;
-      if (!grouped.has(key)) grouped.set(key, []);
-      grouped.get(key).push(entry);
-    }
-    const isFinished = ([, [{ pod }]]) => pod.status.phase === "Failed";
-    const groups = [...grouped].sort((a, b) => isFinished(a) - isFinished(b) || b[1].length - a[1].length || (a[0] < b[0] ? -1 : 1));
-    const shown = groups.slice(0, filter.text ? FILTERED : SHOWN);
+    const groups = groupPods(entries.filter(filter.pod));
+    const affected = containers.filter((container) => container.verdict.health === health && filter.container(container));
+    affected.sort((a, b) => !a.service - !b.service); // old standalone containers must not push a Compose service out of view
+    const cards = [...groups.slice(0, limit).map((group) => podCard(group, explain(group[0].pod), showsNamespaces)), ...affected.slice(0, limit).map(containerCard)];
     const section = byId(health);
-    section.hidden = !groups.length;
-    setChildren(section.querySelector("ul"), shown.map(([key, entries]) => card(key, entries, showsNamespaces)));
-    shown.forEach(([key]) => alive.add(key));
+    section.hidden = !cards.length;
+    reconcile(section.querySelector("ul"), cards);
+    const omitted = groups.slice(limit).flat().length + affected.slice(limit).length;
     const more = section.querySelector(".more");
-    more.hidden = Boolean(filter.text) || groups.length === shown.length;
-    setText(more, `and ${groups.length - shown.length} more`);
+    more.hidden = Boolean(filter.text) || !omitted;
+    setText(more, `and ${omitted} more`);
   }
-  for (const [key, parts] of cards) {
-    if (alive.has(key)) continue;
-    parts.insight.close();
-    cards.delete(key);
-  }
+  for (const [key, insight] of previous) if (!insights.has(key)) insight.close();
 }
 
-function card(key, entries, showsNamespace) {
-  const [{ pod, state, app }] = entries;
-  let parts = cards.get(key);
-  if (!parts) {
-    parts = { link: el("a"), namespace: el("span", { class: "in-namespace" }), why: el("p"), reasons: el("ul", { class: "findings" }), detail: el("p", { class: "detail" }) };
-    parts.line = el("a", { class: "last-line", title: "The last line of its log", hidden: true });
-    const icon = el("span", { class: "tile", "data-health": state.health, "aria-hidden": "true" });
-    parts.root = el("li", {}, icon, el("div", {}, parts.link, parts.namespace, parts.why, parts.detail, parts.line, parts.reasons));
-    cards.set(key, parts);
+/** Group pods by application and reason, so that a hundred replicas with the same problem share one card. */
+function groupPods(entries) {
+  const groups = new Map();
+  for (const entry of entries) {
+    const key = `${appKey(entry)} ${entry.state.reason}`;
+    if (!groups.has(key)) groups.set(key, []);
+    groups.get(key).push(entry);
   }
-  setAttribute(parts.link, "href", linkTo(pod));
-  setText(parts.link, entries.length === 1 ? pod.metadata.name : `${app}, ${entries.length} pods`);
-  setText(parts.namespace, showsNamespace ? ` in ${pod.metadata.namespace}` : "");
-  setAttribute(parts.line, "href", linkTo(pod, "pods", "log"));
-  parts.state = state;
-  followPod(parts, pod);
-  drawFindings(parts);
-  return parts.root;
+  const isFinished = ([{ pod }]) => pod.status.phase === "Failed";
+  return [...groups.values()].sort((a, b) => isFinished(a) - isFinished(b) || b.length - a.length || appKey(a[0]).localeCompare(appKey(b[0])));
 }
 
-/** Keep the explanation of the card's first pod current. */
-function followPod(parts, { metadata: { namespace, name, uid, resourceVersion } }) {
-  const subject = `${uid} ${moment()?.version}`;
-  if (parts.subject !== subject) {
-    parts.insight?.close();
-    parts.insight = new Insight({ plural: "pods", namespace, name }, () => drawFindings(parts), ["why"]);
-    parts.subject = subject;
-  }
-  parts.insight.follow(resourceVersion);
+function podCard(group, why, showsNamespace) {
+  const [{ pod, state, app }] = group;
+  return card({
+    ...findingsOf(state, why),
+    health: state.health,
+    title: group.length === 1 ? pod.metadata.name : `${app}, ${group.length} pods`,
+    place: showsNamespace && pod.metadata.namespace,
+    link: (tab) => linkTo(pod, "pods", tab),
+  });
 }
 
-function drawFindings(parts) {
-  const { summary, detail, lastLine, reasons } = findingsOf(parts.state, parts.insight.data.why);
-  setText(parts.why, summary);
-  setText(parts.detail, detail);
-  parts.line.hidden = !lastLine;
-  setText(parts.line, lastLine);
-  reconcile(parts.reasons, reasons.map((text) => el("li", {}, text)));
+function containerCard(container) {
+  const { name, project, service, verdict, errorLine } = container;
+  return card({
+    health: verdict.health,
+    title: name,
+    place: project && `Compose project ${project}`,
+    summary: `The container ${service ? `of service ${service} ` : ""}is ${verdict.health}: ${verdict.message}.`,
+    logLine: errorLine,
+    link: (tab) => linkToContainer(container, tab),
+  });
 }
 
-/** Return a card's texts. If there is no explanation, as for a past moment, they quote the pod's status. */
-export function findingsOf(state, why) {
-  if (!why) return { summary: state.summary, detail: state.detail ?? "", lastLine: "", reasons: [] };
-  const summary = why.summary.replace(` Last log line: ${why.lastLine}`, "");
-  const reasons = state.health === "pending" ? why.reasons.slice(0, REASONS_SHOWN).map(({ text }) => text) : [];
-  return { summary, detail: "", lastLine: why.lastLine, reasons };
+function card({ health, title, place, link, summary, detail, logLine, reasons = [] }) {
+  const content = [
+    el("a", { href: link("") }, title),
+    place && el("span", { class: "in-namespace" }, ` in ${place}`),
+    el("p", {}, summary),
+    detail && el("p", { class: "detail" }, detail),
+    logLine && el("a", { class: "log-line", href: link("log"), title: "Open the log" }, logLine),
+    el("ul", { class: "findings" }, reasons.map((text) => el("li", {}, text))),
+  ];
+  return el("li", { "data-key": link("") }, el("span", { class: "tile", "data-health": health, "aria-hidden": "true" }), el("div", {}, content.filter(Boolean)));
+}
+
+/** Return the texts of a pod's card. If there is no explanation, as for a past moment, they come from the verdict. */
+export function findingsOf(verdict, why) {
+  if (!why) return describe("pod", verdict);
+  const line = why.errorLine || why.lastLine;
+  const reasons = verdict.health === "pending" ? why.reasons.slice(0, REASONS_SHOWN).map(({ text }) => text) : [];
+  // The card shows the line in a box below the summary, so a summary that ends with the line leads up to that box.
+  const summary = line && why.summary.endsWith(line) ? why.summary.slice(0, -line.length).trimEnd() : why.summary;
+  return { summary, logLine: line, reasons };
 }

@@ -6,21 +6,14 @@ import { linkToContainer } from "./links.js";
 import { LogView, Poller, readContainerLog } from "./log.js";
 import { LogBuffer } from "./logbuffer.js";
 import { appLinks } from "./services.js";
-import { HEALTH } from "./status.js";
+import { HEALTH, reasonOf } from "./status.js";
 import { containerUrls } from "./urls.js";
-
-/** Map a container's state to a pod health value. Exit codes 137 and 143 result from `docker stop`. */
-function healthOf({ state, status }) {
-  if (state === "running") return status.includes("(unhealthy)") ? "failing" : status.includes("(health: starting)") ? "starting" : "ready";
-  if (state === "exited") return /\((0|137|143)\)/.test(status) ? "completed" : "failing";
-  return { created: "pending", paused: "pending", removing: "terminating" }[state] ?? "failing";
-}
 
 /** Draw the containers of `host` that match `filter`, except those that `devProjects` already show. */
 export function drawContainers({ containers, network, error }, filter, devProjects) {
   const shown = new Set(devProjects.flatMap(({ services }) => services).flatMap((service) => service.containers.map(({ name }) => name)));
   const others = (containers ?? []).filter(({ name }) => !shown.has(name));
-  const matching = others.filter((container) => filter.matches(`${container.name} ${container.project}`.toLowerCase(), healthOf(container)));
+  const matching = others.filter(filter.container);
   const section = byId("containers");
   section.hidden = !matching.length;
   setText(section.querySelector(".remark"), error);
@@ -28,7 +21,7 @@ export function drawContainers({ containers, network, error }, filter, devProjec
     el(
       "li",
       { "data-key": container.name },
-      el("span", { class: "tile", "data-health": healthOf(container), role: "img", "aria-label": HEALTH[healthOf(container)].name }),
+      el("span", { class: "tile", "data-health": container.verdict.health, role: "img", "aria-label": HEALTH[container.verdict.health].name }),
       el("a", { href: linkToContainer(container), title: container.name }, container.service ? container.name.replace(`${container.project}-`, "") : container.name),
       el("span", { class: "addresses" }, container.image),
       el("span", { class: "urls" }, appLinks(containerUrls(container, network).slice(0, 1))),
@@ -49,8 +42,10 @@ export function renderContainer(body, container, network) {
   const urls = containerUrls(container, network);
   const verbs = container.state === "running" ? [`exec -it ${name} sh`, `restart ${name}`, `stop ${name}`] : [`start ${name}`, `rm ${name}`];
   reconcile(body, [
-    el("p", { class: "summary", "data-health": healthOf(container) }, container.status),
+    el("p", { class: "summary", "data-health": container.verdict.health }, container.status),
     properties({
+      Problem: container.verdict.isProblem && reasonOf(container.verdict),
+      Log: container.errorLine,
       URL: urls.length > 0 && appLinks(urls),
       Image: container.image,
       Command: container.command,

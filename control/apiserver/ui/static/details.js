@@ -12,8 +12,10 @@ import { Log } from "./log.js";
 import { selectedBy } from "./model.js";
 import { renderOverview } from "./overview.js";
 import { hasEngineAccess, request } from "./session.js";
+import { isJudgedAlone, subjectOf } from "./subjects.js";
 import { Terminal } from "./terminal.js";
 import { moment } from "./timetravel.js";
+import { Verdicts } from "./verdicts.js";
 import { Insight } from "./why.js";
 
 const DOCKER = "docker";
@@ -26,6 +28,7 @@ export class Details {
   #list = null; // a list with only this object, for kinds that the main view does not watch
   #events = null;
   #insight = null;
+  #verdicts = new Verdicts();
   #last = null; // the object as it was last seen: it may be gone
   #part = null; // the open log or terminal view
   #isDrawn = false; // whether static content has already been rendered
@@ -176,7 +179,10 @@ export class Details {
   #overview(object, remark, isGone = false) {
     const events = this.#events.items.filter((event) => !object || !event.involvedObject.uid || isAbout(event, object));
     const insight = isGone ? { history: this.#insight.data.history } : this.#insight.data;
-    renderOverview(this.body, { ...this.#target, object, remark, isGone, events, insight, usage: this.usage, model: this.model(), lists: this.lists });
+    const { plural } = this.#target;
+    if (object && !isGone && isJudgedAlone(plural)) this.#verdicts.follow([subjectOf(plural, object, this.model())], () => this.update());
+    const verdict = object && this.#verdicts.has(object) ? this.#verdicts.of(object) : null;
+    renderOverview(this.body, { ...this.#target, object, verdict, remark, isGone, events, insight, usage: this.usage, model: this.model(), lists: this.lists });
   }
 
   async #yaml() {

@@ -2,7 +2,7 @@
 // and Enter opens the matching pod with the worst state.
 
 import { byId, el, reconcile, setText } from "./dom.js";
-import { linkTo } from "./links.js";
+import { linkTo, linkToContainer } from "./links.js";
 import { setFilterMatches } from "./nodes.js";
 import { count } from "./quantities.js";
 import { HEALTH } from "./status.js";
@@ -56,20 +56,32 @@ export class Filter {
 
   /** Whether an entry of the model matches. */
   pod = ({ pod, state }) => this.matches(pod.metadata.name, state.health);
+  container = ({ name, project, verdict }) => this.matches(`${name} ${project}`.toLowerCase(), verdict.health);
   matchesName = ({ name }) => this.matches(name.toLowerCase());
 
-  /** Highlight the matching pods in the node overview, and list them. */
-  draw({ byHealth, showsNamespaces }) {
+  /** Highlight the matching pods in the node overview, and list them together with the matching containers. */
+  draw({ byHealth, showsNamespaces }, allContainers) {
     this.#entries = byHealth.flatMap(([, entries]) => entries);
     const entries = this.text ? this.#entries.filter(this.pod) : [];
     setFilterMatches(this.text ? new Set(entries.map(({ pod }) => pod.metadata.uid)) : null);
     const section = byId("matches");
     section.hidden = !this.text;
-    const shown = entries.length > MAX_LISTED ? ` (showing ${MAX_LISTED})` : "";
-    setText(section.querySelector("p"), entries.length ? `The filter matches ${count(entries.length, "pod")}${shown}:` : "No pods match the filter.");
-    const namespaceOf = ({ metadata }) => showsNamespaces && el("span", { class: "in-namespace" }, `in ${metadata.namespace}`);
-    const item = ({ pod, state: { health } }) =>
-      el("li", { "data-key": pod.metadata.uid }, el("span", { class: "tile", "data-health": health, role: "img", "aria-label": HEALTH[health].name }), el("a", { href: linkTo(pod) }, pod.metadata.name), namespaceOf(pod));
-    reconcile(section.querySelector("ul"), entries.slice(0, MAX_LISTED).map(item));
+    const containers = this.text ? allContainers.filter(this.container) : [];
+    const found = [entries.length && count(entries.length, "pod"), containers.length && count(containers.length, "container")].filter(Boolean);
+    const shown = entries.length + containers.length > MAX_LISTED ? ` (showing ${MAX_LISTED})` : "";
+    setText(section.querySelector("p"), found.length ? `The filter matches ${found.join(" and ")}${shown}:` : "No pods or containers match the filter.");
+    const item = ({ href, name, health, namespace }) =>
+      el(
+        "li",
+        { "data-key": href },
+        el("span", { class: "tile", "data-health": health, role: "img", "aria-label": HEALTH[health].name }),
+        el("a", { href }, name),
+        showsNamespaces && namespace && el("span", { class: "in-namespace" }, `in ${namespace}`),
+      );
+    const items = [
+      ...entries.map(({ pod, state }) => ({ href: linkTo(pod), name: pod.metadata.name, namespace: pod.metadata.namespace, health: state.health })),
+      ...containers.map((container) => ({ href: linkToContainer(container), name: container.name, health: container.verdict.health })),
+    ];
+    reconcile(section.querySelector("ul"), items.slice(0, MAX_LISTED).map(item));
   }
 }

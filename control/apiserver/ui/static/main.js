@@ -9,18 +9,21 @@ import { collectLogs } from "./devlogs.js";
 import { STATUS_LABEL, projectHeadline, readProjects } from "./devstatus.js";
 import { byId, el, reconcile, setText } from "./dom.js";
 import { Filter, linkToFilter } from "./filter.js";
+import { headline } from "./headline.js";
 import { Host } from "./host.js";
 import { VERSIONS, discovered, setDiscovered } from "./kinds.js";
 import { linkTo, linkToProject } from "./links.js";
 import { LiveList } from "./live.js";
-import { buildModel, summary } from "./model.js";
+import { buildModel } from "./model.js";
 import { drawNodes } from "./nodes.js";
 import { ResourceList } from "./resources.js";
 import { drawServices } from "./services.js";
 import { allowChanges, getJson, hasSockets, request, session, signIn, signOut } from "./session.js";
 import { drawSidebar } from "./sidebar.js";
+import { podSubjects, serviceSubject } from "./subjects.js";
 import { TimeTravel } from "./timetravel.js";
 import { Usage } from "./usage.js";
+import { Verdicts } from "./verdicts.js";
 
 /** The lists that the UI watches: the path of each under /api, and its query. */
 const SOURCES = {
@@ -44,13 +47,17 @@ const DISCOVERY_MS = 10000;
 const DISCOVERY = { Accept: "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList" };
 
 const lists = {};
+const podVerdicts = new Verdicts();
+const serviceVerdicts = new Verdicts();
+let view = { nodes: [], pods: [], services: [] }; // the model that was drawn last
 let usage = null;
 let past = null;
 let details = null;
 let filter = null;
 let host = null;
 let resources = null;
-let drawing = 0;
+let isDrawing = false;
+let needsDrawing = false;
 let storeError = "";
 let installed = []; // those of OPTIONAL that the cluster has
 
@@ -71,7 +78,7 @@ async function start() {
   filter = new Filter(redraw);
   host = new Host(redraw);
   resources = new ResourceList(scope, filter);
-  details = new Details(byId("details"), { lists, past, usage, model, host, projects });
+  details = new Details(byId("details"), { lists, past, usage, model: () => view, host, projects });
   byId("allow-changes").addEventListener("change", ({ target }) => {
     allowChanges(target.checked);
     redraw();
@@ -157,44 +164,62 @@ function selectNamespace(namespace) {
 
 const projects = () => readProjects(lists.projects.items);
 
-function model() {
+/** Build the model of the moment that is shown, with the server's verdicts on its pods and services. */
+async function judgedModel() {
   const live = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, OPTIONAL.includes(name) && !installed.includes(name) ? [] : list.items]));
-  return buildModel(past.objects ?? live, scope(), past.objects ? null : host.network, past.objects ? [] : projects());
+  const objects = past.objects ?? live;
+  await podVerdicts.update(podSubjects(objects.pods, objects.nodes));
+  const model = buildModel(objects, scope(), past.objects ? null : host.network, past.objects ? [] : projects(), podVerdicts.of);
+  await serviceVerdicts.update(model.services.map(serviceSubject));
+  return { ...model, services: model.services.map((entry) => ({ ...entry, state: serviceVerdicts.of(entry.service) })) };
 }
 
+/** Draw soon. If a drawing is still waiting for the server, another one follows it. */
 function redraw() {
+  needsDrawing = true;
+  if (isDrawing) return;
+  isDrawing = true;
   const soon = lists.pods.objects.size > MANY ? 500 : 50; // a big cluster changes all the time
-  drawing ||= setTimeout(() => {
-    drawing = 0;
-    if (lists.pods.state === "closed" || ["nodes", "pods"].some((name) => lists[name].state === "loading")) return;
-    const view = model();
-    fillNamespaces();
-    drawConnectionState();
-    const all = projects();
-    const shown = all.filter(({ namespace }) => !scope() || namespace === scope());
-    collectLogs(all, lists.pods.items);
-    drawSummary(view, shown);
-    drawNodes(view, past.objects ? null : usage);
-    drawCards(view, filter);
-    filter.draw(view);
-    drawServices(view.services.filter(filter.matchesName), view.showsNamespaces);
-    drawContainers(host, filter, shown);
-    drawProjects(shown, filter);
-    resources.update(view);
-    drawSidebar(shown);
-    if (!past.objects) recordActivity(view, lists.warnings.items, scope());
-    details.update();
+  setTimeout(async () => {
+    needsDrawing = false;
+    await draw().finally(() => (isDrawing = false));
+    if (needsDrawing) redraw();
   }, soon);
 }
 
-function drawSummary(view, shown) {
-  const containers = past.objects ? 0 : (host.containers ?? []).filter(({ state }) => state === "running").length;
-  const phrases = lists.pods.state === "refused" ? ["You do not have permission to list these pods."] : summary(view, containers);
+async function draw() {
+  if (lists.pods.state === "closed" || ["nodes", "pods"].some((name) => lists[name].state === "loading")) return;
+  const [pastObjects, namespace] = [past.objects, scope()];
+  const model = await judgedModel();
+  const isObsolete = lists.pods.state === "closed" || past.objects !== pastObjects || scope() !== namespace;
+  if (isObsolete) return;
+  view = model;
+  fillNamespaces();
+  drawConnectionState();
+  const all = projects();
+  const shown = all.filter((project) => !namespace || project.namespace === namespace);
+  const containers = past.objects ? [] : (host.containers ?? []);
+  collectLogs(all, lists.pods.items);
+  drawSummary(containers, shown);
+  drawNodes(view, past.objects ? null : usage);
+  drawCards(view, containers, filter, redraw);
+  filter.draw(view, containers);
+  drawServices(view.services.filter(filter.matchesName), view.showsNamespaces);
+  drawContainers(host, filter, shown);
+  drawProjects(shown, filter);
+  resources.update(view);
+  drawSidebar(shown);
+  if (!past.objects) recordActivity(view, lists.warnings.items, namespace);
+  details.update();
+}
+
+function drawSummary(containers, shown) {
+  const sentences = lists.pods.state === "refused" ? [[{ text: "You do not have permission to list these pods." }]] : headline(view, containers);
   const part = (text, health, href) => el(href ? "a" : "span", { "data-health": health, href }, `${text} `);
-  const ofPods = ([text, health, node]) => part(text, health, health && (node ? linkTo(node.object, "nodes") : linkToFilter(`is:${health}`)));
+  const ofPhrase = ({ text, health, node }) => part(text, health, health && (node ? linkTo(node.object, "nodes") : linkToFilter(`is:${health}`)));
   const ofProject = ({ text, health, project, service }) => part(text, health, linkToProject(project, service, service?.buildFailed || service?.state === "building" ? "build" : "log"));
   const news = past.objects ? [] : projectHeadline(shown);
-  reconcile(byId("summary"), [...news.map(ofProject), ...phrases.map((phrase) => ofPods([phrase].flat()))]);
+  reconcile(byId("summary"), [...news.map(ofProject), ...sentences.map((phrases) => el("span", {}, phrases.map(ofPhrase)))]);
   document.title = [news[0]?.text, "knarr"].filter(Boolean).join(" – "); // visible while the user is in another tab
 }
 

@@ -2,11 +2,13 @@
 
 import { addressesOf as gatewayAddresses, backendsOf, isSame, parentsOf, routeTargets } from "./gateways.js";
 import { parseQuantity, podRequests } from "./quantities.js";
-import { HEALTH, isTrue, stateOf } from "./status.js";
+import { compareNames } from "./sorting.js";
+import { HEALTH, isTrue } from "./status.js";
 import { externalAddresses, ingressTarget, serviceTargets, urlsOf } from "./urls.js";
 
-/** Everything that the main view needs: {nodes, pods, services, byHealth, showsNamespaces}. `network` is that of urls.js. */
-export function buildModel(objects, namespace, network, projects = []) {
+/** Everything that the main view needs: {nodes, pods, services, byHealth, showsNamespaces}. `network` is that of urls.js,
+ * and `verdictOf(pod)` returns the verdict that becomes the pod's `state`. */
+export function buildModel(objects, namespace, network, projects = [], verdictOf) {
   const { pods, services, gateways = [], httproutes = [], grpcroutes = [] } = objects;
   const backends = [...routeBackends(httproutes, "httproutes", gateways, services), ...routeBackends(grpcroutes, "grpcroutes", gateways, services)];
   const nodes = new Map(objects.nodes.map((node) => [node.metadata.name, nodeEntry(node)]));
@@ -22,7 +24,7 @@ export function buildModel(objects, namespace, network, projects = []) {
       node.requested.memory += requests.memory;
     }
     if (namespace && pod.metadata.namespace !== namespace) continue;
-    const entry = { pod, app: appOf(pod), state: stateOf(pod, node) };
+    const entry = { pod, app: appOf(pod), state: verdictOf(pod) };
     shown.push(entry);
     node?.pods.push(entry);
   }
@@ -35,13 +37,12 @@ export function buildModel(objects, namespace, network, projects = []) {
     services: services
       .filter((service) => !namespace || service.metadata.namespace === namespace)
       .map((service) => serviceEntry(service, objects, backends, network))
-      .map((entry) => withWorkloadState(entry, shown, projects))
+      .map((entry) => withWorkload(entry, shown, projects))
       .sort((a, b) => compareNamespaces(a.namespace, b.namespace) || isSystem(a) - isSystem(b) || compareNames(a.name, b.name)),
     byHealth: Object.keys(HEALTH).map((health) => [health, shown.filter((entry) => entry.state.health === health)]),
   };
 }
 
-const compareNames = new Intl.Collator("en", { numeric: true }).compare;
 /** Whether a service belongs to the cluster itself. Such services are listed last. */
 const isSystem = ({ name, namespace }) => namespace === "kube-system" || (namespace === "default" && name === "kubernetes");
 const compareNamespaces = (a, b) => a.startsWith("kube-") - b.startsWith("kube-") || compareNames(a, b);
@@ -104,8 +105,9 @@ function serviceEntry(service, { slices, ingresses, services }, backends, networ
   };
 }
 
-/** Add `isStarting` to the entry of a service, and `appUrl`: the one URL to show, unless a project already shows one. */
-function withWorkloadState(entry, pods, projects) {
+/** Add three fields to the entry of a service: its `pods`, unless they are all ready, the `projectHealth` that `ctl dev`
+ * reports for it, and `appUrl`, which is the one URL to show unless a project already shows one. */
+function withWorkload(entry, pods, projects) {
   const hasProjects = projects.some(({ isOnEngine }) => !isOnEngine);
   const needsPods = hasProjects || !entry.readyPods.size || entry.unreadyPods.size > 0;
   const selected = new Set(needsPods ? selectedBy(entry.service, pods.map(({ pod }) => pod)) : []);
@@ -113,10 +115,7 @@ function withWorkloadState(entry, pods, projects) {
   const isOwn = ({ namespace, name }) => namespace === entry.namespace && own.some(({ pod }) => pod.metadata.name === name);
   const isNamed = (workload) => workload?.namespace === entry.namespace && [entry.name, ...Object.values(entry.service.spec.selector ?? {})].includes(workload.name);
   const app = projects.flatMap(({ services }) => services).find((service) => service.pods.some(isOwn) || isNamed(service.workload));
-  const unready = own.filter(({ state }) => state.health !== "ready");
-  const isHeld = Boolean(entry.service.metadata.annotations?.["knarr.dev/waiting"]);
-  const isStarting = isHeld || app?.health === "starting" || (unready.length > 0 && unready.every(({ state }) => ["starting", "terminating"].includes(state.health)));
-  return { ...entry, isStarting, isCompleted: app?.health === "completed", appUrl: app?.url ? null : entry.urls[0] };
+  return { ...entry, pods: own, projectHealth: app?.health, appUrl: app?.url ? null : entry.urls[0] };
 }
 
 /** The backends of HTTPRoutes or GRPCRoutes, each with its route and the address of the route's Gateway. */
@@ -146,26 +145,6 @@ function ingressRoutes(ingress, name, services) {
     (http?.paths ?? []).filter(({ backend }) => leads(backend)).map(({ path }) => route(`${host ?? "any host"}${path ?? "/"}`, host, path)),
   );
   return leads(ingress.spec.defaultBackend) ? [...byRule, route("default backend")] : byRule;
-}
-
-/** The summary at the top, in parts: texts, [text, health] and [text, health, node]. `containers`: how many are running. */
-export function summary({ nodes, pods, byHealth }, containers = 0) {
-  if (!nodes.length && !pods.length) return ["No nodes and no pods yet."];
-  const readyNodes = nodes.filter((node) => node.ready).length;
-  const unreadyNodes = nodes.length - readyNodes;
-  const parts = [];
-  const ready = byHealth.find(([health]) => health === "ready")[1].length;
-  const on = readyNodes === 1 ? "one node" : `${readyNodes} nodes`;
-  if (ready) parts.push([`${ready === 1 ? "One pod is" : `${ready} pods are`} running on ${on}.`, "ready"]);
-  else if (containers && !pods.length) parts.push(`${containers === 1 ? "One container is" : `${containers} containers are`} running, and no pods.`);
-  else parts.push(pods.length ? "No pod is ready." : `${on[0].toUpperCase()}${on.slice(1)}, and no pods yet.`);
-  if (unreadyNodes) parts.push([`${unreadyNodes === 1 ? "One node is" : `${unreadyNodes} nodes are`} not ready.`, "unreachable", nodes.find((node) => !node.ready)]);
-  for (const [health, entries] of byHealth) {
-    if (health === "ready" || health === "completed" || !entries.length) continue;
-    const { one, many } = HEALTH[health];
-    parts.push([entries.length === 1 ? `One ${one}.` : `${entries.length} ${many}.`, health]);
-  }
-  return parts;
 }
 
 /** The pods that a workload or a service selects. */

@@ -9,8 +9,7 @@ import { linkTo } from "./links.js";
 import { appOf, selectedBy } from "./model.js";
 import { count, formatBytes, formatCpu, formatDuration, parseQuantity, podRequests } from "./quantities.js";
 import { appLinks, endpointSummary } from "./services.js";
-import { nodeState, stateOf, timeOf } from "./status.js";
-import { serviceHealth } from "./tables.js";
+import { describe, describePod, nodeState, timeOf } from "./status.js";
 import { now } from "./timetravel.js";
 import { changes, reasons, steps, timeline, tree } from "./why.js";
 
@@ -41,11 +40,12 @@ const OVERVIEWS = { pods: ofPod, nodes: ofNode, services: ofService, ingresses: 
 
 /** Render the findings of `ctl why`. If there are none, as for a past moment, render `state` instead. */
 function statusBlock(state, insight) {
-  const { isProblem, isProgressing, observations, summary, lastLine } = insight.why ?? {};
+  const { isProblem, isProgressing, observations, summary, errorLine, lastLine } = insight.why ?? {};
+  const line = errorLine || lastLine;
   if (isProgressing) return [el("p", { class: "summary", "data-health": "starting" }, summary), reasons(insight)];
-  const health = isProblem && state.health === "ready" ? "failing" : state.health;
-  const isExplained = isProblem || observations?.length > 0 || (insight.why && state.health !== "ready");
-  const detail = isExplained ? !summary.includes(lastLine) && `The last line of its log: ${lastLine}` : state.detail;
+  const health = isProblem && !state.isProblem ? "failing" : state.health;
+  const isExplained = isProblem || observations?.length > 0 || (insight.why && state.health && state.health !== "ready");
+  const detail = isExplained ? !summary.includes(line) && `From its log: ${line}` : state.detail;
   return [
     el("p", { class: "summary", "data-health": health }, isExplained ? summary : state.summary),
     detail && el("p", { class: "detail" }, detail),
@@ -54,9 +54,8 @@ function statusBlock(state, insight) {
   ];
 }
 
-function ofPod({ object: pod, model, usage, insight }) {
+function ofPod({ object: pod, verdict, model, usage, insight }) {
   const node = model.nodes.find((candidate) => candidate.name === pod.spec.nodeName);
-  const state = stateOf(pod, node);
   const { name, namespace, uid } = pod.metadata;
   const samples = untilShown(usage.pods.get(`${namespace}/${name}`));
   const limit = (what) => {
@@ -70,7 +69,7 @@ function ofPod({ object: pod, model, usage, insight }) {
   };
   const services = model.services.filter((service) => service.readyPods.has(uid) || service.unreadyPods.has(uid));
   return [
-    statusBlock(state, insight),
+    verdict && statusBlock(describePod(pod, verdict), insight),
     samples.length > 0 && chart("CPU", samples, "cpu", marks("cpu"), formatCpu),
     samples.length > 0 && chart("Memory", samples, "memory", marks("memory"), formatBytes),
     properties({
@@ -96,7 +95,7 @@ function owner({ metadata }) {
   return el("a", { href: linkTo({ metadata: { name, namespace: metadata.namespace } }, plural) }, text);
 }
 
-function ofNode({ object, model, usage, insight }) {
+function ofNode({ object, verdict, model, usage, insight }) {
   const node = model.nodes.find((candidate) => candidate.name === object.metadata.name);
   if (!node) return [];
   const description = nodeState(node);
@@ -104,7 +103,7 @@ function ofNode({ object, model, usage, insight }) {
   const marks = (what) => [[node.requested[what], "requested"], [node[what], "allocatable"]];
   const { nodeInfo = {}, addresses = [] } = object.status;
   return [
-    statusBlock({ summary: description ? `The node ${description}.` : `The node is ready and runs ${count(node.pods.length, "pod")}.`, health: node.ready ? "ready" : "failing" }, insight),
+    statusBlock({ summary: description ? `The node ${description}.` : `The node is ready and runs ${count(node.pods.length, "pod")}.`, ...verdict }, insight),
     samples.length > 0 && chart("CPU", samples, "cpu", marks("cpu"), formatCpu),
     samples.length > 0 && chart("Memory", samples, "memory", marks("memory"), formatBytes),
     properties({
@@ -121,7 +120,7 @@ function ofService({ object: service, model, insight }) {
   const description = endpointSummary(entry);
   const selected = model.pods.filter(({ pod }) => entry.readyPods.has(pod.metadata.uid) || entry.unreadyPods.has(pod.metadata.uid));
   return [
-    statusBlock({ summary: `${description[0].toUpperCase()}${description.slice(1)}.`, health: serviceHealth(entry) }, insight),
+    statusBlock({ summary: `${description[0].toUpperCase()}${description.slice(1)}.`, ...entry.state }, insight),
     properties({
       URL: entry.urls.length ? appLinks(entry.urls) : entry.readyPods.size > 0 && portForward(service),
       "DNS name": `${service.metadata.name}.${service.metadata.namespace}`,
@@ -156,20 +155,24 @@ function ofIngress(context) {
   const routes = routesOf(ingress, model);
   const address = routes[0]?.address;
   return [
-    statusBlock({ summary: address ? `The Ingress is served at ${address}.` : "The Ingress has no address yet.", health: address ? "ready" : "pending" }, insight),
+    statusBlock({ summary: address ? `The Ingress is served at ${address}.` : "The Ingress has no address yet.", ...context.verdict }, insight),
     properties({ URL: routeLinks(context), ...Object.fromEntries(routes.map(({ text, entry }) => [text, el("a", { href: linkTo(entry.service, "services") }, entry.name)])) }),
   ].flat();
 }
 
-/** The status of an object that only the server can explain. */
-const serverStatus = (insight) => (insight.why ? statusBlock({ summary: insight.why.summary, health: "ready" }, insight) : []);
+/** The status of an object for which the UI has no summary of its own. */
+function serverStatus({ plural, verdict, insight }) {
+  if (insight.why) return statusBlock({ ...verdict, summary: insight.why.summary }, insight);
+  return verdict?.health ? statusBlock(describe(singularOf(plural), verdict), insight) : [];
+}
 
 const lines = (items) => items.length > 0 && items.flatMap((item) => [item, el("br")]).flat();
 
-function ofGateway({ object: gateway, insight }) {
+function ofGateway(context) {
+  const { object: gateway } = context;
   const { gatewayClassName: name, listeners = [] } = gateway.spec ?? {};
   return [
-    serverStatus(insight),
+    serverStatus(context),
     properties({
       Class: name && el("a", { href: linkTo({ metadata: { name } }, "gatewayclasses") }, name),
       Addresses: addressesOf(gateway).join(", "),
@@ -179,10 +182,10 @@ function ofGateway({ object: gateway, insight }) {
 }
 
 function ofRoute(context) {
-  const { object: route, insight } = context;
+  const { object: route } = context;
   const link = (object, plural) => el("a", { href: linkTo(object, plural) }, object.metadata.name);
   return [
-    serverStatus(insight),
+    serverStatus(context),
     properties({
       URL: routeLinks(context),
       Gateways: lines(parentsOf(route).map((gateway) => link(gateway, "gateways"))),
@@ -191,22 +194,23 @@ function ofRoute(context) {
   ].flat();
 }
 
-function ofWorkload({ object, model, insight }) {
+function ofWorkload(context) {
+  const { object, verdict, model, insight } = context;
   const { spec = {}, status = {} } = object;
   const desired = spec.replicas ?? status.desiredNumberScheduled ?? spec.completions;
-  if (desired === undefined) return serverStatus(insight);
+  if (desired === undefined) return serverStatus(context);
   const ready = status.readyReplicas ?? status.numberReady ?? status.succeeded ?? 0;
-  const health = ready >= desired ? "ready" : ready ? "pending" : "failing";
   const adjective = spec.completions === undefined ? "ready" : "complete";
   const pods = selectedBy(object, model.pods.map(({ pod }) => pod));
   const urls = model.services.filter(({ readyPods }) => pods.some(({ metadata }) => readyPods.has(metadata.uid))).flatMap((entry) => entry.urls);
-  return [...statusBlock({ summary: `${ready} of ${desired} pods are ${adjective}.`, health }, insight), properties({ URL: urls.length > 0 && appLinks(urls) })];
+  return [...statusBlock({ summary: `${ready} of ${desired} pods are ${adjective}.`, ...verdict }, insight), properties({ URL: urls.length > 0 && appLinks(urls) })];
 }
 
 /** The UI does not know the schema of other kinds, so it reads only their metadata. */
-function ofOtherKind({ object, insight }) {
+function ofOtherKind(context) {
+  const { object } = context;
   const isControlled = object.metadata.ownerReferences?.some((reference) => reference.controller);
-  return [...serverStatus(insight), properties({ "Controlled by": isControlled && owner(object) })];
+  return [...serverStatus(context), properties({ "Controlled by": isControlled && owner(object) })];
 }
 
 function eventList({ events, object }) {

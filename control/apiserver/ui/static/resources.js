@@ -5,23 +5,29 @@ import { discovered, pathOf } from "./kinds.js";
 import { currentRoute, linkTo } from "./links.js";
 import { atVersion } from "./live.js";
 import { getJson, hasEngineAccess } from "./session.js";
-import { HEALTH } from "./status.js";
+import { sortRows } from "./sorting.js";
+import { HEALTH, reasonOf } from "./status.js";
 import { HOST_KINDS } from "./storage.js";
-import { groupKinds, rowHealth, serviceHealth } from "./tables.js";
+import { isJudgedAlone, subjectOf } from "./subjects.js";
+import { groupKinds } from "./tables.js";
 import { moment } from "./timetravel.js";
+import { Verdicts } from "./verdicts.js";
 
 const TABLE = { Accept: "application/json;as=Table;v=v1;g=meta.k8s.io,application/json" };
 const LIMIT = 500;
 const POLL_MS = 3000; // a watch would not update the ages
-const UNHEALTHY = ["failing", "unreachable", "pending"];
+const IN_MODEL = ["pods", "services"]; // the overview already has the verdicts on these kinds
 
 const kindNamed = (name) => discovered.get(name) ?? (hasEngineAccess() ? HOST_KINDS.get(name) : undefined);
+const needsVerdicts = (name) => discovered.has(name) && isJudgedAlone(name) && !IN_MODEL.includes(name);
 
 export class ResourceList {
   #path = ""; // of the request whose response is shown
   #response = null; // a Table, a list or an Error
   #options = "";
   #timer = 0;
+  #verdicts = new Verdicts();
+  #orders = new Map(); // {column, isDescending} for each kind that the user has sorted
   #view = { pods: [], services: [] }; // the last model of the overview
 
   /** `scope()` is the selected namespace, and `filter` the filter in the sidebar. */
@@ -44,7 +50,7 @@ export class ResourceList {
     this.#view = view;
     this.#fillKinds();
     const kind = kindNamed(this.select.value);
-    const query = `?limit=${LIMIT}${moment() ? `&${atVersion(moment().version)}` : ""}`;
+    const query = `?limit=${LIMIT}&includeObject=${needsVerdicts(this.select.value) ? "Object" : "Metadata"}${moment() ? `&${atVersion(moment().version)}` : ""}`;
     const path = kind ? (kind.path ?? pathOf(this.select.value, kind.namespaced && this.scope()) + query) : "";
     document.body.classList.toggle("listing", Boolean(kind));
     this.root.hidden = !kind;
@@ -87,45 +93,67 @@ export class ResourceList {
     this.#timer = setTimeout(() => this.#poll(), POLL_MS);
   }
 
-  /** Return a function that computes a row's health. Pods and services get the same health as in the overview. */
-  #healthOf(columns) {
-    const pods = this.#view.pods.map(({ pod, state }) => [pod.metadata.uid, state.health]);
-    const known = new Map([...pods, ...this.#view.services.map((entry) => [entry.service.metadata.uid, serviceHealth(entry)])]);
-    return ({ metadata, cells }) => known.get(metadata.uid) ?? rowHealth(columns, cells);
+  /** Add the `verdict` to each row that has one. */
+  #judged(rows) {
+    const name = this.select.value;
+    if (needsVerdicts(name)) {
+      const objects = rows.map(({ object }) => object).filter(({ metadata }) => metadata.uid); // metrics have no uid
+      this.#verdicts.follow(objects.map((object) => subjectOf(name, object, this.#view)), () => this.update());
+      return rows.map((row) => ({ ...row, verdict: this.#verdicts.has(row) ? this.#verdicts.of(row) : null }));
+    }
+    const known = new Map([...this.#view.pods, ...this.#view.services].map(({ pod, service, state }) => [(pod ?? service).metadata.uid, state]));
+    return rows.map((row) => ({ ...row, verdict: known.get(row.metadata.uid) }));
   }
 
   #draw({ kind, apiVersion, namespaced, toTable: toHostTable }) {
     const response = this.#response;
-    const { columns, rows } = toHostTable?.(response?.items ?? [], this.#view.pods) ?? toTable(response ?? {});
-    const healthOf = this.#healthOf(columns);
-    const matching = rows.filter((entry) => this.filter.matches(entry.metadata.name.toLowerCase(), healthOf(entry)));
-    const mark = (health) => UNHEALTHY.includes(health) && el("span", { class: "tile", "data-health": health, role: "img", "aria-label": HEALTH[health].name });
-    const name = (metadata) => (toHostTable ? metadata.name : el("a", { href: linkTo({ metadata }, this.select.value) }, metadata.name));
-    const showsNamespace = namespaced && !this.scope();
-    const heading = (text) => el("th", { scope: "col" }, text);
-    const row = ({ metadata, cells }) =>
-      el(
-        "tr",
-        {},
-        el("th", { scope: "row" }, mark(healthOf({ metadata, cells })), name(metadata)),
-        showsNamespace && el("td", {}, metadata.namespace),
-        cells.map((cell) => el("td", {}, cell)),
-      );
+    const table = toHostTable?.(response?.items ?? [], this.#view.pods) ?? toTable(response ?? {});
+    const { columns, rows } = withOwnColumns(table.columns, this.#judged(table.rows), namespaced && !this.scope());
+    const matching = rows.filter(({ metadata, verdict }) => this.filter.matches(metadata.name.toLowerCase(), verdict?.health));
+    const { column, isDescending } = this.#orders.get(this.select.value) ?? {};
+    const sorted = columns.includes(column) ? sortRows(matching, columns.indexOf(column), isDescending) : matching;
     reconcile(this.root.querySelector("h2"), [el("b", {}, kind), el("span", {}, apiVersion)]);
-    reconcile(this.root.querySelector("thead"), matching.length ? [el("tr", {}, heading("Name"), showsNamespace && heading("Namespace"), columns.map(heading))] : []);
-    reconcile(this.root.querySelector("tbody"), matching.map(row));
+    reconcile(this.root.querySelector("thead"), matching.length ? [el("tr", {}, columns.map((name) => this.#heading(name)))] : []);
+    reconcile(this.root.querySelector("tbody"), sorted.map((row) => tableRow(row, columns, !toHostTable && linkTo(row, this.select.value))));
     setText(this.root.querySelector(".remark"), remarkOn(response, rows.length, matching.length));
+  }
+
+  /** A column's heading. Its button sorts the list by that column, or reverses the order if it is already sorted so. */
+  #heading(column) {
+    const order = this.#orders.get(this.select.value);
+    const direction = order?.column === column && (order.isDescending ? "descending" : "ascending");
+    const sort = () => {
+      this.#orders.set(this.select.value, { column, isDescending: direction === "ascending" });
+      this.update();
+    };
+    return el("th", { scope: "col", "aria-sort": direction, "data-key": column }, el("button", { class: "quiet", title: "Sort by this column", onclick: sort }, column));
   }
 }
 
-/** The columns besides the name, and the rows: {metadata, cells}. An extension API server may send a plain list. */
+function tableRow({ metadata, verdict, cells: [name, ...cells] }, [, ...columns], href) {
+  const mark = verdict?.health ? el("span", { class: "tile", "data-health": verdict.health, role: "img", "aria-label": HEALTH[verdict.health].name }) : null;
+  return el(
+    "tr",
+    { "data-key": `${metadata.namespace}/${name}`, class: cells[columns.indexOf("Type")] === "Warning" && "warning" },
+    el("th", { scope: "row" }, mark, href ? el("a", { href }, name) : name),
+    cells.map((cell, index) => el("td", { "data-key": columns[index] }, cell)),
+  );
+}
+
+/** Add the name to a table, and also the namespace and the problem where they are needed. */
+function withOwnColumns(columns, rows, showsNamespace) {
+  const showsProblem = rows.some(({ verdict }) => verdict?.isProblem);
+  const arrange = (name, namespace, others, problem) => [name, ...(showsNamespace ? [namespace] : []), ...others, ...(showsProblem ? [problem] : [])];
+  const cellsOf = ({ metadata, cells, verdict }) => arrange(metadata.name, metadata.namespace, cells, verdict?.isProblem ? reasonOf(verdict) : "");
+  return { columns: arrange("Name", "Namespace", columns, "Problem"), rows: rows.map((row) => ({ ...row, cells: cellsOf(row) })) };
+}
+
+/** The columns besides the name, and the rows: {object, metadata, cells}. An extension API server may send a plain list. */
 function toTable({ columnDefinitions, rows, items }) {
   const shown = [...(columnDefinitions ?? []).entries()].filter(([, { name, priority }]) => !priority && name !== "Name");
   const format = (cell) => (typeof cell === "object" && cell ? JSON.stringify(cell) : String(cell ?? ""));
-  return {
-    columns: shown.map(([, { name }]) => name),
-    rows: (rows ?? items ?? []).map((row) => ({ metadata: (row.object ?? row).metadata, cells: shown.map(([index]) => format(row.cells[index])) })),
-  };
+  const toRow = ({ object, cells }) => ({ object, metadata: object.metadata, cells: shown.map(([index]) => format(cells[index])) });
+  return { columns: shown.map(([, { name }]) => name), rows: (rows ?? items?.map((object) => ({ object })) ?? []).map(toRow) };
 }
 
 function remarkOn(response, total, matching) {

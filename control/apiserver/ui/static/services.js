@@ -4,7 +4,6 @@ import { byId, el, reconcile, setAttribute, setChildren, setText } from "./dom.j
 import { linkTo } from "./links.js";
 import { highlight } from "./nodes.js";
 import { count } from "./quantities.js";
-import { isBuiltIn, serviceHealth } from "./tables.js";
 
 const rows = new Map(); // by the service's uid
 const headings = new Map(); // by namespace
@@ -43,7 +42,7 @@ function serviceRow(entry) {
   reconcile(parts.urls, appLinks(entry.appUrl ? [entry.appUrl] : []));
   setText(parts.addresses, entry.addresses.join(", "));
   setText(parts.endpoints, endpointSummary(entry));
-  setAttribute(parts.endpoints, "data-health", serviceHealth(entry));
+  setAttribute(parts.endpoints, "data-health", entry.state.health);
   return parts.root;
 }
 
@@ -54,14 +53,11 @@ const routeLink = ({ object, plural, text, address }, index, all) =>
 export const appLinks = (urls) => urls.map((url) => el("a", { class: "app-link", href: url, target: "_blank", rel: "noopener noreferrer" }, url));
 
 /** A summary of a service's endpoints. */
-export function endpointSummary({ readyPods, unreadyPods, otherEndpoints, service, isStarting, isCompleted }) {
-  if (service.spec.type === "ExternalName") return "external name";
-  if (!readyPods.size && (isStarting || isCompleted)) return isStarting ? "waiting for its pods" : "its pods have completed";
+export function endpointSummary({ readyPods, unreadyPods, otherEndpoints, state }) {
+  if (!readyPods.size && ["starting", "completed"].includes(state.health)) return state.message;
   const parts = [];
   if (readyPods.size) parts.push(count(readyPods.size, "ready pod"));
   if (otherEndpoints) parts.push(count(otherEndpoints, "non-pod endpoint"));
   if (unreadyPods.size) parts.push(`${unreadyPods.size} not ready`);
-  if (parts.length) return parts.join(", ");
-  if (isBuiltIn(service)) return "served by every node";
-  return service.spec.selector ? "no endpoints: no pod matches its selector" : "no endpoints";
+  return parts.join(", ") || state.message;
 }

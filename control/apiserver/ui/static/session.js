@@ -119,9 +119,9 @@ async function writeToken() {
   return (await (await fetchChecked("/ui/session", { method: "POST", body: signedIn.ticket })).json()).token;
 }
 
-/** A request to the cluster. Throws ApiError, NetworkError. */
-export async function request(path, { headers = {}, ...options } = {}) {
-  const mayWrite = options.method && areChangesAllowed && signedIn;
+/** A request to the cluster. Set `isReadOnly` for a POST that changes nothing. Throws ApiError, NetworkError. */
+export async function request(path, { headers = {}, isReadOnly = false, ...options } = {}) {
+  const mayWrite = options.method && !isReadOnly && areChangesAllowed && signedIn;
   const send = async () => fetchChecked(path, { ...options, headers: { ...headers, Authorization: `Bearer ${mayWrite ? await writeToken() : signedIn?.token}` } });
   try {
     return await send().catch((err) => (err.code === 401 && signedIn ? renew().then(send) : Promise.reject(err)));

@@ -1,4 +1,4 @@
-// How the lists of objects are presented: the groups of kinds, and which rows are unhealthy. This module does no I/O.
+// Groups the kinds of objects for the menu in the sidebar. This module does no I/O.
 
 /** Built-in kinds by topic, in the order of the menu. A name with a leading dot stands for a whole API group. */
 const TOPICS = {
@@ -24,27 +24,3 @@ export function groupKinds(kinds) {
   const groups = [...new Set([...remaining.values()].map(({ group }) => group))].sort();
   return [...topics, ...groups.map((name) => [name, take(({ group }) => group === name)]), ["Other", other]].filter(([, items]) => items.length);
 }
-
-/** "failing" or "pending" for a row that needs attention, by the columns that `ctl get` prints; otherwise "". */
-export function rowHealth(columns, cells) {
-  const row = new Map(columns.map((name, index) => [name.toLowerCase(), cells[index]]));
-  const state = row.get("status") ?? row.get("phase") ?? "";
-  if (/^(Completed|Succeeded|Complete)$/.test(state)) return "";
-  if (/Fail|Error|BackOff|NotReady|Lost|Evicted|Unhealthy|Degraded|OOMKilled/.test(state)) return "failing";
-  if (["ready", "available", "accepted", "programmed"].some((name) => /^False/.test(row.get(name)))) return "failing";
-  const [ready, desired] = (row.has("desired") ? [row.get("ready"), row.get("desired")] : (row.get("ready") ?? "").split("/")).map(Number);
-  if (ready < desired) return ready ? "pending" : "failing";
-  return /Pending|Terminating|Unknown|SchedulingDisabled/.test(state) || row.get("type") === "Warning" ? "pending" : "";
-}
-
-/** The health of a service's entry in the model. */
-export function serviceHealth({ readyPods, unreadyPods, otherEndpoints, service, isStarting, isCompleted }) {
-  if (readyPods.size || otherEndpoints) return unreadyPods.size && !isStarting ? "pending" : "ready";
-  if (isStarting || isCompleted) return isStarting ? "starting" : "completed";
-  if (service.metadata.namespace === "default" && service.metadata.name === "kubernetes") return "completed"; // the HTTP API is off
-  return service.spec.type === "ExternalName" || isBuiltIn(service) ? "ready" : "failing";
-}
-
-/** The cluster's DNS, its Ingresses and Gateways have no pods: the proxy of each node serves them. */
-export const isBuiltIn = ({ metadata, spec }) =>
-  !spec.selector && (metadata.namespace === "kube-system" || metadata.labels?.["app.kubernetes.io/managed-by"] === "knarr-gateway");

@@ -175,3 +175,17 @@ async def test_an_apiserver_without_a_web_ui_suggests_the_flag(store: Any, make_
         with pytest.raises(errors.ApiError, match="--ui-listen"):
             await client.open_page()
     await server.stop()
+
+
+async def test_a_read_only_session_gets_verdicts(client: Client) -> None:
+    page = await client.open_page()
+    subject = {"apiVersion": "v1", "plural": "pods", "object": {"status": {"phase": "Succeeded"}}}
+    async with aiohttp.ClientSession(page.address.removesuffix("/ui/")) as http:
+        async with http.post("/ui/verdicts", json={"subjects": [subject]}) as response:
+            assert response.status == 401
+        async with http.post("/ui/session?readOnly=true", data=page.secret) as response:
+            http.headers["Authorization"] = f"Bearer {(await response.json())['token']}"
+        async with http.post("/ui/verdicts", json={"subjects": [subject]}) as response:
+            assert (await response.json())["verdicts"][0]["health"] == "completed"
+        async with http.post("/ui/verdicts", data="{") as response:
+            assert response.status == 400

@@ -27,10 +27,15 @@ CONTAINER = {
     "ImageID": "sha256:1",
     "Mounts": [{"Name": "shop_data"}],
     "Command": "db",
-    "State": "running",
-    "Status": "Up",
+    "State": "exited",
+    "Status": "Exited (1) 2 minutes ago",
     "Labels": {"com.docker.compose.project": "shop", "password": "open-sesame"},
     "Ports": [{"PrivatePort": 5432, "Type": "tcp"}],
+}
+DETAILS = {
+    "State": {"Status": "exited", "ExitCode": 1, "StartedAt": "2020-01-01T00:00:00.123456789Z"},
+    "RestartCount": 0,
+    "Config": {"Env": ["PASSWORD=open-sesame"]},
 }
 
 
@@ -53,14 +58,14 @@ async def engine_requests(engine_socket: Path) -> AsyncIterator[list[str]]:
     async def handle(request: web.BaseRequest) -> web.Response:
         requests.append(f"{request.method} {request.path.removeprefix('/v1.45')}")
         if request.path.endswith("/logs"):
-            frames = (struct.pack(">BxxxI", 1, len(line)) + line for line in (b"one\n", b"<b>\n"))
+            frames = (struct.pack(">BxxxI", 1, len(line)) + line for line in (b"Error: one\n", b"<b>\n"))
             return web.Response(body=b"".join(frames), content_type=MULTIPLEXED)
         if request.path.endswith("/volumes"):
             volume = {"Name": "shop_data", "Labels": None, "CreatedAt": "", "Options": {"o": "password=open-sesame"}}
             return web.json_response({"Volumes": [volume]})
         if request.path.endswith("/images/json"):
             return web.json_response([{"Id": "sha256:1", "RepoTags": None, "Size": 1, "Created": 1}])
-        return web.json_response([CONTAINER])
+        return web.json_response(DETAILS if ID in request.path else [CONTAINER])
 
     runner = web.ServerRunner(web.Server(handle))
     await runner.setup()
@@ -125,11 +130,14 @@ async def test_containers_need_a_proof_of_engine_access(
         session = await sign_in(owner.secret, proof)
         status, containers = await send("containers", session)
         assert status == 200 and '"project": "shop"' in containers and "open-sesame" not in containers
-        assert await send(f"containers/{ID}/log", session) == (200, "one\n<b>\n")
+        assert '"health": "failing"' in containers and '"errorLine": "Error: one"' in containers
+        assert await send(f"containers/{ID}/log", session) == (200, "Error: one\n<b>\n")
         assert (await send(f"containers/{ID}/log?since=yesterday", session))[0] == 400
         assert (await send(f"containers/{ID}/json", session))[0] == 404
         assert (await send("containers", session, "POST"))[0] >= 400
-        assert engine_requests == ["GET /containers/json", f"GET /containers/{ID}/logs"]
+        assert engine_requests == [
+            f"GET /containers/{path}" for path in ("json", f"{ID}/json", f"{ID}/logs", f"{ID}/logs")
+        ]
         for path in ("images", "volumes"):
             status, items = await send(path, session)
             assert status == 200 and '"containers": ["shop-db-1"]' in items and "open-sesame" not in items

@@ -3,26 +3,19 @@
 import json
 import shutil
 import subprocess
-import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from knarr.control.api.pods.waiting import STARTING, start_failure
-from knarr.control.apiserver.ui import rules, server
+from knarr.control.apiserver.ui import server
+from knarr.control.insight.health.states import State
 from knarr.ctl.dev.display.web_status import to_document
 from knarr.ctl.dev.targets.status import ServiceStatus
 from knarr.ctl.projects.watch.builder import Build
-from knarr.protos.k8s import core_v1_pb2 as core
-from tests.support import crash_loops
 
 NODE = shutil.which("node")
 pytestmark = pytest.mark.needs("node")
 
-NOW = 1_800_000_000
 SCRIPT = """
 import { readFileSync } from "node:fs";
 Date.now = () => 1_800_000_000_000;
@@ -32,69 +25,53 @@ process.stdout.write(JSON.stringify(results));
 """
 
 
-@contextmanager
-def served_files() -> Iterator[Path]:
-    """A directory with the files that the server serves, including the generated one."""
-    with tempfile.TemporaryDirectory() as directory:
-        shutil.copytree(server.FILES, directory, dirs_exist_ok=True)
-        Path(directory, rules.NAME).write_text(rules.render_module())
-        yield Path(directory)
-
-
-def call_js(*calls: list[Any], module: str = "status.js") -> list[Any]:
+def call_js(*calls: list[Any], module: str) -> list[Any]:
     """Call functions of the module and return their results. Each call is a function name and its arguments."""
     assert NODE is not None
     argv = [NODE, "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", SCRIPT]
-    with served_files() as files:
-        argv.append(str(files / module))
-        result = subprocess.run(argv, input=json.dumps(calls), capture_output=True, text=True, timeout=60)
+    argv.append(str(server.FILES / module))
+    result = subprocess.run(argv, input=json.dumps(calls), capture_output=True, text=True, timeout=60)
     assert result.returncode == 0, result.stderr
     results: list[Any] = json.loads(result.stdout)
     return results
 
 
-def test_a_card_shows_the_findings_of_ctl_why_or_else_quotes_the_status() -> None:
-    waiting = {"reason": "CreateContainerConfigError", "message": "container has runAsNonRoot"}
-    pod = {
-        "metadata": {},
-        "spec": {"nodeName": "a"},
-        "status": {"containerStatuses": [{"state": {"waiting": waiting}}]},
-    }
-    [state] = call_js(["stateOf", pod])
-    why = {"summary": "Pod a exited. Last log line: oh", "lastLine": "oh", "reasons": [{"text": "Node a is full."}]}
-    calls = (["findingsOf", state], ["findingsOf", state, why], ["findingsOf", {"health": "pending"}, why])
+def test_a_card_shows_the_findings_of_ctl_why_or_else_the_verdict() -> None:
+    verdict = {"health": "failing", "reason": "ErrImagePull", "message": "not found"}
+    why = {"summary": "It exited: oh", "errorLine": "oh", "lastLine": "^", "reasons": [{"text": "Node a is full."}]}
+    calls = (["findingsOf", verdict], ["findingsOf", verdict, why], ["findingsOf", {"health": "pending"}, why])
     quoted, failing, pending = call_js(*calls, module="cards.js")
-    assert quoted["summary"] == "The pod's status is CreateContainerConfigError."
-    assert quoted["detail"] == waiting["message"]
-    assert failing == {"summary": "Pod a exited.", "detail": "", "lastLine": "oh", "reasons": []}
+    assert (quoted["summary"], quoted["detail"]) == ("The pod is failing.", "ErrImagePull: not found")
+    assert failing == {"summary": "It exited:", "logLine": "oh", "reasons": []}
     assert pending["reasons"] == ["Node a is full."]
 
 
-def test_the_web_ui_reports_the_same_start_failures_as_the_server() -> None:
-    def waiting(state: dict[str, str]) -> list[Any]:
-        status = {"containerStatuses": [{"state": {"waiting": state}}]}
-        return ["stateOf", {"metadata": {}, "spec": {"nodeName": "a"}, "status": status}]
-
-    reasons = (*STARTING, "ErrImagePull", "constructor")
-    cases = [{"reason": reason, "message": message} for reason in reasons for message in ("", "no such secret")]
-    reported = [state.get("reason", "") for state in call_js(*map(waiting, cases))]
-    assert reported == [start_failure(core.ContainerStateWaiting(**case)) for case in cases]
+def headline(pods: list[str], containers: list[str], nodes: tuple[bool, ...] = (True,)) -> str:
+    model = {"nodes": [{"ready": ready} for ready in nodes], "pods": [{"state": {"health": state}} for state in pods]}
+    judged = [{"verdict": {"health": state}} for state in containers]
+    [sentences] = call_js(["headline", model, judged], module="headline.js")
+    return " ".join(phrase["text"] for phrases in sentences for phrase in phrases)
 
 
-def test_a_pod_that_does_not_get_its_containers_becomes_pending() -> None:
-    def creating(start: str) -> list[Any]:
-        status = {"startTime": start, "containerStatuses": [{"state": {"waiting": {"reason": "ContainerCreating"}}}]}
-        return ["stateOf", {"metadata": {}, "spec": {"nodeName": "a"}, "status": status}]
+def test_the_numbers_of_the_headline_add_up() -> None:
+    assert headline([], []) == "1 node, and no pods yet."
+    assert headline([], ["failing"]) == "1 container is failing."
+    assert headline(["ready"] * 2, [], (True, False)) == "2 pods are ready. 1 of 2 nodes is not ready."
+    assert headline(["completed", "failing", "ready", "ready"], []) == "4 pods: 2 ready, 1 failing, 1 completed."
+    everything = headline(list(State), [])
+    assert [state for state in State if f"1 {state}" not in everything] == []
 
-    states = call_js(creating("2027-01-15T07:59:50Z"), creating("2027-01-15T07:58:00Z"))
-    assert [state["health"] for state in states] == ["starting", "pending"]
 
+def test_a_workload_is_sent_with_its_own_pods_only() -> None:
+    def entry(name: str, owner: str) -> dict[str, Any]:
+        labels = {"app": "web", "pod-template-hash": "abc"}
+        metadata = {"name": name, "labels": labels, "ownerReferences": [{"name": owner, "uid": owner}]}
+        return {"pod": {"metadata": metadata, "status": {}}}
 
-def test_the_web_ui_marks_the_same_containers_as_failing_as_ctl_ui() -> None:
-    pods = [case.pod for case in crash_loops.CASES.values()]
-    healths = [state["health"] for state in call_js(*(["stateOf", pod] for pod in pods))]
-    failing = [name for name, health in zip(crash_loops.CASES, healths, strict=True) if health == "failing"]
-    assert failing == [name for name, case in crash_loops.CASES.items() if case.is_failing]
+    deployment = {"metadata": {"name": "web", "uid": "1"}, "spec": {"selector": {"matchLabels": {"app": "web"}}}}
+    model = {"pods": [entry("own", "web-abc"), entry("other", "web-canary-abc")]}
+    [subject] = call_js(["subjectOf", "deployments", deployment, model], module="subjects.js")
+    assert [pod["object"]["metadata"]["name"] for pod in subject["pods"]] == ["own"]
 
 
 def test_links_lead_to_addresses_that_the_browser_reaches() -> None:
@@ -144,8 +121,7 @@ def test_every_module_finds_its_imports() -> None:
     """Only linking happens before the first use of the DOM, which Node.js lacks."""
     assert NODE is not None
     argv = [NODE, "--no-warnings", "--experimental-default-type=module"]
-    with served_files() as files:
-        result = subprocess.run([*argv, files / "main.js"], capture_output=True, text=True, timeout=60)
+    result = subprocess.run([*argv, server.FILES / "main.js"], capture_output=True, text=True, timeout=60)
     assert "ReferenceError: document is not defined" in result.stderr, result.stderr
 
 
@@ -170,9 +146,8 @@ process.stdout.write(String(requested.includes("application/yaml")), () => proce
 def test_the_yaml_of_a_secret_is_not_shown(plural: str, is_shown: bool) -> None:
     assert NODE is not None
     argv = [NODE, "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", YAML_TAB]
-    with served_files() as files:
-        module = (files / "details.js").as_uri()
-        result = subprocess.run([*argv, module, plural], capture_output=True, text=True, timeout=60)
+    module = (server.FILES / "details.js").as_uri()
+    result = subprocess.run([*argv, module, plural], capture_output=True, text=True, timeout=60)
     assert result.stdout == json.dumps(is_shown), result.stderr
 
 
@@ -190,22 +165,18 @@ def test_kinds_are_grouped_by_topic_and_none_is_lost() -> None:
     ]
 
 
-def test_unhealthy_rows_are_recognized_by_their_columns() -> None:
-    rows = [
-        ({"Ready": "2/2"}, ""),
-        ({"Ready": "0/0"}, ""),
-        ({"Ready": "1/2"}, "pending"),
-        ({"Ready": "0/2"}, "failing"),
-        ({"Ready": "0/1", "Status": "Completed"}, ""),
-        ({"Desired": "2", "Ready": "0"}, "failing"),
-        ({"Status": "NotReady"}, "failing"),
-        ({"Status": "Pending"}, "pending"),
-        ({"Ready": "False"}, "failing"),
-        ({"Ready": "True"}, ""),
-        ({"Data": "3"}, ""),
+def test_a_column_is_sorted_by_what_its_texts_mean() -> None:
+    columns = [
+        ["9s", "119s", "2m5s", "47m", "3h2m", "2d4h", "400d", "2y3d", "<unknown>"],
+        ["80 s", "5 min", "3 h", "2 days", ""],
+        ["900 bytes", "1.25 MiB", "1.5 MiB", "12 MiB", "1 GiB"],
+        ["-1", "250m", "1", "500Mi", "1Gi", "<none>"],
+        ["0", "2 (5m ago)", "10 (3s ago)"],
+        ["10.0.0.9", "10.0.0.10", "None"],
+        ["web-9", "web-10"],
     ]
-    results = call_js(*(["rowHealth", [*row], [*row.values()]] for row, _ in rows), module="tables.js")
-    assert results == [health for _, health in rows]
+    calls = (["sortRows", [{"cells": [text]} for text in reversed(column)], 0, False] for column in columns)
+    assert [[row["cells"][0] for row in rows] for rows in call_js(*calls, module="sorting.js")] == columns
 
 
 def test_a_chart_is_scaled_to_its_data_and_to_marks_near_it() -> None:
@@ -247,15 +218,3 @@ def test_the_headline_reports_what_ctl_dev_has_written() -> None:
     [phrases] = call_js(["projectHeadline", projects], module="devstatus.js")
     assert [phrase["text"] for phrase in phrases] == ["The build of web failed.", "Building api …"]
     assert phrases[0]["service"]["buildErrorLine"] == 1 and phrases[0]["service"]["canRebuild"]
-
-
-def test_a_replaced_pod_and_a_completed_task_are_not_failing() -> None:
-    def exited(phase: str, code: int, **metadata: Any) -> list[Any]:
-        spec = {"nodeName": "a", "restartPolicy": "Always", "containers": [{"name": "main"}]}
-        status = {"phase": phase, "containerStatuses": [{"name": "main", "state": {"terminated": {"exitCode": code}}}]}
-        return ["stateOf", {"metadata": metadata, "spec": spec, "status": status}]
-
-    kept = {"annotations": {"knarr.dev/keep-completed": "true"}}
-    replaced = exited("Failed", 137, deletionTimestamp="2027-01-15T08:00:00Z")
-    states = call_js(replaced, exited("Failed", 137), exited("Running", 0, **kept), exited("Running", 1, **kept))
-    assert [state["health"] for state in states] == ["terminating", "failing", "completed", "failing"]

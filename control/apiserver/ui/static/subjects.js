@@ -1,0 +1,43 @@
+// Collects the facts that the server needs to judge an object. ../verdicts.py lists them. This module does no I/O.
+
+import { VERSIONS, WORKLOADS, discovered } from "./kinds.js";
+import { selectedBy } from "./model.js";
+import { isTrue } from "./status.js";
+
+/** Kinds whose objects are large or secret, and have no health worth sending them to the server for. */
+const NOT_JUDGED = ["secrets", "configmaps", "events", "events.events.k8s.io", "controllerrevisions.apps", "customresourcedefinitions.apiextensions.k8s.io"];
+
+/** Whether `subjectOf` applies to the kind with this name in URLs. A service needs its entry in the model instead. */
+export const isJudgedAlone = (name) => name !== "services" && !NOT_JUDGED.includes(name);
+
+/** The subjects for pods, which run on some of the Node objects in `nodes`. */
+export function podSubjects(pods, nodes) {
+  const unready = new Set(nodes.filter((node) => !isTrue(node, "Ready")).map((node) => node.metadata.name));
+  return pods.map((pod) => ({ apiVersion: "v1", plural: "pods", object: pod, isNodeDown: unready.has(pod.spec.nodeName) }));
+}
+
+/** The subject for a service's entry in the model. */
+export function serviceSubject({ service, pods, readyPods, otherEndpoints, projectHealth }) {
+  return { apiVersion: "v1", plural: "services", object: service, pods: pods.map(judgedPod), readyEndpoints: readyPods.size + otherEndpoints, projectHealth };
+}
+
+/** The subject for an object. `name` is the name of its kind in URLs. */
+export function subjectOf(name, object, model) {
+  if (name === "pods") return podSubjects([object], model.nodes.flatMap((node) => node.object ?? []))[0];
+  const { apiVersion = VERSIONS[name], plural = name } = discovered.get(name) ?? {};
+  const subject = { apiVersion, plural, object };
+  if (!WORKLOADS.includes(name)) return subject;
+  const owned = model.pods.map(({ pod }) => pod).filter((pod) => pod.metadata.ownerReferences?.some((owner) => isOwner(owner, object, pod)));
+  const selected = new Set(selectedBy(object, owned));
+  // Without any pods, the workload is judged by its status, because the user may not be allowed to list them.
+  return selected.size ? { ...subject, pods: model.pods.filter(({ pod }) => selected.has(pod)).map(judgedPod) } : subject;
+}
+
+/** Whether a pod's owner is this workload, or one of its ReplicaSets. */
+const isOwner = (owner, { metadata }, pod) => owner.uid === metadata.uid || owner.name === `${metadata.name}-${pod.metadata.labels?.["pod-template-hash"]}`;
+
+/** A pod's verdict, with the few fields of the pod that matter to its workload or service. */
+function judgedPod({ pod, state }) {
+  const { name, creationTimestamp, deletionTimestamp } = pod.metadata;
+  return { object: { metadata: { name, creationTimestamp, deletionTimestamp }, status: { phase: pod.status.phase } }, verdict: state };
+}
