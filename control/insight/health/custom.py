@@ -27,7 +27,8 @@ SUCCESS = re.compile(
     r"\b(ready|available|healthy|synced|succeeded|success|successful|reconciled|established|accepted|valid)$"
 )
 FAILURE = re.compile(
-    r"\b(fail(ed|ing|ures?)?|err|error(s|ed)?|degraded|stalled|invalid|unhealthy|unavailable|denied|rejected|lost)\b"
+    r"\b(fail(ed|ing|ures?)?|err|error(s|ed)?|degraded|stalled|invalid|unhealthy|unavailable"
+    r"|denied|rejected|lost|aborted|exceeded|timed out)\b"
 )
 PROGRESS = re.compile(
     r"\b(progress\w*|pending|waiting|initiali[sz]ing|(creat|start|provision|reconcil|updat|upgrad|deploy|install)ing)\b"
@@ -106,7 +107,7 @@ def _state_of_condition(name: str, value: str, reason: str, is_ready: bool) -> S
     """Return the state that a condition indicates, if any. ``is_ready`` says whether the object has Ready=True."""
     if _is_failure(name):
         return State.FAILING if value == "True" else None
-    if value == "False" and FAILURE.search(reason) and not NEGATION.search(reason):
+    if value == "False" and _mentions_failure(reason):
         return State.FAILING
     if name == "reconciling" and value == "True" and not is_ready:
         return State.STARTING
@@ -132,8 +133,14 @@ def _state_of_phase(phase: str) -> State | None:
 
 
 def _is_failure(words: str) -> bool:
-    """Whether a name such as "sync failed" or "not ready" means a failure. "no errors" does not."""
-    return bool((SUCCESS if NEGATION.search(words) else FAILURE).search(words))
+    """Whether a name such as "sync failed" or "not ready" means a failure."""
+    return _mentions_failure(words) or bool(NEGATION.search(words) and SUCCESS.search(words))
+
+
+def _mentions_failure(words: str) -> bool:
+    """Whether a name has a word for a failure that is not negated, as it is in "no errors"."""
+    before_negation = NEGATION.split(words)[0]
+    return bool(FAILURE.search(before_negation))
 
 
 def _observed_generation(fields: Mapping[str, Any], default: int) -> int:

@@ -80,12 +80,15 @@ def why(
             raise
         cli.echo(f"No object is named {kind}: using container/{found.object.name}" if kind else str(err), err=True)
         return _print(context, found, output_format)
+    containers = _explain_containers(context, "", True) if may_be_container and not words else None
+    if containers is not None and containers.is_problem:
+        response.summary += f" Outside the cluster, {containers.summary}"
+        if output_format:
+            response.reasons.extend(pb.Reason(text=item.summary, object=item.object) for item in containers.problems)
     _print(context, response, output_format, all_namespaces, urls, keeps_user=not verb)
-    if may_be_container and not (words or output_format):
-        found = _explain_containers(context, "", True)
-        if found is not None and (found.is_problem or found.reasons):
-            cli.echo("")
-            _print(context, found, "")
+    if containers is not None and (containers.is_problem or containers.reasons) and not output_format:
+        cli.echo("")
+        _print(context, containers, "")
 
 
 def _explain_containers(context: Context, name: str, has_cluster: bool) -> pb.WhyResponse | None:
@@ -109,7 +112,9 @@ async def _explain(
             raise CtlError("--all-namespaces is for lists: specify the object's namespace with -n")
         if all_namespaces:
             ref.namespace = ""
-        response = await explain_object(client, pb.WhyRequest(object=ref, verb=verb, subresource=subresource))
+        request = pb.WhyRequest(object=ref, verb=verb, subresource=subresource)
+        request.with_other_namespaces = not (words or context.namespace)
+        response = await explain_object(client, request)
         return response, await url_line(context, client, ref) if with_url and not verb else []
 
 
