@@ -7,6 +7,7 @@ from pathlib import Path
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.files import ContainerFiles
 from knarr.ctl.client.docker.streams import execute
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.compose.project import Project
@@ -17,7 +18,7 @@ from knarr.ctl.projects.engine.logs import Logs
 from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress
 from knarr.ctl.projects.watch.loop import NeedsRebuild, Overlays
-from knarr.ctl.projects.watch.overlay import Entries, Overlay, archive, copied, removal_commands
+from knarr.ctl.projects.watch.overlay import Entries, Overlay, archive, plan_sync, removal_commands
 from knarr.ctl.projects.watch.rules import has_sync_rules
 
 
@@ -152,9 +153,15 @@ class Containers:
         if not missing:
             return False
         self._present[container.id] = {**present, **missing}  # a failure is reported once
-        data = archive({target: entry.source for target, entry in copied(missing).items()})
+        # A file may replace a directory only as it did on the host. Otherwise, the directory has the container's data.
+        replaces = any(present.get(path, entry).is_directory != entry.is_directory for path, entry in missing.items())
+        files = ContainerFiles(self._client, container.path)
         try:
-            self._client.open("PUT", f"{container.path}/archive", [data], path="/", copyUIDGID=True).read()
+            _, sources = plan_sync(missing, files.probe)
+            data = archive(sources)
+            self._client.open(
+                "PUT", files.url, [data], path="/", copyUIDGID=True, noOverwriteDirNonDir=not replaces
+            ).read()
         except DaemonError as err:
             raise NeedsRebuild(container.service, f"cannot copy files to {container.name}: {err}") from None
         return True
@@ -163,7 +170,8 @@ class Containers:
         """Apply pending file deletions in a running container. Raises NeedsRebuild."""
         missing = overlay.missing_from(self._present[container.id])
         self._present[container.id] = dict(overlay.entries)
-        for command in removal_commands(missing):
+        deletions, _ = plan_sync(missing, ContainerFiles(self._client, container.path).probe)
+        for command in removal_commands(deletions):
             try:
                 code = self._run_quietly(container, command)
             except DaemonError:

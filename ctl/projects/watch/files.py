@@ -53,6 +53,8 @@ class Change(NamedTuple):
     path: Path
     old: Stamp | None
     new: Stamp | None
+    new_parents: int = 0
+    """How many of the directories above ``path`` were created while the files were being watched."""
 
 
 class Index:
@@ -60,12 +62,12 @@ class Index:
 
     def __init__(self, rule: Rule) -> None:
         self.rule = rule
-        self.stamps: dict[Path, Stamp] = {}
         self.directories: set[Path] = set()
         """The directories that may contain files that match the rule."""
         # Some shared file systems, such as sshfs, renumber a file whenever the kernel drops it from its cache.
         self._has_stable_inodes = not shared_mount_of(rule.path)
-        self.update(rule.path)
+        self.stamps = dict(self._scan(rule.path, {}))
+        self._first_directories = {*self.directories, rule.path, *rule.path.parents}
 
     def update(self, path: Path) -> list[Change]:
         """Rescan ``path`` recursively, and return the changes."""
@@ -81,7 +83,13 @@ class Index:
         new = dict(self._scan(path, old))
         self.stamps |= new
         changed = sorted(other for other in old.keys() | new.keys() if old.get(other) != new.get(other))
-        return [Change(self.rule, other, old.get(other), new.get(other)) for other in changed]
+        return [
+            Change(self.rule, other, old.get(other), new.get(other), self._count_new_parents(other))
+            for other in changed
+        ]
+
+    def _count_new_parents(self, path: Path) -> int:
+        return sum(parent not in self._first_directories for parent in path.parents)
 
     def _scan(self, path: Path, old: Mapping[Path, Stamp]) -> Iterator[tuple[Path, Stamp]]:
         try:
@@ -146,8 +154,9 @@ class Watcher:
         self._watch_directories(())
 
     def files_of(self, rule: Rule) -> list[Change]:
-        """Return all files that match a rule, each reported as newly created."""
-        return [Change(rule, path, None, stamp) for path, stamp in self._indexes[rule].stamps.items()]
+        """Return all files that match a rule, each reported as newly created along with its directories."""
+        stamps = self._indexes[rule].stamps
+        return [Change(rule, path, None, stamps[path], len(path.relative_to(rule.path).parts[:-1])) for path in stamps]
 
     def changes(self, paths: Collection[Path]) -> list[Change]:
         """Return the changes under ``paths`` since the last call."""

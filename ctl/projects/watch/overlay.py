@@ -4,12 +4,14 @@ import io
 import posixpath
 import tarfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from knarr.ctl.lib.container_paths import Found
 from knarr.ctl.projects.compose.model import Hook
+from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.files import Change, Stamp
 
 ARGUMENTS_MAX = 200
@@ -29,6 +31,10 @@ class Entry:
     """Whether rebuilding the image would include this change."""
     is_added: bool = False
     """Whether the path was created after the last build."""
+    new_parents: int = 0
+    """How many of the directories above the path are new on the host."""
+    root_source: Path | None = None
+    """The host directory that is synced to ``root``, or None if the rule is for a single file."""
 
     @property
     def needs_build(self) -> bool:
@@ -58,10 +64,13 @@ class Overlay:
         rule = change.rule
         is_directory = any(stamp.is_directory for stamp in [change.new or change.old] if stamp)
         target = rule.target_of(change.path, is_directory)
-        root = posixpath.dirname(target) if change.path == rule.path else posixpath.normpath(rule.target)
+        root_source = None if change.path == rule.path else rule.path
+        root = posixpath.normpath(rule.target) if root_source else _root_of_file(target, change)
         is_in_image = rule.context is not None and not (rule.initial_sync and change.new)
         is_added = self.entries[target].is_added if target in self.entries else not (change.old or rule.initial_sync)
-        self.entries[target] = Entry(change.path, change.new, is_directory, root, is_in_image, is_added)
+        self.entries[target] = Entry(
+            change.path, change.new, is_directory, root, is_in_image, is_added, change.new_parents, root_source
+        )
 
     def forget_built(self) -> None:
         """Discard the synced changes that a newly built image already contains."""
@@ -72,6 +81,15 @@ class Overlay:
     def missing_from(self, present: Entries) -> dict[str, Entry]:
         """Return the synced changes that are absent from ``present`` or outdated there."""
         return {target: entry for target, entry in self.entries.items() if present.get(target) != entry}
+
+
+def _root_of_file(target: str, change: Change) -> str:
+    """Return the directory of a file that has its own rule, as in Skaffold, without the parts that are new."""
+    root = posixpath.dirname(target)
+    for parent in change.path.parents[: change.new_parents]:
+        if parent.name == posixpath.basename(root):
+            root = posixpath.dirname(root)
+    return root
 
 
 def removal_commands(entries: Entries) -> Iterator[list[str]]:
@@ -87,23 +105,60 @@ def removal_commands(entries: Entries) -> Iterator[list[str]]:
             yield [*command, *targets[start : start + ARGUMENTS_MAX]]
 
 
-def copied(entries: Entries) -> dict[str, Entry]:
-    """Return the files and empty directories to copy.
+def parents_of(target: str, entry: Entry) -> list[tuple[str, Path]]:
+    """Return the container path and host path of each directory between an entry and its root, innermost first."""
+    pairs = zip(map(str, Path(target).parents), entry.source.parents, strict=False)
+    return [(parent, source) for parent, source in pairs if len(parent) > len(entry.root)]
 
-    Parent directories are left out, so that existing directories keep their owner and mode.
+
+def plan_sync(
+    entries: Entries, probe: Callable[[Sequence[str]], Mapping[str, Found]]
+) -> tuple[Entries, dict[str, Path]]:
+    """Return the entries that can be applied to a container, and the sources of the archive to unpack there.
+
+    ``probe`` looks up paths in the container. The archive lists only the directories that the container lacks, so that
+    the others keep their owner and mode. Nothing is written or deleted through a link, which may lead out of the root.
     """
-    parents = {posixpath.dirname(target) for target, entry in entries.items() if entry.stamp}
-    return {target: entry for target, entry in sorted(entries.items()) if entry.stamp and target not in parents}
+    directories = {target: _directories_of(target, entry) for target, entry in entries.items()}
+    paths = sorted({path for own in directories.values() for path in own})
+    found = probe(paths) if paths else {}
+    applicable = {}
+    sources = {}
+    for target, entry in entries.items():
+        own = directories[target]
+        links = [path for path in own if found.get(path) is Found.LINK]
+        if links and entry.root != "/":
+            warn(
+                f"{links[-1]} is not synced, because it is a symbolic link in the container. To follow the link, "
+                "ignore the directory in this rule, and give it a rule of its own"
+            )
+            continue
+        applicable[target] = entry
+        if entry.stamp:
+            sources |= {path: own[path] for path in own if found.get(path) in (Found.NOTHING, Found.FILE)}
+            if not entry.is_directory or target not in found:
+                sources[target] = entry.source
+    return applicable, sources
+
+
+def _directories_of(target: str, entry: Entry) -> dict[str, Path]:
+    """Map the directories that an entry needs in the container to their host paths."""
+    directories = {target: entry.source} if entry.is_directory else {}
+    directories.update(parents_of(target, entry))
+    if entry.root_source and entry.root != "/":
+        directories[f"{entry.root}/"] = entry.root_source  # the slash allows the root itself to be a link
+    return directories
 
 
 def archive(sources: Mapping[str, Path]) -> bytes:
     """Create a tar archive from a mapping of member names to host paths. Raises OSError."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
-        for name, source in sources.items():
+        for name, source in sorted(sources.items()):
             with suppress(FileNotFoundError, NotADirectoryError):  # the next change reports it
                 tar.inodes.clear()  # type: ignore[attr-defined]  # store hard links as files
                 member = tar.gettarinfo(source, name.lstrip("/"))
+                member.mode = member.mode & 0o1777 | (0o700 if member.isdir() else 0)
                 member.uid = 0
                 member.gid = 0
                 member.uname = ""

@@ -8,12 +8,13 @@ import io
 import json
 import posixpath
 import tempfile
+from collections import defaultdict
 from pathlib import Path
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.console.thread_output import redirect_thread_stdout
 from knarr.ctl.projects.compose.build import run_build
-from knarr.ctl.projects.watch.overlay import Entries, archive, copied
+from knarr.ctl.projects.watch.overlay import Entries, archive, parents_of
 
 
 def build_snapshot(context: Context, base: str, user: str, entries: Entries, tag: str) -> None:
@@ -21,25 +22,24 @@ def build_snapshot(context: Context, base: str, user: str, entries: Entries, tag
 
     Raises CtlError and OSError.
     """
-    files = copied(entries)
-    # The build context has one numbered directory for each root.
-    roots = sorted({entry.root for entry in files.values()})
-    sources = {}
-    for target, entry in files.items():
-        number = roots.index(entry.root)
-        relative_path = posixpath.relpath(target, entry.root)
-        sources[f"{number}/{relative_path}"] = entry.source
+    sources_by_root: dict[str, dict[str, Path]] = defaultdict(dict)
+    for target, entry in entries.items():
+        if entry.stamp:
+            new_parents = parents_of(target, entry)[: entry.new_parents]
+            for path, source in [(target, entry.source), *new_parents]:
+                sources_by_root[entry.root][posixpath.relpath(path, entry.root)] = source
     owner = f"--chown={user} " if user else ""
     lines = [f"FROM {base}"]
-    for number, root in enumerate(roots):
-        paths = _arguments(f"{number}/", f"{root}/")
-        lines.append(f"COPY {owner}{paths}")
     with tempfile.TemporaryDirectory() as scratch, redirect_thread_stdout(io.StringIO()):
-        dockerfile = Path(scratch, "Dockerfile")
-        dockerfile.write_text("\n".join(lines))
-        tar = Path(scratch, "context.tar")
-        tar.write_bytes(archive(sources))
-        run_build(context, [str(tar), f"--file={dockerfile}", f"--tag={tag}", "--quiet"])
+        # COPY would change the owner and mode of every parent directory. ADD changes only those in the archive.
+        for number, (root, sources) in enumerate(sorted(sources_by_root.items())):
+            data = archive(sources)
+            if any(data):  # if all the files have vanished, ADD would copy the empty archive itself
+                Path(scratch, f"{number}.tar").write_bytes(data)
+                paths = _arguments(f"{number}.tar", f"{root}/")
+                lines.append(f"ADD {owner}{paths}")
+        Path(scratch, "Dockerfile").write_text("\n".join(lines))
+        run_build(context, [scratch, f"--tag={tag}", "--quiet"])
 
 
 def _arguments(*paths: str) -> str:

@@ -2,14 +2,16 @@
 
 import shlex
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from knarr.ctl.dev.targets.pods.pod_states import running_ids
 from knarr.ctl.dev.targets.pods.templates import Slot, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods
+from knarr.ctl.lib.container_paths import Found, parse_probe, probe_script
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.progress import report_output, report_progress, warn
-from knarr.ctl.projects.watch.overlay import Entries, Overlay, archive, copied, removal_commands
+from knarr.ctl.projects.watch.overlay import Entries, Overlay, archive, plan_sync, removal_commands
 from knarr.ctl.projects.watch.rules import is_below
 from knarr.protos.k8s.core_v1_pb2 import Pod
 
@@ -99,8 +101,8 @@ class Syncer:
 
     def _copy(self, replica: Replica, entries: Entries) -> str:
         """Copy and delete files in a running container. Return an error message or an empty string."""
+        entries, sources = plan_sync(entries, partial(self._probe, replica))
         steps: list[tuple[Sequence[str], bytes | None]] = [(command, None) for command in removal_commands(entries)]
-        sources = {target: entry.source for target, entry in copied(entries).items()}
         if sources:
             steps.append((UNPACK, archive(sources)))
         for command, stdin in steps:
@@ -111,6 +113,10 @@ class Syncer:
                 cause = first_line or f"exit code {result.exit_code}"
                 return f"{program} failed in pod {replica.pod.metadata.name} ({cause})"
         return ""
+
+    def _probe(self, replica: Replica, paths: Sequence[str]) -> dict[str, Found]:
+        result = self._pods.execute(replica.pod, replica.slot.container, ["sh"], probe_script(paths))
+        return parse_probe(paths, result.output)
 
     def _run_hooks(self, replica: Replica, hooks: Sequence[Hook]) -> None:
         for hook in hooks:

@@ -14,7 +14,7 @@ from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.watch.images import draft_name
 from knarr.ctl.projects.watch.loop import Loop
-from knarr.ctl.projects.watch.overlay import Entries, Overlay, copied
+from knarr.ctl.projects.watch.overlay import Entries, Overlay
 
 
 @dataclass
@@ -89,7 +89,7 @@ class Versions:
         reference = project.image_of(name)
         pinned = self._pinned.get(full_name(reference))
         entries = {target: entry for target, entry in overlay.entries.items() if entry.stamp or entry.is_added}
-        if not copied(entries):
+        if not any(entry.stamp for entry in entries.values()):
             return (pinned.name if pinned else reference), entries
         image = pinned or self._images.find(reference)
         base = image.name if image else reference

@@ -11,13 +11,14 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
+from knarr.ctl.lib.container_paths import Found
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch import builder, loop
 from knarr.ctl.projects.watch.files import EVERYTHING, Index, Watcher
 from knarr.ctl.projects.watch.images import Image
-from knarr.ctl.projects.watch.overlay import Overlay, archive, copied, removal_commands
+from knarr.ctl.projects.watch.overlay import Overlay, archive, plan_sync, removal_commands
 from knarr.ctl.projects.watch.rules import Rule, reload_rules, rules_of
 
 SYNC = "services: {web: {build: ., develop: {watch: [{path: src, action: sync, target: /app}]}}}"
@@ -110,7 +111,8 @@ def test_renames_become_copies_and_deletions_of_known_files(tmp_path):
         ["rm", "-f", "--", "/app/old/deep/b", "/app/old/a"],
         ["rmdir", "--", "/app/old/deep", "/app/old"],
     ]
-    data = archive({target: entry.source for target, entry in copied(overlay.entries).items()})
+    _, sources = plan_sync(overlay.entries, lambda paths: dict.fromkeys(paths, Found.DIRECTORY))
+    data = archive(sources)
     with tarfile.open(fileobj=io.BytesIO(data)) as tar:
         assert tar.getnames() == ["app/link", "app/new/a", "app/new/deep/b", "app/saved"]
         assert (tar.getmember("app/link").linkname, tar.extractfile("app/saved").read()) == ("/etc", b"22")
@@ -294,3 +296,31 @@ def test_a_synced_file_reaches_every_service_that_gets_it_through_the_image(
     calls = OwnRecorder(tmp_path, [{name: "FROM p-web\n"} for name in edits]).run(monkeypatch, "owner")
     calls += ["warning"] * ("worker runs the image of web, but keeps the old files" in capsys.readouterr().err)
     assert ", ".join(calls[2 if "build:" in worker else 1 :]) == expected
+
+
+@pytest.mark.parametrize("has_own_rule", [False, True], ids=["pattern", "skaffold"])
+def test_a_sync_creates_only_the_directories_that_the_container_lacks(tmp_path, has_own_rule):
+    (tmp_path / "old").mkdir()
+    index = Index(Rule("web", "sync", tmp_path, "/app", include=("**/*.py",)))
+    write(tmp_path, {"old/new/deep/a.py": ""})
+    [change] = index.update(tmp_path)
+    assert change.new_parents == 2
+    if has_own_rule:
+        change = change._replace(rule=Rule("web", "sync", change.path, "/app/old/new/deep/a.py"))
+    overlay = Overlay()
+    overlay.add(change)
+    _, sources = plan_sync(
+        overlay.entries, lambda paths: {path: Found.NOTHING if "new" in path else Found.DIRECTORY for path in paths}
+    )
+    assert sources == {f"/app/{name}": tmp_path / name for name in ("old/new", "old/new/deep", "old/new/deep/a.py")}
+
+
+def test_a_sync_neither_writes_nor_deletes_through_a_link_in_the_container(tmp_path, capsys):
+    write(tmp_path, {"logs/old": ""})
+    index = Index(Rule("web", "sync", tmp_path, "/app"))
+    (tmp_path / "logs/old").rename(tmp_path / "logs/new")
+    overlay = Overlay()
+    for change in index.update(tmp_path):
+        overlay.add(change)
+    assert plan_sync(overlay.entries, lambda paths: {"/app/logs": Found.LINK}) == ({}, {})
+    assert "/app/logs is not synced" in capsys.readouterr().err

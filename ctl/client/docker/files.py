@@ -1,0 +1,46 @@
+"""Looks up paths in a container through the Docker API's archive endpoint."""
+
+import base64
+import json
+import posixpath
+from collections.abc import Iterable
+from contextlib import suppress
+
+from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.lib.container_paths import Found
+
+GO_DIRECTORY = 1 << 31
+"""The bit that marks a directory in the Docker API's file modes (Go's ``fs.ModeDir``)."""
+
+
+class ContainerFiles:
+    """The files of the container whose path in the API is ``container_path``."""
+
+    def __init__(self, client: Client, container_path: str) -> None:
+        self.client = client
+        self.url = f"{container_path}/archive"
+
+    def find(self, path: str, follow: bool = True) -> tuple[str, Found]:
+        """Return the path or its link target, and what the container has there. Raises DaemonError."""
+        try:
+            with self.client.open("HEAD", self.url, path=path) as response:
+                info = json.loads(base64.b64decode(response.headers["x-docker-container-path-stat"]))
+        except DaemonError as err:
+            if err.status != 404:
+                raise DaemonError(f"not a directory: {path}") from err  # a response to HEAD has no body
+            return path, Found.NOTHING
+        if info["linkTarget"]:
+            return self.find(info["linkTarget"], follow=False) if follow else (path, Found.LINK)
+        return path, Found.DIRECTORY if info["mode"] & GO_DIRECTORY else Found.FILE
+
+    def probe(self, paths: Iterable[str]) -> dict[str, Found]:
+        """Return what the container has at each path, leaving out the paths that cannot be looked up."""
+        found: dict[str, Found] = {}
+        for path in sorted(paths):
+            if found.get(posixpath.dirname(path)) in (Found.NOTHING, Found.FILE):
+                found[path] = Found.NOTHING
+                continue
+            with suppress(DaemonError):
+                _, found[path] = self.find(path, follow=False)
+        return found
