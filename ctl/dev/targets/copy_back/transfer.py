@@ -10,19 +10,20 @@ import posixpath
 import stat
 import tarfile
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from hashlib import file_digest, sha256
 from os.path import relpath
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
+from knarr.ctl.dev.targets.copy_back.modes import merge_modes
 from knarr.ctl.dev.targets.copy_back.paths import Place, SyncedPath
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.rules import is_below
-from knarr.storage.files import replace_file
+from knarr.storage.files import replacing
 
 SKIPPED_DIRECTORIES = (
     "node_modules",
@@ -34,7 +35,9 @@ SKIPPED_DIRECTORIES = (
     ".git",
 )
 """Directories that are never copied to the host, such as installed packages and caches."""
+DIRECTORY = "directory"
 NOT_A_FILE = "not a file"
+"""These two take the place of a digest."""
 CANNOT_RUN_CODES = (126, 127)
 """The exit codes for a program that is not executable, or is missing."""
 
@@ -58,10 +61,13 @@ class Container(NamedTuple):
 
 
 class Version(NamedTuple):
-    """A container file's digest before the command ran, and whether the file also existed on the host."""
+    """A container file's digest and mode before the command ran, and whether the file also existed on the host."""
 
     digest: str
     is_on_host: bool
+    mode: int = 0
+    host_stamp: tuple[int, int] | None = None
+    """The mode and the modification time of the host's file."""
 
 
 class Action(Enum):
@@ -94,15 +100,21 @@ def copying_back(container: Container, paths: Sequence[SyncedPath]) -> Iterator[
     before: dict[Path, Version] = {}
     try:
         for file in _read_files(container, paths):
-            digest = sha256(file.content).hexdigest()
-            before[file.path] = Version(digest, is_on_host=os.path.lexists(file.path))
+            stamp = _host_stamp(file.path)
+            before[file.path] = Version(file.digest, stamp is not None, file.mode, stamp)
     except CtlError as err:
         warn(f"generated files will not be copied to the host: {err}")
         paths = ()
     yield
     try:
+        directories: dict[Path, _File] = {}
         for file in _read_files(container, paths):
-            _merge(file, before.get(file.path))
+            if file.digest == DIRECTORY:
+                directories[file.path] = file
+            else:
+                _merge(file, before.get(file.path), directories)
+        for directory in reversed(directories.values()):  # by now, only those without files are missing
+            _merge(directory, before.get(directory.path), directories)
     except CtlError as err:
         warn(f"generated files were not copied to the host: {err}")
 
@@ -112,19 +124,21 @@ class _File(NamedTuple):
     path: Path
     source: str
     content: bytes
-    is_executable: bool
+    digest: str
+    mode: int
 
 
 class _Member(NamedTuple):
-    """A regular file of an archive."""
+    """A regular file or a directory of an archive."""
 
     name: str
     content: bytes
+    digest: str
     mode: int
 
 
 def _read_files(container: Container, paths: Sequence[SyncedPath]) -> Iterator[_File]:
-    """Yield the regular files under the container's synced paths. Raises CtlError.
+    """Yield the regular files and directories under the container's synced paths. Raises CtlError.
 
     If synced paths are nested, the innermost path determines where a file belongs.
     """
@@ -139,8 +153,7 @@ def _read_files(container: Container, paths: Sequence[SyncedPath]) -> Iterator[_
             if not path or path in seen or is_below(source, mounts):
                 continue
             seen.add(path)
-            is_executable = bool(member.mode & stat.S_IXUSR)
-            yield _File(synced.rule.path, path, source, member.content, is_executable)
+            yield _File(synced.rule.path, path, source, member.content, member.digest, member.mode)
 
 
 def _read_archive(container: Container, place: Place) -> Iterator[_Member]:
@@ -151,7 +164,7 @@ def _read_archive(container: Container, place: Place) -> Iterator[_Member]:
         output.seek(0)
         try:
             with tarfile.open(fileobj=output, mode="r:") as archive:
-                yield from _regular_files(archive)
+                yield from _members(archive)
         except (tarfile.TarError, KeyError) as err:
             fail(f"cannot read {place.directory} from the container: {err}")
 
@@ -178,56 +191,103 @@ def _is_missing(container: Container, place: Place) -> bool:
     return result.code == 1
 
 
-def _regular_files(archive: tarfile.TarFile) -> Iterator[_Member]:
+def _members(archive: tarfile.TarFile) -> Iterator[_Member]:
     excluded_parts = {"", "..", *SKIPPED_DIRECTORIES}
     for member in archive:
         path = posixpath.normpath(member.name)
-        is_included = excluded_parts.isdisjoint(path.split("/"))
-        is_file = member.isreg() or member.islnk()
-        if not is_included or not is_file:
+        if not excluded_parts.isdisjoint(path.split("/")):
             continue
-        file = archive.extractfile(member)
-        if file:
-            yield _Member(path, file.read(), member.mode)
+        if member.isdir():
+            yield _Member(path, b"", DIRECTORY, member.mode & 0o1777 | stat.S_IRWXU)
+        elif (member.isreg() or member.islnk()) and (file := archive.extractfile(member)):
+            content = file.read()
+            yield _Member(path, content, sha256(content).hexdigest(), member.mode & 0o777)
 
 
-def _merge(file: _File, before: Version | None) -> None:
-    name = relpath(file.path)
-    digest = sha256(file.content).hexdigest()
-    if before and before.digest == digest:
+def _merge(file: _File, before: Version | None, directories: Mapping[Path, _File]) -> None:
+    if before and (before.digest, before.mode) == (file.digest, file.mode):
         return
+    name = relpath(file.path)
     try:
         host = _read_host(file)
-        action = decide(before, digest, host)
-        if action is Action.COPY:
-            _write(file, is_new=host is None)
-            change = "new" if host is None else "changed"
-            report_progress(f"Copied to the host: {name} ({change})")
-        elif action is Action.CONFLICT:
+        action = decide(before, file.digest, host)
+        if action is Action.CONFLICT:
             warn(f"{name} is kept, because it was also changed on the host. The container's version is {file.source}")
+        elif action is Action.COPY and host is None:
+            _create(file, directories)
+            report_progress(f"Copied to the host: {name} (new)")
+        elif action is Action.COPY and DIRECTORY in (host, file.digest):
+            warn(f"{name} is kept, because a file and a directory cannot replace each other on the host")
+        elif before and action is Action.COPY:
+            _replace(file, _new_mode(file, before))
+            report_progress(f"Copied to the host: {name} (changed)")
+        elif before and host == before.digest and _change_mode(file, before):
+            report_progress(f"Copied to the host: {name} (mode changed)")
     except OSError as err:
         warn(f"cannot copy {file.source} to {name}: {err.strerror}")
 
 
 def _read_host(file: _File) -> str | None:
-    """Return the host file's digest, None if it is missing, or ``NOT_A_FILE`` for a symlink or other file type."""
+    """Return the host file's digest, None if it is missing, or else ``DIRECTORY`` or ``NOT_A_FILE``."""
     resolved = Path(os.path.realpath(file.path))
     without_links = Path(os.path.realpath(file.root), file.path.relative_to(file.root))
     if resolved != without_links:
         return NOT_A_FILE
+    if file.path.is_dir():
+        return DIRECTORY
     if not file.path.is_file():
         return NOT_A_FILE if file.path.exists() else None
     with file.path.open("rb") as content:
         return file_digest(content, "sha256").hexdigest()
 
 
-def _write(file: _File, is_new: bool) -> None:
-    if not is_new:
-        permissions = file.path.stat().st_mode & 0o777
-        replace_file(file.path, file.content, permissions, shared=True)
+def _host_stamp(path: Path) -> tuple[int, int] | None:
+    try:
+        status = path.lstat()
+    except OSError:
+        return None
+    return status.st_mode, status.st_mtime_ns
+
+
+def _create(file: _File, directories: Mapping[Path, _File]) -> None:
+    """Create a file or directory and its missing parents. They get the container's modes, limited by the umask."""
+    for parent in reversed(file.path.parents):
+        if not parent.is_dir():
+            parent.mkdir(directories[parent].mode if parent in directories else 0o777)
+    if file.digest == DIRECTORY:
+        file.path.mkdir(file.mode)
         return
-    file.path.parent.mkdir(parents=True, exist_ok=True)
-    mode = 0o777 if file.is_executable else 0o666
-    descriptor = os.open(file.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    descriptor = os.open(file.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, file.mode)
     with os.fdopen(descriptor, "wb") as target:
         target.write(file.content)
+
+
+def _new_mode(file: _File, before: Version) -> int:
+    umask = os.umask(0o077)
+    os.umask(umask)
+    return merge_modes(stat.S_IMODE(file.path.stat().st_mode), before.mode, file.mode, umask)
+
+
+def _change_mode(file: _File, before: Version) -> bool:
+    """Repeat the command's change of a mode on the host, and return whether that made a difference."""
+    mode = _new_mode(file, before)
+    if mode == stat.S_IMODE(file.path.stat().st_mode):
+        return False
+    if file.digest == DIRECTORY:
+        file.path.chmod(mode)
+        return True
+    if _host_stamp(file.path) != before.host_stamp:  # the user has saved it, so a sync has changed the mode
+        return False
+    _replace(file, mode)  # chmod would also change the file's other hard links
+    return True
+
+
+def _replace(file: _File, mode: int) -> None:
+    """Replace a file atomically. It keeps its owner, which matters under sudo."""
+    old = file.path.stat()
+    with replacing(file.path, 0o600, shared=True) as target:
+        target.write(file.content)
+        with suppress(OSError):  # a shared directory may support neither owners nor modes
+            os.fchown(target.fileno(), old.st_uid, old.st_gid)
+        with suppress(OSError):
+            os.fchmod(target.fileno(), mode & 0o777)

@@ -123,3 +123,35 @@ def test_the_sync_rules_of_skaffold_apply(execute, sync, copy, generated):
 @pytest.mark.parametrize("in_container", ["old", "edited"])
 def test_an_edit_on_the_host_is_no_conflict_if_the_command_changed_nothing_or_made_the_same_edit(in_container):
     assert transfer.decide(transfer.Version("old", True), in_container, "edited") is transfer.Action.NOTHING
+
+
+def modes_in(directory):
+    return {str(path): path.stat().st_mode & 0o7777 for path in Path(directory).rglob("*")}
+
+
+def test_new_files_and_directories_gain_no_permissions(execute, capsys):
+    script = "cd app; mkdir -m 750 empty; touch tool; chmod 4777 tool; umask 077; mkdir keys; echo secret >keys/a"
+    execute(COMPOSE, {}, script)
+    assert modes_in("src") == {"src/empty": 0o750, "src/tool": 0o755, "src/keys": 0o700, "src/keys/a": 0o600}
+    assert "src/empty (new)" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("on_host", "in_container", "script", "expected"),
+    [
+        (0o664, 0o644, "echo new >a", 0o664),
+        (0o644, 0o755, "echo new >a", 0o644),
+        (0o644, 0o600, "echo new >a", 0o600),
+        (0o644, 0o600, ":", 0o644),
+        (0o644, 0o644, "chmod 600 a", 0o600),
+        (0o644, 0o644, "chmod 4777 a", 0o755),
+        (0o664, 0o664, "touch -d 2001-01-01 $HOST/src/a; chmod 644 a", 0o664),  # as a save and its sync do
+        (0o644, 0o644, "rm a; mkdir a", 0o644),
+    ],
+)
+def test_the_mode_of_an_existing_file(execute, on_host, in_container, script, expected):
+    for name, mode in {"src/a": on_host, "../container/app/a": in_container}.items():
+        write({name: "old"})
+        Path(name).chmod(mode)
+    execute(COMPOSE, {}, f"cd app; {script}")
+    assert modes_in("src") == {"src/a": expected}
