@@ -30,9 +30,10 @@ UNRESOLVED = tuple(
     for pattern in (
         rf"(?:bad address|host name|host|upstream|resolve)[ =]['\"]{HOST}",
         rf"(?:ENOTFOUND|EAI_AGAIN|resolve host:|UnknownHostException:|n.t find) {HOST}",
-        rf"lookup {HOST}(?: on |: )",
+        rf"lookup (?!failed:|error:){HOST}(?: on |: )",
         rf"connect(?:ing)? to (?:host )?{HOST}:\d",
-        rf"\b{HOST}: (?:name or service not known|unknown host|temporary failure in name)",
+        rf"\b(?!failed:|error:|getaddrinfo:){HOST}: "
+        r"(?:name or service not known|unknown host|temporary failure in name)",
     )
 )
 """Patterns that extract the host name from the DNS error messages of common programs."""

@@ -22,7 +22,7 @@ QUOTE_MAX = 300
 SURVIVED_LINES = 10
 """If more ordinary messages than this follow an error, the program is assumed to have survived it."""
 _SHUTDOWN = re.compile(r"shut|stop|clos(ing|ed)|exit|terminat", re.IGNORECASE)
-_HEADING = re.compile(r":$|validation errors? for \w+$|during initialization of [\w ]+$|\*\*\*$")
+_HEADING = re.compile(r":$|aborted!$|validation errors? for \w+$|during initialization of [\w ]+$|\*\*\*$")
 """Matches an error whose message continues on the following lines."""
 
 
@@ -41,16 +41,7 @@ class Quote(NamedTuple):
 
 def find_error(log: Sequence[str]) -> Quote:
     """Return the message that best explains why a program has failed, or its last message if it reports no error."""
-    best = Quote()
-    ordinary = 0
-    for position in reversed(range(len(log))[-LINES_READ_MAX:]):
-        rank, text = classify(log[position])
-        if text and _is_better(rank, best):
-            best = Quote(text, position, rank)
-        if rank in (Rank.ROUTINE, Rank.PLAIN) and not _SHUTDOWN.search(text):
-            ordinary += 1
-        if rank is Rank.ERROR or ordinary > SURVIVED_LINES or (best.is_error and rank is Rank.ROUTINE):
-            break
+    best = _search(log)
     text = best.text
     if best.is_error and _HEADING.search(text):
         following = (clean(line).strip() for line in log[best.position + 1 :][:3])
@@ -59,6 +50,25 @@ def find_error(log: Sequence[str]) -> Quote:
     if len(text) > QUOTE_MAX:  # a chain of errors ends with its root cause
         text = f"{text[: QUOTE_MAX // 2]} ... {text[-QUOTE_MAX // 2 :]}"
     return best._replace(text=text)
+
+
+def _search(log: Sequence[str]) -> Quote:
+    """Return the line of the highest rank since the program last worked normally."""
+    best = Quote()
+    messages = 0
+    ordinary = 0
+    for position in reversed(range(len(log))[-LINES_READ_MAX:]):
+        rank, text = classify(log[position])
+        if text and _is_better(rank, best):
+            best = Quote(text, position, rank)
+        if rank is not Rank.DETAIL:
+            messages += 1
+        if rank in (Rank.ROUTINE, Rank.PLAIN) and not _SHUTDOWN.search(text):
+            ordinary += 1
+        was_working = ordinary > SURVIVED_LINES or (best.is_error and rank is Rank.ROUTINE)
+        if rank is Rank.ERROR or was_working or messages >= LINES_READ:
+            break
+    return best
 
 
 def _is_better(rank: Rank, later: Quote) -> bool:

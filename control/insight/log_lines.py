@@ -33,8 +33,8 @@ _WARNING_LEVELS = "warn|warning|wrn|log"  # PostgreSQL reports some causes at th
 _ERROR_LEVELS = "error|err|severe|crit|critical|alert|emerg|fatal|ftl|panic"
 _LEVELS = f"{_LOW_LEVELS}|{_WARNING_LEVELS}|{_ERROR_LEVELS}"
 _LEVEL = re.compile(
-    rf"(?<![\w=/-])({_LEVELS.upper()})(?![\w=/.-])"
-    rf"|(?i:(?:^|^npm |^\S+: |\[|\[\w+:|\blevel=\"?|\d:\d\d\S* +)({_LEVELS})(?=[]:\" ]))"
+    rf"(?<![\w=/-])({_LEVELS.upper()})(?![\w=/.-]| (?:is|must|setting|variable) )"
+    rf"|(?i:(?:^|^npm |^\S+: |\[|\[\w+:|\blevel=\"?|\d:\d\d\S{{0,20}} +)({_LEVELS})(?=[]:\" ]))"
     r"|^([IWEF])\d{4} |\d ([DINWEC]) \| "  # klog and etcd
 )
 _LETTERS = {"d": "debug", "i": "info", "n": "notice", "w": "warn", "e": "error", "c": "crit", "f": "fatal"}
@@ -45,20 +45,23 @@ _EXCEPTION = re.compile(
     r"(?:^|: |\] |\" )(?:[\w$]+[.\\])*(?:[A-Z]\w*)?(?:Error|Exception)(?: \[\w+])?(?::|$)"
     r"|^(?:[a-z_]\w*\.)+[A-Z]\w+: "  # a qualified class with any name, as in Python
     r"|\((?:[\w:]*Error|[A-Z]\w*::[\w:]+)\)$"  # Ruby
-    r"|^Caused by: | panicked at |^ +what\(\): "
+    r"|^Caused by: | panicked at |^ +what\(\): |^\S+ aborted!$"
+    r"|^Description:$"  # Spring Boot's analysis of a failed start
 )
 _NESTED_EXCEPTION = re.compile(r" +(?:\| |\[cause]: )?(?:[\w.]*(?:Error|Exception)|what\(\)): [^'\"[]")
 _DETAIL = re.compile(
-    r"^\s|^\W*$|^#\d+ |^\d+: 0x|^Stack trace:|^stack backtrace:|^-+ .* -+$|Traceback \(most recent"
+    r"^(?!  [A-Z][a-z]* [a-z]+ )\s"  # indented lines, except the sentences that console libraries indent
+    r"|^\W*$|^#\d+ |^\d+: 0x|^Stack trace:|^stack backtrace:|^-+ .* -+$|Traceback \(most recent"
     r"|^goroutine \d|^created by |^runtime stack:|^\[signal |^[\w./*()[\]-]+\(.*\)$|^\.\.\.\d"  # Go
+    r"|^\S+:\d+:in [`'][^']*'$|^Tasks: TOP"  # Ruby
     r"|^Node\.js v\d|^Require stack:|^Emitted '|^npm (?:error|ERR!)(?:$|  | (?:code|errno|syscall|path|To see) )"
     r"|complete log of this run|This is related to npm|^npm \S+ \w+$"
     r"|^\(.*\)$|^\[(?:SQL|parameters): |\b(?:DETAIL|HINT|CONTEXT|STATEMENT|hint|detail): |^note: |Did you mean"
     r"|^[Uu]sage\b|--help\b|[Tt]he above exception(?:,| was)"
 )
+_SERVED_REQUEST = re.compile(r"\b(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) /\S*(?: HTTP/[\d.]+)?\"? [1-4]\d\d\b")
 _HARMLESS = re.compile(
-    r"\b(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) /\S*(?: HTTP/[\d.]+)?\"? [1-4]\d\d\b"
-    r"|TLS handshake error.*(?:EOF|reset)"  # port checks cause these in Go servers
+    r"TLS handshake error.*(?:EOF|reset)"  # port checks cause these in Go servers
     r"|(?:open\(\) \S+ failed|is not found) \(2: .*, client: "  # nginx logs each 404 as an error
     r"|the database system is starting up|due to administrator command"
 )
@@ -71,14 +74,16 @@ _NOT_A_MESSAGE = re.compile(
 """Matches paths, flags and phrases that contain a word such as "error", but do not report one."""
 _CONSEQUENCE = re.compile(
     r"(?:failed with )?exit(?:ed)?(?: with)? (?:code|status):? \d+\W*$"
-    r"|(?:\bfailed\b[^:]{0,40})?(?:aborting|exiting|shutting down(?:: \w+)?)\W*$"
+    r"|(?:\bfailed\b[^:]{0,40}|^|[]:] +)(?:aborting|exiting|shutting down(?:: \w+)?)\W*$"
     r"|(?:startup|test|run|command|script \S+) failed(?: with error)?\W*$|failed to (?:boot|load|start)\W*\d*\W*$"
     r"|still could not|contains errors$|BEGIN failed|compilation failed|app crashed|shutting down due to.*"
+    r"|error\(s\) found in|check (?:the |server )?logs|is unusable\. You can|can't connect to \("
     r"|fatal (?:exception has occurred|errors found)|could not create the java|^make\S* \*\*\* \[|^npm \S+ command ",
     re.IGNORECASE,
 )
 _ERROR = re.compile(
     r"(?<![\w./=-])(?:error|exception|fatal|panic|errno|refused|timed out)(?![\w/-]|\.\w)|: (?:command )?not found$"
+    r"|failure in name resolution|no address associated|unknown host|host not found|NXDOMAIN|EAI_AGAIN"
     r"|segmentation fault|bad address|no such host|not known$|(?:n.t|not|to) resolve|\bE(?:NOTFOUND|CONNREFUSED)\b",
     re.IGNORECASE,
 )
@@ -93,7 +98,9 @@ _COMPLAINT = re.compile(
 def clean(line: str) -> str:
     """Truncate a line, and remove its colors and control characters."""
     line = re.sub(r"\x1b\[[0-9;]*m", "", line[:SCANNED_MAX])
-    return "".join(char if char.isprintable() else " " for char in line).rstrip()
+    if not line.isprintable():
+        line = "".join(char if char.isprintable() else " " for char in line)
+    return line.rstrip()
 
 
 def classify(line: str) -> tuple[Rank, str]:
@@ -107,7 +114,7 @@ def _rank(level: str, text: str) -> Rank:
         return Rank.ERROR
     if _DETAIL.search(text):
         return Rank.DETAIL
-    if re.fullmatch(_LOW_LEVELS, level) or _HARMLESS.search(text):
+    if re.fullmatch(_LOW_LEVELS, level) or _HARMLESS.search(text) or (not level and _SERVED_REQUEST.search(text)):
         return Rank.ROUTINE
     message = _NOT_A_MESSAGE.sub("", text)
     remainder, is_consequence = _CONSEQUENCE.subn("", text)
@@ -125,9 +132,11 @@ def _read_text(line: str) -> tuple[str, str]:
     """Return the first severity level in a line ("" if there is none), and the printable line."""
     text = clean(line)
     match = _LEVEL.search(text)
-    if match is None or _NOT_A_MESSAGE.match(text, match.start()) or _EXCEPTION.search(text[: match.start()]):
+    if match is None:
         return "", text
-    return match[match.lastindex or 0].lower(), text
+    start, end = match.span(match.lastindex or 0)
+    is_in_message = _NOT_A_MESSAGE.match(text, start) or _EXCEPTION.search(text[:start])
+    return "" if is_in_message else text[start:end].lower(), text
 
 
 def _read_record(line: str) -> tuple[str, str] | None:

@@ -4,11 +4,13 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from support.advice import parse_advice
 
 from knarr.control.api.codec import from_yaml_documents
 from knarr.control.api.defaults import set_defaults
 from knarr.control.api.kinds import by_message
 from knarr.control.insight.cluster_view import ClusterView
+from knarr.protos.knarr import insight_pb2 as pb
 
 NOW_S = 1_700_000_000.0
 
@@ -21,6 +23,18 @@ status:
   allocatable: {cpu: "2", memory: 4Gi, pods: "110"}
   conditions: [{type: Ready, status: "True"}]
 """
+
+
+@pytest.fixture(autouse=True)
+def check_advice(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Parse each command that any explanation in these tests suggests."""
+    step = pb.Step
+
+    def checked_step(command: str, purpose: str) -> Any:
+        parse_advice(command.replace("=PORT", "=80"))
+        return step(command=command, purpose=purpose)
+
+    monkeypatch.setattr(pb, "Step", checked_step)
 
 
 @pytest.fixture

@@ -397,3 +397,16 @@ spec: {ingressClassName: knarr, tls: [{hosts: [shop.test], secretName: shop-tls}
     assert response.next[0].command.startswith("ctl create secret tls shop-tls")
     hidden = explain(make_world(text, hidden=("secrets",)), "ingresses", "default/shop")
     assert "shop-tls" not in text_of(hidden) and "certificate (you may not list Secrets)" in hidden.not_checked
+
+
+def test_two_shortages_are_two_sentences(make_world: MakeView, node: Callable[..., str]) -> None:
+    text = node("n1") + pod(container=", resources: {requests: {cpu: 9, memory: 5Gi}}")
+    assert "is free. It also has insufficient memory: " in explain(make_world(text), "pods", "default/web-1").summary
+
+
+@pytest.mark.parametrize(("pressure", "command"), [("Disk", "ctl container system df"), ("Memory", "ctl top pods -A")])
+def test_the_advice_fits_the_pressure(
+    make_world: MakeView, node: Callable[..., str], pressure: str, command: str
+) -> None:
+    text = node("n1").replace("conditions: [", f'conditions: [{{type: {pressure}Pressure, status: "True"}}, ')
+    assert explain(make_world(text), "nodes", "n1").next[0].command == command
