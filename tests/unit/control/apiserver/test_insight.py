@@ -12,6 +12,7 @@ from knarr.control.apiserver.background import trace_export
 from knarr.control.client import Client
 from knarr.protos.k8s.core_v1_pb2 import Pod, Service
 from knarr.protos.knarr import insight_pb2 as pb
+from tests.support.waiting import until_async
 
 pytestmark = pytest.mark.parametrize("store_kind", ["raftstore"])
 
@@ -171,3 +172,37 @@ async def test_the_trace_of_a_pod_stops_at_an_unknown_owner_or_a_cycle(
     await client.create(pod)
     response = await client.trace(pb.TraceRequest(object=WEB))
     assert "create pod web" in [span.name for span in response.spans]
+
+
+async def test_the_overview_reports_custom_resources_and_what_it_could_not_check(server: Any, client: Client) -> None:
+    # A custom kind may have the name of a built-in one.
+    manifests = OBJECTS.replace("kind: Ship,", "kind: Node,").replace("ship", "hull").replace("ShipList", "NodeList")
+    manifests = manifests.replace("type: object", "type: object, x-kubernetes-preserve-unknown-fields: true")
+    for obj in from_yaml_documents(manifests)[2:]:
+        await client.create(obj)
+    await until_async(lambda: client.learn("hulls"))
+    statuses = {
+        "default/leaky": "{conditions: [{type: Ready, status: 'False', message: it has a hole}]}",
+        "default/sound": "{phase: Ready}",
+        "default/odd": "{depth: 7}",
+        "kube-system/sunk": "{phase: Failed}",
+    }
+    for key, status in statuses.items():
+        namespace, name = key.split("/")
+        fields = f"metadata: {{name: {name}, namespace: {namespace}}}, status: {status}"
+        await client.create(*from_yaml_documents(f"{{apiVersion: example.com/v1, kind: Node, {fields}}}"))
+
+    request = pb.WhyRequest(object={"namespace": "default"}, with_other_namespaces=True)
+    response = await client.why(request)
+    [problem] = [item for item in response.problems if item.object.kind == "Node"]
+    assert problem.summary == "Node leaky reports a problem (Ready=False): it has a hole."
+    assert response.not_checked == ["The status of node.example.com/odd shows neither success nor failure."]
+    assert response.reasons[-1].text == "In namespace kube-system, node.example.com/sunk needs attention."
+    odd = await client.why(pb.WhyRequest(object={"kind": "node.example.com", "namespace": "default", "name": "odd"}))
+    assert (odd.summary, odd.reasons[0].text) == ("Node odd has a status that cannot be judged.", "status.depth: 7")
+
+    async with Client(server.address, act_as=("ann", ())) as ann:
+        response = await ann.why(request)
+    assert "leaky" not in str(response) and "sunk" not in str(response)
+    assert "hulls.example.com were not checked" in response.not_checked[-2]
+    assert response.not_checked[-1].startswith("Other namespaces were not checked")
