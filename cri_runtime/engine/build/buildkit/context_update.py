@@ -50,29 +50,37 @@ class ContextUpdate:
             self._previous = self._context.listing()
         if self._listing == self._previous:
             return []
-        if self._previous is None:
+        if self._previous is None or not self._compare(self._previous):
+            self._previous = None
+            self._obsolete.clear()
             return enumerate(files_of(listing))
-        self._compare(self._previous)
         # A change in a directory resets the directory's time, so its entry must be applied again.
         parents = {path.rpartition(b"/")[0] for path in self._changed}
         is_selected = bytes(file.path in self._changed or file.path in parents for file in files_of(listing))
         return selected_files(listing, is_selected)
 
-    def _compare(self, previous: bytes) -> None:
-        """Find the changed paths, and those that must be removed first."""
+    def _compare(self, previous: bytes) -> bool:
+        """Find the changed paths, and those that must be removed first. Return whether an update is possible.
+
+        It is not if a directory has lost an extended attribute, because unpacking only adds attributes.
+        """
         self._changed.clear()  # a transfer that starts again selects again
         self._obsolete.clear()
-        directories = set()
+        directories = {}
         for file in difference(self._listing, previous):
             self._changed.add(file.path)
             if is_directory(file):
-                directories.add(file.path)
+                directories[file.path] = tuple(file.xattrs)
         for file in difference(previous, self._listing):
             self._changed.add(file.path)
-            if not is_special(file) and not (is_directory(file) and file.path in directories):
+            if is_directory(file) and file.path in directories:
+                if any(name not in directories[file.path] for name in file.xattrs):
+                    return False
+            elif not is_special(file):
                 self._obsolete.append((file.path, is_directory(file)))
         # A hard link must be created again if its target is replaced.
         self._changed.update(file.path for file in files_of(self._listing) if file.link in self._changed)
+        return True
 
     def apply(self, archive: IO[bytes], count: Count = uncounted) -> None:
         """Delete the outdated files from the cached context, and unpack the archive of new files."""

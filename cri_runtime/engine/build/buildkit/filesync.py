@@ -20,13 +20,15 @@ from knarr.cri_runtime.build.parser import BYTES_MAX
 from knarr.cri_runtime.engine.build.buildkit.incoming_archive import IncomingArchive, NoContent
 from knarr.cri_runtime.engine.build.buildkit.listing import encode_entry, files_of
 from knarr.cri_runtime.engine.build.buildkit.session import Session
+from knarr.cri_runtime.images.layers.xattrs import XATTR_PREFIX, xattr_allowed
 from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.rpc.http2.channel import Stream
 
 # The bits of Go's fs.FileMode.
 _DIRECTORY = 1 << 31
 _SYMLINK = 1 << 27
-_SPECIAL = 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19
+_PIPE = 1 << 25
+_SPECIAL = 1 << 26 | _PIPE | 1 << 24 | 1 << 21 | 1 << 19
 """The Go file mode bits for devices, pipes, sockets and irregular files, which build contexts omit."""
 _FLAGS = {0o4000: 1 << 23, 0o2000: 1 << 22, 0o1000: 1 << 20}
 _TYPE_TAG = bk.Packet.TYPE_FIELD_NUMBER << 3
@@ -164,6 +166,10 @@ def _entry(file: bk.File) -> tarfile.TarInfo:
     entry.mode = mode & 0o777 | sum(bit for bit, go_bit in _FLAGS.items() if mode & go_bit)
     entry.mtime = file.mtime_ns // 10**9
     entry.linkname = os.fsdecode(file.link)
+    if xattrs := file.xattrs:
+        entry.pax_headers = {
+            XATTR_PREFIX + name: xattrs[name].decode(errors="surrogateescape") for name in xattrs if xattr_allowed(name)
+        }
     if mode & _DIRECTORY:
         entry.type = tarfile.DIRTYPE
     elif file.link:
@@ -174,9 +180,9 @@ def _entry(file: bk.File) -> tarfile.TarInfo:
 
 
 async def send(stream: Stream, spool: IO[bytes]) -> None:
-    """Send the files of a sorted tar archive, except devices and pipes. Raises BuildError, AioRpcError, OSError."""
+    """Send the files of a sorted tar archive, except devices. Raises BuildError, AioRpcError, OSError."""
     with tarfile.open(fileobj=spool, mode="r:") as archive:
-        entries = [entry for entry in archive if not entry.isdev()]
+        entries = [entry for entry in archive if not (entry.ischr() or entry.isblk())]
     for entry in entries:
         await stream.write(bk.Packet(file=_file(entry)))
     await stream.write(bk.Packet())
@@ -197,10 +203,15 @@ def _file(entry: tarfile.TarInfo) -> bk.File:
     mode = entry.mode & 0o777 | sum(go_bit for bit, go_bit in _FLAGS.items() if entry.mode & bit)
     return bk.File(
         path=os.fsencode(entry.name),
-        mode=mode | _DIRECTORY * entry.isdir() | _SYMLINK * entry.issym(),
+        mode=mode | _DIRECTORY * entry.isdir() | _SYMLINK * entry.issym() | _PIPE * entry.isfifo(),
         size=entry.size,
         mtime_ns=int(entry.mtime) * 10**9,
         link=os.fsencode(entry.linkname),
+        xattrs={
+            key.removeprefix(XATTR_PREFIX): value.encode(errors="surrogateescape")
+            for key, value in entry.pax_headers.items()
+            if key.startswith(XATTR_PREFIX)
+        },
     )
 
 

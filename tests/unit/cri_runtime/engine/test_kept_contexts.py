@@ -1,5 +1,6 @@
 """Build contexts that are kept between builds: updates from a simulated client, locks and eviction."""
 
+import os
 import random
 import tempfile
 from collections import deque
@@ -127,6 +128,14 @@ async def test_a_file_that_is_replaced_after_the_listing_arrives_whole(contexts,
         await update(context, [replaced, link, *(file(name, data) for name, data in later.items())])
         arrived = {path.name: path.read_bytes() for path in context.files.iterdir()}
     assert arrived == {"a": content, "b": content, **later}
+
+
+async def test_a_directory_gets_and_loses_its_extended_attributes(contexts):
+    with closing(contexts.acquire("key")) as context:
+        for xattrs in ({}, {"user.a": b"\xff"}, {"user.b": b"1"}):
+            await update(context, [(bk.File(path=b"d", mode=DIRECTORY | 0o755, xattrs=xattrs), b"")])
+            path = context.files / "d"
+            assert {name: os.getxattr(path, name) for name in os.listxattr(path) if name.startswith("user.")} == xattrs
 
 
 async def test_a_transfer_starts_again_if_a_file_disappears_but_fails_if_it_is_unreadable(contexts):
