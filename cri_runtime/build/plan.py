@@ -50,6 +50,8 @@ class Plan:
     """Build arguments that no ARG in the file declares."""
     warnings: tuple[str, ...] = ()
     """Warnings about references to stages that BuildKit refuses."""
+    stage_names: tuple[str, ...] = ()
+    """The names of all stages in the file, including those that the build does not need."""
 
     @property
     def images(self) -> list[str]:
@@ -110,7 +112,7 @@ def plan_build(
     if target.isdecimal():
         warnings.append(docker_warning(0, f"--target={target} is not the name of a stage"))
     unused_args = sorted(set(build_args) - declared - _PREDEFINED - set(automatic))
-    return Plan(required, global_args, tuple(unused_args), tuple(warnings))
+    return Plan(required, global_args, tuple(unused_args), tuple(warnings), tuple(filter(None, names)))
 
 
 def _check_mounts(stage: Stage) -> None:

@@ -5,7 +5,7 @@
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
@@ -84,9 +84,18 @@ class Stages:
         self._built: dict[int, asyncio.Future[_StageResult]] = {}
         self._steps_started = 0
         self._steps = sum(1 + len(stage.instructions) for stage in build_plan.stages)
-        epoch = request.build_args.get(_EPOCH_ARG)
-        self._now = _timestamp(epoch)
+        epoch = request.build_args.get(_EPOCH_ARG, build_plan.global_args.get(_EPOCH_ARG, ""))
+        if epoch.lower() in ("context", *build_plan.stage_names):
+            self._unset_epoch(epoch)
+            epoch = ""
+        self._now = _timestamp(epoch or None)
         self._epoch = int(epoch) if epoch else None
+
+    def _unset_epoch(self, source: str) -> None:
+        """Hide an epoch that names a source of files from the steps, as BuildKit does if that source has no time."""
+        self._request = replace(self._request, build_args=_without_epoch(self._request.build_args))
+        self._plan = replace(self._plan, global_args=_without_epoch(self._plan.global_args))
+        self._report("", "warning", f"{_EPOCH_ARG}={source} has no effect: set it to a number of seconds since 1970")
 
     async def finish(self) -> tuple[ImageConfig, list[Descriptor]]:
         """Build all stages. Return the config and the layers of the target's image."""
@@ -116,21 +125,22 @@ class Stages:
         self._built[stage.number].set_result(await self._stage(stage))
 
     def _set_created_time(self, config: ImageConfig) -> ImageConfig:
-        """Set the creation time to that of the first build with the same content, so that repeated builds are equal."""
+        """Set the creation time of the image, and of the history entries that this build has added."""
+        created = self._first_built(config) if self._epoch is None else self._now
+        entries = tuple(
+            replace(entry, created=created) if entry.created == EPOCH else entry for entry in config.history
+        )
+        return replace(config, created=created, history=entries)
+
+    def _first_built(self, config: ImageConfig) -> str:
+        """Return the time of the first build with the same content, so that repeated builds are equal."""
         key = BuildCache.key("image", Digest.of(config.to_bytes()))
-        record = self._tools.cache.get(key) if self._may_use_cache else None
+        record = self._tools.cache.get(key) if self._request.use_cache else None
         if record is None:
             self._tools.cache.put(key, record := Record(self._now))
         else:
             self._tools.cache.touch(key)
-        entries = tuple(
-            replace(entry, created=record.created) if entry.created == EPOCH else entry for entry in config.history
-        )
-        return replace(config, created=record.created, history=entries)
-
-    @property
-    def _may_use_cache(self) -> bool:
-        return self._request.use_cache and _EPOCH_ARG not in self._request.build_args
+        return record.created
 
     async def _stage(self, stage: plan.Stage) -> _StageResult:
         built = await self._begin(stage)
@@ -250,6 +260,10 @@ class Stages:
         built.layers.append(record.layer)
         built.state = built.state.change(diff_ids=diff_ids)
         await self._store.snapshots.ensure(record.layer.digest, record.diff_id, built.chain)
+
+
+def _without_epoch(arguments: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in arguments.items() if name != _EPOCH_ARG}
 
 
 def _timestamp(epoch: str | None) -> str:

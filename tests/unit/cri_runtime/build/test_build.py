@@ -378,6 +378,17 @@ async def test_invalid_requests_are_reported(build: Build, builder: Builder, tmp
             await build("FROM scratch", build_args={"SOURCE_DATE_EPOCH": epoch})
 
 
+async def test_the_epoch_has_a_default_in_a_global_argument_and_may_be_unset(build: Build) -> None:
+    text = "ARG SOURCE_DATE_EPOCH=1704067200\nFROM scratch AS source\nFROM scratch\nLABEL a=b"
+    assert (await build(text)).image.config.created == "2024-01-01T00:00:00Z"
+    assert (await build(text, build_args={"SOURCE_DATE_EPOCH": "0"})).image.config.created == "1970-01-01T00:00:00Z"
+    for unset in ("", "context", "source"):
+        arguments = {"SOURCE_DATE_EPOCH": unset}
+        assert (await build(text, build_args=arguments)).image.config.created > "2025"
+        shown = await build(f"{text}\nARG SOURCE_DATE_EPOCH\nLABEL a=$SOURCE_DATE_EPOCH", build_args=arguments)
+        assert shown.image.config.labels == {"a": ""}
+
+
 async def test_concurrent_builds_of_one_tag(build: Build, store: ImageStore) -> None:
     results = await asyncio.gather(*(build("FROM scratch\nCOPY a /a", {"a": "A"}, tags=["t"]) for _ in range(4)))
     assert len({result.image.layers for result in results}) == 1
