@@ -8,8 +8,8 @@ import asyncio
 import json
 import os
 import time
-from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -29,6 +29,7 @@ from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.pod import extensions
 from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume
 from knarr.cri_runtime.pod.users import read_from_layers
+from knarr.linux.paths import Held, open_plain
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.rpc.blocking_client import CallFailed
 from knarr.storage.files import make_directory, replace_file
@@ -193,15 +194,17 @@ class Attempts:
         return mounts
 
     async def _fill_volumes(self, container: Container) -> None:
-        """Populate empty volumes with the image's files at their mount points."""
-        names = {mount.target: mount.name for mount in container.mounts if mount.kind == "volume" and not mount.nocopy}
+        """Populate empty volumes, and empty subpaths of volumes, with the image's files at their mount points."""
+        mounts = [mount for mount in container.mounts if mount.kind == "volume" and not mount.nocopy]
         try:
-            paths = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
-            async with self._filling.all_of(path for _, path in paths):
-                for _, path in paths:
-                    await in_thread(settle_volume, Path(path))
-                if empty := [(target, path) for target, path in paths if not any(Path(path).iterdir())]:
-                    await in_thread(fill_volumes, await self._runtime.layout(container.cri_id), empty)
+            volumes = {mount.name: await self.volumes.mount(mount.name, container.id) for mount in mounts}
+            async with self._filling.all_of(volumes.values()):
+                for mount in mounts:
+                    with _pinned(Path(volumes[mount.name]), mount.subpath) as path:
+                        await in_thread(settle_volume, path)
+                        if path.is_dir() and not any(path.iterdir()):
+                            layout = await self._runtime.layout(container.cri_id)
+                            await in_thread(fill_volumes, layout, [(mount.target, str(path))])
         finally:
             await self._unmount_volumes(container)
 
@@ -285,6 +288,16 @@ def _group_ids(container: Container, layers: Sequence[str]) -> list[int]:
             raise BadRequest(f"Unable to find group {name}: no matching entries in group file")
         ids.append(int(number))
     return ids
+
+
+@contextmanager
+def _pinned(volume: Path, subpath: str) -> Iterator[Path]:
+    """Yield a path to a volume's subpath that a running container cannot redirect by replacing it with a symlink."""
+    if not subpath:
+        yield volume
+        return
+    with Held(open_plain(str(resolve_subpath(volume, subpath)))) as fd:
+        yield Path(f"/proc/self/fd/{fd}")
 
 
 def resolve_subpath(volume: Path, subpath: str) -> Path:

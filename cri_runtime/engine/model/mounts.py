@@ -136,7 +136,7 @@ def _parse_mount(spec: MountSpec) -> MountRequest:
         raise BadRequest(f"{invalid}must not set ReadOnly mode when using anonymous volumes")
     if subpath.startswith("/") or os.path.normpath(subpath).split("/")[0] == "..":
         raise BadRequest(f"{invalid}subpath must be a relative path within the volume")
-    nocopy = bool(volume["NoCopy"] or subpath)
+    nocopy = bool(volume["NoCopy"])
     mount = Mount(kind, target, "", readonly, source, nocopy=nocopy, subpath=subpath, is_kept=bool(source))
     return MountRequest(replace(mount, options=VOLUME_MODE), volume["Labels"] or {}, driver["Options"] or {})
 

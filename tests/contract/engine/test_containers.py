@@ -176,6 +176,23 @@ def test_a_volume_subpath_is_mounted_but_an_escaping_symlink_is_not(client):
     assert_rejected(400, "escapes", client.containers.run, "busybox", "ls /m", mounts=part("out"))
 
 
+@pytest.mark.usefixtures("remove_added_images")
+def test_an_empty_volume_subpath_gets_the_files_and_the_owner_of_the_image(client):
+    seeding = client.containers.run("busybox", "sh -c 'mkdir /data; touch /data/seed; chown 70 /data'", detach=True)
+    seeding.wait()
+    image = seeding.commit()
+    client.containers.run("busybox", "sh -c 'cd /v; mkdir empty nocopy used; echo hi >used/own'", volumes=["vol:/v"])
+
+    def run(subpath, target="/data", script="stat -c %u /data; ls -A /data", **options):
+        mount = {**Mount(target, "vol"), "VolumeOptions": {"Subpath": subpath, **options}}
+        return client.containers.run(image, ["sh", "-c", script], mounts=[mount]).split()
+
+    assert run("empty") == [b"70", b"seed"]
+    assert run("nocopy", NoCopy=True) == [b"0"]
+    assert run("used") == [b"0", b"own"]
+    assert run("used/own", "/data/seed", "cat /data/seed") == [b"hi"]
+
+
 def test_a_mount_of_dockers_socket_is_the_engines_socket(client, node):
     mounts = {"volumes": ["/var/run/docker.sock:/a"], "mounts": [Mount("/b", "//run/docker.sock", "bind")]}
     output = client.containers.run("busybox", ["stat", "-c", "%F %i", "/a", "/b"], **mounts)

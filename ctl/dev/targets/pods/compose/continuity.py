@@ -59,8 +59,7 @@ def fill_volumes(service: Service, workload: Document, unnamed: list[str]) -> No
     copies = dict.fromkeys(unnamed, True)
     for mount in service.get("volumes", ()):
         options = mount.get("volume", {})
-        stays_empty = options.get("nocopy") or options.get("subpath")
-        copies[mount["target"]] = mount["type"] == "volume" and not stays_empty
+        copies[mount["target"]] = mount["type"] == "volume" and not options.get("nocopy")
     paths = [path for path, is_copied in copies.items() if is_copied]
     # The annotation is set even if it is empty, because its absence identifies pods from version 0.2.
     add_metadata(workload["spec"]["template"], "annotations", FILL_VOLUMES, "\n".join(paths))
