@@ -1,14 +1,18 @@
 """Overlay mounts of an image's layers. Source: the kernel's overlayfs documentation."""
 
+import errno
 import os
 from collections.abc import Sequence
 
-from knarr.linux.constants import O_PATH
+from knarr.linux.constants import CLONE_FS, O_PATH
+from knarr.linux.libc import libc
 from knarr.linux.mount import mount
 from knarr.linux.privileges import PRIVILEGES
 
 OPTIONS_MAX = 4000
 """The maximum length of the mount options, which must fit into one memory page for mount(2)."""
+_DESCRIPTORS = "/proc/self/fd"
+_DIRECTORY = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 
 
 def mount_overlay(lower: Sequence[str], upper: str, work: str, target: str, durable: bool = False) -> None:
@@ -20,16 +24,41 @@ def mount_layers(lower: Sequence[str], more: str, target: str) -> None:
     """Mount an overlay of the ``lower`` layers, topmost first. ``more`` is appended to the options. Raises OSError."""
     more += ",userxattr" if PRIVILEGES.is_confined else ""
     options = options_of(lower, more)
-    fds = []
-    # If the layer paths are too long for mount(2), refer to them by descriptor.
-    if len(options) > OPTIONS_MAX:
-        fds = [os.open(path, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC) for path in lower]
-        options = options_of([f"/proc/self/fd/{fd}" for fd in fds], more)
-    try:
+    if _fits(options):
         mount("overlay", target, "overlay", 0, options)
+        return
+    # The layers' paths are too long for mount(2), so refer to them by descriptor.
+    fds = []
+    try:
+        for path in lower:
+            fds.append(os.open(path, _DIRECTORY))
+        options = options_of([f"{_DESCRIPTORS}/{fd}" for fd in fds], more)
+        if _fits(options):
+            mount("overlay", target, "overlay", 0, options)
+        else:
+            _mount_by_numbers(fds, more, target)
     finally:
         for fd in fds:
             os.close(fd)
+
+
+def _mount_by_numbers(fds: Sequence[int], more: str, target: str) -> None:
+    """Mount with the descriptors' numbers as relative paths, which leaves room for the kernel's limit of 500 layers."""
+    options = options_of([str(fd) for fd in fds], more)
+    if not _fits(options):  # the kernel would silently cut them off
+        raise OSError(errno.E2BIG, f"the options for mounting {len(fds)} layers are too long", target)
+    libc("unshare", CLONE_FS, subject=target)  # so that the other threads keep their working directory
+    previous = os.open(".", _DIRECTORY)
+    try:
+        os.chdir(_DESCRIPTORS)
+        mount("overlay", target, "overlay", 0, options)
+    finally:
+        os.fchdir(previous)
+        os.close(previous)
+
+
+def _fits(options: str) -> bool:
+    return len(os.fsencode(options)) <= OPTIONS_MAX
 
 
 def options_of(lower: Sequence[str], more: str) -> str:
