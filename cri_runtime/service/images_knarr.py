@@ -296,7 +296,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         docker = request.format == pb.SaveRequest.DOCKER_ARCHIVE
         if docker and request.referrers:
             raise ImageInputError("a docker archive cannot hold referrers: save an OCI archive or layout")
-        selected = archive.select_for_save(self._store, request.images, request.referrers)
+        selected = archive.select_for_save(self._store, request.images, request.referrers, request.unnamed)
         async with self._store.holding(digest for named in selected for digest in named.digests):
             chunks = archive.save(self._store, selected, docker)
             while data := await in_thread(_read_batch, chunks):

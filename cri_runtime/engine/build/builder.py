@@ -84,15 +84,15 @@ def maybe_dockerfile(file: IO[bytes]) -> bytes | None:
 
 
 @asynccontextmanager
-async def temporary_tag(engine: Engine) -> AsyncIterator[str]:
-    """Yield a tag for an intermediate image. The image is removed with the tag, unless it existed before."""
+async def temporary_tag(engine: Engine, keeps_image: bool = False) -> AsyncIterator[str]:
+    """Yield a tag for a new image. The image is removed with it, unless it existed before or ``keeps_image`` is set."""
     tag = f"build-context:{secrets.token_hex(16)}"
     before = {image.id for image in (await engine.images.List(pb.ListRequest())).images if not image.repo_tags}
 
     async def remove() -> None:
         with suppress(CallFailed):  # the build has failed
             image = (await engine.images.Inspect(pb.InspectRequest(image=tag))).image
-            await engine.images.Remove(pb.RemoveRequest(image=tag, untag=image.id in before))
+            await engine.images.Remove(pb.RemoveRequest(image=tag, untag=keeps_image or image.id in before))
 
     try:
         yield tag

@@ -21,6 +21,10 @@ from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, LayerReader
 from knarr.cri_runtime.images.layers.validation import BoundedTarInfo
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import (
+    DOCKER_CONFIG,
+    DOCKER_INDEX,
+    DOCKER_LAYER,
+    DOCKER_MANIFEST,
     INDEXES,
     MANIFEST_BYTES_MAX,
     OCI_CONFIG,
@@ -50,12 +54,20 @@ _FULL_NAME = "io.containerd.image.name"
 _INDEX = "dev.knarr.image.index"
 """The annotation in a saved archive that records the digest of an image's multi-platform index.
 
-The archive lists the image's manifest instead of the index, because the store may lack the other platforms, and some
+If the store lacks some of the platforms, the archive lists the image's manifest instead of the index, because some
 programs reject an incomplete index.
 """
 _REFERRERS_TAG_PREFIXES = tuple(f"{algorithm}-" for algorithm in ALGORITHMS)
 _LAYOUT = b'{"imageLayoutVersion":"1.0.0"}'
 _ENTRIES_MAX = 100_000
+_OCI_TYPES = {
+    DOCKER_INDEX: OCI_INDEX,
+    DOCKER_MANIFEST: OCI_MANIFEST,
+    DOCKER_CONFIG: OCI_CONFIG,
+    DOCKER_LAYER: OCI_LAYER,
+    f"{DOCKER_LAYER}.gzip": f"{OCI_LAYER}+gzip",
+    f"{DOCKER_LAYER}.zstd": f"{OCI_LAYER}+zstd",
+}
 
 
 # --- saving
@@ -65,35 +77,41 @@ _ENTRIES_MAX = 100_000
 class _SaveEntry:
     """An image or artifact to save, with the full names to save it under."""
 
-    manifest: Descriptor
+    listed: Descriptor
+    """The manifest or index that the archive's index.json lists."""
     image: Image | None
     digests: frozenset[Digest]
     """The digests of the blobs to save."""
     names: Mapping[str, Descriptor] = field(default_factory=dict)
     """Maps each image name to the manifest or index that it points to."""
+    keeps_digest: bool = False
+    """Whether a name or a referrer depends on the digest, which a conversion to OCI's media types would change."""
 
 
-def select_for_save(store: ImageStore, references: Sequence[str], referrers: bool = False) -> list[_SaveEntry]:
+def select_for_save(
+    store: ImageStore, references: Sequence[str], referrers: bool = False, unnamed: bool = False
+) -> list[_SaveEntry]:
     """Resolve references to the images and artifacts to save. Raises the same errors as ``store.get``.
 
-    An image selected by name is saved under that name only, and an image selected by ID is saved without a name. If
-    ``referrers`` is set, OCI referrers are included recursively.
+    An image selected by name is saved with all its platforms if the store has them, and under that name unless
+    ``unnamed`` is set. An image selected by ID is saved without a name. If ``referrers`` is set, OCI referrers are
+    included recursively.
     """
     selected: dict[Digest, _SaveEntry] = {}
     for reference in references:
         artifact = store.maybe_artifact(reference)
-        item = _artifact(store, artifact.manifest) if artifact else _image(store.get(reference))
-        item = selected.get(item.manifest.digest, item)
+        item = _artifact(store, artifact.manifest) if artifact else _image(store, reference)
+        item = selected.get(item.listed.digest, item)
         name = find_name_or_pinned(store.table, reference)
-        if name and (item.image or "@" not in name):
-            top = store.top(name, item.manifest)
+        if name and not unnamed and (item.image or "@" not in name):
+            top = store.top(name, item.listed)
             documents = content_of(store.blobs, top).documents if top.media_type in INDEXES else []
             digests = item.digests | {document.digest for document in documents}
             item = replace(item, names={**item.names, name: top}, digests=digests)
-        selected[item.manifest.digest] = item
+        selected[item.listed.digest] = replace(item, keeps_digest=item.keeps_digest or referrers or "@" in reference)
     if not referrers:
         return [*selected.values()]
-    subjects = [*selected]
+    subjects = [each.digest for item in selected.values() for each in content_of(store.blobs, item.listed).documents]
     for subject in subjects:
         for descriptor in store.referrers_of(subject):
             if descriptor.digest not in selected:
@@ -102,40 +120,64 @@ def select_for_save(store: ImageStore, references: Sequence[str], referrers: boo
     return [*selected.values()]
 
 
-def _image(image: Image) -> _SaveEntry:
-    digests = (image.manifest.digest, image.id, *(layer.descriptor.digest for layer in image.layers))
-    return _SaveEntry(image.manifest, image, frozenset(digests))
+def _image(store: ImageStore, reference: str) -> _SaveEntry:
+    image = store.get(reference)
+    digests = frozenset((image.manifest.digest, image.id, *(layer.descriptor.digest for layer in image.layers)))
+    top = store.top(reference, image.manifest)
+    if top.media_type in INDEXES and not (content := content_of(store.blobs, top)).missing:
+        return _SaveEntry(top, image, digests | content.digests)
+    platform = image.config.platform if image.config.architecture else None
+    return _SaveEntry(replace(image.manifest, platform=platform), image, digests)
 
 
 def _artifact(store: ImageStore, manifest: Descriptor) -> _SaveEntry:
-    return _SaveEntry(manifest, None, frozenset(content_of(store.blobs, manifest).digests))
+    return _SaveEntry(manifest, None, frozenset(content_of(store.blobs, manifest).digests), keeps_digest=True)
 
 
 def save(store: ImageStore, images: Sequence[_SaveEntry], docker: bool) -> Iterator[bytes]:
     """Stream the archive in chunks. The same images produce the same bytes. Raises OSError."""
+    converted: dict[Digest, bytes] = {}
+    entries: list[dict[str, Any]] = []
+    for named in images:
+        is_unchanged = docker or named.keeps_digest
+        entries += _index_entries(named, named.listed if is_unchanged else _to_oci(store, named.listed, converted))
     yield from _file("oci-layout", _LAYOUT)
-    yield from _file("index.json", _index(images))
+    yield from _file("index.json", dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries}))
     if docker:
         yield from _file("manifest.json", _docker_manifest(images))
     yield from _directory("blobs")
     yield from _directory("blobs/sha256")
-    for digest in sorted({digest for named in images for digest in named.digests}):
-        yield from _blob(store, digest)
+    for digest in sorted({digest for named in images for digest in named.digests}.union(converted)):
+        yield from _file(_path(digest), converted[digest]) if digest in converted else _blob(store, digest)
     yield b"\0" * tarfile.BLOCKSIZE * 2
 
 
-def _index(images: Sequence[_SaveEntry]) -> bytes:
-    entries: list[dict[str, Any]] = []
-    for named in images:
-        descriptor = named.manifest.to_json()
-        for name, top in sorted(named.names.items()):
-            annotations = {**named.manifest.annotations, _FULL_NAME: name}
-            annotations |= {_REF_NAME: tag} if (tag := parse(name).tag) else {}
-            annotations |= {_INDEX: top.digest} if named.image and top.media_type in INDEXES else {}
-            entries.append({**descriptor, "annotations": annotations})
-        if not named.names:
-            entries.append(descriptor)
-    return dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries})
+def _to_oci(store: ImageStore, descriptor: Descriptor, converted: dict[Digest, bytes]) -> Descriptor:
+    """Replace Docker's media types, which umoci refuses, with OCI's. New documents are added to ``converted``."""
+    media_type = _OCI_TYPES.get(descriptor.media_type, descriptor.media_type)
+    if descriptor.media_type not in (DOCKER_INDEX, DOCKER_MANIFEST):
+        return replace(descriptor, media_type=media_type)
+    document = parse_document(store.blobs.read(descriptor.digest), descriptor.media_type)
+    if isinstance(document, Index):
+        manifests = [_to_oci(store, entry, converted).to_json() for entry in document.manifests]
+        data = dump({"schemaVersion": 2, "mediaType": media_type, "manifests": manifests})
+    else:
+        config, *layers = (_to_oci(store, blob, converted) for blob in (document.config, *document.layers))
+        data = Manifest(media_type, config, tuple(layers)).to_bytes()
+    digest = Digest.of(data)
+    converted[digest] = data
+    return replace(descriptor, media_type=media_type, digest=digest, size=len(data))
+
+
+def _index_entries(named: _SaveEntry, listed: Descriptor) -> list[dict[str, Any]]:
+    """Return the entries of index.json for an image, which has one for each name."""
+    entries = []
+    for name, top in sorted(named.names.items()):
+        annotations = {**listed.annotations, _FULL_NAME: name}
+        annotations |= {_REF_NAME: tag} if (tag := parse(name).tag) else {}
+        annotations |= {_INDEX: top.digest} if named.image and top.media_type in INDEXES else {}
+        entries.append(replace(listed, annotations=annotations).to_json())
+    return entries or [listed.to_json()]
 
 
 def _docker_manifest(images: Sequence[_SaveEntry]) -> bytes:
@@ -327,14 +369,20 @@ def _top_of(store: ImageStore, entry: Descriptor, manifest: Descriptor) -> Descr
 
 
 def _manifest_of(store: ImageStore, descriptor: Descriptor) -> Descriptor:
-    """Follow nested indexes to the image for this platform."""
+    """Follow nested indexes to the image for this platform, or else to the first image that the archive has."""
     for _ in range(3):
         if descriptor.digest not in store.blobs:
             raise InvalidArchive(f"the archive references {descriptor.digest}, which it does not contain")
         document = parse_document(store.blobs.read(descriptor.digest), descriptor.media_type)
         if isinstance(document, Manifest) or document.subject:
             return Descriptor(document.media_type, descriptor.digest, descriptor.size)
-        descriptor = document.choose(Platform.host())
+        present = [entry for entry in document.images if entry.digest in store.blobs] or document.images
+        try:
+            descriptor = replace(document, manifests=tuple(present)).choose(Platform.host())
+        except InvalidManifest:
+            if not present:
+                raise
+            descriptor = present[0]
     raise InvalidManifest("the archive's indexes are nested too deeply")
 
 

@@ -4,7 +4,7 @@ import json
 import os
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
@@ -24,7 +24,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import warn_ignored
 from knarr.ctl.projects.build.context import DOCKERFILE, read_dockerfile, read_ignore
 from knarr.ctl.projects.build.named_contexts import named_contexts
-from knarr.ctl.projects.build.output import parse_output, write_output
+from knarr.ctl.projects.build.output import parse_output, tags_for_build, write_output
 from knarr.rpc.blocking_client import CallFailed
 from knarr.storage.user_files import read_file, read_stream
 
@@ -161,7 +161,6 @@ async def build(
         raise CtlError("--push needs a name to push to: add --tag REGISTRY/NAME")
     options["platform"] = ",".join(filter(None, options["platform"]))
     start = pb.BuildStart(
-        tags=tags,
         build_args=_build_args(build_args),
         labels=dict(_pair(x) for x in labels),
         secrets=dict(read_secret(text) for text in secrets),
@@ -172,8 +171,10 @@ async def build(
     to_stdout = any(output.path == "-" for output in parsed_outputs)
     warn_ignored("in ctl: builds use only the cache of this node", {"--cache-from": cache_from, "--cache-to": cache_to})
     steps = build_display(sys.stderr if to_stdout else sys.stdout, style or _default_style(), quiet, explain)
-    with ExitStack() as opened:
-        files = _open_context(context, dockerfile, start, opened)
+    async with AsyncExitStack() as cleanup:
+        built_as = await cleanup.enter_async_context(tags_for_build(images, parsed_outputs, tags, start.platform))
+        start.tags = built_as  # type: ignore[assignment]  # plain messages have no list type
+        files = _open_context(context, dockerfile, start, cleanup.enter_context(ExitStack()))
         async with named_contexts(images, contexts) as named:
             start.contexts = named  # type: ignore[assignment]  # plain messages have no map type
             if has_more_servers(cluster) and not options["pull"]:
@@ -184,12 +185,12 @@ async def build(
             start.logins = {name: pb.Auth(**vars(login)) for name, login in logins.items()}  # type: ignore[assignment]
             with named_dockerfile(dockerfile):
                 result = await follow(images, start, files, steps)
-    if iidfile:
-        iidfile.write_text(result)
-    if metadata_file:
-        metadata_file.write_text(await _metadata(images, result, tags))
-    for output in parsed_outputs:
-        await write_output(images, output, result, tags)
+        if iidfile:
+            iidfile.write_text(result)
+        if metadata_file:
+            metadata_file.write_text(await _metadata(images, built_as[0] if built_as else result, tags))
+        for output in parsed_outputs:
+            await write_output(images, output, result, built_as, unnamed=not tags)
     if not to_stdout:
         _print_result(result, tags, quiet)
     if push:
@@ -258,16 +259,14 @@ async def _push(images: "ImagesStub", tag: str, quiet: bool) -> None:
             cli.echo(f"{tag}: digest: {progress.result}")
 
 
-async def _metadata(images: "ImagesStub", image_id: str, tags: tuple[str, ...]) -> str:
+async def _metadata(images: "ImagesStub", reference: str, tags: tuple[str, ...]) -> str:
     """Return the JSON for ``--metadata-file``, in buildx's format but without provenance."""
-    from hashlib import sha256
-
     from knarr.cri_runtime.images.oci.reference import normalize
 
-    manifest = (await images.Inspect(pb.InspectRequest(image=image_id))).manifest
+    built = await images.Inspect(pb.InspectRequest(image=reference))
     document = {
-        "containerimage.config.digest": image_id,
-        "containerimage.digest": f"sha256:{sha256(manifest).hexdigest()}",
+        "containerimage.config.digest": built.image.id,
+        "containerimage.digest": built.target_digest,
         "image.name": ",".join(str(normalize(tag)) for tag in tags),
     }
     return json.dumps(document, indent=2)

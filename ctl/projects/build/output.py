@@ -4,13 +4,15 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import AsyncIterable
+from collections.abc import AsyncIterable, AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.lib.errors import CtlError
+from knarr.rpc.blocking_client import CallFailed
 from knarr.storage.files import replacing
 
 if TYPE_CHECKING:
@@ -51,13 +53,40 @@ def parse_output(text: str) -> Output:
     return Output(kind, path)
 
 
-async def write_output(images: "ImagesStub", output: Output, image_id: str, tags: tuple[str, ...]) -> None:
-    """Export a built image as requested by one ``--output`` option. Raises CtlError, OSError."""
+@asynccontextmanager
+async def tags_for_build(
+    images: "ImagesStub", outputs: Sequence[Output], tags: tuple[str, ...], platforms: str
+) -> AsyncIterator[tuple[str, ...]]:
+    """Yield the tags with which to build, so that the outputs get all ``platforms``. Raises CtlError.
+
+    An image's ID selects only one platform, so an image without ``tags`` may need a temporary one.
+    """
+    kinds = {output.kind for output in outputs} if "," in platforms else set()
+    if refused := kinds & {"local", "tar"}:
+        raise CtlError(f"--output type={min(refused)} supports one platform: build each platform separately")
+    if tags or not kinds:
+        yield tags
+        return
+    tag = f"build-output:{os.urandom(16).hex()}"
+    try:
+        yield (tag,)
+    finally:
+        with suppress(CallFailed):  # the build has failed
+            await images.Remove(pb.RemoveRequest(image=tag, untag=True))
+
+
+async def write_output(
+    images: "ImagesStub", output: Output, image_id: str, tags: tuple[str, ...], unnamed: bool = False
+) -> None:
+    """Export a built image as requested by one ``--output`` option. Raises CtlError, OSError.
+
+    If ``unnamed`` is set, an archive omits the tags.
+    """
     if output.kind == "image":
         return
     if output.kind in ("oci", "docker"):
         form = pb.SaveRequest.OCI_ARCHIVE if output.kind == "oci" else pb.SaveRequest.DOCKER_ARCHIVE
-        stream = images.Save(pb.SaveRequest(images=tags or (image_id,), format=form))
+        stream = images.Save(pb.SaveRequest(images=tags or (image_id,), format=form, unnamed=unnamed))
     else:
         stream = images.Export(pb.ExportRequest(image=image_id))
     if output.kind == "local":
@@ -116,4 +145,4 @@ async def _unpack(stream: AsyncIterable[pb.Chunk], target: Path) -> None:
             raise CtlError(f"cannot write {target}: {err}") from err
 
 
-__all__ = ["Output", "parse_output", "write_layout", "write_output", "write_stream"]
+__all__ = ["Output", "parse_output", "tags_for_build", "write_layout", "write_output", "write_stream"]

@@ -11,11 +11,13 @@ import tarfile
 import threading
 from collections.abc import Callable
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 import docker
 import pytest
+from support.builds import files
 from support.waiting import until
 
 PLUGINS = "/usr/libexec/docker/cli-plugins:/usr/lib/docker/cli-plugins:/usr/local/lib/docker/cli-plugins"
@@ -147,6 +149,64 @@ def test_a_directory_an_archive_and_an_image_are_written(
         assert sorted(files.getnames()) == ["d", "d.x", "d/big", "hard", "soft"]
         assert "index.json" in image.getnames()
     assert client.api.images(quiet=True) == before
+
+
+def listed_in(archive: Path) -> tuple[dict[str, Any], list[str]]:
+    """Return the only entry of an archive's index.json, and the architectures of the images that skopeo copies."""
+    copy = archive.with_suffix(".copy")
+    subprocess.run(["skopeo", "copy", "--all", f"oci-archive:{archive}", f"dir:{copy}"], check=True)
+    blobs = [path.read_bytes() for path in copy.iterdir()]
+    with tarfile.open(archive) as tar:
+        (entry,) = json.load(tar.extractfile("index.json"))["manifests"]
+    return entry, sorted(json.loads(blob)["architecture"] for blob in blobs if b'"diff_ids"' in blob)
+
+
+@pytest.mark.needs("skopeo")
+@pytest.mark.parametrize("program", ["buildx", "ctl"])
+@pytest.mark.parametrize(
+    ("kind", "tags", "architectures"),
+    [("oci", [], ["amd64", "arm64"]), ("oci", ["kit:1"], ["riscv64", "s390x"]), ("docker", ["kit:1"], ["arm64"])],
+)
+def test_an_archive_has_every_platform(buildx, node, client, context_dir, tmp_path, program, kind, tags, architectures):
+    (context_dir / "Dockerfile").write_text("FROM scratch\nARG TARGETARCH\nCOPY Dockerfile /$TARGETARCH")
+    archive = tmp_path / "built.tar"
+    flags = [f"--output=type={kind},dest={archive}", f"--metadata-file={tmp_path}/metadata"]
+    flags += [*(f"--tag={tag}" for tag in tags), *(f"--platform=linux/{name}" for name in architectures)]
+    run = buildx if program == "buildx" else partial(node.ctl, "image")
+    run("build", *flags, str(context_dir))
+    entry, copied = listed_in(archive)
+    assert copied == architectures
+    assert entry["digest"] == json.loads((tmp_path / "metadata").read_text())["containerimage.digest"]
+    assert entry.get("platform") == ({"os": "linux", "architecture": "arm64"} if len(architectures) == 1 else None)
+    assert ("annotations" in entry) == bool(tags)
+    assert {tag for image in client.images.list() for tag in image.tags} == {"busybox:latest", *tags}
+    for tag in tags:
+        client.images.remove(tag)
+        client.api.prune_builds(all=True)
+        client.images.load(archive.read_bytes())
+        (tmp_path / "saved.tar").write_bytes(b"".join(client.api.get_image(tag)))
+        assert listed_in(tmp_path / "saved.tar") == (entry, architectures)
+
+
+def test_the_files_of_several_platforms_are_not_written_to_one_output(buildx, node, context_dir):
+    words = ["build", "--platform=linux/amd64,linux/arm64", f"--output={context_dir}/out", str(context_dir)]
+    assert "supports one platform" in buildx(*words, dockerfile="FROM scratch\nCOPY . /", code=1)
+    with pytest.raises(AssertionError, match="supports one platform"):
+        node.ctl("image", *words)
+
+
+def test_an_image_of_hundreds_of_layers_can_be_run_mounted_and_copied_from(buildx, client):
+    layers = {str(number): files.archive({f"layers/{number}": files.File()}) for number in range(259)}
+    layers["programs"] = files.archive({}, b"".join(client.containers.create("busybox", "true").export()))
+    rootfs = {"type": "layers", "diff_ids": [f"sha256:{sha256(layer).hexdigest()}" for layer in layers.values()]}
+    manifest = [{"Config": "config", "RepoTags": ["tall:1"], "Layers": [*layers]}]
+    members = {"config": json.dumps({"rootfs": rootfs}).encode(), "manifest.json": json.dumps(manifest).encode()}
+    client.images.load(files.archive({name: files.File(data) for name, data in (layers | members).items()}))
+    assert len(client.containers.run("tall:1", "ls /layers", name="tall").split()) == 259
+    for chunks in (client.api.export("tall"), client.api.get_archive("tall", "/layers")[0]):
+        with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
+            assert {"layers/0", "layers/258"} <= {*tar.getnames()}
+    buildx("build", ".", dockerfile="FROM busybox\nRUN --mount=from=tall:1,target=/m ls /m/layers/0 /m/layers/258")
 
 
 def test_the_context_may_be_an_archive_on_stdin_or_at_a_url(buildx: Buildx, context_dir: Path) -> None:

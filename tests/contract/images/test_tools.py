@@ -75,6 +75,26 @@ async def test_umoci_unpacks_what_we_built(runtime: Any, build: Call, tool: Call
     assert (tmp_path / "bundle/rootfs/d/b").read_bytes() == FILES["b"]
 
 
+async def test_umoci_unpacks_an_image_that_was_pulled_with_a_docker_manifest(
+    runtime: Any, registry: str, build: Call, tool: Call, tmp_path: Path
+) -> None:
+    await build("x", DOCKERFILE, FILES)
+    await push(runtime, "x", f"{registry}/x:v1")
+    flags = ["--src-tls-verify=false", "--dest-tls-verify=false", "--format=v2s2", f"--digestfile={tmp_path}/digest"]
+    await tool("skopeo", "copy", *flags, f"docker://{registry}/x:v1", f"docker://{registry}/x:v2")
+    await runtime.images.Remove(pb.RemoveRequest(image="x", force=True))
+    await pull(runtime, f"{registry}/x:v2")
+    digest = (tmp_path / "digest").read_text()
+    for layout, name in (("tagged", f"{registry}/x:v2"), ("pinned", f"{registry}/x@{digest}")):
+        request = pb.SaveRequest(images=[name], format=pb.SaveRequest.OCI_ARCHIVE)
+        (tmp_path / "x.tar").write_bytes(b"".join([chunk.data async for chunk in runtime.images.Save(request)]))
+        (tmp_path / layout).mkdir()
+        await tool("tar", "-xf", f"{tmp_path}/x.tar", "-C", f"{tmp_path}/{layout}")
+    await tool("umoci", "unpack", "--image", f"{tmp_path}/tagged:v2", f"{tmp_path}/bundle")
+    assert (tmp_path / "bundle/rootfs/d/b").read_bytes() == FILES["b"]
+    assert json.loads((tmp_path / "pinned/index.json").read_text())["manifests"][0]["digest"] == digest
+
+
 async def test_whiteouts_of_umoci_hide_files(
     runtime: Any, registry: str, build: Call, tool: Call, tmp_path: Path
 ) -> None:

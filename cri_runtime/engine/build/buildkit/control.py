@@ -68,6 +68,7 @@ class _Job:
         self.returned: asyncio.Future[bk.ReturnRequest] = loop.create_future()
         self.feed = Feed()
         self.remotes: dict[str, remotes.Remote] = {}
+        self.exporters: Exporters | None = None
         self.kept = AsyncExitStack()
         """Removes the image after the export if the user requested only files."""
 
@@ -126,7 +127,7 @@ class _Services:
                 raise Unsupported(options.NO_LLB)
             if not image_id:  # the client only queried the capabilities or read a file
                 return bk.SolveResponse()
-            exporters = Exporters(self._engine, job.feed, request.exporters)
+            exporters = job.exporters or Exporters(self._engine, job.feed, request.exporters)
             client = await session.find(request.session)
             return bk.SolveResponse(exported=await exporters.export(client, image_id))
 
@@ -140,7 +141,8 @@ class _Services:
         job.feed.warn(*support.check_solve(request, gateway))
         start = options.to_build_start(frontend_options, gateway.inputs)
         cleanup = job.kept if request.exporters else self._cleanup  # without outputs, other targets may build on it
-        await Exporters(self._engine, job.feed, request.exporters).prepare(start, cleanup)
+        job.exporters = Exporters(self._engine, job.feed, request.exporters)
+        await job.exporters.prepare(start, cleanup)
         return await Frontend(
             self._engine, await session.find(request.session), job.feed, start, frontend_options
         ).build()

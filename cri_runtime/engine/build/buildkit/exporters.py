@@ -28,6 +28,8 @@ class Exporters:
         self._engine = engine
         self._feed = feed
         self._exporters = exporters
+        self._built_as: list[str] = []
+        """The tags that the builder gives the image. Unlike the image's ID, a tag refers to all platforms."""
 
     @property
     def tags(self) -> list[str]:
@@ -45,9 +47,11 @@ class Exporters:
         If the user does not want to keep the image, it gets a temporary tag and is removed when ``cleanup`` closes.
         """
         self._check(start.platform)
-        start.tags[:] = (
-            self.tags if self.keeps_image else [await cleanup.enter_async_context(temporary_tag(self._engine))]
-        )
+        self._built_as = self.tags
+        has_archive = any(exporter.type in _ARCHIVES for exporter in self._exporters)
+        if not self.tags and (has_archive or not self.keeps_image):
+            self._built_as = [await cleanup.enter_async_context(temporary_tag(self._engine, self.keeps_image))]
+        start.tags[:] = self._built_as
 
     def _check(self, platforms: str) -> None:
         for exporter in self._exporters:
@@ -71,10 +75,19 @@ class Exporters:
                 chunks = self._engine.images.Export(pb.ExportRequest(image=image_id))
                 await self._send(client, number, _FILES[exporter.type], chunks)
             else:
-                request = pb.SaveRequest(images=_names(exporter) or [image_id], format=_ARCHIVES[exporter.type])
-                title = f"exporting to {exporter.type} image format"
-                await self._send(client, number, title, self._engine.images.Save(request))
+                metadata |= await self._archive(client, number, image_id)
         return metadata
+
+    async def _archive(self, client: Session, number: int, image_id: str) -> dict[str, str]:
+        exporter = self._exporters[number]
+        names = _names(exporter)
+        references = names or self._built_as or [image_id]
+        request = pb.SaveRequest(images=references, format=_ARCHIVES[exporter.type], unnamed=not names)
+        await self._send(
+            client, number, f"exporting to {exporter.type} image format", self._engine.images.Save(request)
+        )
+        saved = await self._engine.images.Inspect(pb.InspectRequest(image=references[0]))
+        return {"containerimage.digest": saved.target_digest, "containerimage.config.digest": image_id}
 
     async def _image(self, client: Session, exporter: bk.Exporter, image_id: str) -> dict[str, str]:
         metadata = {}
