@@ -11,10 +11,12 @@ from knarr.control.api import meta
 from knarr.control.api.meta import ApiObject
 from knarr.control.insight import progress
 from knarr.control.insight.cluster_view import ClusterView
+from knarr.control.insight.endpoints import ready_pods, selected_pods
 from knarr.control.insight.formatting import builtin_kind, kind_name
 from knarr.control.insight.health.other_kinds import judge_object
 from knarr.control.insight.health.pods import all_statuses, judge_pod
-from knarr.control.insight.health.states import Health
+from knarr.control.insight.health.services import judge_service
+from knarr.control.insight.health.states import Health, State
 from knarr.control.insight.health.workloads import JudgedPods, desired_pods, judge_cronjob, judge_job, judge_workload
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -28,6 +30,8 @@ def health_of(obj: Any, cluster: ClusterView) -> Health:
     if kind == "Pod":
         node = cluster.peek("nodes", obj.spec.nodeName) if obj.spec.nodeName else None
         return judge_pod(obj, cluster.now, node, _backed_off_at(obj, cluster))
+    if kind == "Service" and obj.spec.selector and not meta.is_deleting(obj):
+        return _health_of_service(obj, cluster)
     if meta.is_deleting(obj) or kind not in (*REPLICATED_KINDS, "Job", "CronJob"):
         return judge_object(obj, cluster.now)
     if kind == "CronJob":
@@ -58,6 +62,19 @@ def pods_of(owner: ApiObject, cluster: ClusterView) -> list[core.Pod]:
     if between is None:
         return list(cluster.of(owner, "pods"))
     return [pod for middle in cluster.of(owner, between) for pod in cluster.of(middle, "pods")]
+
+
+def _health_of_service(service: core.Service, cluster: ClusterView) -> Health:
+    # Reading the endpoints is much faster than matching the selector against every pod.
+    endpoints = [endpoint for part in cluster.of(service, "endpointslices") for endpoint in part.endpoints]
+    if ready := sum(endpoint.conditions.ready for endpoint in endpoints):
+        return judge_service(service, ready, pods=())
+    if hides_pods(service, cluster):
+        return Health(State.UNKNOWN)
+    check_budget(len(cluster.visible("pods", service.metadata.namespace) or ()))
+    pods = with_health(selected_pods(service, cluster), cluster)
+    awaits_pods = progress.is_new(service, cluster, progress.APPLY_S) or progress.expects_endpoints(service, cluster)
+    return judge_service(service, len(ready_pods(service, cluster)), pods, awaits_pods)
 
 
 def _backed_off_at(pod: core.Pod, cluster: ClusterView) -> float | None:

@@ -49,7 +49,7 @@ def overview(
     if hidden := [resource for resource in ([plural] if plural else PLURALS) if resource in cluster.hidden]:
         _skip(response, f"You may not list {join_names(hidden, limit=len(hidden))}, so they were not checked.")
     if unlisted := [kind.resource for kind in kinds if kind.resource in cluster.hidden and not plural]:
-        _skip(response, f"The custom resources {join_names(unlisted)} were not checked, because you cannot list them.")
+        _skip(response, f"The custom resources {join_names(unlisted)} were not checked, because they cannot be listed.")
     if namespace and with_other_namespaces:
         _add_other_namespaces(response, namespace, cluster)
     return response

@@ -1,4 +1,4 @@
-"""Container statuses and whether each is a crash loop, for the rule in Python and its copy in the web UI."""
+"""Container statuses and whether each is a crash loop."""
 
 import time
 from typing import Any, NamedTuple

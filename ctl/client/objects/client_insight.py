@@ -35,7 +35,8 @@ from knarr.rpc.blocking_client import run_blocking
 PAGE = 500
 CONCURRENCY = 8
 """How many kinds are listed at the same time."""
-CUSTOM_TIMEOUT_S = 5
+CUSTOM_TIMEOUT_S = 10
+"""The time for listing all custom kinds. The kinds that are left over are reported as not checked."""
 LISTED_BY_NAMESPACE = ("Secret", "ConfigMap")
 """The large kinds that the check of other namespaces rarely needs."""
 QUERIES_MAX = 200
@@ -66,11 +67,14 @@ def _read(client: Client, kind: Kind, namespace: str) -> Sequence[Any] | None:
 
 def _overview_reader(client: Client, request: pb.WhyRequest) -> Read:
     """Return a reader that lists each kind only once, and has already listed the custom kinds concurrently."""
-    impatient = client.with_timeout(CUSTOM_TIMEOUT_S)
+    deadline = time.monotonic() + CUSTOM_TIMEOUT_S
 
     @cache
     def fetch(kind: Kind, namespace: str) -> Sequence[Any] | None:
-        return _read(impatient if kind.custom else client, kind, namespace)
+        if not kind.custom or kind.group == GATEWAY_API:
+            return _read(client, kind, namespace)
+        left_s = deadline - time.monotonic()
+        return _read(client.with_timeout(left_s), kind, namespace) if left_s > 0 else None
 
     is_wide = request.with_other_namespaces and fetch(by_kind("v1", "Pod"), "") is not None
 

@@ -109,6 +109,15 @@ def test_a_job_that_has_succeeded_after_a_retry_is_not_failing(view):
     assert_judged(view(job, pod(EXITED, phase="Failed")), "jobs", "completed")
 
 
+@pytest.mark.parametrize(
+    ("app", "reason", "state"),
+    [("web", "ContainerCreating", "starting"), ("web", "ErrImagePull", "failing"), ("other", "", "failing")],
+)
+def test_a_service_without_endpoints_is_failing_unless_its_pods_are_starting(view, app, reason, state):
+    service = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}}}"
+    assert_judged(view(service, pod(waiting(reason), phase="Pending", labels={"app": app})), "services", state)
+
+
 def test_the_overview_mentions_other_namespaces_on_request(view):
     cluster = view(pod(EXITED, namespace="shop"), pod(running(20), namespace="blog"))
     assert not overview(cluster, "default").reasons
