@@ -3,6 +3,7 @@
 :mod:`.files` plans the files that an instruction adds, and the runner runs commands.
 """
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
@@ -28,7 +29,7 @@ from knarr.cri_runtime.build.request import BuildRequest, BuildServices
 from knarr.cri_runtime.build.runner import RunError, RunResult
 from knarr.cri_runtime.build.ssh_agent import forward_agent
 from knarr.cri_runtime.build.state import Action, CopyFiles, MakeDirectory, RunCommand
-from knarr.cri_runtime.images.layers.tree import Rel, Stack, Tree, split
+from knarr.cri_runtime.images.layers.stack import Stack, open_layers
 from knarr.cri_runtime.images.layers.writer import WrittenLayer
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Platform, chain_ids
@@ -36,15 +37,19 @@ from knarr.cri_runtime.linux.binfmt import can_run
 from knarr.linux import resolver
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
+from knarr.trees.tree import Rel, Tree, split
 
 _NO_RUN = "this runtime only serves images and cannot run commands: RUN needs python -m knarr.cri_runtime"
 _FOREIGN_ARCHITECTURE = (
     "this node ({}) cannot run programs for {}: move RUN to a stage FROM --platform=$BUILDPLATFORM and COPY its "
     "output, or install a binfmt_misc emulator (Debian: qemu-user-static)"
 )
-_ONE_OWNER = "without subordinate IDs, root owns all files that RUN writes, also after chown; COPY --chown is recorded"
+_ONE_OWNER = (
+    "without subordinate IDs, any owner that a RUN command sets is lost, as with chown, useradd, su, tar or cp -a; "
+    "use COPY --chown or USER instead, or run 'ctl doctor' to get such IDs"
+)
 _LAST_LINES = 10
-_LAYER_VERSION = 2
+_LAYER_VERSION = 3
 """A version tag in the cache keys.
 
 Raise it whenever the builder starts to select different files, or to write different layers for the same files.
@@ -135,8 +140,6 @@ class ActionExecutor:
 
         If ``linked`` is true (``COPY --link``), the cache key does not depend on the layers below.
         """
-        if (epoch := self._epoch) is not None:
-            items = items.changed(lambda i: i._replace(mtime_ns=min(i.mtime_ns, epoch * 10**9)))
         chain = chain_ids(diff_ids)
         files_digest, file_digests = await self._fingerprint(
             step, source_key, partial(fingerprint, items, _FILE_DIGESTS_MAX)
@@ -145,8 +148,10 @@ class ActionExecutor:
         files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
         record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
         if record is None:
-            async with new_layer(self._store, diff_ids, self._epoch is not None) as layer:
-                await metered(partial(layer.write, entries_of(items)), _progress_of(step, "copying files"))
+            async with new_layer(self._store, diff_ids, self._epoch) as layer:
+                await metered(
+                    partial(layer.write, entries_of(items, _warnings_of(step))), _progress_of(step, "copying files")
+                )
             record = self._to_record(layer.written, diff_ids)
             await in_thread(self._tools.cache.put, key, record)
         return record
@@ -186,6 +191,9 @@ class ActionExecutor:
     async def _run(self, step: Step, action: RunCommand, diff_ids: Sequence[Digest]) -> Record:
         chain = chain_ids(diff_ids)
         network = self._network(action)
+        if self._must_warn_of_owners:
+            self._must_warn_of_owners = False
+            step.report_status("warning", _ONE_OWNER)
         async with AsyncExitStack() as used:
             mounts, marks, variables = await self._mounts(step, used, action)
             inputs = {
@@ -342,13 +350,10 @@ class ActionExecutor:
 
         if action.network == "default" and (missing := resolver.read_for_pods().missing):
             step.report_status("warning", missing)
-        if self._must_warn_of_owners:
-            self._must_warn_of_owners = False
-            step.report_status("warning", _ONE_OWNER)
         try:
             # The command's directory is removed before the layer is synced, so what is left in it is never flushed.
             async with (
-                new_layer(self._store, diff_ids, self._epoch is not None) as layer,
+                new_layer(self._store, diff_ids, self._epoch) as layer,
                 self._tools.runner.run(action, lower, output, mounts) as result,
             ):
                 if result.exit_code:
@@ -358,8 +363,8 @@ class ActionExecutor:
                     raise failure
                 for path in result.changed_network_files:
                     step.report_status("warning", docker_warning(action.line, f"{path} is read-only there"))
-                targets = ["/etc/hosts", *(mount.target for mount in mounts)]  # /etc may exist only for its mounts
-                changes = changes_of(result.upper, lower, targets, self._epoch)
+                targets = ["/etc/hosts", *(mount.target for mount in mounts)]  # it may be a link to the mount point
+                changes = changes_of(result.upper, lower, targets, result.user, warn=_warnings_of(step))
                 await metered(
                     partial(layer.write_if_any, changes, donor=result.upper), _progress_of(step, "saving changes")
                 )
@@ -404,12 +409,18 @@ class ActionExecutor:
         return [self._store.snapshots.path(chain_id) for chain_id in reversed(chain)]
 
     def _open(self, opened: ExitStack, chain: Sequence[Digest]) -> Stack:
-        return Stack([opened.enter_context(Tree(path)) for path in self._paths(chain)])
+        return opened.enter_context(open_layers(self._paths(chain)))
 
 
 def _progress_of(step: Step, activity: str) -> Callable[[int], None]:
     """Return a callback that shows how many bytes a long file operation of a step has processed."""
     return lambda done_bytes: step.report_status("working", activity, current_bytes=done_bytes)
+
+
+def _warnings_of(step: Step) -> Callable[[str], object]:
+    """Return a callback with which a thread reports warnings about a step."""
+    loop = asyncio.get_running_loop()
+    return lambda text: loop.call_soon_threadsafe(step.report_status, "warning", text)
 
 
 def _hash_inputs(parts: Mapping[str, str]) -> dict[str, str]:

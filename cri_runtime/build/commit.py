@@ -33,6 +33,8 @@ from knarr.cri_runtime.images.oci.manifest import (
 from knarr.cri_runtime.images.oci.reference import normalize
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.users import user_in_layers
 from knarr.linux.id_swap import NO_SWAP, IdSwap
 
 CHANGES = (
@@ -72,12 +74,14 @@ async def commit(
     """
     names = new.names
     image = store.get(base, removed=True)
-    config = apply_changes(_with_run_config(image.config, run_config) if run_config else image.config, new.changes)
+    as_run = _with_run_config(image.config, run_config) if run_config else image.config
+    config = apply_changes(as_run, new.changes)
     layers = [layer.descriptor for layer in image.layers]
     async with store.holding(digest for layer in image.layers for digest in (layer.descriptor.digest, layer.chain_id)):
         lower = await store.lower_dirs(image.id)
+        user = await in_thread(_ids_of, as_run.user, lower)
         async with new_layer(store, config.diff_ids) as layer:
-            await in_thread(layer.write_if_any, changes_of(upper, lower, mount_points, swap=swap))
+            await in_thread(layer.write_if_any, changes_of(upper, lower, mount_points, user, swap))
         return await _add(store, config, layers, layer.written, " ".join(config.cmd or ()), new, names)
 
 
@@ -104,6 +108,14 @@ def apply_changes(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
         except DockerfileError as err:
             raise ImageInputError(f"--change {line!r}: {err.message}") from err
     return replace(state.config, args_escaped=config.args_escaped)
+
+
+def _ids_of(user: str, lower: Sequence[Path]) -> tuple[int, int]:
+    try:
+        found = user_in_layers(lower, user)
+    except InvalidConfig:  # no process can have run as this user
+        return 0, 0
+    return found.uid, found.gid
 
 
 def _with_run_config(config: ImageConfig, run_config: bytes) -> ImageConfig:

@@ -26,14 +26,14 @@ from pathlib import Path
 from typing import Any
 
 from knarr.cri_runtime.build.errors import BuildError
-from knarr.cri_runtime.images.layers.tree import Rel
 from knarr.cri_runtime.images.layers.unpack import Limits
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.installation.portable import boot_id
 from knarr.linux.trees import disk_usage, make_top, remove_tree
 from knarr.storage.files import replace_file
+from knarr.trees.tree import Rel
 
-FORMAT = 2
+FORMAT = 3
 VERSIONS_MAX = 2000
 """How many changed paths have their own version. With more changes, all files get a new version together."""
 _HALF_NAME_DIGITS = 32

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import lru_cache, partial
 from typing import NamedTuple
 
-from knarr.cri_runtime.build.archives import IMPLIED_NS
+from knarr.cri_runtime.build.archives import IMPLIED_NS, OpenFile
 from knarr.cri_runtime.build.attributes import Attributes, CopyFlags, EntryRole, attributes
 from knarr.cri_runtime.build.context.ignore import Ignore, IgnoreError
 from knarr.cri_runtime.build.errors import StepFailed, docker_warning
@@ -24,8 +24,8 @@ from knarr.cri_runtime.build.matching import has_glob, is_malformed, matches_nam
 from knarr.cri_runtime.build.parser import Heredoc
 from knarr.cri_runtime.build.state import CopyFiles
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.tree import Rel, Stack, StackEntry, resolve, split
-from knarr.cri_runtime.images.layers.walk import walk
+from knarr.cri_runtime.images.layers.stack import Stack, StackEntry
+from knarr.trees.tree import Rel, resolve, split
 
 
 @dataclass(frozen=True)
@@ -61,7 +61,7 @@ class Origin(NamedTuple):
     """The name under which it was found, which differs from that in ``place`` if a link was followed."""
 
 
-Unpack = Callable[[Item, Rel], Stack | None]
+Unpack = Callable[[OpenFile, Rel], Stack | None]
 """A callback that unpacks a file into an image directory. It returns the new files, or None for a non-archive."""
 _NO_ATTRIBUTES = Attributes(0, 0, 0, 0)
 _OWN = Source(Stack(()), "", keeps_owner=True)
@@ -93,7 +93,7 @@ class CopyPlan:
             # --parents also copies the attributes of the directories above the match.
             self.origins.append(Origin(source.stack, () if self.action.parents else match.place, match.name))
             is_file = stat.S_ISREG(match.entry.st.st_mode)
-            if unpack and is_file and (contents := unpack(reader.item_of(match), self.target)):
+            if unpack and is_file and (contents := unpack(partial(match.entry.tree.open, match.place), self.target)):
                 self._is_directory = True
                 self._streams.append(partial(self._archive, contents))
                 continue
@@ -138,10 +138,12 @@ class CopyPlan:
         """Yield the items of an unpacked archive, whose files are at their paths in the image."""
         flags = self.flags._replace(mode=None)
         inherited_groups: dict[Rel, int] = {}
-        for place, entry, fd in walk(contents, ()):
+        for place, entry, fd in contents.walk():
             if not entry.is_dir or entry.st.st_mtime_ns != IMPLIED_NS:
                 attrs = attributes(EntryRole.ARCHIVED, flags, _OWN.attributes(entry), None, entry.is_dir)
-                yield Item(place, *attrs, (contents, place, entry), None, fd)
+                existing = self.stage.lookup(place) if entry.is_dir else None
+                xattrs = existing.xattrs(place) if existing and existing.is_dir else None
+                yield Item(place, *attrs, (place, entry), None, fd, xattrs=xattrs)
             elif (existing := self.stage.lookup(place)) and existing.is_dir:
                 attrs = _OWN.attributes(existing)
             elif len(place) <= len(self.target):
@@ -212,10 +214,6 @@ class _SourceReader:
         except IgnoreError as err:
             raise StepFailed(plan.action.line, f"--exclude: {str(err).partition(': ')[2]}") from err
 
-    def item_of(self, match: _Match) -> Item:
-        """Return an item through which a matched file can be read."""
-        return self._item(EntryRole.COPIED, self._base, match.place, match.entry)
-
     def stream(self, group: int, match: _Match, file_target: Rel) -> Iterator[Item]:
         """Yield the layer entries for a matched source path. Hard links are preserved only within one ``group``."""
         if self._action.parents:
@@ -228,7 +226,7 @@ class _SourceReader:
         else:
             items = self._place(EntryRole.COPIED, file_target, match.place, match.entry)
         for item in items:
-            yield item._replace(group=group) if group and item.inode else item
+            yield item._replace(group=group) if group else item
 
     def find(self, text: str) -> Iterator[_Match]:
         """Find the files that a source argument refers to. A wildcard may match nothing, as in ``yarn.lock*``."""
@@ -340,7 +338,8 @@ class _SourceReader:
         """Walk a matched directory. An excluded directory is kept only if ``!`` includes something below it."""
         above = self._excludable(match)
         skipped: list[tuple[Rel, StackEntry]] = []
-        for rel, entry, fd in walk(self._source.stack, match.place):
+        for place, entry, fd in self._source.stack.walk(match.place):
+            rel = place[len(match.place) :]
             if self._action.exclude:
                 skipped = [(path, parent) for path, parent in skipped if rel[: len(path)] == path]
                 if self._is_excluded((*above, *rel)):
@@ -365,8 +364,8 @@ class _SourceReader:
             return
         current = _OWN.attributes(existing)
         attrs = attributes(part, self._flags, self._source.attributes(entry), current, is_dir=True)
-        if attrs != current:
-            yield Item(target, *attrs, (self._source.stack, place, entry), None, dir_fd)
+        if attrs != current or part is EntryRole.COPIED:
+            yield Item(target, *attrs, (place, entry), None, dir_fd, xattrs=existing.xattrs(target))
 
     def _item(self, part: EntryRole, target: Rel, place: Rel, entry: StackEntry, dir_fd: int = -1) -> Item:
         """Create the layer entry for a new file or directory, or for a file that replaces another file."""
@@ -375,7 +374,7 @@ class _SourceReader:
             return _new_directory(self._stage, self._flags, target, part, attrs)
         if part is not EntryRole.COPIED or not self._is_plain:  # else skip the call: a context may have a million files
             attrs = attributes(part, self._flags, attrs, None, entry.is_dir)
-        return Item(target, *attrs, (self._source.stack, place, entry), None, dir_fd)
+        return Item(target, *attrs, (place, entry), None, dir_fd)
 
 
 def plan_directory(target: str, stage: Stack, flags: CopyFlags) -> list[Item]:

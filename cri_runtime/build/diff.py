@@ -6,36 +6,34 @@ layer.md). A directory that is in the upper directory only because something bel
 
 import os
 import stat
-import tarfile
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache
 from pathlib import Path
 
+from knarr.cri_runtime.build.run_owners import RunOwners
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.entries import EntryReader
-from knarr.cri_runtime.images.layers.tree import (
-    Rel,
+from knarr.cri_runtime.images.layers.stack import (
+    LAYER_KEEPS,
     Stack,
-    StackEntry,
-    Tree,
     check_depth,
     has_opaque_mark,
+    hides_lower,
     is_whiteout,
-    split,
+    open_layers,
 )
-from knarr.cri_runtime.images.layers.upper import OPAQUE_MARKER
-from knarr.cri_runtime.images.layers.validation import WHITEOUT_PREFIX
-from knarr.cri_runtime.images.layers.walk import open_file, walk_tree
-from knarr.cri_runtime.images.layers.writer import (
-    Entry,
-    directory_entry,
-    file_entry,
-)
-from knarr.cri_runtime.images.layers.xattrs import read_xattrs
+from knarr.cri_runtime.images.layers.whiteouts import OPAQUE_MARKER, WHITEOUT_PREFIX
 from knarr.linux.id_swap import NO_SWAP, IdSwap
-from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES
+from knarr.trees.entry import DIRECTORY, Entry, Owner, PendingParents
+from knarr.trees.keep import is_portable_xattr
+from knarr.trees.read import Reader, path_at
+from knarr.trees.tree import Rel, Tree, split
+from knarr.trees.walk import walk
 
+RESERVED_NAME = '"/{}" is left out, because a name that starts with ".wh." would delete a file from the image'
+_LOST_ACLS = "an image cannot store ACLs, so later steps lack those that this command has set; use chown and chmod"
 _REDIRECT_XATTR = f"{PRIVILEGES.overlay_marks}redirect"
 MOUNT_POINTS: frozenset[Rel] = frozenset(
     {("dev",), ("proc",), ("sys",), ("etc", "hostname"), ("etc", "hosts"), ("etc", "resolv.conf")}
@@ -47,55 +45,73 @@ def changes_of(
     upper: Path,
     lower: Sequence[Path],
     mount_points: Iterable[str],
-    mtime_max: int | None = None,
+    user: Owner = (0, 0),
     swap: IdSwap = NO_SWAP,
-) -> Iterator[Entry]:
+    warn: Callable[[str], object] = lambda text: None,
+) -> Generator[Entry, None, None]:
     """Yield the changes in an overlay's upper directory as the entries of a layer. Does blocking I/O.
 
     Args:
         lower: The overlay's lower directories, topmost first.
         mount_points: The paths of additional mounts, whose empty mount points are left out of the layer.
-        mtime_max: A Unix time to which later modification times are clamped, for reproducible builds.
+        user: The user and group of the process. On a node with a single ID, the files do not show them.
         swap: Maps the file owners in ``upper`` to the owners in the image.
+        warn: Receives a message for each kind of change that a layer cannot store.
 
     Raises UnsafeLayer if overlayfs renamed a directory without copying it, because a layer cannot represent that.
     """
-    with ExitStack() as opened:
-        stack = Stack([opened.enter_context(Tree(path)) for path in lower])
+    with open_layers(lower) as stack, Tree(upper) as tree:
         mounted = [stack.resolve(split(point), follow_last=True) for point in mount_points]
-        yield from _Differ(opened.enter_context(Tree(upper)), stack, mounted, EntryReader(swap, mtime_max)).changes()
+        yield from _Differ(tree, stack, mounted, user, swap, warn).changes()
 
 
 class _Differ:
-    def __init__(self, upper: Tree, lower: Stack, mounted: Sequence[Rel], reader: EntryReader) -> None:
+    def __init__(
+        self,
+        upper: Tree,
+        lower: Stack,
+        mounted: Sequence[Rel],
+        user: Owner,
+        swap: IdSwap,
+        warn: Callable[[str], object],
+    ) -> None:
         self._upper = upper
         self._lower = lower
-        self._reader = reader
-        self._mount_paths = {rel[:depth] for rel in mounted for depth in range(1, len(rel) + 1)}
+        self._warn_once = cache(warn)
+        self._reader = Reader(replace(LAYER_KEEPS, map_owner=swap, xattrs=self._keeps_xattr))
+        self._owners = RunOwners(upper, lower, user)
         self._mount_points = MOUNT_POINTS | set(mounted)
-        self._deferred: dict[Rel, tarfile.TarInfo] = {}
-        """The directories on the current path that are not in the layer yet, because no change was found in them."""
+        self._mount_paths = {rel[:depth] for rel in self._mount_points for depth in range(1, len(rel) + 1)}
 
     def changes(self) -> Iterator[Entry]:
         """Yield the changes in sorted order, parents first."""
-        for rel, found, directory_fd in walk_tree(self._upper):
-            if self._deferred:
-                self._deferred = {path: entry for path, entry in self._deferred.items() if rel[: len(path)] == path}
-            for change in self._entries(rel, found, directory_fd):
-                if self._deferred:
-                    yield from ((entry, None) for entry in self._deferred.values())
-                    self._deferred.clear()
-                yield change
+        parents = PendingParents()
+        for rel, st, fd in walk(self._upper, enters=lambda rel, _: not rel[-1].startswith(WHITEOUT_PREFIX)):
+            for entry in self._entries(rel, st, fd):
+                if entry.type == DIRECTORY and self._is_unchanged(rel, entry):
+                    parents.add(entry)
+                else:
+                    yield from parents.followed_by(entry)
 
-    def _entries(self, rel: Rel, found: StackEntry, directory_fd: int) -> Iterable[Entry]:
-        if self._is_mount_point(rel, found.st):
-            return []
-        if is_whiteout(found.st):
-            return [(file_entry("/".join((*rel[:-1], WHITEOUT_PREFIX + rel[-1])), 0), None)]
-        if not found.is_dir:
-            return self._reader.read(rel, found, directory_fd)
-        with Held(open_file(rel, found, directory_fd)) as fd:
-            return self._directory(rel, found.st, fd)
+    def _entries(self, rel: Rel, st: os.stat_result, parent: int) -> Iterator[Entry]:
+        name = "/".join(rel)
+        if is_whiteout(st):
+            yield Entry("/".join((*rel[:-1], WHITEOUT_PREFIX + rel[-1])))
+        elif rel[-1].startswith(WHITEOUT_PREFIX):
+            self._warn_once(RESERVED_NAME.format(name))
+        elif not self._is_mount_point(rel, st):
+            for entry in self._reader.read(rel[-1], name, st, parent):
+                self._owners.restore(entry, rel, st, parent)
+                yield entry
+            if stat.S_ISDIR(st.st_mode):
+                _check_directory(rel, path := path_at(parent, rel[-1]))
+                if has_opaque_mark(path):
+                    yield Entry(f"{name}/{OPAQUE_MARKER}")
+
+    def _keeps_xattr(self, name: str) -> bool:
+        if name.startswith("system.posix_acl_"):
+            self._warn_once(_LOST_ACLS)
+        return is_portable_xattr(name)
 
     def _is_mount_point(self, rel: Rel, st: os.stat_result) -> bool:
         if rel not in self._mount_points or (rel not in MOUNT_POINTS and self._lower.lookup(rel)):
@@ -106,36 +122,26 @@ class _Differ:
             return rel == ("etc", "mtab")  # the caller lists it if it is the runtime's link
         return stat.S_ISREG(st.st_mode) and st.st_size == 0
 
-    def _directory(self, rel: Rel, st: os.stat_result, fd: int) -> list[Entry]:
-        """Return the entries for the open directory ``fd``, or defer it if the directory itself is no change."""
-        check_depth(rel)
-        if _is_redirected(fd):
+    def _is_unchanged(self, rel: Rel, entry: Entry) -> bool:
+        """Whether a directory belongs in the layer only if something below it has changed."""
+        before = self._lower.lookup(rel)
+        holds_mount = rel in self._mount_paths  # the runtime has created the directory, or has changed its time
+        if before is None:
+            return holds_mount
+        if not before.is_dir or hides_lower(self._upper, rel):
+            return False
+        st = before.st
+        return (
+            (stat.S_IMODE(st.st_mode), st.st_uid, st.st_gid) == (entry.mode, entry.uid, entry.gid)
+            and (holds_mount or st.st_mtime_ns == entry.mtime_ns)
+            and before.xattrs(rel) == entry.xattrs
+        )
+
+
+def _check_directory(rel: Rel, path: str) -> None:
+    check_depth(rel)
+    with suppress(OSError):  # normally, there is no such attribute
+        if os.getxattr(path, _REDIRECT_XATTR):
             raise UnsafeLayer(
                 f'"/{"/".join(rel)}" was renamed in a way that a layer cannot represent; copy and remove it instead'
             )
-        entry = directory_entry("/".join(rel), *self._reader.attributes(st))
-        entry.pax_headers = read_xattrs(fd)
-        if has_opaque_mark(fd):
-            return [(entry, None), (file_entry("/".join((*rel, OPAQUE_MARKER)), 0), None)]
-        if self._is_unchanged(rel, entry) or self._is_new_mount_path(rel):
-            self._deferred[rel] = entry
-            return []
-        return [(entry, None)]
-
-    def _is_new_mount_path(self, rel: Rel) -> bool:
-        """Whether an empty directory was created only as a parent of a mount point."""
-        return rel in self._mount_paths and self._lower.lookup(rel) is None
-
-    def _is_unchanged(self, rel: Rel, entry: tarfile.TarInfo) -> bool:
-        before = self._lower.lookup(rel)
-        if before is None or not before.is_dir or Stack._hides(self._upper, rel):
-            return False
-        st = before.st
-        return (stat.S_IMODE(st.st_mode), st.st_uid, st.st_gid) == (entry.mode, entry.uid, entry.gid)
-
-
-def _is_redirected(directory_fd: int) -> bool:
-    try:
-        return bool(os.getxattr(directory_fd, _REDIRECT_XATTR))
-    except OSError:
-        return False

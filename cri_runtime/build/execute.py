@@ -26,8 +26,8 @@ from knarr.cri_runtime.images.client.hosts import Auth
 from knarr.cri_runtime.images.client.remote import Session
 from knarr.cri_runtime.images.content.cleanup import remove_in_background
 from knarr.cri_runtime.images.errors import ImageNotFound, InvalidManifest, RegistryError
-from knarr.cri_runtime.images.layers.layer import ChunkReader, decompressed_chunks
-from knarr.cri_runtime.images.layers.tree import Stack, Tree, split
+from knarr.cri_runtime.images.layers.layer import decompressed_chunks
+from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, Descriptor, ImageConfig, Index, Platform, dump
 from knarr.cri_runtime.images.oci.reference import Reference, normalize
@@ -35,6 +35,8 @@ from knarr.cri_runtime.images.progress import Progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import Hold, ImageStore
 from knarr.linux.trees import remove_tree
+from knarr.trees.chunks import ChunkReader
+from knarr.trees.tree import Tree, split
 
 _MTIME_MAX = 10**11  # the year 5138; Python's dates end in 9999
 
@@ -220,7 +222,7 @@ def _unpack_context(tar: Path | None, scratch: Path, count: Count) -> None:
     if tar is not None:
         with tar.open("rb") as file:
             reader = ChunkReader(counted(decompressed_chunks(decompress(file)), count))
-            unpack(reader, scratch, limits=CONTEXT_LIMITS, whiteouts=False)
+            unpack(reader, scratch, limits=CONTEXT_LIMITS, whiteouts=False, records_owners=False)
 
 
 def _dockerfile_text(request: BuildRequest, context: Tree) -> bytes:

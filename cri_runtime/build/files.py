@@ -12,17 +12,18 @@ from functools import partial
 from pathlib import Path
 
 from knarr.cri_runtime.build import copy
-from knarr.cri_runtime.build.archives import unpack_archive
+from knarr.cri_runtime.build.archives import OpenFile, unpack_archive
 from knarr.cri_runtime.build.attributes import CopyFlags
 from knarr.cri_runtime.build.download import is_url
 from knarr.cri_runtime.build.errors import StepFailed, docker_warning
 from knarr.cri_runtime.build.git import Repository, clone, parse_repository
-from knarr.cri_runtime.build.items import Item, Items, items_from_list
+from knarr.cri_runtime.build.items import Items, items_from_list
 from knarr.cri_runtime.build.meter import Count, metered
 from knarr.cri_runtime.build.request import BuildServices
 from knarr.cri_runtime.build.state import CopyFiles, MakeDirectory
-from knarr.cri_runtime.images.layers.tree import Rel, Stack, Tree, split
+from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.linux.trees import remove_tree
+from knarr.trees.tree import Rel, Tree, split
 
 _URL_MODE = 0o600
 _FILE_BYTES_MAX = 4 << 20
@@ -96,8 +97,8 @@ class Files:
         stack = await self._source_of(opened, action.from_, action.line)
         return copy.Source(stack, f"--from={action.from_}", keeps_owner=True)
 
-    def _unpack(self, opened: ExitStack, stage: Stack, count: Count, item: Item, target: Rel) -> Stack | None:
-        contents = unpack_archive(item, self._tools.store.blobs.scratch(), opened, stage, target, count)
+    def _unpack(self, opened: ExitStack, stage: Stack, count: Count, file: OpenFile, target: Rel) -> Stack | None:
+        contents = unpack_archive(file, self._tools.store.blobs.scratch(), opened, stage, target, count)
         return None if contents is None else Stack([contents])
 
     async def _download(self, opened: ExitStack, action: CopyFiles, url: str) -> copy.Source:

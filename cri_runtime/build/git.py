@@ -15,9 +15,10 @@ from urllib.parse import parse_qsl
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.formats.redaction import redact
-from knarr.linux.trees import directories, remove_tree
+from knarr.linux.trees import remove_tree
 from knarr.network.http_proxy import UrlLogin, normalize_proxy, split_login
 from knarr.processes import subprocesses
+from knarr.trees.walk import list_tree
 
 _REPOSITORY = re.compile(
     r"(https?://[^#?]+\.git|git://[^#?]+|ssh://[^#?]+|[\w.-]+@[\w.-]+:[^#?]+)(?:\?([^#]*))?(?:#(.*))?\Z"
@@ -112,7 +113,7 @@ async def _fetch(git: "_Git", ref: str) -> None:
 
 def _clean_git_metadata(target: Path, keep_git: bool) -> None:
     if not keep_git:
-        for path in [directory / ".git" for directory in directories(target)]:
+        for path in [target / name for name, _ in list_tree(target) if name.rpartition("/")[2] == ".git"]:
             remove_tree(path)
             if path.is_file() or path.is_symlink():
                 path.unlink()

@@ -14,6 +14,7 @@ import secrets
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -32,7 +33,7 @@ from knarr.cri_runtime.pod.sandboxes import SHM_BYTES, unmount
 from knarr.cri_runtime.pod.shim_client import Supervisor
 from knarr.cri_runtime.pod.spec_file import write_spec
 from knarr.cri_runtime.pod.state import RuntimeState
-from knarr.cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
+from knarr.cri_runtime.pod.users import User, user_in_layers
 from knarr.cri_runtime.shim.spec import Mount, Spec
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access
@@ -91,7 +92,8 @@ class PodRunner:
                 code = await run.execute(output)
             except (PodError, NetworkError) as err:
                 raise RunError(str(err)) from err
-            yield RunResult(code, run.home / "upper", run.shell, run.changed_network_files())
+            user = run.user.uid, run.user.gid
+            yield RunResult(code, run.home / "upper", run.shell, run.changed_network_files(), user)
 
 
 async def _clean_up_shielded(run: "_Run") -> None:
@@ -286,7 +288,7 @@ class _Run:
             config,
             cri.PodSandboxConfig(hostname=_HOSTNAME),
             ImageConfig(),
-            self._user(),
+            self.user,
             places,
             os.uname().machine,
             self._runtime.available_capabilities,
@@ -298,10 +300,10 @@ class _Run:
         document["mounts"] = [row for row in document["mounts"] if row["target"] != "/etc/hostname"] + self._binds
         return document
 
-    def _user(self) -> User:
-        user, _, group = self._command.user.partition(":")
-        passwd, groups = (read_from_layers(self._lower, f"etc/{name}") for name in ("passwd", "group"))
-        return resolve(UserRequest(user, group, merge=not group), passwd, groups)
+    @cached_property
+    def user(self) -> User:
+        """The user of the command. Raises PodError."""
+        return user_in_layers(self._lower, self._command.user)
 
     async def clean_up(self) -> None:
         """Remove everything that was created, however far the command got."""

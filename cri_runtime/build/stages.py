@@ -18,11 +18,11 @@ from knarr.cri_runtime.build.instructions import Instruction, read_triggers
 from knarr.cri_runtime.build.request import BuildRequest, BuildServices, Report
 from knarr.cri_runtime.build.state import StageState, apply, begin
 from knarr.cri_runtime.images.errors import ImageError
-from knarr.cri_runtime.images.layers.tree import Tree
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import EPOCH, Descriptor, HistoryEntry, ImageConfig, Platform, chain_ids
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import Hold
+from knarr.trees.tree import Tree
 
 _EPOCH_ARG = "SOURCE_DATE_EPOCH"
 _EPOCH_DIGITS_MAX = 11  # the year 5138; Python's dates end in 9999

@@ -1,18 +1,16 @@
 """Copy image layers with remapped file owners, because rootless nodes cannot use ID-mapped mounts."""
 
-import os
 import secrets
 from collections.abc import Sequence
 from pathlib import Path
 
 from knarr.cri_runtime.shim.spec import UserNamespace
-from knarr.linux.bulk_sync import sync_tree
-from knarr.linux.constants import O_PATH
 from knarr.linux.id_swap import IdSwap
-from knarr.linux.paths import Held
-from knarr.linux.tree_copy import CopyRules, OwnerMap, copy_tree
 from knarr.linux.trees import remove_tree
 from knarr.storage.files import sync_directory
+from knarr.trees.bulk_sync import sync_tree
+from knarr.trees.copy import copy_tree
+from knarr.trees.keep import Keep, OwnerMap, is_any_xattr
 
 
 def copy_with_shifted_ids(layers: Sequence[Path], target: Path, ids: UserNamespace) -> list[Path]:
@@ -52,6 +50,4 @@ def copy_atomically(source: Path, target: Path, map_owner: OwnerMap) -> None:
 
 
 def _copy(source: Path, target: Path, map_owner: OwnerMap) -> None:
-    target.mkdir()
-    with Held(os.open(source, O_PATH)) as source_fd, Held(os.open(target, O_PATH)) as target_fd:
-        copy_tree(source_fd, target_fd, CopyRules(map_owner))
+    copy_tree(source, target, Keep(map_owner=map_owner, needs_owners=True, xattrs=is_any_xattr, special_files=True))

@@ -8,17 +8,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from knarr.cri_runtime.images.layers.xattrs import xattr_allowed
 from knarr.cri_runtime.linux.namespace import unshare
-from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.constants import CLONE_NEWNS, MS_PRIVATE, MS_REC, O_PATH
 from knarr.linux.mount import make_all_readonly, make_readonly, mount, move_mount, open_tree
 from knarr.linux.overlay import mount_layers, mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
-from knarr.linux.tree_copy import CopyRules, copy_tree
 from knarr.linux.trees import remove_tree
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 from knarr.storage.files import fsync
+from knarr.trees.bulk_sync import sync_tree
+from knarr.trees.copy import copy_tree
+from knarr.trees.keep import Keep, is_portable_xattr
 
 Bind = tuple[str, str, bool]
 """A bind mount, as (host path, container path, read-only flag)."""
@@ -120,10 +120,8 @@ def _copy_aside(root: int, target: str, volume: Path) -> None:
     copy = volume / PARTIAL_COPY
     with Held(source):
         info = os.fstat(source)
-        copy.mkdir(0o700)
-        with Held(os.open(copy, _DIRECTORY | os.O_NOFOLLOW)) as into:
-            # The volume may be on a file system that refuses chown, such as NFS.
-            copy_tree(source, into, CopyRules(needs_owners=False, keeps_xattr=xattr_allowed))
+        # The volume may be on a file system that refuses chown, such as NFS.
+        copy_tree(Path(), copy, Keep(needs_owners=False, xattrs=is_portable_xattr, special_files=True), source)
     sync_tree(volume)
     os.chown(volume, info.st_uid, info.st_gid)
     volume.chmod(stat.S_IMODE(info.st_mode))

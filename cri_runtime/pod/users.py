@@ -1,19 +1,21 @@
 """Resolves a container's user and groups, given as names or numbers, with the image's /etc/passwd and /etc/group."""
 
 import os
+import posixpath
 import stat
 from collections.abc import Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.pod.errors import InvalidConfig, UnknownUser
-from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
+from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held, openat2
-from knarr.linux.privileges import PRIVILEGES
+from knarr.trees.tree import Tree, split
 
 FILE_BYTES_MAX = 4 << 20
-STEPS_MAX = 400
-"""The maximum number of steps in resolving a path, which guards against symlink loops."""
 ID_MAX = 0xFFFFFFFF - 1
 
 
@@ -99,6 +101,13 @@ def read_tables(lower: Sequence[Path]) -> tuple[str, str]:
     return read_from_layers(lower, "etc/passwd"), read_from_layers(lower, "etc/group")
 
 
+def user_in_layers(lower: Sequence[Path], text: str) -> User:
+    """Resolve ``user[:group]`` in an image's layers (topmost first). Raises InvalidConfig."""
+    user, _, group = text.partition(":")
+    passwd, groups = (read_from_layers(lower, f"etc/{name}") for name in ("passwd", "group"))
+    return resolve(UserRequest(user, group, merge=not group), passwd, groups)
+
+
 def read_from_layers(lower: Sequence[Path], path: str) -> str:
     """Read a text file from an image's layers (topmost first), or return "" if there is no such file."""
     fd = open_in_layers(lower, path)
@@ -124,34 +133,7 @@ def open_in_layers(lower: Sequence[Path], path: str) -> int:
 
     Symlinks are followed across layers, but cannot escape the image.
     """
-    fd = open_entry(lower, path)
-    if fd >= 0 and not stat.S_ISLNK(os.fstat(fd).st_mode):
-        return fd
-    if fd >= 0:
-        os.close(fd)
-    resolved: list[str] = []  # Invariant: contains no links
-    names = path.split("/")[::-1]
-    for _ in range(STEPS_MAX):
-        if not names:
-            return open_entry(lower, "/".join(resolved) or ".")
-        name = names.pop()
-        if name == "..":
-            resolved = resolved[:-1]
-        elif target := _link(lower, "/".join([*resolved, name])):
-            resolved = [] if target.startswith("/") else resolved
-            names += target.split("/")[::-1]
-        elif name not in ("", "."):
-            resolved.append(name)
-    return -1
-
-
-def _link(lower: Sequence[Path], path: str) -> str:
-    """Return a symlink's target, or an empty string if ``path`` is not a symlink."""
-    fd = open_entry(lower, path)
-    if fd < 0:
-        return ""
-    with Held(fd):
-        return os.readlink("", dir_fd=fd) if stat.S_ISLNK(os.fstat(fd).st_mode) else ""
+    return open_entry(lower, path, follows_links=True)
 
 
 def owner_of(fd: int) -> tuple[int, int] | None:
@@ -163,33 +145,14 @@ def owner_of(fd: int) -> tuple[int, int] | None:
     return info.st_uid, info.st_gid
 
 
-def open_entry(lower: Sequence[Path], path: str) -> int:
-    """Open ``path`` in the topmost layer that has it, without following any symlinks. Return -1 if it is missing."""
-    for layer in lower:
-        with Held(os.open(layer, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
-            try:
-                fd = openat2(root, path, O_PATH | os.O_NOFOLLOW, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS)
-            except FileNotFoundError:
-                if _has_opaque_parent(root, path):
-                    return -1
-                continue
-            except OSError:  # a link or a file is in the way and hides lower layers
-                return -1
-        info = os.fstat(fd)
-        if stat.S_ISCHR(info.st_mode) and info.st_rdev == 0:  # a whiteout
-            os.close(fd)
-            return -1
-        return fd
+def open_entry(lower: Sequence[Path], path: str, follows_links: bool = False) -> int:
+    """Open ``path`` in the topmost layer that has it. Return -1 if it is missing."""
+    with ExitStack() as opened:
+        stack = Stack([opened.enter_context(Tree(layer)) for layer in lower])
+        with suppress(OSError, UnsafeLayer):  # a name is too long, or the links form a loop
+            rel = (
+                stack.resolve(split(path), follow_last=True) if follows_links else split(posixpath.normpath(f"/{path}"))
+            )
+            if found := stack.lookup(rel):
+                return openat2(found.tree.fd, "/".join(rel) or ".", O_PATH | os.O_NOFOLLOW)
     return -1
-
-
-def _has_opaque_parent(root: int, path: str) -> bool:
-    """True if a directory above ``path`` is opaque in this layer, and so hides lower layers."""
-    while path := path.rpartition("/")[0]:
-        try:
-            with Held(openat2(root, path, O_PATH, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS)) as directory:
-                if os.getxattr(f"/proc/self/fd/{directory}", f"{PRIVILEGES.overlay_marks}opaque") == b"y":
-                    return True
-        except OSError:
-            continue
-    return False

@@ -12,6 +12,7 @@ import stat
 import sys
 import tempfile
 from pathlib import Path
+from typing import BinaryIO
 
 from knarr.ctl.client.docker.changes import changes_option
 from knarr.ctl.client.docker.engine import CHUNK_BYTES, Client, Response, path_of
@@ -20,9 +21,13 @@ from knarr.ctl.container.group import engine_command
 from knarr.ctl.lib.console.fd_output import write_all
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
-from knarr.linux.archives import BadArchive, Owner, pack, unpack_into
-from knarr.linux.constants import O_PATH
-from knarr.linux.paths import Held
+from knarr.trees.entry import BadArchive, Owner
+from knarr.trees.keep import Keep, is_capability
+from knarr.trees.pack import pack
+from knarr.trees.read import Reader
+from knarr.trees.tar_reader import read_archive
+from knarr.trees.tree import Tree
+from knarr.trees.unpack import Unpacker
 
 GO_DIRECTORY = 1 << 31
 """The bit that marks a directory in the Docker API's file modes (Go's ``fs.ModeDir``)."""
@@ -130,11 +135,20 @@ def _copy_out(files: _Files, source: str, target: str, owner: Owner | None, foll
         _save(files.client.open("GET", files.url, path=f"{path}/." if merges else path), archive.fileno())
         if merges:
             copy.mkdir(exist_ok=True)
-            unpack_into(copy, archive, owner)
+            _unpack(copy, archive, owner)
             return
         with tempfile.TemporaryDirectory(dir=copy.parent, prefix=".cp-") as scratch:
-            unpack_into(Path(scratch), archive, owner)
+            _unpack(Path(scratch), archive, owner)
             Path(scratch, name).replace(copy)
+
+
+def _keep(owner: Owner | None) -> Keep:
+    return Keep(owner=owner, xattrs=is_capability, special_files=True)
+
+
+def _unpack(directory: Path, archive: BinaryIO, owner: Owner | None) -> None:
+    with Tree(directory) as tree:
+        Unpacker(tree, _keep(owner)).unpack(read_archive(archive))
 
 
 def _copy_in(files: _Files, source: str, target: str, owner: Owner | None, follow: bool) -> None:
@@ -147,9 +161,8 @@ def _copy_in(files: _Files, source: str, target: str, owner: Owner | None, follo
     if not files.find(directory or "/")[1]:
         raise DaemonError(f"no such file or directory: {directory}")
     path = os.path.realpath(source) if follow or is_directory else os.fspath(Path(source).absolute())
-    with Held(os.open("/", O_PATH)) as root:
-        archive = pack(root, path, name, owner)
-        files.client.open("PUT", files.url, archive, path=directory or "/", noOverwriteDirNonDir=True).read()
+    archive = pack(Reader(_keep(owner), is_live=True).read_tree(path, name))
+    files.client.open("PUT", files.url, archive, path=directory or "/", noOverwriteDirNonDir=True).read()
 
 
 def _require_redirect(remedy: str) -> None:

@@ -29,7 +29,7 @@ TOP_COLUMNS = ("POD", "CONTAINER", "CPU %", "MEM", "LIMIT", "SWAP", "PIDS", "ID"
 @options.output(formats=("table", "json", "yaml"))
 async def diff(cri: Cri, form: str, container_id: str = cli.argument(metavar="CONTAINER-ID")) -> None:
     """List the files that a container added (A), changed (C) and deleted (D) in its root file system."""
-    from knarr.linux.layer_diff import changes_in
+    from knarr.cri_runtime.images.layers.changes import changes_in
 
     response = await status_of(cri, container_id, verbose=True)
     upper, lowers, mounts = _layers(info_of(response), response.status)

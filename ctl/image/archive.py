@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from knarr.containers.image_names import familiar
 from knarr.cri_runtime.build.context.ignore import Ignore
-from knarr.cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
+from knarr.cri_runtime.build.context.packing import tar_directory
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import image_command
 from knarr.ctl.lib.console.progress import Transfer
@@ -17,6 +17,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.build.output import write_layout, write_stream
 from knarr.rpc.blocking_client import is_implemented
+from knarr.trees.entry import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2_grpc import ImagesStub
@@ -65,7 +66,7 @@ async def load(
         else:
             file = stack.enter_context(Path(source).open("rb")) if source else sys.stdin.buffer  # noqa: ASYNC230
             pieces = iter(lambda: file.read(CHUNK_BYTES), b"")
-        names = await _upload(images, (pb.Chunk(data=data) for data in coalesce(pieces)), quiet)
+        names = await _upload(images, (pb.Chunk(data=data) for data in pieces), quiet)
     if not quiet:
         for name in names:
             kind = "image ID" if name.startswith("sha256:") else "image"

@@ -9,6 +9,8 @@ The comment above each group gives its manual page (``man 2 mount``). Source: th
 import os
 
 # open(2)
+SEEK_DATA = 3
+SEEK_HOLE = 4
 O_PATH = 0o10000000
 O_TMPFILE = 0o20000000 | os.O_DIRECTORY
 

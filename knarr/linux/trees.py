@@ -1,4 +1,4 @@
-"""Measures, lists and removes directory trees.
+"""Measures and removes directory trees.
 
 It avoids recursion, because containers can create trees of any depth.
 """
@@ -7,7 +7,7 @@ import fcntl
 import os
 import struct
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -51,18 +51,18 @@ def _lacks_journal(path: Path) -> bool:
         return False
 
 
-def remove_tree(top: Path) -> None:
+def remove_tree(top: Path, dir_fd: int | None = None) -> None:
     """Remove a directory tree, skipping mount points and anything that cannot be removed.
 
     Symlinks are not followed. Instead of recursing, this function moves each subdirectory up into ``top`` and empties
     it there. So the stack, the number of open files and the path length do not grow with the tree's depth.
     """
     with suppress(OSError):
-        fd = os.open(top, _DIRECTORY)
+        fd = os.open(top, _DIRECTORY, dir_fd=dir_fd)
         try:
             while _remove_children(fd, _remove_files(fd)):
                 pass
-            top.rmdir()
+            os.rmdir(top, dir_fd=dir_fd)
         finally:
             os.close(fd)
 
@@ -223,12 +223,3 @@ def _leave(levels: list[_Level]) -> None:
         os.close(finished.fd)
     while levels and levels[-1].fd < 0:
         levels.pop()
-
-
-def directories(top: Path) -> Iterator[Path]:
-    """Yield ``top`` and all its subdirectories, parents first, without following symlinks. Raises OSError."""
-    pending = [top]
-    while pending:
-        yield (current := pending.pop())
-        with os.scandir(current) as entries:
-            pending += [current / entry.name for entry in entries if entry.is_dir(follow_symlinks=False)]

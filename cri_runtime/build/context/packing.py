@@ -1,21 +1,21 @@
-"""Pack a directory as a tar stream, without the files that .dockerignore excludes.
+"""Pack a directory as a tar stream, without the files that .dockerignore excludes."""
 
-This is not ``knarr.linux.archives.pack``, which copies a tree as it is. A build context belongs to root, has no special
-files or extended attributes, and must not change while it is sent.
-"""
-
+import errno
 import os
 import stat
-import tarfile
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.errors import BuildError
-from knarr.formats.tar_headers import encode_header
+from knarr.trees.entry import Entry, PendingParents
+from knarr.trees.keep import Keep, is_portable_xattr
+from knarr.trees.pack import pack
+from knarr.trees.read import Reader
+from knarr.trees.tree import Rel, Tree
+from knarr.trees.walk import walk
 
-CHUNK_BYTES = 1 << 18
+_CONTEXT_KEEPS = Keep(map_owner=lambda uid, gid: (0, 0), xattrs=is_portable_xattr)
 _TAR_MAGIC_AT = 257
 _COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\0")
 HEAD_BYTES = _TAR_MAGIC_AT + 5
@@ -33,100 +33,38 @@ def tar_directory(context: Path, ignore: Ignore, on_denied: Callable[[str], None
     file or directory that the user may not read. Unless it raises, the archive omits that file or the directory's
     contents.
     """
-
-    @contextmanager
-    def reading(name: str) -> Iterator[None]:
-        try:
-            yield
-        except PermissionError:
-            if not on_denied or not name:
-                raise
-            on_denied(name)
-
-    pending = [""]
-    links: dict[tuple[int, int], str] = {}
     try:
-        while pending:
-            prefix = pending.pop()
-            entries = []
-            with reading(prefix.removesuffix("/")), os.scandir(f"{context}/{prefix}") as listing:
-                entries = sorted(listing, key=lambda entry: entry.name)
-            inner = [entry for entry in entries if entry.is_dir(follow_symlinks=False)]
-            for entry in entries:
-                if not entry.is_dir(follow_symlinks=False) and not ignore.excludes(prefix + entry.name):
-                    with reading(prefix + entry.name):
-                        yield from _entry(entry, prefix + entry.name, links)
-            inner = [entry for entry in inner if not ignore.prunes(prefix + entry.name)]
-            for entry in inner:
-                if not ignore.excludes(prefix + entry.name):
-                    with reading(prefix + entry.name):
-                        yield from _entry(entry, prefix + entry.name, links)
-            pending += [f"{prefix}{entry.name}/" for entry in reversed(inner)]
+        with Tree(context.resolve()) as tree:
+            yield from pack(_included(tree, ignore, on_denied))
     except OSError as err:
         raise BuildError(0, f"cannot send the build context: {err}") from err
-    yield b"\0" * tarfile.BLOCKSIZE * 2
 
 
-def coalesce(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Join small chunks, so that each message has a reasonable size."""
-    data = bytearray()
-    for chunk in chunks:
-        data += chunk
-        if len(data) >= CHUNK_BYTES:
-            yield bytes(data)
-            data.clear()
-    if data:
-        yield bytes(data)
+def _included(tree: Tree, ignore: Ignore, on_denied: Callable[[str], None] | None) -> Iterator[Entry]:
+    """Yield the files that are not excluded. An excluded directory is sent only as the parent of such a file."""
 
+    def is_needed(rel: Rel, *_: object) -> bool:
+        return not ignore.prunes("/".join(rel))
 
-def _entry(dir_entry: "os.DirEntry[str]", name: str, links: dict[tuple[int, int], str]) -> Iterator[bytes]:
-    """Yield the tar entry of a file, directory or symbolic link.
-
-    ``links`` detects hard links, by mapping (device, inode) to the first name under which a file was sent.
-    """
-    st = dir_entry.stat(follow_symlinks=False)
-    entry = tarfile.TarInfo(name)
-    entry.mode = stat.S_IMODE(st.st_mode)
-    entry.mtime = int(st.st_mtime)
-    if stat.S_ISREG(st.st_mode):
-        first = links.get((st.st_dev, st.st_ino))
-        if first is None or st.st_nlink <= 1:
-            yield from _file(dir_entry.path, entry)
-            if st.st_nlink > 1:
-                links[st.st_dev, st.st_ino] = name
+    def deny(rel: Rel) -> None:
+        if not is_needed(rel):
             return
-        entry.type = tarfile.LNKTYPE
-        entry.linkname = first
-        yield encode_header(entry)
-        return
-    if stat.S_ISDIR(st.st_mode):
-        entry.type = tarfile.DIRTYPE
-    elif stat.S_ISLNK(st.st_mode):
-        entry.type = tarfile.SYMTYPE
-        entry.linkname = str(Path(dir_entry.path).readlink())
-    else:
-        return  # skip sockets, fifos and devices
-    yield encode_header(entry)
+        if on_denied is None:
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(tree.path.joinpath(*rel)))
+        on_denied("/".join(rel))
 
-
-def _file(path: str, entry: tarfile.TarInfo) -> Iterator[bytes]:
-    """Yield a regular file's tar header and content. Data that is appended during the read is left out."""
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        left = entry.size = os.fstat(fd).st_size
-        piece = encode_header(entry)
-        while left:
-            try:
-                chunk = os.read(fd, min(left, CHUNK_BYTES))
-            except PermissionError as err:  # a file cannot be omitted once a part of it has been sent
-                raise OSError(f"{path}: {err.strerror}") from err
-            if not chunk:
-                raise OSError(f"{path} became shorter while it was read")
-            left -= len(chunk)
-            piece += chunk
-            if left:
-                yield piece
-                piece = b""
-    finally:
-        os.close(fd)
-    yield piece + bytes(-entry.size % tarfile.BLOCKSIZE)
+    reader = Reader(_CONTEXT_KEEPS)
+    parents = PendingParents()
+    for rel, st, parent in walk(tree, enters=is_needed, on_denied=deny):
+        name = "/".join(rel)
+        is_excluded = ignore.excludes(name)
+        if is_excluded and not (stat.S_ISDIR(st.st_mode) and is_needed(rel)):
+            continue
+        try:
+            for entry in reader.read(rel[-1], name, st, parent):
+                if is_excluded:
+                    parents.add(entry)
+                else:
+                    yield from parents.followed_by(entry)
+        except PermissionError:
+            deny(rel)

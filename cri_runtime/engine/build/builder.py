@@ -12,13 +12,14 @@ from knarr.concurrency.tasks import shielded
 from knarr.containers.docker_responses import JsonMessage
 from knarr.cri_runtime.build.context import remote
 from knarr.cri_runtime.build.context.ignore import Ignore
-from knarr.cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, is_archive, tar_directory
+from knarr.cri_runtime.build.context.packing import HEAD_BYTES, is_archive, tar_directory
 from knarr.cri_runtime.build.parser import BYTES_MAX
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.formats.redaction import redact
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
+from knarr.trees.entry import CHUNK_BYTES
 
 Send = Callable[[JsonMessage], Awaitable[None]]
 """Sends a JSON line to the client."""

@@ -90,7 +90,8 @@ def _covered_mode(target: str, layout: pods_pb2.ContainerLayout) -> int:
     """Return the mode of the directory at ``target``. As in runc, a tmpfs mounted there inherits this mode."""
     layers_by_top: dict[str, Sequence[str]] = {"": layout.lower_dirs, **dict.fromkeys(KERNEL_DIRECTORIES, ())}
     for other in layout.mounts:
-        layers_by_top[other.target] = [other.source] if Path(other.source).is_dir() else []
+        source = Path(other.source).resolve()
+        layers_by_top[other.target] = [str(source)] if source.is_dir() and os.access(source, os.R_OK) else []
     top = max((top for top in layers_by_top if target.startswith(f"{top}/")), key=len)
     layers = [Path(layer) for layer in layers_by_top[top]]
     fd = open_in_layers(layers, target.removeprefix(f"{top}/"))

@@ -21,16 +21,16 @@ from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import PathStat
 from knarr.cri_runtime.engine.model.views import timestamp
 from knarr.cri_runtime.engine.runtime import Runtime, runtime_paths
+from knarr.cri_runtime.engine.streams.archives import pack_path, unpack_archive
 from knarr.cri_runtime.engine.volumes import Volumes
-from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.tree import Rel, resolve, split
+from knarr.cri_runtime.images.layers.changes import changes_in
 from knarr.cri_runtime.pod.rootfs import Bind, mount_root
-from knarr.linux.archives import BadArchive, pack, unpack
-from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.constants import O_PATH
 from knarr.linux.id_swap import IdSwap
-from knarr.linux.layer_diff import changes_in
 from knarr.linux.paths import Held, openat2
+from knarr.trees.bulk_sync import sync_tree
+from knarr.trees.entry import BadArchive
+from knarr.trees.tree import Rel, resolve, split
 
 KINDS = "CAD"
 """The letters for changed, added and deleted files, indexed by Docker's numeric change kind."""
@@ -114,9 +114,7 @@ class Files:
             swap = await self._runtime.id_swap(container.cri_id)
             owner = swap(*await self._user_of(container)) if as_user and container.config["User"] else None
             try:
-                await in_thread(
-                    lambda: unpack(root, clean_path(path), archive, owner, replace, durable=True, swap=swap)
-                )
+                await in_thread(unpack_archive, root, clean_path(path), archive, owner, replace, swap)
             except BadArchive as err:
                 raise BadRequest(str(err)) from None
 
@@ -147,7 +145,7 @@ async def stream_archive(root: int, path: str, name: str, swap: IdSwap) -> Async
 
     The descriptor ``root`` must stay open until the generator is closed.
     """
-    with closing(pack(root, path, name, swap=swap)) as chunks:
+    with closing(pack_path(root, path, name, swap)) as chunks:
         while chunk := await in_thread(lambda: next(chunks, b"")):
             yield chunk
 
@@ -183,7 +181,7 @@ def stat_of(container: Container, root: int, path: str) -> PathStat:
         )
     except FileNotFoundError:
         raise NotFound(f"Could not find the file {path} in container {container.name}") from None
-    except (OSError, UnsafeLayer) as err:
+    except (OSError, BadArchive) as err:
         raise EngineError(f"lstat {full_path}: {os.strerror(getattr(err, 'errno', errno.ELOOP)).lower()}") from None
     mode = info.st_mode & 0o777 | GO_TYPES.get(stat.S_IFMT(info.st_mode), 0)
     return {

@@ -6,13 +6,16 @@ Each file keeps its host path, and every symbolic link that leads to the file is
 import os
 import stat
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
-from io import BytesIO
+from pathlib import Path
 
 from knarr.cri_runtime.images.errors import HostProgramError
-from knarr.cri_runtime.images.layers.writer import LayerWriter, directory_entry, file_entry, symlink_entry
-
-_LINKS_MAX = 40
+from knarr.trees.entry import DIRECTORY, SYMLINK, Entry
+from knarr.trees.keep import Keep
+from knarr.trees.read import Reader
+from knarr.trees.tree import SYMLINKS_MAX, Rel, Tree, split
+from knarr.trees.walk import walk
 
 
 @dataclass(frozen=True)
@@ -65,7 +68,7 @@ class Layout:
         Returns the real path. Raises HostProgramError if it does not exist or is neither a file nor a directory.
         """
         resolved = ""
-        todo = list(reversed(_components(path)))
+        todo = list(reversed(split(path)))
         links = 0
         while todo:
             name = todo.pop()
@@ -79,26 +82,30 @@ class Layout:
                 resolved = current
                 continue
             links += 1
-            if links > _LINKS_MAX:
+            if links > SYMLINKS_MAX:
                 raise HostProgramError(f"{path}: too many symbolic links")
             self.put(current, Link(target))
             resolved = "" if target.startswith("/") else resolved
-            todo.extend(reversed(_components(target)))
+            todo.extend(reversed(split(target)))
         self._copy(resolved, path)
         return resolved
 
     def add_tree(self, path: str, select: Callable[[str, str], bool] = lambda parent, name: True) -> Iterator[str]:
         """Add a directory and the files below it that ``select(parent, name)`` accepts. Yield their real paths."""
-        for parent, subdirs, files in os.walk(self.add(path)):
-            subdirs[:] = sorted(name for name in subdirs if select(parent, name))
-            for name in sorted(files):
-                if select(parent, name) and _exists(f"{parent}/{name}"):
-                    yield self.add(f"{parent}/{name}")
-            for name in subdirs:
-                if os.path.islink(f"{parent}/{name}"):  # noqa: PTH114
-                    self.put(f"{parent}/{name}", Link(os.readlink(f"{parent}/{name}")))  # noqa: PTH115
-                else:
-                    self.put(f"{parent}/{name}", Directory())
+        top = Path(self.add(path) or "/")
+
+        def is_selected(rel: Rel, *_: object) -> bool:
+            return select(str(top.joinpath(*rel[:-1])), rel[-1])
+
+        with suppress(NotADirectoryError, PermissionError), Tree(top) as tree:
+            for rel, _, _ in walk(tree, enters=is_selected, on_denied=lambda rel: None):
+                file = os.path.join(top, *rel)  # noqa: PTH118
+                if not is_selected(rel):
+                    continue
+                if os.path.isfile(file):  # noqa: PTH113 (never raises)
+                    yield self.add(file)
+                elif os.path.isdir(file):  # noqa: PTH112
+                    self.put(file, Link(target) if (target := _readlink(file)) else Directory())
 
     def _copy(self, real: str, path: str) -> None:
         try:
@@ -113,41 +120,33 @@ class Layout:
             raise HostProgramError(f"{path}: neither a file nor a directory")
 
 
-def write(layout: Layout, layer: LayerWriter) -> int:
-    """Write a layout in sorted order. Return the newest modification time of its host files, in seconds.
+def entries_of(layout: Layout) -> Iterator[Entry]:
+    """Yield the files of a layout in sorted order.
 
-    Host files keep their modification time, in whole seconds, because Python's compiled modules are valid only for one
-    time of their source. Everything else has time 0. The owner is root, and files keep their mode.
+    Host files keep their modification time, because Python's compiled modules are valid only for one time of their
+    source. Everything else has time 0. The owner is root, and files keep their mode.
     """
-    newest = 0
-    for path in sorted(layout.nodes):
-        node = layout.nodes[path]
+    reader = Reader(Keep(owner=(0, 0)))
+    for path, node in sorted(layout.nodes.items()):
         name = path.lstrip("/")
         if isinstance(node, HostFile):
-            newest = max(newest, _write_file(layer, name, node))
+            yield from reader.read_tree(node.path, name)
         elif isinstance(node, Link):
-            layer.add(symlink_entry(name, node.target))
+            yield Entry(name, SYMLINK, 0o777, linkname=node.target)
         elif isinstance(node, Text):
-            layer.add(file_entry(name, len(node.content), node.mode), BytesIO(node.content))
+            yield Entry(name, mode=node.mode, size=len(node.content), content=[node.content])
         elif name:
-            layer.add(directory_entry(name, node.mode))
-    return newest
+            yield Entry(name, DIRECTORY, node.mode)
 
 
-def _write_file(layer: LayerWriter, name: str, node: HostFile) -> int:
-    with open(node.path, "rb") as file:  # noqa: PTH123
-        st = os.fstat(file.fileno())
-        mtime = int(st.st_mtime)
-        layer.add(file_entry(name, st.st_size, stat.S_IMODE(st.st_mode), mtime=mtime), file)
-    return mtime
-
-
-def _components(path: str) -> list[str]:
-    return [name for name in path.split("/") if name not in ("", ".")]
+def newest_time(layout: Layout) -> int:
+    """Return the latest modification time of the host files, in seconds."""
+    files = (Path(node.path) for node in layout.nodes.values() if isinstance(node, HostFile))
+    return max((int(file.stat().st_mtime) for file in files), default=0)
 
 
 def _parents(path: str) -> Iterator[str]:
-    parts = _components(path)
+    parts = split(path)
     for depth in range(1, len(parts)):
         yield "/" + "/".join(parts[:depth])
 
@@ -157,11 +156,3 @@ def _readlink(path: str) -> str | None:
         return os.readlink(path)  # noqa: PTH115
     except OSError:
         return None
-
-
-def _exists(path: str) -> bool:
-    try:
-        mode = os.stat(path).st_mode  # noqa: PTH116
-    except OSError:
-        return False
-    return stat.S_ISREG(mode)

@@ -10,7 +10,7 @@ from pathlib import Path
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.images.errors import HostProgramError
 from knarr.cri_runtime.images.host import certificates
-from knarr.cri_runtime.images.host.layout import Directory, Layout, Link, Text, write
+from knarr.cri_runtime.images.host.layout import Directory, Layout, Link, Text, entries_of, newest_time
 from knarr.cri_runtime.images.host.libraries import CACHE, PATH_VARIABLE, Libraries
 from knarr.cri_runtime.images.host.programs import (
     DEFAULT_PATH,
@@ -242,8 +242,7 @@ async def from_host(
 
 def _write_layer(store: ImageStore, layout: Layout) -> tuple[WrittenLayer, int]:
     with LayerWriter(store.blobs) as writer:
-        newest = write(layout, writer)
-        return writer.commit(), newest
+        return writer.write(entries_of(layout)), newest_time(layout)
 
 
 def _config(plan: Plan, diff_id: Digest, newest: int) -> ImageConfig:

@@ -8,18 +8,18 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES
-from knarr.linux.bulk_sync import walk
 from knarr.linux.paths import Held
 from knarr.linux.trees import remove_tree
+from knarr.trees.entry import CHUNK_BYTES
+from knarr.trees.walk import list_tree
 
 _READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 def file_bytes(layer: Path) -> int | None:
-    """Return the total size of a layer's regular files, or None if the tree is unreadable or too deep."""
+    """Return the total size of a layer's regular files, or None if the tree is unreadable."""
     try:
-        return sum({info.st_ino: info.st_size for _, info in walk(layer) if stat.S_ISREG(info.st_mode)}.values())
+        return sum({info.st_ino: info.st_size for _, info in list_tree(layer) if stat.S_ISREG(info.st_mode)}.values())
     except OSError:
         return None
 
@@ -47,14 +47,15 @@ def _repair_directory(damaged: int, source: int) -> int:
                 count += _repair_directory(old, new)
         elif not (actual and _attributes(actual) == _attributes(expected) and _is_equal(name, actual, damaged, source)):
             if actual and stat.S_ISDIR(actual.st_mode):
-                remove_tree(Path(f"/proc/self/fd/{damaged}", name))
+                remove_tree(Path(name), damaged)
             elif actual and stat.S_ISDIR(expected.st_mode):
                 os.unlink(name, dir_fd=damaged)
             os.rename(name, name, src_dir_fd=source, dst_dir_fd=damaged)
             count += 1
     current = os.fstat(damaged)
-    if (current.st_uid, current.st_gid) != (original.st_uid, original.st_gid):
+    if (current.st_uid, current.st_gid, current.st_mode) != (original.st_uid, original.st_gid, original.st_mode):
         os.fchown(damaged, original.st_uid, original.st_gid)
+        os.fchmod(damaged, stat.S_IMODE(original.st_mode))
         count += 1
     if count:
         os.utime(damaged, ns=(original.st_atime_ns, original.st_mtime_ns))

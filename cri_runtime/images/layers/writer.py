@@ -1,33 +1,27 @@
 """Write layer blobs as gzip-compressed tar streams."""
 
-import os
-import stat
 import tarfile
 import zlib
 from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import BinaryIO
 
 from isal import isal_zlib
 
 from knarr.cri_runtime.images.content.blobs import BlobStore, BlobWriter
-from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, LayerReader
+from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.cri_runtime.images.oci.digest import Digest, Hasher
 from knarr.cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor
-from knarr.formats.tar_headers import encode_header
+from knarr.trees.entry import CHUNK_BYTES, Entry
+from knarr.trees.pack import pack
 
 _GZIP_LEVEL = 4  # measured on interpreter files: 2% larger than level 6 in less than half its time
-_SPECIAL = {stat.S_IFIFO: tarfile.FIFOTYPE, stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE}
 _ISAL_LEVEL = 2  # measured on programs: 10% larger than zlib's level 4 in a fifth of its time
 _GZIP_WBITS = zlib.MAX_WBITS | 16
 _BATCH_BYTES = 1 << 20
 _BATCHES_MAX = 4
 """How many batches may wait for the thread that compresses them."""
-
-Entry = tuple[tarfile.TarInfo, BinaryIO | None]
-"""A tar header, and the content if it is a file. The content may be closed as soon as the next entry is requested."""
 
 
 @dataclass(frozen=True)
@@ -67,20 +61,20 @@ class LayerWriter:
         self._thread.shutdown(cancel_futures=True)
         self._blob.__exit__()
 
-    def add(self, entry: tarfile.TarInfo, content: BinaryIO | None = None) -> None:
-        """Append a tar entry and its content. Raises OSError, also if ``content`` is shorter than ``entry.size``."""
-        for chunk in tar_chunks([(entry, content)]):
-            self._write(chunk)
+    def write(self, entries: Iterable[Entry]) -> WrittenLayer:
+        """Write the layer, and :meth:`commit` it. Raises OSError."""
+        for _ in self.stream(entries):
+            pass
+        return self.commit()
 
-    def add_all(self, entries: Iterable[Entry]) -> Iterator[bytes]:
-        """Append the entries while the caller iterates over their uncompressed bytes. Raises as :meth:`add`."""
-        for chunk in tar_chunks(entries):
+    def stream(self, entries: Iterable[Entry]) -> Iterator[bytes]:
+        """Write the layer while the caller iterates over its uncompressed bytes. Raises OSError."""
+        for chunk in pack(entries, _BATCH_BYTES):
             self._write(chunk)
             yield chunk
 
     def commit(self) -> WrittenLayer:
         """Finish the layer, make its blob durable, and return its descriptor and diff id."""
-        self._write(bytes(2 * tarfile.BLOCKSIZE))
         self._write(bytes(-self._size % tarfile.RECORDSIZE))
         return self._finish()
 
@@ -106,76 +100,3 @@ class LayerWriter:
     def _compress(self, data: bytes) -> None:
         self._hasher.update(data)
         self._blob.write(self._engine.compress(data))
-
-
-def tar_chunks(entries: Iterable[Entry]) -> Iterator[bytes]:
-    """Encode the entries as a tar stream without an end marker. Only numeric owners are kept. Raises OSError."""
-    batch = bytearray()
-    for entry, content in entries:
-        for piece in _pieces(entry, content):
-            batch += piece
-            if len(batch) >= _BATCH_BYTES:
-                yield bytes(batch)
-                batch.clear()
-    if batch:
-        yield bytes(batch)
-
-
-def _pieces(entry: tarfile.TarInfo, content: BinaryIO | None) -> Iterator[bytes]:
-    entry.uname = entry.gname = ""
-    yield encode_header(entry)
-    remaining = entry.size
-    while remaining:
-        chunk = content.read(min(remaining, CHUNK_BYTES)) if content else b""
-        if not chunk:
-            raise OSError(f'"{entry.name}" is shorter than its {entry.size} bytes')
-        yield chunk
-        remaining -= len(chunk)
-    yield bytes(-entry.size % tarfile.BLOCKSIZE)
-
-
-def directory_entry(name: str, mode: int = 0o755, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
-    """Return the tar header for a directory."""
-    return _entry(name, tarfile.DIRTYPE, mode, uid, gid, mtime)
-
-
-def file_entry(
-    name: str, size: int, mode: int = 0o644, uid: int = 0, gid: int = 0, mtime: float = 0
-) -> tarfile.TarInfo:
-    """Return the tar header for a regular file."""
-    entry = _entry(name, tarfile.REGTYPE, mode, uid, gid, mtime)
-    entry.size = size
-    return entry
-
-
-def link_entry(name: str, target: str, mode: int, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
-    """Return the tar header for a hard link to an earlier entry."""
-    entry = _entry(name, tarfile.LNKTYPE, mode, uid, gid, mtime)
-    entry.linkname = target
-    return entry
-
-
-def symlink_entry(name: str, target: str, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
-    """Return the tar header for a symbolic link."""
-    entry = _entry(name, tarfile.SYMTYPE, 0o777, uid, gid, mtime)
-    entry.linkname = target
-    return entry
-
-
-def special_entry(
-    name: str, st: os.stat_result, mode: int, uid: int = 0, gid: int = 0, mtime: float = 0
-) -> tarfile.TarInfo:
-    """Return the tar header for the device or FIFO that ``st`` describes."""
-    entry = _entry(name, _SPECIAL[stat.S_IFMT(st.st_mode)], mode, uid, gid, mtime)
-    entry.devmajor, entry.devminor = os.major(st.st_rdev), os.minor(st.st_rdev)
-    return entry
-
-
-def _entry(name: str, kind: bytes, mode: int, uid: int, gid: int, mtime: float) -> tarfile.TarInfo:
-    entry = tarfile.TarInfo(name)
-    entry.type = kind
-    entry.mode = mode
-    entry.uid = uid
-    entry.gid = gid
-    entry.mtime = mtime
-    return entry

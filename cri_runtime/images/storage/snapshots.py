@@ -5,6 +5,7 @@ On disk below ``root``::
     snapshots/<key>/        the unpacked layer, an overlayfs lower directory; key: the chain id's first 128 bits,
                             because all lowerdir= paths of one mount must fit a page
     snapshots/<key>.json    chain id, diff id, bytes and inodes; written when the directory is durable
+    snapshots/<key>.owners  the owners that a rootless node cannot set, if any (see layers/owners.py)
     snapshots/<key>.<ids>/  a copy with other owners, which the runtime creates for keep-id
     unpacking/<random>/     layers that are being unpacked; emptied at start
 
@@ -28,17 +29,18 @@ from knarr.cri_runtime.images.content import cleanup
 from knarr.cri_runtime.images.content.blobs import BlobStore
 from knarr.cri_runtime.images.errors import ContentMismatch
 from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.layers.owners import owners_file
 from knarr.cri_runtime.images.layers.repair import file_bytes, repair
 from knarr.cri_runtime.images.layers.unpack import Limits, Usage, unpack
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.progress import Progress, Report, ReportingReader, ignore_progress
 from knarr.cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
-from knarr.linux.bulk_sync import sync_counted_tree, sync_tree
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
 from knarr.storage.files import make_directory, replace_file, sync_directory
 from knarr.storage.stored_records import from_stored
+from knarr.trees.bulk_sync import sync_counted_tree, sync_tree
 
 log = logging.getLogger(__name__)
 
@@ -61,11 +63,13 @@ class Snapshot:
     """The total size of the layer's regular files on disk, excluding files that the layer itself overwrote."""
     lacks_owners: bool = False
     """Whether the layer was unpacked on a node with a single user ID, so that all of its files belong to root."""
+    records_owners: bool = False
+    """Whether the owners that could not be set were recorded, which older releases did not do."""
 
     @property
     def has_wrong_owners(self) -> bool:
-        """Whether the layer lacks owners that this node can now give it, by repairing it from its blob."""
-        return self.lacks_owners and not PRIVILEGES.has_one_id
+        """Whether the layer lacks owners that this node can now set or record, by repairing it from its blob."""
+        return self.lacks_owners and not (PRIVILEGES.has_one_id and self.records_owners)
 
 
 StartCallback = Callable[[], None]
@@ -216,6 +220,7 @@ class Snapshots:
         try:
             yield directory
         finally:
+            owners_file(directory).unlink(missing_ok=True)
             if directory.exists():
                 await in_thread(remove_tree, directory)
 
@@ -256,7 +261,14 @@ class Snapshots:
         # The counts from unpacking save listing the layer again, an eighth of the CPU time to pull one with many files.
         size_on_disk = usage.size_bytes if usage.is_exact else file_bytes(scratch)
         snapshot = Snapshot(
-            chain_id, diff_id, usage.size_bytes, usage.inodes, True, size_on_disk, PRIVILEGES.has_one_id
+            chain_id,
+            diff_id,
+            usage.size_bytes,
+            usage.inodes,
+            True,
+            size_on_disk,
+            PRIVILEGES.has_one_id,
+            records_owners=True,
         )
         target = self.path(chain_id)
         sync_counted_tree(scratch, usage.inodes, usage.size_bytes)
@@ -268,6 +280,11 @@ class Snapshots:
             if count := repair(target, scratch):
                 log.warning("repaired a damaged layer", extra={"layer": diff_id, "entries": count})
             sync_tree(target)
+        if owners_file(scratch).exists():
+            owners_file(scratch).replace(owners_file(target))
+            sync_directory(self._dir)  # the record must not become durable without the owners
+        else:
+            owners_file(target).unlink(missing_ok=True)
         record = scratch.with_suffix(".json")
         replace_file(record, json.dumps(asdict(snapshot)))
         record.replace(target.with_suffix(".json"))
@@ -291,6 +308,7 @@ class Snapshots:
             trees = (*self._dir.glob(f"{path.name}.*-*"), path)
             renamed = [tree.rename(self._unpacking / secrets.token_hex(8)) for tree in trees]
             path.with_suffix(".json").unlink(missing_ok=True)
+            owners_file(path).unlink(missing_ok=True)
             sync_directory(self._dir)  # so that a power failure cannot restore it without its files
             _remove_trees(renamed)
         return sum(s.size_bytes for s in unused)

@@ -17,8 +17,7 @@ from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.images.content.blobs import ALGORITHMS
 from knarr.cri_runtime.images.content.graph import content_of
 from knarr.cri_runtime.images.errors import ImageError, InvalidArchive, InvalidManifest, UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, LayerReader
-from knarr.cri_runtime.images.layers.validation import BoundedTarInfo
+from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import (
     DOCKER_CONFIG,
@@ -48,6 +47,8 @@ from knarr.cri_runtime.images.progress import Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.lookup import find_name_or_pinned
 from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.trees.entry import CHUNK_BYTES, BadArchive
+from knarr.trees.validation import BoundedTarInfo
 
 _REF_NAME = "org.opencontainers.image.ref.name"
 _FULL_NAME = "io.containerd.image.name"
@@ -296,7 +297,7 @@ def _ingest(store: ImageStore, archive: Path) -> _Files:
                     tar.members.clear()  # type: ignore[attr-defined]
                     if len(blobs) + len(links) > _ENTRIES_MAX:
                         raise InvalidArchive(f"the archive has more than {_ENTRIES_MAX} files")
-        except (tarfile.TarError, UnsafeLayer) as err:
+        except (tarfile.TarError, BadArchive, UnsafeLayer) as err:
             raise InvalidArchive(f"this is not an image archive: {err}") from err
     return _Files(blobs, links)
 

@@ -22,13 +22,13 @@ from typing import NamedTuple
 
 from knarr.containers.id_sharing import record_path
 from knarr.cri_runtime.pod.keep_id.choice import UNMAPPED, Ids
-from knarr.linux.bulk_sync import walk
 from knarr.linux.constants import O_PATH, RESOLVE_BENEATH, RESOLVE_NO_SYMLINKS, RESOLVE_NO_XDEV
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, openat2
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import NewerFormat, check_version
+from knarr.trees.walk import list_tree
 
 VERSION = 1
 CAPABILITIES = "security.capability"
@@ -125,7 +125,7 @@ def convert(volume: Path, source: Ids | None, target: Ids) -> int:
 
 def has_owners(volume: Path) -> bool:
     """Return whether any file in a volume belongs to a user other than the node's root."""
-    return bool(volume.stat().st_uid) or any(info.st_uid for _, info in walk(volume))
+    return bool(volume.stat().st_uid) or any(info.st_uid for _, info in list_tree(volume))
 
 
 def change_owners(volume: Path, target: Ids, choose: Callable[[str, os.stat_result], Ids]) -> int:
@@ -134,7 +134,7 @@ def change_owners(volume: Path, target: Ids, choose: Callable[[str, os.stat_resu
     ``choose`` gets the relative path and the status of each file. It sees a directory before that directory's entries.
     """
     changes = []
-    for path, info in [(".", volume.stat()), *walk(volume)]:
+    for path, info in [(".", volume.stat()), *list_tree(volume)]:
         new_owner = choose(path, info)
         if new_owner != (info.st_uid, info.st_gid):
             changes.append(Change(path, *new_owner, info.st_mode, _read_capabilities(volume / path)))

@@ -21,8 +21,8 @@ from knarr.ctl.local.backup.images import BLOBS, STORE, check_images, share_imag
 from knarr.ctl.local.backup.scratch import content_of, recover
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
-from knarr.linux.bulk_sync import sync_tree
 from knarr.storage.files import make_directory
+from knarr.trees.bulk_sync import sync_tree
 
 FORMAT = 1
 CONTENTS = "contents.json"

@@ -16,15 +16,20 @@ from pathlib import Path
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Damaged
 from knarr.ctl.local.state.layout import Layout
-from knarr.linux import archives
-from knarr.linux.constants import O_PATH
-from knarr.linux.paths import Held
 from knarr.storage.files import make_directory
+from knarr.trees.entry import BadArchive, Owner
+from knarr.trees.keep import Keep, is_capability
+from knarr.trees.pack import pack
+from knarr.trees.read import Reader
+from knarr.trees.tar_reader import read_archive
+from knarr.trees.tree import Tree
+from knarr.trees.unpack import Unpacker
 
 PACK = "pack"
 UNPACK = "unpack"
 TOP = "volume"
 """The name of the top-level directory in a volume's archive. This entry preserves the volume's owner and mode."""
+_KEEP = Keep(xattrs=is_capability, special_files=True)
 
 
 def transfer(verb: str, layout: Layout, files: Mapping[Path, Path]) -> list[str]:
@@ -39,7 +44,7 @@ def transfer(verb: str, layout: Layout, files: Mapping[Path, Path]) -> list[str]
     return result.stdout.splitlines()
 
 
-def read_owners(file: Path) -> set[archives.Owner]:
+def read_owners(file: Path) -> set[Owner]:
     """The owners of the files in an archive. Raises Damaged if it is incomplete, and OSError."""
     try:
         with tarfile.TarFile(file) as archive:
@@ -65,36 +70,28 @@ def _transfer(verb: str, files: Mapping[Path, Path]) -> list[str]:
                     f"files of {', '.join(f'{uid}:{gid}' for uid, gid in lost)} in the volume {directory.name} now "
                     "belong to root, because this cluster lacks these IDs: 'ctl doctor' shows how to get more"
                 )
-        except (OSError, archives.BadArchive) as err:
+        except (OSError, BadArchive) as err:
             raise CtlError(f"cannot {verb} the volume {directory.name}: {err}") from err
     return warnings
 
 
 def _pack(directory: Path, file: Path) -> None:
     file.parent.mkdir(exist_ok=True)
-    with Held(os.open(directory, O_PATH | os.O_DIRECTORY)) as root, file.open("wb") as target:
-        target.writelines(archives.pack(root, "/", TOP))
+    with file.open("wb") as target:
+        target.writelines(pack(Reader(_KEEP, is_live=True).read_tree(directory.resolve(), TOP)))
 
 
-def _unpack(directory: Path, file: Path) -> list[archives.Owner]:
+def _unpack(directory: Path, file: Path) -> list[Owner]:
     """Unpack a volume's archive, and return the file owners that could not be restored."""
     make_directory(scratch := directory.with_name(".partial"), 0o700)
-    with file.open("rb") as source:
-        archives.unpack_into(scratch, source)
+    with file.open("rb") as source, Tree(scratch) as tree:
+        unpacker = Unpacker(tree, _KEEP)
+        unpacker.unpack(read_archive(source))
     if not stat.S_ISDIR((scratch / TOP).lstat().st_mode):
-        raise archives.BadArchive(f"{file} does not contain a directory")
+        raise BadArchive(f"{file} does not contain a directory")
     (scratch / TOP).rename(directory)
-    lost = [owner for owner in sorted(read_owners(file)) if not _try_chown(scratch, owner)]
     scratch.rmdir()
-    return lost
-
-
-def _try_chown(path: Path, owner: archives.Owner) -> bool:
-    try:
-        os.chown(path, *owner)
-    except OSError:
-        return False
-    return True
+    return sorted(unpacker.lost_owners)
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ from typing import IO, TYPE_CHECKING, Any
 from knarr.containers.image_names import familiar
 from knarr.cri_runtime.build.context import remote
 from knarr.cri_runtime.build.context.ignore import Ignore
-from knarr.cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, coalesce, is_archive, tar_directory
+from knarr.cri_runtime.build.context.packing import HEAD_BYTES, is_archive, tar_directory
 from knarr.ctl.client.fast_config import has_more_servers
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import image_command
@@ -27,6 +27,7 @@ from knarr.ctl.projects.build.named_contexts import named_contexts
 from knarr.ctl.projects.build.output import parse_output, tags_for_build, write_output
 from knarr.rpc.blocking_client import CallFailed
 from knarr.storage.user_files import read_file, read_stream
+from knarr.trees.entry import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
@@ -417,7 +418,7 @@ def _rest(head: bytes, file: IO[bytes]) -> Iterator[bytes]:
 
 def _requests(start: "BuildStart", chunks: Iterator[bytes]) -> "Iterator[BuildRequest]":
     yield pb.BuildRequest(start=start)
-    for data in coalesce(chunks):
+    for data in chunks:
         yield pb.BuildRequest(context=data)
 
 

@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING
 
 from knarr.cri_runtime.build.context import remote
 from knarr.cri_runtime.build.context.ignore import Ignore
-from knarr.cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
+from knarr.cri_runtime.build.context.packing import tar_directory
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.build.context import read_ignore
 from knarr.rpc.blocking_client import CallFailed
+from knarr.trees.entry import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2_grpc import ImagesStub
@@ -86,7 +87,7 @@ async def _image_of(images: "ImagesStub", chunks: Iterator[bytes], tag: str) -> 
 
     def requests() -> Iterator[pb.BuildRequest]:
         yield pb.BuildRequest(start=start)
-        for data in coalesce(chunks):
+        for data in chunks:
             yield pb.BuildRequest(context=data)
 
     result = ""

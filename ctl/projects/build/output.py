@@ -134,13 +134,19 @@ async def _copy(stream: AsyncIterable[pb.Chunk], file: BinaryIO) -> None:
 
 async def _unpack(stream: AsyncIterable[pb.Chunk], target: Path) -> None:
     """Unpack a root file system over the files in a directory. Only root can set owners."""
-    from knarr.linux.archives import BadArchive, unpack_into
+    from knarr.trees.entry import DEVICE_TYPES, BadArchive
+    from knarr.trees.keep import Keep, is_portable_xattr
+    from knarr.trees.tar_reader import read_archive
+    from knarr.trees.tree import Tree
+    from knarr.trees.unpack import Unpacker
 
     with tempfile.TemporaryFile() as spool:
         await _copy(stream, spool)
         target.mkdir(parents=True, exist_ok=True)
         try:
-            unpack_into(target.resolve(), spool, replace=True, devices=False)
+            with Tree(target.resolve()) as tree:
+                unpacker = Unpacker(tree, Keep(xattrs=is_portable_xattr, special_files=True), replaces_types=True)
+                unpacker.unpack(entry for entry in read_archive(spool) if entry.type not in DEVICE_TYPES)
         except BadArchive as err:
             raise CtlError(f"cannot write {target}: {err}") from err
 

@@ -6,6 +6,7 @@ builds them anyway, because BuildKit reads only the files that the Dockerfile us
 
 from __future__ import annotations
 
+from glob import glob
 from os.path import realpath, relpath
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING
@@ -29,6 +30,7 @@ def require_unused(context: Path, start: BuildStart, name: str) -> None:
     The warning is needed because base images may not have been pulled yet, so their ONBUILD instructions are unknown.
     """
     sources = _list_sources(start)
+    sources |= {match for source in sources for match in glob(source, root_dir=context, include_hidden=True)}  # noqa: PTH207
     sources |= {relpath(realpath(context / source), realpath(context)) for source in sources}
     for source in sources:
         # The comparison ends with the shorter path, because either path may contain the other.

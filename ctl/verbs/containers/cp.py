@@ -112,10 +112,15 @@ async def _download(files: _Container, path: str, target: Path) -> None:
 
 
 def _unpack_all(directory: Path, archive: BinaryIO) -> None:
-    from knarr.linux.archives import BadArchive, unpack_into
+    from knarr.trees.entry import BadArchive
+    from knarr.trees.keep import Keep
+    from knarr.trees.tar_reader import read_archive
+    from knarr.trees.tree import Tree
+    from knarr.trees.unpack import Unpacker
 
     try:
-        unpack_into(directory, archive)
+        with Tree(directory) as tree:
+            Unpacker(tree, Keep()).unpack(read_archive(archive))
     except (BadArchive, OSError) as err:
         raise CtlError(str(err)) from err
 

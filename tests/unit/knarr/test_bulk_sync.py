@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from knarr.linux import bulk_sync
+from knarr.trees import bulk_sync
 
 
 @pytest.fixture

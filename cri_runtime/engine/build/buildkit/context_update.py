@@ -13,11 +13,13 @@ from knarr.cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext
 from knarr.cri_runtime.build.meter import Count, counted, uncounted
 from knarr.cri_runtime.engine.build.buildkit.filesync import is_directory, is_special
 from knarr.cri_runtime.engine.build.buildkit.listing import difference, files_of, selected_files
-from knarr.cri_runtime.images.layers.layer import CHUNK_BYTES, ChunkReader
-from knarr.cri_runtime.images.layers.tree import Tree
+from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.unpack import unpack
-from knarr.cri_runtime.images.layers.validation import names_of
 from knarr.protos.buildkit import buildkit_pb2 as bk
+from knarr.trees.chunks import ChunkReader
+from knarr.trees.entry import CHUNK_BYTES, BadArchive
+from knarr.trees.tree import Rel, Tree
+from knarr.trees.validation import names_of
 
 _BLOCK_BYTES = 4096
 _SHARED_MIN = 0.9
@@ -86,12 +88,19 @@ class ContextUpdate:
         """Delete the outdated files from the cached context, and unpack the archive of new files."""
         if self._listing == self._previous:
             return
-        changed = None if self._previous is None else (names_of(os.fsdecode(path)) for path in self._changed)
+        changed = None if self._previous is None else (_names(path) for path in self._changed)
         with self._context.updating(self._listing, _disk_bytes(files_of(self._listing)), changed):
             _remove(self._context.files, self._obsolete)
             archive.seek(0)
             reader = ChunkReader(counted(iter(partial(archive.read, CHUNK_BYTES), b""), count))
-            unpack(reader, self._context.files, limits=CONTEXT_LIMITS, whiteouts=False)
+            unpack(reader, self._context.files, limits=CONTEXT_LIMITS, whiteouts=False, records_owners=False)
+
+
+def _names(path: bytes) -> Rel:
+    try:
+        return names_of(os.fsdecode(path))
+    except BadArchive as err:
+        raise UnsafeLayer(str(err)) from None
 
 
 def _has_most_of(listing: bytes, other: bytes) -> bool:
@@ -105,5 +114,5 @@ def _disk_bytes(files: Iterable[bk.File]) -> int:
 def _remove(root: Path, obsolete: Sequence[tuple[bytes, bool]]) -> None:
     with Tree(root) as tree:
         for path, was_directory in reversed(obsolete):
-            *parents, name = names_of(os.fsdecode(path))
+            *parents, name = _names(path)
             (os.rmdir if was_directory else os.unlink)(name, dir_fd=tree.cached_fd(tuple(parents)))

@@ -14,15 +14,17 @@ from typing import IO, BinaryIO, cast
 import grpc
 
 from knarr.concurrency.tasks import in_thread
-from knarr.cri_runtime.build.context.packing import CHUNK_BYTES
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.parser import BYTES_MAX
 from knarr.cri_runtime.engine.build.buildkit.incoming_archive import IncomingArchive, NoContent
 from knarr.cri_runtime.engine.build.buildkit.listing import encode_entry, files_of
 from knarr.cri_runtime.engine.build.buildkit.session import Session
-from knarr.cri_runtime.images.layers.xattrs import XATTR_PREFIX, xattr_allowed
 from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.rpc.http2.channel import Stream
+from knarr.trees.chunks import ChunkReader
+from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, HARD_LINK, SYMLINK, Entry
+from knarr.trees.keep import is_portable_xattr
+from knarr.trees.tar_reader import chunks_of, read_tar
 
 # The bits of Go's fs.FileMode.
 _DIRECTORY = 1 << 31
@@ -30,6 +32,7 @@ _SYMLINK = 1 << 27
 _PIPE = 1 << 25
 _SPECIAL = 1 << 26 | _PIPE | 1 << 24 | 1 << 21 | 1 << 19
 """The Go file mode bits for devices, pipes, sockets and irregular files, which build contexts omit."""
+_TYPE_BITS = {DIRECTORY: _DIRECTORY, SYMLINK: _SYMLINK, tarfile.FIFOTYPE: _PIPE}
 _FLAGS = {0o4000: 1 << 23, 0o2000: 1 << 22, 0o1000: 1 << 20}
 _TYPE_TAG = bk.Packet.TYPE_FIELD_NUMBER << 3
 _REPORT_PACKETS = 500
@@ -160,20 +163,18 @@ async def _fill_until(incomplete_max: int, archive: IncomingArchive, packets: _C
             await archive.complete(packet.id)
 
 
-def _entry(file: bk.File) -> tarfile.TarInfo:
-    entry = tarfile.TarInfo(os.fsdecode(file.path))
+def _entry(file: bk.File) -> Entry:
+    entry = Entry(os.fsdecode(file.path))
     mode = file.mode
     entry.mode = mode & 0o777 | sum(bit for bit, go_bit in _FLAGS.items() if mode & go_bit)
-    entry.mtime = file.mtime_ns // 10**9
+    entry.mtime_ns = file.mtime_ns
     entry.linkname = os.fsdecode(file.link)
     if xattrs := file.xattrs:
-        entry.pax_headers = {
-            XATTR_PREFIX + name: xattrs[name].decode(errors="surrogateescape") for name in xattrs if xattr_allowed(name)
-        }
+        entry.xattrs = {name: xattrs[name] for name in xattrs if is_portable_xattr(name)}
     if mode & _DIRECTORY:
-        entry.type = tarfile.DIRTYPE
+        entry.type = DIRECTORY
     elif file.link:
-        entry.type = tarfile.SYMTYPE if mode & _SYMLINK else tarfile.LNKTYPE
+        entry.type = SYMLINK if mode & _SYMLINK else HARD_LINK
     else:
         entry.size = file.size
     return entry
@@ -181,9 +182,11 @@ def _entry(file: bk.File) -> tarfile.TarInfo:
 
 async def send(stream: Stream, spool: IO[bytes]) -> None:
     """Send the files of a sorted tar archive, except devices. Raises BuildError, AioRpcError, OSError."""
-    with tarfile.open(fileobj=spool, mode="r:") as archive:
-        entries = [entry for entry in archive if not (entry.ischr() or entry.isblk())]
-    for entry in entries:
+    reader = ChunkReader(chunks_of(spool))
+    entries = await in_thread(
+        lambda: [(entry, reader.tell()) for entry in read_tar(reader) if entry.type not in DEVICE_TYPES]
+    )
+    for entry, _ in entries:
         await stream.write(bk.Packet(file=_file(entry)))
     await stream.write(bk.Packet())
     async for packet in stream:
@@ -191,27 +194,23 @@ async def send(stream: Stream, spool: IO[bytes]) -> None:
             break
         if packet.type != bk.Packet.REQUEST:
             raise BuildError(0, f"the client cannot write the files: {packet.data.decode(errors='replace')}")
-        entry = entries[packet.id]
+        entry, start = entries[packet.id]
         for at in range(0, entry.size, CHUNK_BYTES):
-            data = os.pread(spool.fileno(), min(CHUNK_BYTES, entry.size - at), entry.offset_data + at)
+            data = os.pread(spool.fileno(), min(CHUNK_BYTES, entry.size - at), start + at)
             await stream.write(bk.Packet(type=bk.Packet.DATA, id=packet.id, data=data))
         await stream.write(bk.Packet(type=bk.Packet.DATA, id=packet.id))
     await _finish(stream)
 
 
-def _file(entry: tarfile.TarInfo) -> bk.File:
+def _file(entry: Entry) -> bk.File:
     mode = entry.mode & 0o777 | sum(go_bit for bit, go_bit in _FLAGS.items() if entry.mode & bit)
     return bk.File(
         path=os.fsencode(entry.name),
-        mode=mode | _DIRECTORY * entry.isdir() | _SYMLINK * entry.issym() | _PIPE * entry.isfifo(),
+        mode=mode | _TYPE_BITS.get(entry.type, 0),
         size=entry.size,
-        mtime_ns=int(entry.mtime) * 10**9,
+        mtime_ns=entry.mtime_ns,
         link=os.fsencode(entry.linkname),
-        xattrs={
-            key.removeprefix(XATTR_PREFIX): value.encode(errors="surrogateescape")
-            for key, value in entry.pax_headers.items()
-            if key.startswith(XATTR_PREFIX)
-        },
+        xattrs=entry.xattrs,
     )
 
 

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import IO
 
 from knarr.concurrency.tasks import in_thread
-from knarr.cri_runtime.build.context.packing import CHUNK_BYTES
 from knarr.cri_runtime.build.errors import BuildError
-from knarr.formats.tar_headers import encode_header
+from knarr.trees.entry import CHUNK_BYTES, HARD_LINK, Entry
+from knarr.trees.pack import encode_header
 
 
 class NoContent(BuildError):
@@ -20,7 +20,7 @@ class NoContent(BuildError):
 class _Gap:
     """The range of the archive that is reserved for the content of ``entry``."""
 
-    entry: tarfile.TarInfo
+    entry: Entry
     start: int
     received_bytes: int = 0
     excess: IO[bytes] | None = None
@@ -53,13 +53,13 @@ class IncomingArchive:
         """The number of files that still wait for content."""
         return len(self._gaps)
 
-    def add(self, number: int, entry: tarfile.TarInfo) -> None:
+    def add(self, number: int, entry: Entry) -> None:
         """Write the header of the client's entry with the index ``number``, and reserve the range for its content."""
         header = encode_header(entry)
         start = self._append(header, entry.size)
         if entry.size:
             self._gaps[number] = _Gap(entry, start)
-        elif entry.islnk():
+        elif entry.type == HARD_LINK:
             self._link_headers.setdefault(entry.linkname, []).append(header)
 
     def write(self, number: int, data: bytes) -> None:

@@ -11,10 +11,11 @@ import pytest
 
 from knarr.cri_runtime.build.execute import Builder, BuildRequest
 from knarr.cri_runtime.images.errors import NotInRegistry
-from knarr.cri_runtime.images.layers.tree import Stack, Tree
+from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.images.oci.manifest import Platform
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.trees.tree import Tree
 
 Build = Callable[..., Awaitable["Result"]]
 

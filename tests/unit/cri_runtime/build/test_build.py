@@ -289,7 +289,7 @@ async def test_a_hostile_archive_is_refused(build: Build) -> None:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         tar.addfile(tarfile.TarInfo("../evil"))
-    with pytest.raises(StepFailed, match="escapes the root"):
+    with pytest.raises(StepFailed, match="escapes the destination"):
         await build("FROM scratch\nADD x.tar /", {"x.tar": buffer.getvalue()})
 
 

@@ -12,7 +12,8 @@ from knarr.cri_runtime.build.errors import StepFailed
 from knarr.cri_runtime.build.fingerprint import fingerprint
 from knarr.cri_runtime.build.items import Items
 from knarr.cri_runtime.build.state import CopyFiles
-from knarr.cri_runtime.images.layers.tree import Stack, Tree
+from knarr.cri_runtime.images.layers.stack import Stack
+from knarr.trees.tree import Tree
 
 
 def action(*sources: str, target: str = "/app/", **more: object) -> CopyFiles:
@@ -47,7 +48,7 @@ def test_items_are_sorted_and_can_be_iterated_again(tmp_path: Path, empty: Path)
         assert targets[:3] == ["x", "x/y", "x/y/f0"] and targets == sorted(set(targets))
         assert len(targets) == 52 and targets == ["/".join(item.target) for item in items]
         later = {item.target[-1]: item.source for item in items}
-        assert later["f1"] is not None and later["f1"][1] == ("d0", "f1")  # the last source wins
+        assert later["f1"] is not None and later["f1"][0] == ("d0", "f1")  # the last source wins
         assert later["f2"] is not None and later["f2"][1] == ("d1", "f2")
 
 

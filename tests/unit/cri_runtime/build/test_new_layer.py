@@ -18,11 +18,11 @@ from knarr.cri_runtime.build.errors import StepFailed
 from knarr.cri_runtime.build.new_layer import new_layer
 from knarr.cri_runtime.build.request import BuildRequest
 from knarr.cri_runtime.images.content.blobs import BlobWriter
-from knarr.cri_runtime.images.layers.tree import Stack, Tree
-from knarr.cri_runtime.images.layers.walk import walk
+from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.images.oci.manifest import chain_ids
 from knarr.cri_runtime.images.progress import Progress
 from knarr.cri_runtime.images.storage.snapshots import Snapshots
+from knarr.trees.tree import Tree
 
 pytestmark = pytest.mark.root
 
@@ -64,7 +64,7 @@ def test_a_walk_finds_the_files_that_overlayfs_shows(store, layers, tmp_path):
     expected = subprocess.run(command, capture_output=True, text=True).stdout.splitlines()
     with ExitStack() as opened:
         stack = Stack([opened.enter_context(Tree(path)) for path in lower])
-        found = [f"{'/'.join(rel)} {entry.st.st_mode & 0o7777:o}" for rel, entry, _ in walk(stack, ())]
+        found = [f"{'/'.join(rel)} {entry.st.st_mode & 0o7777:o}" for rel, entry, _ in stack.walk()]
     assert found == sorted(expected)
 
 

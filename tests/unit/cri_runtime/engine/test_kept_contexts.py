@@ -173,8 +173,13 @@ async def test_a_build_reads_only_the_sources_that_have_changed(tmp_path, monkey
     builder = Builder(ImageStore(tmp_path / "store"), None)
     dockerfile = b"FROM scratch AS a\nCOPY lib /lib\nCOPY main /\nFROM scratch\nCOPY --from=a /lib /main /app/"
     read = []
-    open_source = fingerprint.open_source
-    monkeypatch.setattr(fingerprint, "open_source", lambda item: read.append(item.target[-1]) or open_source(item))
+    entries_of = fingerprint.entries_of
+
+    def noted(items):
+        read.extend(item.target[-1] for item in items if not item.is_dir)
+        return entries_of(items)
+
+    monkeypatch.setattr(fingerprint, "entries_of", noted)
 
     async def build(library, main, text):
         read.clear()

@@ -24,14 +24,13 @@ WORKER = """
 import asyncio, io, sys, tarfile
 from pathlib import Path
 from knarr.cri_runtime.images.layers.writer import LayerWriter
-from knarr.cri_runtime.images.layers.writer import file_entry
+from knarr.trees.entry import Entry
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.images.storage.store import ImageStore
 
 def layer(store, name):
     with LayerWriter(store.blobs) as writer:
-        writer.add(file_entry(name, 3), io.BytesIO(b"abc"))
-        return writer.commit()
+        return writer.write([Entry(name, size=3, content=[b"abc"])])
 
 async def main():
     store = ImageStore(Path(sys.argv[1]))

@@ -14,11 +14,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from knarr.cri_runtime.images.errors import ImageError
-from knarr.cri_runtime.images.layers import header_parser as subject
-from knarr.cri_runtime.images.layers.header_parser import Header, headers
 from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.cri_runtime.images.layers.unpack import unpack
-from knarr.cri_runtime.images.layers.validation import BoundedTarInfo
+from knarr.trees import tar_reader as subject
+from knarr.trees.entry import BadArchive, Entry
+from knarr.trees.validation import BoundedTarInfo
 
 Make = Callable[..., Any]
 FORMATS = [tarfile.USTAR_FORMAT, tarfile.GNU_FORMAT, tarfile.PAX_FORMAT]
@@ -48,13 +48,13 @@ def entries(draw: st.DrawFn) -> tuple[tarfile.TarInfo, bytes]:
     return info, b"x" * info.size
 
 
-def read(data: bytes) -> list[Header]:
+def read(data: bytes) -> list[Entry]:
     """Parse with our parser."""
     with LayerReader(io.BytesIO(data)) as layer:
-        return [header for header, _ in headers(layer)]
+        return list(subject.read_tar(layer))
 
 
-def reference(data: bytes) -> list[Header]:
+def reference(data: bytes) -> list[Entry]:
     """Parse with tarfile."""
     with tarfile.open(fileobj=io.BytesIO(data), tarinfo=BoundedTarInfo) as tar:
         return [subject._from_tarinfo(info) for info in tar]
@@ -83,7 +83,7 @@ def test_corrupted_bytes_raise_or_parse_as_in_tarfile(data: st.DataObject) -> No
         corrupted[offset] = data.draw(st.integers(0, 255))
     try:
         parsed = read(bytes(corrupted))
-    except ImageError:
+    except (ImageError, BadArchive):
         return
     assert [(h.name, h.type, h.size) for h in parsed] == [(h.name, h.type, h.size) for h in reference(bytes(corrupted))]
 
@@ -92,7 +92,7 @@ def test_almost_no_header_falls_back_to_tarfile(tar: Make, e: Make, monkeypatch:
     fallbacks = []
     by_tarfile = subject._read_with_tarfile
 
-    def counted(archive: tarfile.TarFile) -> Header | None:
+    def counted(archive: tarfile.TarFile) -> Entry | None:
         fallbacks.append(archive.offset)
         return by_tarfile(archive)
 

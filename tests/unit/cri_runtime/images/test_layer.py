@@ -10,8 +10,9 @@ import zstandard
 from knarr.cri_runtime.images.content.blobs import BlobStore
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer import LayerReader
-from knarr.cri_runtime.images.layers.writer import LayerWriter, directory_entry, file_entry
+from knarr.cri_runtime.images.layers.writer import LayerWriter
 from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.trees.entry import DIRECTORY, Entry
 
 DATA = bytes(range(256)) * 5000
 
@@ -49,9 +50,8 @@ def test_the_same_entries_give_the_same_layer(tmp_path: Path) -> None:
     def write(root: Path) -> tuple[Digest, Digest, bytes]:
         blobs = BlobStore(root)
         with LayerWriter(blobs) as writer:
-            writer.add(directory_entry("d", 0o750, 1, 2))
-            writer.add(file_entry("d/f", 5, mtime=77), io.BytesIO(b"hello"))
-            written = writer.commit()
+            file = Entry("d/f", size=5, mtime_ns=77 * 10**9, content=[b"hello"])
+            written = writer.write([Entry("d", DIRECTORY, 0o750, 1, 2), file])
         with blobs.open(written.descriptor.digest) as blob:
             return written.descriptor.digest, written.diff_id, LayerReader(blob).read()
 
@@ -63,6 +63,6 @@ def test_the_same_entries_give_the_same_layer(tmp_path: Path) -> None:
 def test_an_abandoned_layer_leaves_nothing(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     with LayerWriter(blobs) as writer:
-        writer.add(directory_entry("d"))
+        list(writer.stream([Entry("d", DIRECTORY)]))
     assert not list((tmp_path / "ingest").iterdir())
     assert not list(blobs.digests())

@@ -249,7 +249,7 @@ async def test_a_hostile_layer_is_refused(lab: Lab, store: ImageStore, tar: Make
         f"http://{address}/v2/evil/manifests/v1", data=manifest.to_bytes(), headers={"Content-Type": OCI_MANIFEST}
     ) as response:
         assert response.status == 201
-    with pytest.raises(UnsafeLayer, match="escapes the root"):
+    with pytest.raises(UnsafeLayer, match="escapes the destination"):
         await Puller(ImageStore(tmp_path / "other"), Registries(), lab.session).pull(f"{address}/evil:v1")
 
 

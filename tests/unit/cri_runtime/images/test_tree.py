@@ -7,8 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.tree import OPAQUE_XATTR, Stack, Tree, resolve, split
+from knarr.cri_runtime.images.layers.stack import OPAQUE_XATTR, Stack
+from knarr.trees.entry import BadArchive
+from knarr.trees.tree import Tree, resolve, split
 
 names = st.sampled_from(["a", "b", "c", ".."])
 paths = st.lists(names, max_size=5).map(tuple)
@@ -24,14 +25,14 @@ def test_a_resolved_path_has_no_links_and_no_parents_in_it(
 ) -> None:
     try:
         resolved = resolve(path, links.get, follow_last=True)
-    except UnsafeLayer:
+    except BadArchive:
         return  # a loop
     assert ".." not in resolved
     assert all(resolved[:depth] not in links for depth in range(1, len(resolved) + 1))
 
 
 def test_link_loops_are_refused() -> None:
-    with pytest.raises(UnsafeLayer, match="symbolic links"):
+    with pytest.raises(BadArchive, match="symbolic links"):
         resolve(("a", "x"), {("a",): "b", ("b",): "a"}.get)
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.tree import OPAQUE_XATTR
+from knarr.cri_runtime.images.layers.stack import OPAQUE_XATTR
 from knarr.cri_runtime.images.layers.unpack import Limits
 
 pytestmark = pytest.mark.root
@@ -48,7 +48,7 @@ def test_files_keep_owner_mode_time_and_content(tar: Make, e: Make, unpacked: Ma
 
 @pytest.mark.parametrize("name", ["../evil", "a/../../evil", "/../evil", "./../evil", "..", ".wh...", "x/.wh..."])
 def test_names_that_leave_the_root_are_refused(name: str, tar: Make, e: Make, unpacked: Make, tmp_path: Path) -> None:
-    with pytest.raises(UnsafeLayer, match=r"escapes the root|invalid whiteout"):
+    with pytest.raises(UnsafeLayer, match=r"escapes the destination|invalid whiteout"):
         unpacked(tar(e(name, b"x")))
     assert not (tmp_path / "evil").exists()
 
@@ -338,3 +338,10 @@ def test_a_small_layer_cannot_copy_a_lower_file_repeatedly(unpacked: Make, tar: 
     assert (usage.size_bytes, (upper / "a").samefile(upper / "b")) == (100_000, True)
     with pytest.raises(UnsafeLayer, match='"c": a hard link to "d/big"'):
         unpacked(tar(*once, e("d", b""), e("d"), e("c", **link)), [lower])
+
+
+def test_an_unlisted_directory_takes_nothing_from_a_hidden_one(unpacked: Make, tar: Make, e: Make) -> None:
+    lower, _ = unpacked(tar(e("d"), e("d/private", mode=0o700, uid=5)))
+    upper, _ = unpacked(tar(e("d"), e("d/.wh..wh..opq", b""), e("d/private/f", b"")), [lower])
+    st = (upper / "d/private").stat()
+    assert (st.st_mode & 0o7777, st.st_uid) == (0o755, 0)

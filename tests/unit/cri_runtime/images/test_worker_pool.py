@@ -188,7 +188,7 @@ async def test_a_cancelled_pull_terminates_its_workers(store: ImageStore, tar: M
 async def test_a_worker_reports_an_unsafe_layer(store: ImageStore, tar: Make, e: Make) -> None:
     held = PausedUnpack(store, tar(e("big", LARGE), e("../evil", b"x")))
     held.go.set()
-    with pytest.raises(UnsafeLayer, match=r'"../evil": escapes the root'):
+    with pytest.raises(UnsafeLayer, match=r'"../evil": escapes the destination'):
         await held.run()
     assert children() == [] and [*held.scratch.iterdir()] == []
 

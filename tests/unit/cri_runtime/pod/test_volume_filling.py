@@ -9,8 +9,8 @@ import pytest
 from support.recording_engine import serve_node
 
 from knarr.cri_runtime.pod import rootfs
-from knarr.linux import tree_copy
 from knarr.linux.paths import Held
+from knarr.trees.unpack import Unpacker
 
 FILES = {"a": "a", "b": "b", "sub/c": "sub/c"}
 
@@ -49,7 +49,7 @@ def fill_until(volume, step, error):
         return call
 
     with pytest.MonkeyPatch.context() as patch, pytest.raises(type(error)):
-        patch.setattr(tree_copy, "_copy_entry", interrupting(tree_copy._copy_entry))
+        patch.setattr(Unpacker, "_create", interrupting(Unpacker._create))
         patch.setattr(os, "rename", interrupting(os.rename))
         rootfs.fill_volumes(None, [("/data", str(volume))])
 

@@ -33,7 +33,15 @@ def test_a_directory_is_archived_without_ignored_files(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "fifo")
     (tmp_path / ("n" * 200)).write_text("long")
     ignore = Ignore([".git", "b", "!b/deep/x", "a/d*"])
-    assert names(b"".join(tar_directory(tmp_path, ignore))) == ["link", "n" * 200, "a", "a/keep", "b/deep/x"]
+    assert names(b"".join(tar_directory(tmp_path, ignore))) == [
+        "a",
+        "a/keep",
+        "b",
+        "b/deep",
+        "b/deep/x",
+        "link",
+        "n" * 200,
+    ]
 
 
 def test_an_empty_directory_is_an_empty_tar(tmp_path: Path) -> None:
@@ -161,3 +169,9 @@ def test_a_context_may_be_deeper_than_the_recursion_limit(tmp_path: Path) -> Non
     with tarfile.open(fileobj=archive) as tar:
         assert max(name.count("/") for name in tar.getnames()) == 1199
     remove_tree(tmp_path / "d")  # pytest's cleanup is recursive
+
+
+def test_the_target_of_a_link_is_sent_as_it_is_written(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to("./ro/")
+    with tarfile.open(fileobj=io.BytesIO(b"".join(tar_directory(tmp_path, Ignore())))) as tar:
+        assert tar.getmember("link").linkname == "./ro/"

@@ -5,7 +5,6 @@ import io
 import os
 import tarfile
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
@@ -24,18 +23,17 @@ def context(tmp_path, monkeypatch):
         (tmp_path / name).write_text(name)
     (tmp_path / "key2").hardlink_to(tmp_path / "key")
     (tmp_path / "link").symlink_to("data")
-    denied = {tmp_path / name for name in ("data/db", "key", "key2")}
+    denied = {"db", "key", "key2"}
 
     def deny(function):
         def call(path, *args, **kwargs):
-            if isinstance(path, str) and Path(path) in denied:
+            if path in denied:
                 raise PermissionError(errno.EACCES, "Permission denied", path)
             return function(path, *args, **kwargs)
 
         return call
 
     with monkeypatch.context() as patch:
-        patch.setattr(os, "scandir", deny(os.scandir))
         patch.setattr(os, "open", deny(os.open))
         yield tmp_path
 
@@ -50,20 +48,21 @@ def sent_names(context, steps):
 
 @pytest.mark.parametrize("steps", ["", "COPY *.py data/seed /", "COPY --from=other . /", "COPY . /\nFROM base"])
 def test_unused_files_are_omitted_with_a_warning(context, steps, capsys):
-    assert sent_names(context, steps) == ["Dockerfile", "app.py", "link", "data", "data/seed", "data/db"]
+    assert sent_names(context, steps) == ["Dockerfile", "app.py", "data", "data/db", "data/seed", "link"]
     assert "omits data/db," in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
     ("steps", "name"),
     [
-        ("COPY . /", "key"),
+        ("COPY . /", "data/db"),
         ("COPY key2 /", "key2"),
         ("ADD ./data/ /", "data/db"),
         ("COPY d*/db/table /", "data/db"),
         ("COPY link /", "data/db"),
+        ("COPY l* /", "data/db"),
         ("ARG SOURCE=app.py\nCOPY $SOURCE /", "data/db"),
-        ("RUN --mount=target=/src true", "key"),
+        ("RUN --mount=target=/src true", "data/db"),
     ],
 )
 def test_a_used_file_fails_the_build(context, steps, name):

@@ -1,6 +1,6 @@
-"""Read the tar headers of a layer, in order.
+"""Reads the entries of a tar archive, in order.
 
-A fast parser reads nearly all of them, and :mod:`tarfile` reads the rest.
+A fast parser reads nearly all headers, and :mod:`tarfile` reads the rest.
 That saves two fifths of the CPU time to unpack a layer of small files.
 
 The fast parser reads what archive/tar, GNU tar, bsdtar and Python write for files, directories and links: octal
@@ -11,13 +11,13 @@ Header Block"). :mod:`tarfile` reads numbers in base 256, GNU's long names, glob
 import struct
 import tarfile
 import zlib
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import IO, BinaryIO
 
-from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.layer import ChunkReader
-from knarr.cri_runtime.images.layers.validation import BoundedTarInfo, mtime_ns_of, ns_of
-from knarr.cri_runtime.images.layers.xattrs import XATTR_PREFIX
+from knarr.trees.chunks import ChunkReader
+from knarr.trees.entry import CHUNK_BYTES, HARD_LINK, XATTR_PREFIX, BadArchive, Entry
+from knarr.trees.validation import BoundedTarInfo, mtime_ns_of, names_of, ns_of
 
 _BLOCK = tarfile.BLOCKSIZE
 _PAX_BYTES_MAX = 8 << 10
@@ -29,74 +29,103 @@ _ADLER = 65521
 _IGNORED = {"atime", "ctime", "uname", "gname", "comment"}
 
 
-@dataclass(slots=True)
-class Header:
-    """The tar header of one layer entry. ``size`` is the content length, which is 0 for links and directories."""
-
-    name: str
-    type: bytes
-    mode: int = 0
-    uid: int = 0
-    gid: int = 0
-    size: int = 0
-    mtime_ns: int = 0
-    linkname: str = ""
-    device: tuple[int, int] = (0, 0)
-    xattrs: dict[str, bytes] = field(default_factory=dict)
-    """The entry's extended attributes, keyed by name without the pax prefix."""
-    sparse: tarfile.TarInfo | None = None
-    """The TarInfo that describes the holes of a sparse file, or None for any other entry."""
+def chunks_of(file: IO[bytes]) -> Iterator[bytes]:
+    """Yield the rest of a file."""
+    return iter(partial(file.read, CHUNK_BYTES), b"")
 
 
-def headers(layer: ChunkReader) -> Iterator[tuple[Header, tarfile.TarFile]]:
-    """Yield the header of each tar entry. The caller may then read the entry's content from ``layer``.
+def read_archive(file: BinaryIO, decode: Callable[[BinaryIO], Iterator[bytes]] = chunks_of) -> Iterator[Entry]:
+    """Check a whole tar file, and then return its entries. ``decode`` may decompress the file.
 
-    As with Go's archive/tar, the stream may be empty, and may end right after the content of its last file. Raises
-    UnsafeLayer if the layer is not a tar stream or ends inside a file.
+    Raises BadArchive if the archive is cut off or has a name that leaves its top. So nothing of it gets unpacked.
     """
-    if not layer.peek(1):
+    file.seek(0)
+    for entry in read_tar(ChunkReader(decode(file))):
+        names_of(entry.name)
+        if entry.type == HARD_LINK:
+            names_of(entry.linkname)
+    file.seek(0)
+    return read_tar(ChunkReader(decode(file)))
+
+
+def read_tar(stream: ChunkReader) -> Iterator[Entry]:
+    """Yield the entries of a tar stream. Raises BadArchive if it is invalid or ends inside a file.
+
+    As with Go's archive/tar, the stream may be empty, and may end right after the content of its last file.
+    """
+    if not stream.peek(1):
         return
     try:
-        with tarfile.open(fileobj=layer, mode="r:", tarinfo=BoundedTarInfo) as tar:  # reads the first header
-            header = _read_with_tarfile(tar)
-            while header is not None:
-                end = tar.offset
-                content_end = end if header.sparse else layer.tell() + header.size
-                yield header, tar
-                if layer.seek(end) < content_end:
-                    raise UnsafeLayer(f'"{header.name}": the layer ends inside the file')
-                if layer.tell() < end:
+        with tarfile.open(fileobj=stream, mode="r:", tarinfo=BoundedTarInfo) as tar:  # reads the first header
+            entry = _read_with_tarfile(tar)
+            while entry is not None:
+                end = content_end = tar.offset
+                if not entry.is_sparse:
+                    content_end = stream.tell() + entry.size
+                    entry.content = _content(stream, entry.name, entry.size)
+                yield entry
+                if stream.seek(end) < content_end:
+                    raise _cut_off(entry.name)
+                if stream.tell() < end:
                     return
-                header = _next(layer, tar)
+                entry = _next(stream, tar)
     except tarfile.TarError as err:
-        raise UnsafeLayer(f"the layer is not a valid tar stream: {err}") from err
+        raise BadArchive(f"cannot read the archive: {err}") from err
 
 
-def _next(layer: ChunkReader, tar: tarfile.TarFile) -> Header | None:
+def _content(stream: ChunkReader, name: str, remaining: int) -> Iterator[memoryview]:
+    while remaining:
+        piece = stream.piece(remaining)
+        if not piece:
+            raise _cut_off(name)
+        remaining -= len(piece)
+        yield piece
+
+
+def _cut_off(name: str) -> BadArchive:
+    return BadArchive(f'cannot read the archive: it ends inside the file "{name}"')
+
+
+def _next(stream: ChunkReader, tar: tarfile.TarFile) -> Entry | None:
     """Read the next tar header and advance ``tar.offset`` past its entry. Return None at the end of the archive."""
-    block = layer.peek(_BLOCK)
+    block = stream.peek(_BLOCK)
     if not tar.pax_headers:  # these are global headers, which apply to every entry: tarfile merges them
-        header = _read_fast(layer, tar, block)
+        header = _read_fast(stream, tar, block)
         if header is not None:
             return header
-    offset = layer.tell()
+    offset = stream.tell()
     header = _read_with_tarfile(tar)
     if header is None and any(block):
-        raise UnsafeLayer(f"the layer is not a valid tar stream: expected an entry or the end marker at byte {offset}")
+        raise BadArchive(f"cannot read the archive: expected an entry or the end marker at byte {offset}")
     return header
 
 
 # --- by tarfile
 
 
-def _read_with_tarfile(tar: tarfile.TarFile) -> Header | None:
+def _read_with_tarfile(tar: tarfile.TarFile) -> Entry | None:
     info = tar.next()
     tar.members.clear()  # type: ignore[attr-defined]  # it would keep every entry in memory
-    return None if info is None else _from_tarinfo(info)
+    if info is None:
+        return None
+    if info.size < 0:
+        raise BadArchive(f'"{info.name}": a tar header claims {info.size} bytes')
+    entry = _from_tarinfo(info)
+    if entry.is_sparse:
+        entry.content = _sparse_content(tar, info)
+    return entry
 
 
-def _from_tarinfo(info: tarfile.TarInfo) -> Header:
-    return Header(
+def _sparse_content(tar: tarfile.TarFile, info: tarfile.TarInfo) -> Iterator[bytes]:
+    try:
+        if file := tar.extractfile(info):
+            yield from chunks_of(file)
+    except tarfile.TarError as err:
+        raise _cut_off(info.name) from err
+
+
+def _from_tarinfo(info: tarfile.TarInfo) -> Entry:
+    return Entry(
         info.name,
         tarfile.REGTYPE if info.isreg() else info.type,
         info.mode,
@@ -111,41 +140,41 @@ def _from_tarinfo(info: tarfile.TarInfo) -> Header:
             for key, value in info.pax_headers.items()
             if key.startswith(XATTR_PREFIX)
         },
-        info if info.issparse() else None,
+        info.issparse(),
     )
 
 
 # --- by the fast parser
 
 
-def _read_fast(layer: ChunkReader, tar: tarfile.TarFile, block: bytes) -> Header | None:
+def _read_fast(stream: ChunkReader, tar: tarfile.TarFile, block: bytes) -> Entry | None:
     """Parse the next header with the fast parser. Return None if it is unusual and must be parsed by tarfile."""
     try:
         if block[156:157] != tarfile.XHDTYPE:
-            return _take(layer, tar, _parse(block), _BLOCK)
+            return _take(stream, tar, _parse(block), _BLOCK)
         size = _octal(block[124:136])
         if not _has_valid_checksum(block) or not 0 < size <= _PAX_BYTES_MAX:
             return None
         end = _BLOCK + size + -size % _BLOCK
-        blocks = layer.peek(end + _BLOCK)
+        blocks = stream.peek(end + _BLOCK)
         header = _parse(blocks[end:])
-        return _take(layer, tar, header, end + _BLOCK) if _extend(header, blocks[_BLOCK : _BLOCK + size]) else None
+        return _take(stream, tar, header, end + _BLOCK) if _extend(header, blocks[_BLOCK : _BLOCK + size]) else None
     except (ValueError, IndexError, struct.error):
         return None
 
 
-def _take(layer: ChunkReader, tar: tarfile.TarFile, header: Header, size: int) -> Header:
+def _take(stream: ChunkReader, tar: tarfile.TarFile, header: Entry, size: int) -> Entry:
     """Skip the ``size`` bytes of a header, and set ``tar.offset`` to the next entry."""
     if header.type == tarfile.REGTYPE:
-        tar.offset = layer.tell() + size + header.size + -header.size % _BLOCK
+        tar.offset = stream.tell() + size + header.size + -header.size % _BLOCK
     else:
         header.size = 0
-        tar.offset = layer.tell() + size
-    layer.skip(size)
+        tar.offset = stream.tell() + size
+    stream.skip(size)
     return header
 
 
-def _parse(block: bytes) -> Header:
+def _parse(block: bytes) -> Entry:
     """Parse one tar header block. Raises ValueError, IndexError or struct.error if its format is unsupported."""
     name, mode, uid, gid, size, mtime, _, kind, link, magic, prefix = _FIELDS.unpack(block)
     if kind not in _PLAIN or not _has_valid_checksum(block):
@@ -153,7 +182,7 @@ def _parse(block: bytes) -> Header:
     path = _text(prefix) + "/" + _text(name) if magic == _POSIX and prefix[0] else _text(name)
     if kind == tarfile.DIRTYPE:
         path = path.rstrip("/")
-    return Header(path, kind, _octal(mode), _octal(uid), _octal(gid), _octal(size), ns_of(_octal(mtime)), _text(link))
+    return Entry(path, kind, _octal(mode), _octal(uid), _octal(gid), _octal(size), ns_of(_octal(mtime)), _text(link))
 
 
 def _has_valid_checksum(block: bytes) -> bool:
@@ -163,7 +192,7 @@ def _has_valid_checksum(block: bytes) -> bool:
     return zlib.adler32(block) & 0xFFFF == (total + 1) % _ADLER
 
 
-def _extend(header: Header, records: bytes) -> bool:
+def _extend(header: Entry, records: bytes) -> bool:
     """Apply pax records to ``header``.
 
     Return False for an unsupported record, and raise ValueError for a corrupt one.
@@ -180,7 +209,7 @@ def _extend(header: Header, records: bytes) -> bool:
     return True
 
 
-def _apply(header: Header, key: str, raw: bytes) -> bool:
+def _apply(header: Entry, key: str, raw: bytes) -> bool:
     """Apply one pax record to ``header``. Return False if the record is unsupported."""
     if key == "mtime":
         header.mtime_ns = ns_of(raw.decode("ascii"))

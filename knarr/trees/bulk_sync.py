@@ -8,7 +8,7 @@ only while little other data is waiting for the disk. docs/reference/durability.
 import errno
 import os
 import stat
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -18,12 +18,14 @@ from knarr.linux.constants import O_PATH
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, openat2
 from knarr.storage.files import fsync
+from knarr.trees.walk import list_tree
 
 MANY_FILES = 200
 BYTES_PER_FSYNC = 64 << 10
 """The estimated cost of one fsync call, expressed as the bytes that a disk could write in the same time."""
 THREADS = 16
 """The number of threads that call fsync. Concurrent calls share journal commits and disk cache flushes."""
+PATH_LENGTH_MAX = 4096
 SYNC_FILE_RANGE_WRITE = 2
 CLOCK_TICK_NS = 2 * 10**9
 """How far a file's timestamps may lag behind the clock, on the coarsest file system."""
@@ -44,13 +46,15 @@ def _paths_to_sync(top: Path, changed_since_ns: int) -> list[str] | None:
     paths = []
     size_bytes = 0
     try:
-        for path, info in walk(top):
+        for path, info in list_tree(top):
+            if len(path) > PATH_LENGTH_MAX:
+                return None
             if info.st_ctime_ns >= changed_since_ns - CLOCK_TICK_NS and not stat.S_ISLNK(info.st_mode):
                 paths.append(path)
                 size_bytes += info.st_size
                 if len(paths) % MANY_FILES == 0 and _is_syncfs_faster(len(paths), size_bytes):
                     return None
-    except OSError:  # the tree is too deep for paths, may not be read, or is changing
+    except OSError:  # the tree may not be read
         return None
     return paths
 
@@ -81,18 +85,6 @@ def sync_paths(root: int, paths: Sequence[str]) -> None:
     with ThreadPoolExecutor(THREADS, "sync") as pool:
         for future in [pool.submit(_apply, fsync, root, paths[first::THREADS]) for first in range(THREADS)]:
             future.result()
-
-
-def walk(top: Path) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield the relative path and lstat result of each entry below ``top``, without following links. Raises OSError."""
-    directories = [""]
-    while directories:
-        directory = directories.pop()
-        with os.scandir(top / directory) as entries:
-            for entry in entries:
-                yield directory + entry.name, entry.stat(follow_symlinks=False)
-                if entry.is_dir(follow_symlinks=False):
-                    directories.append(f"{directory}{entry.name}/")
 
 
 def _apply(action: Callable[[int], None], root: int, paths: Sequence[str]) -> None:

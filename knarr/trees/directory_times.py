@@ -1,4 +1,4 @@
-"""Records the modification times of a layer's directories, so that they can be set after unpacking.
+"""Records the modification times of directories, so that they can be set after unpacking.
 
 They must be set last because creating a file updates its directory's time. Large lists spill to a temporary file, which
 bounds the memory use.
@@ -10,18 +10,19 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from knarr.cri_runtime.images.layers.tree import Rel
+from knarr.trees.entry import SECOND_NS
+from knarr.trees.tree import Rel
 
-_RECORD = struct.Struct("<qI")
+_RECORD = struct.Struct("<qII")
 _MEMORY_BYTES = 64 << 10
 
 
 class DirectoryTimes:
     """A list of directory modification times to apply later. The caller must close it."""
 
-    def __init__(self, near: Path) -> None:
-        """Create an empty list that spills to a temporary file in the directory ``near``."""
-        self._file = tempfile.SpooledTemporaryFile(max_size=_MEMORY_BYTES, dir=str(near))  # noqa: SIM115 (closed by close)
+    def __init__(self, near: Path | None = None) -> None:
+        """Create an empty list that spills to a temporary file in the directory ``near``, if that is given."""
+        self._file = tempfile.SpooledTemporaryFile(max_size=_MEMORY_BYTES, dir=str(near) if near else None)  # noqa: SIM115 (closed by close)
 
     def close(self) -> None:
         """Delete the temporary file."""
@@ -30,13 +31,14 @@ class DirectoryTimes:
     def keep(self, rel: Rel, mtime_ns: int) -> None:
         """Record the time of a directory."""
         path = os.fsencode("/".join(rel))
-        self._file.write(_RECORD.pack(mtime_ns, len(path)) + path)
+        self._file.write(_RECORD.pack(*divmod(mtime_ns, SECOND_NS), len(path)) + path)
 
     def apply(self, at: Callable[[Rel], int | None]) -> None:
         """Apply the recorded times. ``at`` returns a directory's file descriptor, or None if the directory is gone."""
         self._file.seek(0)
         while record := self._file.read(_RECORD.size):
-            mtime_ns, length = _RECORD.unpack(record)
+            seconds, fraction_ns, length = _RECORD.unpack(record)
+            mtime_ns = seconds * SECOND_NS + fraction_ns
             path = os.fsdecode(self._file.read(length))
             fd = at(tuple(path.split("/")) if path else ())
             if fd is not None:

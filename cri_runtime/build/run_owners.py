@@ -1,0 +1,113 @@
+"""Finds the owners of the files that a process has changed, on a node that lacks their IDs.
+
+All such files belong to root on disk, and chown(2) has no effect. Their owners follow from the image's records
+(``images/layers/owners.py``) instead:
+
+- A file that was changed or moved keeps its owner.
+- A file that root has replaced keeps its owner too, because programs such as ``sed -i`` and ``useradd`` restore it.
+- Any other file belongs to the user of the process. In a directory with the setgid bit, it gets that directory's group.
+"""
+
+import os
+import stat
+from functools import cached_property, lru_cache
+from itertools import chain
+
+from knarr.cri_runtime.images.layers.changes import changes
+from knarr.cri_runtime.images.layers.owners import owners_file
+from knarr.cri_runtime.images.layers.stack import Stack, StackEntry, hides_lower
+from knarr.linux.privileges import PRIVILEGES
+from knarr.trees.entry import DIRECTORY, Entry, Owner
+from knarr.trees.read import path_at
+from knarr.trees.tree import Rel, Tree
+from knarr.trees.walk import walk
+
+_ORIGIN_XATTR = f"{PRIVILEGES.overlay_marks}origin"
+"""The mark of a file that overlayfs has copied from a lower layer. It omits the mark if that file has hard links."""
+_SET_IDS = stat.S_ISUID | stat.S_ISGID
+
+_Traits = tuple[int, int, int] | str | None
+
+
+class RunOwners:
+    """Restores the owners of the files in an overlay's upper directory. It must see parents before their contents."""
+
+    def __init__(self, upper: Tree, lower: Stack, user: Owner) -> None:
+        self._upper = upper
+        self._lower = lower
+        self._layers_of = lru_cache(maxsize=1)(lower.narrow)  # consecutive files usually share their directory
+        self._user = user if PRIVILEGES.has_one_id else (0, 0)
+        self._is_needed = any(self._user) or any(owners_file(tree.path).exists() for tree in lower.trees)
+        self._setgid_groups: dict[Rel, int] = {}
+
+    def restore(self, entry: Entry, rel: Rel, st: os.stat_result, parent: int) -> None:
+        """Set the owner of the entry for the file ``rel``, whose directory ``parent`` is open."""
+        if not self._is_needed:
+            return
+        before = self._original(rel, st, parent)
+        uid, gid = _owner(before) if before else (self._user[0], self._setgid_groups.get(rel[:-1], self._user[1]))
+        if (entry.uid, entry.gid) == PRIVILEGES.owner(uid, gid) != (uid, gid):  # otherwise, the disk knows better
+            entry.uid, entry.gid = uid, gid
+            if before and entry.type != DIRECTORY and entry.mode & 0o777 == before.st_mode & 0o777:
+                entry.mode |= before.st_mode & _SET_IDS  # the unpacked file lacked these bits
+        if entry.type == DIRECTORY and entry.mode & stat.S_ISGID:
+            self._setgid_groups[rel] = entry.gid
+
+    def _original(self, rel: Rel, st: os.stat_result, parent: int) -> os.stat_result | None:
+        """Return the file of the image whose owner this file has, or None if the file is new."""
+        if st.st_nlink > 1 and st.st_ino in self._hard_linked:
+            return self._hard_linked[st.st_ino]
+        found = StackEntry(st, self._upper)
+        before = self._layers_of(rel[:-1]).lookup(rel)
+        if before and (stat.S_IFMT(before.st.st_mode) != stat.S_IFMT(st.st_mode) or self._is_recreated(rel, found)):
+            before = None
+        if before and found.is_dir:
+            return before.st
+        # overlayfs cannot rename the directories of an image, so mv copies them, and only root's copies keep owners.
+        is_root = self._user[0] == 0
+        is_changed = _ORIGIN_XATTR in os.listxattr(path_at(parent, rel[-1]), follow_symlinks=False)
+        if (is_root or is_changed) and (moved := self._moved_to(rel, found)):
+            return moved
+        if before and not found.is_link and (is_root or is_changed or before.st.st_nlink > 1):
+            return before.st
+        return None
+
+    def _is_recreated(self, rel: Rel, found: StackEntry) -> bool:
+        """Whether the process has removed this directory, or one of the file's parents, and created it again."""
+        return hides_lower(self._upper, (*rel, "") if found.is_dir else rel)
+
+    def _moved_to(self, rel: Rel, found: StackEntry) -> os.stat_result | None:
+        """Return the removed file that looks like this file, unless several with different owners do."""
+        by_name = self._removed.get(_traits(rel, found), {})
+        candidates = by_name.get(rel[-1]) or by_name.get("", {})
+        return next(iter(candidates.values())) if len(candidates) == 1 else None
+
+    @cached_property
+    def _removed(self) -> dict[_Traits, dict[str, dict[Owner, os.stat_result]]]:
+        """The files that the process has removed, by their traits, name and owner. The empty name has all of them."""
+        removed: dict[_Traits, dict[str, dict[Owner, os.stat_result]]] = {}
+        for kind, top in changes(self._upper, self._lower):
+            if kind == "D" and (first := self._lower.lookup(top)):
+                for rel, found, _ in chain([(top, first, -1)], self._lower.walk(top)):
+                    by_name = removed.setdefault(_traits(rel, found), {})
+                    for name in rel[-1], "":
+                        by_name.setdefault(name, {})[_owner(found.st)] = found.st
+        return removed
+
+    @cached_property
+    def _hard_linked(self) -> dict[int, os.stat_result]:
+        """The files of the image to which the process has added hard links, by their inode in the upper directory."""
+        linked = ((rel, st) for rel, st, _ in walk(self._upper) if st.st_nlink > 1 and stat.S_ISREG(st.st_mode))
+        originals = ((st.st_ino, self._lower.lookup(rel)) for rel, st in linked)
+        return {inode: before.st for inode, before in originals if before and stat.S_ISREG(before.st.st_mode)}
+
+
+def _owner(st: os.stat_result) -> Owner:
+    return st.st_uid, st.st_gid
+
+
+def _traits(rel: Rel, found: StackEntry) -> _Traits:
+    """Return what mv leaves unchanged. No new file has the exact time of a file from the image."""
+    if found.is_link:
+        return found.tree.readlink(rel)
+    return stat.S_IFMT(found.st.st_mode), 0 if found.is_dir else found.st.st_size, found.st.st_mtime_ns

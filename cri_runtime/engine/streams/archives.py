@@ -1,0 +1,84 @@
+"""Packs and unpacks the archives of ``docker cp`` and ``docker export``, inside the open root of a container."""
+
+import lzma
+import os
+import posixpath
+import stat
+from collections.abc import Generator, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import BinaryIO
+
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.linux.constants import O_PATH
+from knarr.linux.id_swap import NO_SWAP, IdSwap
+from knarr.linux.paths import Held, openat2
+from knarr.trees.bulk_sync import sync_paths
+from knarr.trees.entry import SYMLINK, BadArchive, Entry, Owner
+from knarr.trees.keep import Keep, is_capability
+from knarr.trees.pack import pack
+from knarr.trees.read import Reader
+from knarr.trees.tar_reader import read_archive
+from knarr.trees.tree import Rel, Tree, split
+from knarr.trees.unpack import Unpacker
+from knarr.trees.validation import names_of
+
+_KERNEL_DIRECTORIES = (("dev",), ("proc",), ("sys",))
+"""The kernel file systems in the root of a running container. They are archived as empty directories."""
+
+
+def pack_path(root: int, path: str, name: str, swap: IdSwap = NO_SWAP) -> Generator[bytes, None, None]:
+    """Yield a tar archive of ``path``. A final link is followed only if ``path`` ends in a slash. Raises OSError.
+
+    ``name`` is the name of the top entry. If it is empty, only the directory's contents are archived.
+    """
+    with Held(openat2(root, path, O_PATH | os.O_NOFOLLOW)) as top:
+        is_root = os.path.sameopenfile(root, top)
+        directory, file = (path, ".") if stat.S_ISDIR(os.fstat(top).st_mode) else posixpath.split(path)
+
+    def enters(rel: Rel, st: os.stat_result) -> bool:
+        return not (is_root and rel in _KERNEL_DIRECTORIES and st.st_dev != os.fstat(root).st_dev)
+
+    reader = Reader(Keep(map_owner=swap, xattrs=is_capability, special_files=True), is_live=True)
+    with (
+        Held(openat2(root, directory, O_PATH)) as parent,
+        closing(reader.read_tree(file, name, parent, enters)) as entries,
+    ):
+        yield from pack(entries)
+
+
+def unpack_archive(
+    root: int,
+    directory: str,
+    archive: BinaryIO,
+    owner: Owner | None = None,
+    replace: bool = False,
+    swap: IdSwap = NO_SWAP,
+) -> None:
+    """Unpack an archive, which may be compressed, durably into ``directory``. Raises BadArchive, OSError.
+
+    ``owner`` overrides the owner of all files. With ``replace``, a directory may replace a file, and the reverse.
+    """
+    written: set[str] = set()
+
+    def noted(entry: Entry) -> Entry:
+        rel = (*split(directory), *names_of(entry.name))
+        depths = range(len(rel) if entry.type == SYMLINK else len(rel) + 1)
+        written.update("/" + "/".join(rel[:depth]) for depth in depths)
+        return entry
+
+    keep = Keep(map_owner=swap, owner=owner, xattrs=is_capability, special_files=True)
+    with Tree(Path(), root) as tree:
+        unpacker = Unpacker(tree, keep, split(directory), replaces_types=replace)
+        unpacker.unpack(map(noted, read_archive(archive, _decompressed)))
+    sync_paths(root, [*written])
+
+
+def _decompressed(archive: BinaryIO) -> Iterator[bytes]:
+    from knarr.cri_runtime.build.archives import decompress
+    from knarr.cri_runtime.images.layers.layer import decompressed_chunks
+
+    try:
+        yield from decompressed_chunks(decompress(archive))
+    except (UnsafeLayer, EOFError, lzma.LZMAError, OSError) as err:
+        raise BadArchive(f"cannot read the archive: {err}") from err

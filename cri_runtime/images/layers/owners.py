@@ -1,0 +1,47 @@
+"""Remembers the owners that an unpacked layer cannot have on disk, because a rootless node lacks their IDs.
+
+Such files belong to root on disk. Their real owners are stored beside the layer's directory, in ``<directory>.owners``.
+That file is a JSON object that maps each path to its user, group and mode, and exists only if the layer needs it.
+"""
+
+import json
+import os
+import stat
+from functools import cached_property
+from pathlib import Path
+
+from knarr.storage.files import replace_file
+from knarr.trees.tree import Rel, Tree
+
+Owners = dict[str, list[int]]
+
+
+def owners_file(layer: Path) -> Path:
+    """Return the path of the owners of an unpacked layer. Move or remove this file together with the layer."""
+    return layer.with_name(f"{layer.name}.owners")
+
+
+def write_owners(layer: Path, owners: Owners) -> None:
+    """Store the owners of a layer durably, if there are any. Raises OSError."""
+    if owners:
+        replace_file(owners_file(layer), json.dumps(owners))
+
+
+class LayerTree(Tree):
+    """An unpacked layer, whose files report the owner and mode that they have in the image."""
+
+    @cached_property
+    def owners(self) -> Owners:
+        """The files that have another owner in the image than on disk."""
+        try:
+            return dict(json.loads(owners_file(self.path).read_bytes()))
+        except FileNotFoundError:
+            return {}
+
+    def lstat_in(self, parent: int, rel: Rel) -> os.stat_result:
+        st = super().lstat_in(parent, rel)
+        if not self.owners or (recorded := self.owners.get("/".join(rel))) is None:
+            return st
+        uid, gid, mode = recorded
+        fields = (stat.S_IFMT(st.st_mode) | mode, st.st_ino, st.st_dev, st.st_nlink, uid, gid, *st[stat.ST_SIZE :])
+        return os.stat_result(fields, {"st_mtime_ns": st.st_mtime_ns, "st_rdev": st.st_rdev})

@@ -1,0 +1,157 @@
+"""Reads unpacked layers, merged the way overlayfs merges them. Source: the kernel's overlayfs documentation."""
+
+import errno
+import os
+import stat
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.owners import LayerTree
+from knarr.linux.privileges import PRIVILEGES
+from knarr.trees.entry import BadArchive
+from knarr.trees.keep import Keep, is_portable_xattr
+from knarr.trees.read import read_xattrs
+from knarr.trees.tree import NOT_THERE, OPEN_DIRECTORY, Rel, Tree, resolve
+from knarr.trees.walk import walk
+
+LAYER_KEEPS = Keep(needs_owners=True, xattrs=is_portable_xattr, special_files=True)
+OPAQUE_XATTR = f"{'user.overlay.' if os.geteuid() else PRIVILEGES.overlay_marks}opaque"
+"""The mark of a directory that hides the layers below. Ordinary users read only a rootless cluster's layers."""
+DEPTH_MAX = 256
+"""The maximum directory depth. It is far more than images need, but low enough for recursive functions."""
+
+
+def is_whiteout(st: os.stat_result) -> bool:
+    """Whether the file is a whiteout, which overlayfs shows as a deleted file: a character device 0/0."""
+    return stat.S_ISCHR(st.st_mode) and st.st_rdev == 0
+
+
+def check_depth(rel: Rel) -> None:
+    """Raise UnsafeLayer for a directory that is nested deeper than DEPTH_MAX."""
+    if len(rel) > DEPTH_MAX:
+        prefix = "/".join(rel[:4])
+        raise UnsafeLayer(f'"/{prefix}/..." has directories nested more than {DEPTH_MAX} deep')
+
+
+@contextmanager
+def open_layers(paths: Iterable[Path]) -> Iterator["Stack"]:
+    """Open the directories of unpacked layers, topmost first. Raises OSError."""
+    with ExitStack() as opened:
+        yield Stack([opened.enter_context(LayerTree(path)) for path in paths])
+
+
+class StackEntry(NamedTuple):
+    """A file in a stack of layers, with its stat result and the layer that contains it."""
+
+    st: os.stat_result
+    tree: Tree
+
+    @property
+    def is_dir(self) -> bool:
+        return stat.S_ISDIR(self.st.st_mode)
+
+    @property
+    def is_link(self) -> bool:
+        return stat.S_ISLNK(self.st.st_mode)
+
+    def xattrs(self, rel: Rel) -> dict[str, bytes]:
+        """Read the extended attributes of this directory, whose path is ``rel``."""
+        with self.tree.directory(rel) as fd:
+            return read_xattrs(fd, is_portable_xattr)
+
+
+class Stack:
+    """A merged view of layer directories (topmost first) that follows the rules of overlayfs.
+
+    Except in :meth:`resolve`, the symbolic links in path arguments must already be resolved.
+    """
+
+    def __init__(self, trees: Sequence[Tree]) -> None:
+        self.trees = tuple(trees)
+
+    def lookup(self, rel: Rel) -> StackEntry | None:
+        """Return the visible file at ``rel``, or None. The parents of ``rel`` must not be symbolic links."""
+        for tree in self._candidates(rel):
+            st = tree.lstat(rel)
+            if st is not None:
+                return None if is_whiteout(st) else StackEntry(st, tree)
+        return None
+
+    def readlink(self, rel: Rel) -> str | None:
+        """Return the target of the symbolic link ``rel``, or None if it is not a link."""
+        entry = self.lookup(rel)
+        return entry.tree.readlink(rel) if entry and entry.is_link else None
+
+    def resolve(self, path: Rel, follow_last: bool = False) -> Rel:
+        """The canonical path of ``path``. Raises UnsafeLayer."""
+        try:
+            return resolve(path, self.readlink, follow_last)
+        except BadArchive as err:
+            raise UnsafeLayer(str(err)) from None
+
+    def listdir(self, rel: Rel) -> list[str]:
+        """The sorted names in the merged directory ``rel``."""
+        check_depth(rel)
+        is_visible: dict[str, bool] = {}
+        for tree in self.narrow(rel).trees:
+            with tree.directory(rel) as fd:
+                for name in tree.listdir(rel):
+                    if name not in is_visible:
+                        is_visible[name] = not is_whiteout(os.lstat(name, dir_fd=fd))
+        return sorted(name for name in is_visible if is_visible[name])
+
+    def narrow(self, rel: Rel) -> "Stack":
+        """Return only the layers that contribute to the directory ``rel``. Below it, they show the same files."""
+        trees = self._candidates((*rel, ""))
+        return Stack([tree for tree in trees if (st := tree.lstat(rel)) and stat.S_ISDIR(st.st_mode)])
+
+    def walk(self, top: Rel = ()) -> Iterator[tuple[Rel, StackEntry, int]]:
+        """Like :func:`knarr.trees.walk.walk`, for the visible files below ``top``."""
+        stack = self.narrow(top)
+        if len(stack.trees) == 1:  # large directories usually come from one layer, which needs no merging
+            (tree,) = stack.trees
+            yield from ((rel, StackEntry(st, tree), fd) for rel, st, fd in walk(tree, top) if not is_whiteout(st))
+            return
+        for name in stack.listdir(top):
+            if entry := stack.lookup(rel := (*top, name)):
+                with entry.tree.directory(top) as fd:
+                    yield rel, entry, fd
+                if entry.is_dir:
+                    yield from stack.walk(rel)
+
+    def _candidates(self, rel: Rel) -> Iterator[Tree]:
+        """Yield the layers to search for ``rel``, topmost first, stopping at a layer that hides the lower layers."""
+        for tree in self.trees:
+            yield tree
+            if hides_lower(tree, rel):
+                return
+
+
+def hides_lower(tree: Tree, rel: Rel) -> bool:
+    """Whether a parent of ``rel`` in ``tree`` is opaque or not a directory, which hides the trees below."""
+    fd = os.dup(tree.fd)
+    try:
+        for name in rel[:-1]:
+            inner = os.open(name, OPEN_DIRECTORY, dir_fd=fd)
+            os.close(fd)
+            fd = inner
+            if has_opaque_mark(fd):
+                return True
+    except OSError as err:
+        if err.errno not in NOT_THERE:
+            raise
+        return err.errno != errno.ENOENT
+    finally:
+        os.close(fd)
+    return False
+
+
+def has_opaque_mark(directory: int | str) -> bool:
+    """Whether a directory hides the content of the same directory in the trees below."""
+    try:
+        return os.getxattr(directory, OPAQUE_XATTR) == b"y"
+    except OSError:
+        return False
