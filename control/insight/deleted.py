@@ -53,8 +53,8 @@ def why_deleted(last: ApiObject, versions: Sequence[pb.Version], cluster: Cluste
         reasons.append(because("Its last events:", [sentence(event.message) for event in events[-4:]]))
     steps = [(f"ctl history {object_arg(last)}{namespace_flag(last)}", "show its full history")]
     if owner is not None:
-        target = type_and_name(owner.apiVersion, owner.kind, owner.name)
-        steps.append((f"ctl why {target}{namespace_flag(last)}", "check the state of its owner"))
+        owner_arg = type_and_name(owner.apiVersion, owner.kind, owner.name)
+        steps.append((f"ctl why {owner_arg}{namespace_flag(last)}", "check the state of its owner"))
     else:
         steps.append((f"ctl undo {object_arg(last)}{namespace_flag(last)}", "recreate it"))
     when = f" at {deletion.time[11:19]} UTC" if deletion.time else ""
