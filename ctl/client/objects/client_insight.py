@@ -17,7 +17,7 @@ from google.protobuf.message import Message
 from knarr.control.api.gateway.names import GROUP as GATEWAY_API
 from knarr.control.api.gateway.names import is_gateway_service
 from knarr.control.api.kind import Kind
-from knarr.control.api.kinds import KNOWN, SERVED, by_kind
+from knarr.control.api.kinds import KNOWN, by_kind
 from knarr.control.client import Client, errors
 from knarr.control.insight.cluster_view import ClusterView, NodeQuery, Read, log_lines, log_request
 from knarr.control.insight.gatewayapi import gateway_kind
@@ -94,7 +94,9 @@ def _overview_reader(client: Client, request: pb.WhyRequest) -> Read:
 
 def _is_custom_group(group: str) -> bool:
     """Whether an API group may have custom resources. The metrics APIs store no objects."""
-    return not group.endswith("metrics.k8s.io") and all(kind.group != group for kind in SERVED)
+    return not group.endswith("metrics.k8s.io") and all(
+        kind.group != group for kind in KNOWN.served() if not kind.custom
+    )
 
 
 def _may_be_owned(kind: Kind, namespace: str) -> bool:
