@@ -96,12 +96,15 @@ class Browser:
 
     async def sign_in(self, new_link: Callable[[], str]) -> None:
         """Open the web UI. Chromium aborts loading if a network interface appears meanwhile, so retry in that case."""
-        for _ in range(10):
+        for _ in range(50):
             await self.call("Page.navigate", url="about:blank")
+            earlier = len(self.problems)
             await self.call("Page.navigate", url=new_link())
             for _ in range(600):
                 if await self.run("document.getElementById('sign-out')?.title"):
                     return
+                if any("ERR_NETWORK_CHANGED" in problem for problem in self.problems[earlier:]):
+                    break
                 await asyncio.sleep(0.1)
         pytest.fail(f"the web UI does not sign in: {self.problems}")
 

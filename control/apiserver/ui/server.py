@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from knarr.concurrency import offload
 from knarr.control.api import errors
-from knarr.control.api.serialization.errors import DecodeError
 from knarr.control.apiserver.identity import User
 from knarr.control.apiserver.ui.host import Host
 from knarr.control.apiserver.ui.sessions import SESSION_S, Credential, Sessions
@@ -200,8 +199,10 @@ class WebUI:
                 request.path.removeprefix(HOST), session.has_engine_access, request.query.get("since")
             )
         if request.path == VERDICTS and request.method == "POST":
+            from knarr.control.apiserver.ui.verdicts import answer
+
             self._session_of(_token(request))
-            return web.json_response(await offload.compute(_verdicts, await request.read(), time.time()))
+            return web.json_response(await offload.compute(answer, await request.read(), time.time()))
         if request.path.startswith(PREFIX) and request.method in ("GET", "HEAD"):
             return _file(request.path.removeprefix(PREFIX) or "index.html")
         if request.path == "/" and "Authorization" not in request.headers:
@@ -254,17 +255,6 @@ def _owner(request: "web.Request") -> int | None:
         return None
     client, server = (request.transport.get_extra_info(name) for name in ("peername", "sockname"))
     return owner_of(client, server)
-
-
-def _verdicts(body: bytes, now: float) -> dict[str, object]:
-    """Judge the objects in a request's body. Raises BadRequest or TooLarge."""
-    from knarr.control.apiserver.rest.bodies import parse_body
-    from knarr.control.apiserver.ui.verdicts import answer
-
-    try:
-        return answer(parse_body(body, "application/json"), now)
-    except DecodeError as err:
-        raise errors.BadRequest(str(err)) from err
 
 
 def _file(name: str) -> "web.StreamResponse":

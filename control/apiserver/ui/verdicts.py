@@ -6,7 +6,7 @@ for a past moment and for a cluster that runs Kubernetes' own API server. This m
 A request has a list of ``subjects``, and a ``time`` unless it is about the present. Each subject has an ``object`` with
 the ``apiVersion`` and ``plural`` of its kind. Some kinds need more facts:
 
-- A pod has ``isNodeDown``.
+- A pod has ``isNodeDown``, and the time of its last BackOff event in ``backedOffAt`` if the events are known.
 - A workload or a Service has its ``pods``, each with an ``object`` and the ``verdict`` from an earlier request.
 - A Service has the number of its ``readyEndpoints``, and the ``projectHealth`` that ``ctl dev`` reports for it.
 """
@@ -17,6 +17,7 @@ from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api import errors, meta
 from knarr.control.api.kinds import KNOWN
 from knarr.control.api.serialization.decode import from_json
+from knarr.control.api.serialization.parsing import parse_json
 from knarr.control.insight import progress
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.health.custom import NO_STATUS, judge_custom
@@ -30,9 +31,10 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.meta_v1_pb2 import PartialObjectMetadata
 
 
-def answer(request: Any, now: float) -> dict[str, Any]:
-    """Return the response to a decoded request, with one verdict for each subject. Raises BadRequest."""
+def answer(body: bytes, now: float) -> dict[str, Any]:
+    """Return the response to a request, with one verdict for each subject. Raises BadRequest."""
     try:
+        request: Any = parse_json(body)
         moment = request.get("time") or now
         return {"verdicts": [to_verdict(_judge(subject, moment)) for subject in request["subjects"]]}
     except (AttributeError, KeyError, TypeError, ValueError) as err:
@@ -59,7 +61,7 @@ def _judge(subject: dict[str, Any], now: float) -> Health:
     obj = from_json(subject["object"], kind.message, unknown=[])
     if kind.kind == "Pod":
         unready_node = core.Node(metadata={"name": obj.spec.nodeName})
-        health = judge_pod(obj, now, unready_node if subject.get("isNodeDown") else None)
+        health = judge_pod(obj, now, unready_node if subject.get("isNodeDown") else None, subject.get("backedOffAt"))
         return health._replace(reason=health.reason or health.state.title())  # every pod must have a state
     if meta.is_deleting(obj):
         return judge_object(obj, now)

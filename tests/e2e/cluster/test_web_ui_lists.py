@@ -44,7 +44,7 @@ async def browser(cluster: Any, tmp_path: Path) -> AsyncIterator[Browser]:
     async with Browser(tmp_path / "profile") as browser:
         await browser.sign_in(lambda: cluster.ctl("ui", "--no-browser").split()[0])
         yield browser
-        assert not [problem for problem in browser.problems if "ERR_NETWORK_CHANGED" not in problem]
+        assert not [problem for problem in browser.problems if '"source": "network"' not in problem]
 
 
 async def save_screenshots(browser: Browser, name: str) -> None:

@@ -1,4 +1,4 @@
-// The cards above the node overview: failing and pending pods with the findings of `ctl why`, and failing containers.
+// The cards above the node overview: pods that need attention, with the findings of `ctl why`, and failing containers.
 
 import { byId, el, reconcile, setText } from "./dom.js";
 import { linkTo, linkToContainer } from "./links.js";
@@ -7,6 +7,7 @@ import { describe } from "./status.js";
 import { moment } from "./timetravel.js";
 import { Insight } from "./why.js";
 
+const SECTIONS = ["failing", "pending", "unknown"];
 const SHOWN = 4;
 const FILTERED = 40;
 const REASONS_SHOWN = 4;
@@ -25,7 +26,7 @@ export function drawCards({ byHealth, showsNamespaces }, containers, filter, cha
     return insight.data.why;
   };
   const limit = filter.text ? FILTERED : SHOWN;
-  for (const [health, entries] of byHealth.filter(([health]) => health === "failing" || health === "pending")) {
+  for (const [health, entries] of byHealth.filter(([health]) => SECTIONS.includes(health))) {
     const groups = groupPods(entries.filter(filter.pod));
     const affected = containers.filter((container) => container.verdict.health === health && filter.container(container));
     affected.sort((a, b) => !a.service - !b.service); // old standalone containers must not push a Compose service out of view

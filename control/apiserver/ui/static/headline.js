@@ -3,8 +3,9 @@
 import { HEALTH } from "./status.js";
 
 /** Return the headline's sentences. Each is a list of phrases {text, health, node}, of which only `text` is required. */
-export function headline({ nodes, pods }, containers) {
+export function headline({ nodes, pods }, containers, arePodsHidden = false) {
   const sentences = [tally("pod", pods.map(({ state }) => state.health)), tally("container", containers.map(({ verdict }) => verdict.health))].filter(Boolean);
+  if (arePodsHidden) sentences.unshift([{ text: "You do not have permission to list these pods." }]);
   if (!sentences.length) sentences.push([{ text: nodes.length ? `${amount(nodes.length, "node")}, and no pods yet.` : "No nodes and no pods yet." }]);
   const unready = nodes.filter((node) => !node.ready);
   if (unready.length) {

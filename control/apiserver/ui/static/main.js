@@ -168,10 +168,11 @@ const projects = () => readProjects(lists.projects.items);
 async function judgedModel() {
   const live = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, OPTIONAL.includes(name) && !installed.includes(name) ? [] : list.items]));
   const objects = past.objects ?? live;
-  await podVerdicts.update(podSubjects(objects.pods, objects.nodes));
+  const warnings = past.objects || lists.warnings.state === "refused" ? null : live.warnings;
+  await podVerdicts.update(podSubjects(objects.pods, objects.nodes, warnings));
   const model = buildModel(objects, scope(), past.objects ? null : host.network, past.objects ? [] : projects(), podVerdicts.of);
   await serviceVerdicts.update(model.services.map(serviceSubject));
-  return { ...model, services: model.services.map((entry) => ({ ...entry, state: serviceVerdicts.of(entry.service) })) };
+  return { ...model, warnings, services: model.services.map((entry) => ({ ...entry, state: serviceVerdicts.of(entry.service) })) };
 }
 
 /** Draw soon. If a drawing is still waiting for the server, another one follows it. */
@@ -188,7 +189,7 @@ function redraw() {
 }
 
 async function draw() {
-  if (lists.pods.state === "closed" || ["nodes", "pods"].some((name) => lists[name].state === "loading")) return;
+  if (lists.pods.state === "closed" || ["nodes", "pods", "warnings"].some((name) => lists[name].state === "loading")) return;
   const [pastObjects, namespace] = [past.objects, scope()];
   const model = await judgedModel();
   const isObsolete = lists.pods.state === "closed" || past.objects !== pastObjects || scope() !== namespace;
@@ -214,7 +215,7 @@ async function draw() {
 }
 
 function drawSummary(containers, shown) {
-  const sentences = lists.pods.state === "refused" ? [[{ text: "You do not have permission to list these pods." }]] : headline(view, containers);
+  const sentences = headline(view, containers, lists.pods.state === "refused");
   const part = (text, health, href) => el(href ? "a" : "span", { "data-health": health, href }, `${text} `);
   const ofPhrase = ({ text, health, node }) => part(text, health, health && (node ? linkTo(node.object, "nodes") : linkToFilter(`is:${health}`)));
   const ofProject = ({ text, health, project, service }) => part(text, health, linkToProject(project, service, service?.buildFailed || service?.state === "building" ? "build" : "log"));

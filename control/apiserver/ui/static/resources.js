@@ -4,7 +4,7 @@ import { byId, el, reconcile, setText } from "./dom.js";
 import { discovered, pathOf } from "./kinds.js";
 import { currentRoute, linkTo } from "./links.js";
 import { atVersion } from "./live.js";
-import { getJson, hasEngineAccess } from "./session.js";
+import { NetworkError, getJson, hasEngineAccess } from "./session.js";
 import { sortRows } from "./sorting.js";
 import { HEALTH, reasonOf } from "./status.js";
 import { HOST_KINDS } from "./storage.js";
@@ -86,7 +86,8 @@ export class ResourceList {
     if (!document.hidden || !this.#response) {
       const response = await getJson(path, { headers: TABLE }).catch((err) => err);
       if (path !== this.#path) return;
-      this.#response = response;
+      // A lost request must not empty the list, because its rows may have the focus. main.js reports a lost connection.
+      if (!(response instanceof NetworkError && this.#response)) this.#response = response;
       this.update();
     }
     clearTimeout(this.#timer);

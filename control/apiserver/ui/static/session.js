@@ -94,12 +94,12 @@ function endSession(reason) {
   session.dispatchEvent(new CustomEvent("ended", { detail: reason }));
 }
 
-async function fetchChecked(path, options) {
+async function fetchChecked(path, { isReadOnly, ...options }) {
   let response;
   try {
     const send = () => fetch(path, { cache: "no-store", ...options });
     // Chromium aborts its requests when a network interface appears, as one does for each pod.
-    response = await send().catch((err) => (options.method ? Promise.reject(err) : send()));
+    response = await send().catch((err) => (options.method && !isReadOnly ? Promise.reject(err) : send()));
   } catch (err) {
     if (err.name === "AbortError") throw err;
     throw new NetworkError("The cluster is not responding.");
@@ -120,8 +120,8 @@ async function writeToken() {
 }
 
 /** A request to the cluster. Set `isReadOnly` for a POST that changes nothing. Throws ApiError, NetworkError. */
-export async function request(path, { headers = {}, isReadOnly = false, ...options } = {}) {
-  const mayWrite = options.method && !isReadOnly && areChangesAllowed && signedIn;
+export async function request(path, { headers = {}, ...options } = {}) {
+  const mayWrite = options.method && !options.isReadOnly && areChangesAllowed && signedIn;
   const send = async () => fetchChecked(path, { ...options, headers: { ...headers, Authorization: `Bearer ${mayWrite ? await writeToken() : signedIn?.token}` } });
   try {
     return await send().catch((err) => (err.code === 401 && signedIn ? renew().then(send) : Promise.reject(err)));

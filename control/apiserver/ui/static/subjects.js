@@ -2,7 +2,7 @@
 
 import { VERSIONS, WORKLOADS, discovered } from "./kinds.js";
 import { selectedBy } from "./model.js";
-import { isTrue } from "./status.js";
+import { isTrue, timeOf } from "./status.js";
 
 /** Kinds whose objects are large or secret, and have no health worth sending them to the server for. */
 const NOT_JUDGED = ["secrets", "configmaps", "events", "events.events.k8s.io", "controllerrevisions.apps", "customresourcedefinitions.apiextensions.k8s.io"];
@@ -10,10 +10,18 @@ const NOT_JUDGED = ["secrets", "configmaps", "events", "events.events.k8s.io", "
 /** Whether `subjectOf` applies to the kind with this name in URLs. A service needs its entry in the model instead. */
 export const isJudgedAlone = (name) => name !== "services" && !NOT_JUDGED.includes(name);
 
-/** The subjects for pods, which run on some of the Node objects in `nodes`. */
-export function podSubjects(pods, nodes) {
+/** The subjects for pods. `nodes` are the Node objects, and `warnings` are the warning events, or null if they are unknown. */
+export function podSubjects(pods, nodes, warnings) {
   const unready = new Set(nodes.filter((node) => !isTrue(node, "Ready")).map((node) => node.metadata.name));
-  return pods.map((pod) => ({ apiVersion: "v1", plural: "pods", object: pod, isNodeDown: unready.has(pod.spec.nodeName) }));
+  const backOffs = (warnings ?? []).filter(({ reason }) => reason === "BackOff").sort((a, b) => timeOf(a) - timeOf(b));
+  const lastBackOff = new Map(backOffs.map((event) => [event.involvedObject.uid, timeOf(event) / 1000]));
+  return pods.map((pod) => ({
+    apiVersion: "v1",
+    plural: "pods",
+    object: pod,
+    isNodeDown: unready.has(pod.spec.nodeName),
+    backedOffAt: warnings && (lastBackOff.get(pod.metadata.uid) ?? 0),
+  }));
 }
 
 /** The subject for a service's entry in the model. */
@@ -23,7 +31,7 @@ export function serviceSubject({ service, pods, readyPods, otherEndpoints, proje
 
 /** The subject for an object. `name` is the name of its kind in URLs. */
 export function subjectOf(name, object, model) {
-  if (name === "pods") return podSubjects([object], model.nodes.flatMap((node) => node.object ?? []))[0];
+  if (name === "pods") return podSubjects([object], model.nodes.flatMap((node) => node.object ?? []), model.warnings)[0];
   const { apiVersion = VERSIONS[name], plural = name } = discovered.get(name) ?? {};
   const subject = { apiVersion, plural, object };
   if (!WORKLOADS.includes(name)) return subject;

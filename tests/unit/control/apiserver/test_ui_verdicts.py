@@ -1,5 +1,6 @@
 """The verdicts that the server gives on the objects that the web UI sends."""
 
+import json
 from typing import Any
 
 import pytest
@@ -16,7 +17,7 @@ SELECTING = {"spec": {"selector": {"app": "web"}}}
 def health(resource: str, obj: dict[str, Any], time: float | None = None, **facts: Any) -> str:
     api_version, _, plural = resource.rpartition("/")
     subject = {"apiVersion": api_version, "plural": plural, "object": {"metadata": {}, **obj}, **facts}
-    [verdict] = answer({"time": time, "subjects": [subject]}, NOW)["verdicts"]
+    [verdict] = answer(json.dumps({"time": time, "subjects": [subject]}).encode(), NOW)["verdicts"]
     return verdict["health"]
 
 
@@ -88,4 +89,4 @@ def test_other_kinds_are_judged_by_their_status_if_they_have_one() -> None:
 @pytest.mark.parametrize("body", [None, {}, {"subjects": [3]}, {"subjects": [{"apiVersion": "v1", "plural": "pods"}]}])
 def test_a_malformed_request_is_rejected(body: Any) -> None:
     with pytest.raises(errors.BadRequest):
-        answer(body, NOW)
+        answer(json.dumps(body).encode(), NOW)
