@@ -49,7 +49,7 @@ def test_items_are_sorted_and_can_be_iterated_again(tmp_path: Path, empty: Path)
         assert len(targets) == 52 and targets == ["/".join(item.target) for item in items]
         later = {item.target[-1]: item.source for item in items}
         assert later["f1"] is not None and later["f1"][0] == ("d0", "f1")  # the last source wins
-        assert later["f2"] is not None and later["f2"][1] == ("d1", "f2")
+        assert later["f2"] is not None and later["f2"][0] == ("d1", "f2")
 
 
 def test_existing_directories_are_items_too(tmp_path: Path, empty: Path) -> None:
