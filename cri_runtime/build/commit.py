@@ -36,6 +36,7 @@ from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.users import user_in_layers
 from knarr.linux.id_swap import NO_SWAP, IdSwap
+from knarr.trees.entry import CHUNK_BYTES
 
 CHANGES = (
     *("CMD", "ENTRYPOINT", "ENV", "EXPOSE", "HEALTHCHECK", "LABEL", "ONBUILD", "STOPSIGNAL", "USER", "VOLUME"),
@@ -135,7 +136,7 @@ def _copy_archive(store: ImageStore, archive: Path) -> WrittenLayer:
             head = reader.peek(BLOCKSIZE)
             if not (is_header(head) or head == bytes(BLOCKSIZE)):  # an archive without files has only zeros
                 raise InvalidArchive(_NO_ARCHIVE)
-            return writer.copy(reader)
+            return writer.commit(iter(lambda: reader.read(CHUNK_BYTES), b""))
     except (UnsafeLayer, EOFError, lzma.LZMAError, OSError) as err:
         if getattr(err, "errno", None):  # the disk has failed; bz2 raises OSError without a number
             raise

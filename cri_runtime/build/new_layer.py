@@ -1,6 +1,6 @@
 """Adds a layer to the store as both a blob and a snapshot, in a single pass over its files.
 
-The tar stream goes to the compressor and to the unpacker at the same time. So the snapshot has exactly the files that
+Each entry goes to the compressor and to the unpacker at the same time. So the snapshot has exactly the files that
 another node gets from the blob, although the blob is never read.
 """
 
@@ -10,14 +10,14 @@ from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 
-from knarr.cri_runtime.build.meter import Count, counted, uncounted
+from knarr.cri_runtime.build.meter import Count, uncounted
 from knarr.cri_runtime.images.layers.unpack import Usage, unpack
 from knarr.cri_runtime.images.layers.writer import LayerWriter, WrittenLayer
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import chain_ids
 from knarr.cri_runtime.images.storage.store import ImageStore
-from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import SECOND_NS, Entry
+from knarr.trees.pack import tee
 
 Entries = Generator[Entry, None, None]
 
@@ -49,10 +49,9 @@ class NewLayer:
     def _write(self, entries: Iterable[Entry], count: Count, donor: Path | None) -> None:
         if (epoch := self._epoch) is not None:
             entries = (replace(entry, mtime_ns=min(entry.mtime_ns, epoch * SECOND_NS)) for entry in entries)
-        with LayerWriter(self._store.blobs, is_reproducible=epoch is not None) as writer:
-            chunks = counted(writer.stream(entries), count)
+        with LayerWriter(self._store.blobs, is_reproducible=epoch is not None, count=count) as writer:
             limits = self._store.snapshots.limits
-            self.usage = unpack(ChunkReader(chunks), self._directory, self._lower, limits, donor=donor)
+            self.usage = unpack(tee(entries, writer.write), self._directory, self._lower, limits, donor=donor)
             self.written = writer.commit()
 
 

@@ -34,8 +34,11 @@ class FileContent:
 
 def write_content(fd: int, entry: Entry) -> None:
     """Write the content of an entry to an empty file, and keep its holes. Raises OSError."""
-    if (entry.is_sparse or entry.size > CHUNK_BYTES) and isinstance(entry.content, FileContent) and portable.LINUX:
-        _copy_in_kernel(entry.content.fd, fd, entry.size)
+    if isinstance(entry.content, FileContent) and portable.LINUX:
+        if entry.is_sparse:
+            _copy_sparse(entry.content.fd, fd, entry.size)
+        else:
+            _copy_range(entry.content.fd, fd, 0, entry.size)
         return
     for chunk in entry.content:
         if entry.is_sparse and chunk == bytes(len(chunk)):
@@ -44,15 +47,19 @@ def write_content(fd: int, entry: Entry) -> None:
             write_all(fd, chunk)
 
 
-def _copy_in_kernel(source: int, target: int, size: int) -> None:
+def _copy_range(source: int, target: int, start: int, end: int) -> None:
+    while start < end and (count := os.sendfile(target, source, start, end - start)):
+        start += count
+
+
+def _copy_sparse(source: int, target: int, size: int) -> None:
     """Copy only those ranges of a file that hold data."""
     end = 0
     try:
         while (start := os.lseek(source, end, SEEK_DATA)) < size:
             end = min(os.lseek(source, start, SEEK_HOLE), size)
             os.lseek(target, start, os.SEEK_SET)
-            while start < end and (count := os.sendfile(target, source, start, end - start)):
-                start += count
+            _copy_range(source, target, start, end)
     except OSError as err:
         if err.errno != errno.ENXIO:  # no more data follows
             raise

@@ -5,7 +5,7 @@ Source: POSIX.1-2017, pax, "ustar Interchange Format".
 
 import struct
 import tarfile
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
 
 from knarr.trees.entry import CHUNK_BYTES, DIRECTORY, FILE, SECOND_NS, XATTR_PREFIX, Entry
 
@@ -13,12 +13,11 @@ _BEFORE_CHECKSUM = struct.Struct("100s48s")
 _AFTER_CHECKSUM = struct.Struct("c100x8s247x")
 _BLANK_CHECKSUM = b" " * 8
 _NUMBERS_BYTES = 48
+_END = bytes(2 * tarfile.BLOCKSIZE)
 
 
-def pack(
-    entries: Iterable[Entry], chunk_bytes: int = CHUNK_BYTES, exact_times: bool = False
-) -> Generator[bytes, None, None]:
-    """Yield a complete archive, in chunks of about ``chunk_bytes``. Raises OSError.
+def pack(entries: Iterable[Entry], exact_times: bool = False) -> Generator[bytes, None, None]:
+    """Yield a complete archive in chunks. Raises OSError.
 
     Times are rounded down to seconds unless ``exact_times`` is set, because a fraction needs an extended header.
     """
@@ -27,11 +26,30 @@ def pack(
         chunk += encode_header(entry, exact_times)
         for piece in entry.content if entry.size else [b""]:
             chunk += piece
-            if len(chunk) >= chunk_bytes:
+            if len(chunk) >= CHUNK_BYTES:
                 yield bytes(chunk)
                 chunk.clear()
         chunk += bytes(-entry.size % tarfile.BLOCKSIZE)
-    yield bytes(chunk) + bytes(2 * tarfile.BLOCKSIZE)
+    yield bytes(chunk) + _END
+
+
+def tee(entries: Iterable[Entry], write: Callable[[bytes | memoryview], None]) -> Iterator[Entry]:
+    """Pass the entries on as the archive stores them, and meanwhile ``write`` the archive that :func:`pack` gives."""
+
+    def written(content: Iterable[bytes | memoryview]) -> Iterator[bytes | memoryview]:
+        for piece in content:
+            write(piece)
+            yield piece
+
+    for entry in entries:
+        entry.mtime_ns -= entry.mtime_ns % SECOND_NS
+        write(encode_header(entry))
+        content = entry.content = written(entry.content)
+        yield entry
+        for _ in content:  # the caller need not read it
+            pass
+        write(bytes(-entry.size % tarfile.BLOCKSIZE))
+    write(_END)
 
 
 def encode_header(entry: Entry, exact_times: bool = False) -> bytes:

@@ -65,6 +65,7 @@ class Tree:
         self.path = path
         self.fd = os.open(path, OPEN_DIRECTORY, dir_fd=dir_fd)
         self._cached_fds: dict[Rel, int] = {}
+        self._last: tuple[Rel, int] = (), self.fd
 
     def close(self) -> None:
         """Close the root's descriptor and the cached ones."""
@@ -76,6 +77,9 @@ class Tree:
 
         Call :meth:`forget` to clear the cache whenever a directory is removed or replaced.
         """
+        if rel == self._last[0]:
+            return self._last[1]
+        self._last = (), self.fd  # its descriptor may be closed below
         depth = len(rel)
         fd = self.fd
         while depth and rel[:depth] not in self._cached_fds:
@@ -86,10 +90,12 @@ class Tree:
             fd = self._cached_fds[rel[:end]] = os.open(rel[end - 1], OPEN_DIRECTORY, dir_fd=fd)
             if len(self._cached_fds) > _CACHED_FDS_MAX:
                 os.close(self._cached_fds.pop(next(iter(self._cached_fds))))
+        self._last = rel, fd
         return fd
 
     def forget(self) -> None:
         """Close the cached directory descriptors."""
+        self._last = (), self.fd
         while self._cached_fds:
             os.close(self._cached_fds.popitem()[1])
 

@@ -29,15 +29,16 @@ class BoundedTarInfo(tarfile.TarInfo):
 def names_of(path: str) -> Rel:
     """Split an entry's path into names. Raises BadArchive if it leaves the root or is not a possible path."""
     names = split(path)
-    encoded = [os.fsencode(name) for name in names]
-    if "\0" in path or any(len(name) > _NAME_BYTES_MAX for name in encoded) or len(path) > _PATH_BYTES_MAX:
+    if "\0" in path or max(map(len, os.fsencode(path).split(b"/"))) > _NAME_BYTES_MAX or len(path) > _PATH_BYTES_MAX:
         raise BadArchive(f'"{path[:100]}": invalid file name')
+    if ".." not in names:
+        return names
     depth = 0
     for name in names:
         depth += -1 if name == ".." else 1
         if depth < 0:
             raise BadArchive(f'"{path}": escapes the destination directory')
-    return resolve(names, lambda _: None) if ".." in names else names
+    return resolve(names, lambda _: None)
 
 
 def target_of(name: str, linkname: str) -> str:

@@ -28,6 +28,7 @@ from knarr.cri_runtime.images.oci.manifest import HistoryEntry, ImageConfig, Pla
 from knarr.cri_runtime.images.oci.reference import normalize
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.trees.pack import pack as pack_entries
 
 _DLOPENED = {"libc.so.6": ("libnss_files.so.2", "libnss_dns.so.2", "libgcc_s.so.1")}
 """Maps a library to the libraries that it loads with dlopen() at run time."""
@@ -242,7 +243,7 @@ async def from_host(
 
 def _write_layer(store: ImageStore, layout: Layout) -> tuple[WrittenLayer, int]:
     with LayerWriter(store.blobs) as writer:
-        return writer.write(entries_of(layout)), newest_time(layout)
+        return writer.commit(pack_entries(entries_of(layout))), newest_time(layout)
 
 
 def _config(plan: Plan, diff_id: Digest, newest: int) -> ImageConfig:

@@ -57,7 +57,7 @@ class Usage:
 
 
 def unpack(
-    layer: ChunkReader,
+    layer: ChunkReader | Iterable[Entry],
     target: Path,
     lowers: Below = (),
     limits: Limits | None = None,
@@ -67,7 +67,7 @@ def unpack(
     donor: Path | None = None,
     records_owners: bool = True,
 ) -> Usage:
-    """Unpack ``layer`` into the empty directory ``target``, as the layer on top of ``lowers``.
+    """Unpack a tar stream or its entries into the empty directory ``target``, as the layer on top of ``lowers``.
 
     Args:
         whiteouts: False for a plain archive, where ``.wh.x`` is an ordinary name.
@@ -97,24 +97,26 @@ def unpack(
     return Usage(unpacker.size_bytes, unpacker.inodes, not unpacker.has_replaced)
 
 
-def _within_limits(layer: ChunkReader, limits: Limits) -> Iterator[Entry]:
+def _within_limits(layer: ChunkReader | Iterable[Entry], limits: Limits) -> Iterator[Entry]:
     """Yield the entries of a layer, and raise UnsafeLayer as soon as they exceed the limits."""
 
     # Bytes are counted as they are read, not when a header announces them. Otherwise a large first file would exceed
     # the ratio, because hardly any compressed bytes have been read by then.
-    def checked(name: str, content: Iterable[bytes | memoryview], size: int) -> Iterator[bytes | memoryview]:
+    def checked(
+        stream: ChunkReader, name: str, content: Iterable[bytes | memoryview], size: int
+    ) -> Iterator[bytes | memoryview]:
         for piece in content:
             size += len(piece)
-            if size > max(limits.free_bytes, limits.ratio * max(layer.compressed_bytes, CHUNK_BYTES)):
+            if size > max(limits.free_bytes, limits.ratio * max(stream.compressed_bytes, CHUNK_BYTES)):
                 raise UnsafeLayer(f'"{name}": the layer unpacks to over {limits.ratio} times its own size')
             yield piece
 
     total_bytes = 0
-    for count, entry in enumerate(read_tar(layer)):
+    for count, entry in enumerate(read_tar(layer) if isinstance(layer, ChunkReader) else layer):
         if count == limits.entries:
             raise UnsafeLayer(f"the layer has more than {limits.entries} entries")
-        if total_bytes + entry.size > limits.free_bytes:
-            entry.content = checked(entry.name, entry.content, total_bytes)
+        if total_bytes + entry.size > limits.free_bytes and isinstance(layer, ChunkReader):
+            entry.content = checked(layer, entry.name, entry.content, total_bytes)
         total_bytes += entry.size
         if entry.mtime_ns < 0:  # as in Docker
             entry.mtime_ns = 0

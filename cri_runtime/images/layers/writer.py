@@ -1,20 +1,16 @@
 """Write layer blobs as gzip-compressed tar streams."""
 
-import tarfile
 import zlib
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 
 from isal import isal_zlib
 
 from knarr.cri_runtime.images.content.blobs import BlobStore, BlobWriter
-from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.cri_runtime.images.oci.digest import Digest, Hasher
 from knarr.cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor
-from knarr.trees.entry import CHUNK_BYTES, Entry
-from knarr.trees.pack import pack
 
 _GZIP_LEVEL = 4  # measured on interpreter files: 2% larger than level 6 in less than half its time
 _ISAL_LEVEL = 2  # measured on programs: 10% larger than zlib's level 4 in a fifth of its time
@@ -38,10 +34,13 @@ class LayerWriter:
     Use it as a context manager: leaving without :meth:`commit` discards the layer.
     """
 
-    def __init__(self, blobs: BlobStore, is_reproducible: bool = True) -> None:
+    def __init__(
+        self, blobs: BlobStore, is_reproducible: bool = True, count: Callable[[int], None] = lambda size: None
+    ) -> None:
         """The same entries always give the same diff ID. With ``is_reproducible``, they give the same blob too.
 
         Otherwise the layer is compressed by ISA-L, which is much faster, but whose output depends on the CPU.
+        ``count`` receives the size of each batch of uncompressed bytes.
         """
         self._blob: BlobWriter = blobs.writer()
         self._engine = (
@@ -50,7 +49,8 @@ class LayerWriter:
             else isal_zlib.compressobj(_ISAL_LEVEL, wbits=_GZIP_WBITS)
         )
         self._hasher = Hasher()
-        self._size = 0
+        self._count = count
+        self._batch = bytearray()
         self._thread = ThreadPoolExecutor(1, "layer")
         self._batches: deque[Future[None]] = deque()
 
@@ -61,39 +61,27 @@ class LayerWriter:
         self._thread.shutdown(cancel_futures=True)
         self._blob.__exit__()
 
-    def write(self, entries: Iterable[Entry]) -> WrittenLayer:
-        """Write the layer, and :meth:`commit` it. Raises OSError."""
-        for _ in self.stream(entries):
-            pass
-        return self.commit()
+    def write(self, data: bytes | memoryview) -> None:
+        """Append a part of the uncompressed tar archive. Raises OSError."""
+        self._batch += data
+        if len(self._batch) >= _BATCH_BYTES:
+            self._submit()
 
-    def stream(self, entries: Iterable[Entry]) -> Iterator[bytes]:
-        """Write the layer while the caller iterates over its uncompressed bytes. Raises OSError."""
-        for chunk in pack(entries, _BATCH_BYTES):
-            self._write(chunk)
-            yield chunk
-
-    def commit(self) -> WrittenLayer:
-        """Finish the layer, make its blob durable, and return its descriptor and diff id."""
-        self._write(bytes(-self._size % tarfile.RECORDSIZE))
-        return self._finish()
-
-    def copy(self, archive: LayerReader) -> WrittenLayer:
-        """Instead of adding entries, copy a whole tar archive unchanged, and finish as :meth:`commit` does."""
-        while chunk := archive.read(CHUNK_BYTES):
-            self._write(chunk)
-        return self._finish()
-
-    def _finish(self) -> WrittenLayer:
+    def commit(self, rest: Iterable[bytes] = ()) -> WrittenLayer:
+        """Write the ``rest`` of the archive, make the blob durable, and return it. Raises OSError."""
+        for chunk in rest:
+            self.write(chunk)
+        self._submit()
         for batch in self._batches:
             batch.result()
         self._blob.write(self._engine.flush())
         digest = self._blob.commit()
         return WrittenLayer(Descriptor(OCI_LAYER + "+gzip", digest, self._blob.size), self._hasher.digest())
 
-    def _write(self, data: bytes) -> None:
-        self._size += len(data)
-        self._batches.append(self._thread.submit(self._compress, data))
+    def _submit(self) -> None:
+        self._count(len(self._batch))
+        self._batches.append(self._thread.submit(self._compress, bytes(self._batch)))
+        self._batch.clear()
         if len(self._batches) > _BATCHES_MAX:
             self._batches.popleft().result()
 

@@ -25,12 +25,13 @@ import asyncio, io, sys, tarfile
 from pathlib import Path
 from knarr.cri_runtime.images.layers.writer import LayerWriter
 from knarr.trees.entry import Entry
+from knarr.trees.pack import pack
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.images.storage.store import ImageStore
 
 def layer(store, name):
     with LayerWriter(store.blobs) as writer:
-        return writer.write([Entry(name, size=3, content=[b"abc"])])
+        return writer.commit(pack([Entry(name, size=3, content=[b"abc"])]))
 
 async def main():
     store = ImageStore(Path(sys.argv[1]))

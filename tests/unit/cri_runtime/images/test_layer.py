@@ -13,6 +13,7 @@ from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.cri_runtime.images.layers.writer import LayerWriter
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.trees.entry import DIRECTORY, Entry
+from knarr.trees.pack import pack
 
 DATA = bytes(range(256)) * 5000
 
@@ -51,7 +52,7 @@ def test_the_same_entries_give_the_same_layer(tmp_path: Path) -> None:
         blobs = BlobStore(root)
         with LayerWriter(blobs) as writer:
             file = Entry("d/f", size=5, mtime_ns=77 * 10**9, content=[b"hello"])
-            written = writer.write([Entry("d", DIRECTORY, 0o750, 1, 2), file])
+            written = writer.commit(pack([Entry("d", DIRECTORY, 0o750, 1, 2), file]))
         with blobs.open(written.descriptor.digest) as blob:
             return written.descriptor.digest, written.diff_id, LayerReader(blob).read()
 
@@ -63,6 +64,6 @@ def test_the_same_entries_give_the_same_layer(tmp_path: Path) -> None:
 def test_an_abandoned_layer_leaves_nothing(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     with LayerWriter(blobs) as writer:
-        list(writer.stream([Entry("d", DIRECTORY)]))
+        writer.write(bytes(2 << 20))
     assert not list((tmp_path / "ingest").iterdir())
     assert not list(blobs.digests())
