@@ -4,33 +4,28 @@ As in Docker, ``cp`` copies into TARGET if it is an existing directory, and othe
 ``SOURCE/.`` means the contents of a directory.
 """
 
-import base64
-import json
 import os
 import posixpath
 import stat
 import sys
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
-from typing import BinaryIO
 
 from knarr.ctl.client.docker.changes import changes_option
 from knarr.ctl.client.docker.engine import CHUNK_BYTES, Client, Response, path_of
 from knarr.ctl.client.docker.errors import DaemonError
+from knarr.ctl.client.docker.files import ContainerFiles
 from knarr.ctl.container.group import engine_command
 from knarr.ctl.lib.console.fd_output import write_all
+from knarr.ctl.lib.container_paths import Found
+from knarr.ctl.lib.copies import list_directories, save_archive, without_existing
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
-from knarr.trees.entry import BadArchive, Owner
+from knarr.trees.entry import Entry
 from knarr.trees.keep import Keep, is_capability
 from knarr.trees.pack import pack
 from knarr.trees.read import Reader
-from knarr.trees.tar_reader import read_archive
-from knarr.trees.tree import Tree
-from knarr.trees.unpack import Unpacker
-
-GO_DIRECTORY = 1 << 31
-"""The bit that marks a directory in the Docker API's file modes (Go's ``fs.ModeDir``)."""
 
 
 @engine_command("cp", short_help="Copy files between a container and the host.")
@@ -54,14 +49,14 @@ def cp(
         fail("copying between containers is not supported")
     if not (from_name or to_name):
         fail("must specify at least one container source or destination: CONTAINER:PATH")
-    files = _Files(client, from_name or to_name)
-    try:
-        if from_name:
-            _copy_out(files, from_path or "/", to_path, None if archive else (os.getuid(), os.getgid()), follow)
-        else:
-            _copy_in(files, from_path, to_path or "/", None if archive else (0, 0), follow)
-    except BadArchive as err:
-        fail(str(err))
+    container = client.inspect_container(path_of(from_name or to_name))
+    files = ContainerFiles(client, path_of(container["Id"]))
+    owner = (os.getuid(), os.getgid()) if from_name else (0, 0)
+    keep = Keep(owner=None if archive else owner, xattrs=is_capability, special_files=True)
+    if from_name:
+        _copy_out(files, from_path or "/", to_path, keep, follow)
+    else:
+        _copy_in(files, from_path, to_path or "/", keep, follow)
     if not quiet and target != "-":
         cli.echo(f"Successfully copied to {target}", err=True)
 
@@ -73,27 +68,6 @@ def split(text: str) -> tuple[str, str]:
     """
     name, colon, path = text.partition(":")
     return (name, path) if colon and not text.startswith(("/", ".")) else ("", text)
-
-
-class _Files:
-    """Accesses a container's files through the Docker API's archive endpoint."""
-
-    def __init__(self, client: Client, name: str) -> None:
-        self.client = client
-        self.url = path_of(client.inspect_container(path_of(name))["Id"]) + "/archive"
-
-    def find(self, path: str, follow: bool = True) -> tuple[str, bool | None]:
-        """Return the path or its link target, and whether it is a directory (None if it does not exist)."""
-        try:
-            with self.client.open("HEAD", self.url, path=path) as response:
-                info = json.loads(base64.b64decode(response.headers["x-docker-container-path-stat"]))
-        except DaemonError as err:
-            if err.status != 404:
-                raise DaemonError(f"not a directory: {path}") from err  # a response to HEAD has no body
-            return path, None
-        if follow and info["linkTarget"]:
-            return self.find(info["linkTarget"], follow=False)
-        return path, bool(info["mode"] & GO_DIRECTORY)
 
 
 def destination(source: str, is_directory: bool, target: str, into_directory: bool | None) -> str:
@@ -116,53 +90,40 @@ def _name(path: str) -> str:
     return "" if name in (".", "..") else name
 
 
-def _copy_out(files: _Files, source: str, target: str, owner: Owner | None, follow: bool) -> None:
-    path, is_directory = files.find(source, follow)
-    if is_directory is None:
+def _copy_out(files: ContainerFiles, source: str, target: str, keep: Keep, follow: bool) -> None:
+    path, found = files.find(source, follow)
+    if found is Found.NOTHING:
         raise DaemonError(f"no such file or directory: {source}")
     if target == "-":
         _require_redirect("redirect, or name a file")
         _save(files.client.open("GET", files.url, path=path), 1)
         return
     existing = Path(target).is_dir() if Path(target).exists() else None
-    dest = destination(source, is_directory, target, existing)
+    dest = destination(source, found is Found.DIRECTORY, target, existing)
     copy = Path(dest if existing and dest != target else os.path.realpath(dest))
-    name = _name(path)
-    merges = is_directory and (not name or copy.is_dir())
     if not copy.parent.is_dir():
         fail(f"{target}: there is no directory {copy.parent}")
     with tempfile.TemporaryFile() as archive:
-        _save(files.client.open("GET", files.url, path=f"{path}/." if merges else path), archive.fileno())
-        if merges:
-            copy.mkdir(exist_ok=True)
-            _unpack(copy, archive, owner)
-            return
-        with tempfile.TemporaryDirectory(dir=copy.parent, prefix=".cp-") as scratch:
-            _unpack(Path(scratch), archive, owner)
-            Path(scratch, name).replace(copy)
+        _save(files.client.open("GET", files.url, path=path), archive.fileno())
+        save_archive(archive, lambda top: copy, keep, changes_directories=not keep.owner)
 
 
-def _keep(owner: Owner | None) -> Keep:
-    return Keep(owner=owner, xattrs=is_capability, special_files=True)
-
-
-def _unpack(directory: Path, archive: BinaryIO, owner: Owner | None) -> None:
-    with Tree(directory) as tree:
-        Unpacker(tree, _keep(owner)).unpack(read_archive(archive))
-
-
-def _copy_in(files: _Files, source: str, target: str, owner: Owner | None, follow: bool) -> None:
+def _copy_in(files: ContainerFiles, source: str, target: str, keep: Keep, follow: bool) -> None:
     if source == "-":
         files.client.open("PUT", files.url, iter(lambda: os.read(0, CHUNK_BYTES), b""), path=target).read()
         return
     is_directory = stat.S_ISDIR(os.stat(source, follow_symlinks=follow).st_mode)  # noqa: PTH116 (a last / counts)
-    dest = destination(source, is_directory, *files.find(target))
-    directory, name = (dest, "") if files.find(dest, follow=False)[1] and is_directory else posixpath.split(dest)
-    if not files.find(directory or "/")[1]:
+    target, found = files.find(target)
+    dest = destination(source, is_directory, target, None if found is Found.NOTHING else found is Found.DIRECTORY)
+    merges = is_directory and files.find(dest, follow=False)[1] is Found.DIRECTORY
+    directory, name = (dest, "") if merges else posixpath.split(dest)
+    if files.find(directory or "/")[1] is not Found.DIRECTORY:
         raise DaemonError(f"no such file or directory: {directory}")
-    path = os.path.realpath(source) if follow or is_directory else os.fspath(Path(source).absolute())
-    archive = pack(Reader(_keep(owner), is_live=True).read_tree(path, name))
-    files.client.open("PUT", files.url, archive, path=directory or "/", noOverwriteDirNonDir=True).read()
+    path = Path(source).resolve() if follow or is_directory else Path(source)
+    entries: Iterable[Entry] = Reader(keep, is_live=True).read_tree(path, name)
+    if merges and keep.owner:
+        entries = without_existing(entries, directory, files.probe(list_directories(path, name, directory)))
+    files.client.open("PUT", files.url, pack(entries), path=directory or "/", noOverwriteDirNonDir=True).read()
 
 
 def _require_redirect(remedy: str) -> None:

@@ -9,7 +9,7 @@ import errno
 import os
 import stat
 from collections.abc import Callable, Iterable
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -68,7 +68,8 @@ class Unpacker:
     def unpack(self, entries: Iterable[Entry], scratch: Path | None = None) -> None:
         """Unpack the entries. ``scratch`` is a directory for temporary files. Raises BadArchive, OSError."""
         self._times = DirectoryTimes(scratch)
-        with closing(self._times):
+        with closing(self._times), ExitStack() as stack:
+            stack.callback(self._finish_directories)  # even after an error, read-only directories must not stay open
             top = self._directory(self._below)
             for entry in entries:
                 try:
@@ -89,9 +90,13 @@ class Unpacker:
             self._add(entry, rel)
         elif self._changes_top and entry.type == DIRECTORY:
             self._update_directory(entry, top)
+        elif entry.type == DIRECTORY:
+            self._make_writable(top, os.fstat(self._tree.cached_fd(top)))
 
     def _finish(self) -> None:
         self._times.apply(self._maybe_open)
+
+    def _finish_directories(self) -> None:
         for rel in sorted(self._unfinished, reverse=True):
             if (fd := self._maybe_open(rel)) is not None:
                 self._set_attributes(fd, self._unfinished[rel])
@@ -151,9 +156,8 @@ class Unpacker:
                 self._replace(entry, rel, present)
             elif self._changes_directories:
                 self._update_directory(entry, rel)
-            elif present.st_uid == os.geteuid():
-                same = Entry(entry.name, DIRECTORY, stat.S_IMODE(present.st_mode), present.st_uid, present.st_gid)
-                self._set_directory_attributes(same, rel)  # a read-only directory becomes writable until the end
+            else:
+                self._make_writable(rel, present)
 
     def _replace(self, entry: Entry, rel: Rel, present: os.stat_result) -> None:
         was_directory = stat.S_ISDIR(present.st_mode)
@@ -229,6 +233,12 @@ class Unpacker:
     def _update_directory(self, entry: Entry, rel: Rel) -> None:
         self._set_directory_attributes(entry, rel)
         self._times.keep(rel, entry.mtime_ns)
+
+    def _make_writable(self, rel: Rel, present: os.stat_result) -> None:
+        """Make a read-only directory of the user writable until the end, without changing it otherwise."""
+        if present.st_uid == os.geteuid() != 0 and not present.st_mode & stat.S_IWUSR:
+            same = Entry("/".join(rel), DIRECTORY, stat.S_IMODE(present.st_mode), present.st_uid, present.st_gid)
+            self._set_directory_attributes(same, rel)
 
     def _set_directory_attributes(self, entry: Entry, rel: Rel) -> None:
         fd = self._tree.cached_fd(rel)

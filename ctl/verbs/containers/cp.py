@@ -1,10 +1,10 @@
 """``ctl cp``: copies files to and from a container. As with kubectl, its image needs tar."""
 
 import io
-import shutil
-import tarfile
+import os
 import tempfile
 from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO, NamedTuple
 
@@ -13,13 +13,20 @@ from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.pods import container_of, resolve_pod
 from knarr.ctl.lib.console.streams import exec_with_files
+from knarr.ctl.lib.container_paths import Found, parse_probe, probe_script
+from knarr.ctl.lib.copies import list_directories, save_archive, without_existing
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-from knarr.installation import portable
 from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.trees.entry import DIRECTORY, SYMLINK, Entry
+from knarr.trees.keep import Keep
+from knarr.trees.pack import pack
+from knarr.trees.read import Reader
 
 NOT_FOUND = (126, 127)
 """The exit codes for a command that is not found in the container."""
+MODE_BITS = 0o1777
+"""The setuid and setgid bits are dropped, because a copy may get another owner."""
 
 
 class FileSpec(NamedTuple):
@@ -94,58 +101,28 @@ class _Container(NamedTuple):
         if code:
             raise CtlError(stderr.strip() or f"tar exited with code {code}")
 
+    async def probe(self, paths: Sequence[str]) -> dict[str, Found]:
+        """Return what the container has at each path."""
+        output = io.BytesIO()
+        if paths:
+            await self.run("sh", source=io.BytesIO(probe_script(paths)), sink=output)
+        return parse_probe(paths, output.getvalue().decode(errors="replace"))
+
 
 async def _download(files: _Container, path: str, target: Path) -> None:
     """Copy a file, or the contents of a directory, from the container to ``target``."""
     remote = PurePosixPath(path)
-    with tempfile.TemporaryFile() as archive, tempfile.TemporaryDirectory() as directory:
-        await files.tar("cf", "-", "-C", str(remote.parent), remote.name or ".", sink=archive)
-        (_unpack_all if portable.LINUX else unpack_files)(Path(directory), archive)
-        downloaded = Path(directory, remote.name)
-        try:
-            if downloaded.is_dir() and not downloaded.is_symlink():
-                shutil.copytree(downloaded, target, symlinks=True, dirs_exist_ok=True)
-            else:
-                shutil.copy2(downloaded, target, follow_symlinks=False)
-        except (OSError, shutil.Error) as err:
-            raise CtlError(f"cannot write {target}: {err}") from err
 
+    def place(top: Entry) -> Path:
+        is_earlier_copy = top.type == SYMLINK and target.is_symlink() and target.readlink() == Path(top.linkname)
+        if is_earlier_copy or not target.is_dir():
+            return target
+        return target.resolve() if top.type == DIRECTORY else target / remote.name
 
-def _unpack_all(directory: Path, archive: BinaryIO) -> None:
-    from knarr.trees.entry import BadArchive
-    from knarr.trees.keep import Keep
-    from knarr.trees.tar_reader import read_archive
-    from knarr.trees.tree import Tree
-    from knarr.trees.unpack import Unpacker
-
-    try:
-        with Tree(directory) as tree:
-            Unpacker(tree, Keep()).unpack(read_archive(archive))
-    except (BadArchive, OSError) as err:
-        raise CtlError(str(err)) from err
-
-
-def unpack_files(directory: Path, archive: BinaryIO) -> None:
-    """Unpack only the regular files and directories of an archive into an empty directory. Raises CtlError.
-
-    Skipping links keeps paths from escaping the directory on systems without Linux's openat2.
-    """
-    archive.seek(0)
-    try:
-        with tarfile.open(fileobj=archive) as tar:
-            for entry in tar:
-                if ".." in entry.name.split("/"):
-                    raise CtlError(f"archive entry {entry.name} escapes the destination directory")
-                path = directory / entry.name.lstrip("/")
-                (path if entry.isdir() else path.parent).mkdir(parents=True, exist_ok=True)
-                if entry.isreg() and (content := tar.extractfile(entry)):
-                    with path.open("wb") as file:
-                        shutil.copyfileobj(content, file)
-                    path.chmod(entry.mode & 0o777)
-                elif not entry.isdir():
-                    cli.echo(f"warning: skipping {entry.name}: links and devices are copied only on Linux", err=True)
-    except (tarfile.TarError, OSError) as err:
-        raise CtlError(f"cannot unpack the archive: {err}") from err
+    with tempfile.TemporaryFile() as archive:
+        name = f"./{remote.name}" if remote.name.startswith("-") else remote.name
+        await files.tar("cf", "-", "-C", str(remote.parent), name or ".", sink=archive)
+        save_archive(archive, place, Keep(owner=(os.getuid(), os.getgid()), mode_bits=MODE_BITS))
 
 
 async def _upload(files: _Container, source: str, path: str, flags: Sequence[str]) -> None:
@@ -158,18 +135,20 @@ async def _upload(files: _Container, source: str, path: str, flags: Sequence[str
     if not local.exists():
         raise CtlError(f"{source} doesn't exist in local filesystem")
     name = source.rstrip("/").rpartition("/")[2]  # pathlib drops a final "."
-    is_contents = name in ("", ".", "..")
+    if name in ("", ".", ".."):
+        local = local.resolve()
+        name = ""
+    directory = str(remote)
     if (await files.run("sh", "-c", 'test -d "$0"', path))[0] != 0:
-        remote, members = remote.parent, {remote.name: local.resolve() if is_contents else local}
-    elif is_contents:
-        members = {child.name: child for child in local.iterdir()}
-    else:
-        members = {name: local}
-    if not members:  # busybox refuses an empty archive
+        directory = str(remote.parent)
+        name = remote.name
+    found = await files.probe(list_directories(local, name, directory))
+    reader = Reader(Keep(mode_bits=MODE_BITS, special_files=True))
+    entries = without_existing(reader.read_tree(local, name), directory, found)
+    first = next(entries, None)
+    if not first:  # busybox refuses an empty archive
         return
     with tempfile.TemporaryFile() as archive:
-        with tarfile.open(fileobj=archive, mode="w") as packed:
-            for name, member in sorted(members.items()):
-                packed.add(member, name)
+        archive.writelines(pack(chain([first], entries)))
         archive.seek(0)
-        await files.tar("xmf", "-", *flags, "-C", str(remote), source=archive)
+        await files.tar("xmf", "-", *flags, "-C", directory, source=archive)

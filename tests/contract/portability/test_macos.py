@@ -1,10 +1,8 @@
 """On an imitation of macOS, the client, envtest and the fixture without containers work, and all else says why not."""
 
-import io
 import json
 import subprocess
 import sys
-import tarfile
 from base64 import b64encode
 from pathlib import Path
 
@@ -13,8 +11,6 @@ from support.envtest import ControlPlane
 from support.waiting import until
 
 from knarr.ctl.envtest.assets import write_assets
-from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.verbs.containers.cp import unpack_files
 
 pytestmark = pytest.mark.quick
 
@@ -81,16 +77,3 @@ def test_the_rest_reports_that_it_needs_linux(command: str) -> None:
     message = python("-m", *command.split(), code=1)
     assert "Traceback" not in message and "needs Linux, and this is macOS" in message
     assert "docs/start/macos.md" in message
-
-
-def test_a_copy_from_a_pod_stays_in_its_directory(tmp_path: Path) -> None:
-    link = tarfile.TarInfo("link")
-    archive = io.BytesIO()
-    link.type = tarfile.SYMTYPE
-    link.linkname = ".."
-    with tarfile.open(fileobj=archive, mode="w") as tar:
-        for entry in (link, tarfile.TarInfo("link/a"), tarfile.TarInfo("../a")):
-            tar.addfile(entry)
-    with pytest.raises(CtlError, match="escapes"):
-        unpack_files(tmp_path / "copy", archive)
-    assert [*tmp_path.rglob("a")] == [tmp_path / "copy/link/a"]

@@ -104,6 +104,10 @@ def test_files_are_copied_to_and_from_a_pod(cluster: Any, web: str, tmp_path: Pa
     for source, target in ((f"{tree}/.", "/tmp"), (f"{tree}/./", "/tmp/new")):  # only the contents, as with cp(1)
         cluster.ctl("cp", source, f"{web}:{target}")
         cluster.ctl("exec", web, "--", "sh", "-c", f"test -f {target}/a && test -k /tmp")
+    cluster.ctl("exec", web, "--", "python3", "-c", "import os; os.symlink('tree', '/tmp/-link')")
+    for _ in range(2):  # the second copy must not follow the first
+        cluster.ctl("cp", f"{web}:/tmp/-link", str(tmp_path / "link"))
+    assert [*(tmp_path / "link").iterdir()] == [tmp_path / "link/a"]
     missing = cluster.run("cp", f"{web}:/none", str(tmp_path))
     assert missing.returncode == 1 and "none: Cannot stat: No such file or directory" in missing.stderr
 

@@ -19,6 +19,7 @@ import knarr.linux.compat  # noqa: F401 - where Python lacks a function, it call
 LINUX_PREFIXES = (
     *("pidfd_", "memfd_", "eventfd", "epoll", "posix_fa", "sched_get", "sched_set", "fdatasync", "pipe2", "splice"),
     *("waitid", "O_PATH", "RWF_", "POLLRDHUP", "CLOCK_BOOTTIME", "AF_NETLINK", "SO_PEERCRED"),
+    *("getxattr", "setxattr", "listxattr", "removexattr", "mknod", "copy_file_range"),
     *("SOCK_SEQPACKET", "SOCK_CLOEXEC", "SOCK_NONBLOCK", "TCP_KEEPIDLE", "TCP_USER_TIMEOUT", "TCP_QUICKACK"),
 )
 
