@@ -3,7 +3,6 @@
 A backup is untrusted input. Only regular files with these names are read, and owners and modes are ignored.
 """
 
-import io
 import json
 import os
 import re
@@ -13,6 +12,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import asdict, replace
 from importlib.metadata import version
+from itertools import chain
 from pathlib import Path
 from typing import Any, get_type_hints
 
@@ -23,6 +23,10 @@ from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.options import BACKUPS
 from knarr.ctl.local.state.resolution import check
 from knarr.ctl.local.state.settings import Settings, settings_for
+from knarr.trees.entry import Entry
+from knarr.trees.keep import Keep
+from knarr.trees.pack import pack as pack_entries
+from knarr.trees.read import Reader
 
 FORMAT = 2
 """The newest backup format, used only for clusters that run kube-apiserver. Other clusters still write format 1."""
@@ -42,14 +46,10 @@ def pack(file: Path, cluster: LocalCluster, snapshot: Path) -> None:
     }
     parts = {METADATA: json.dumps(metadata, indent=2).encode()}
     parts |= {KEYS + name: content for name, content in read_files(cluster.layout, CA_FILES).items()}
+    entries = [Entry(name, mode=0o600, size=len(content), content=[content]) for name, content in parts.items()]
+    store = Reader(Keep()).read_tree(snapshot, STORE)
     with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as target:
-        with tarfile.open(fileobj=target, mode="w") as archive:
-            for name, content in parts.items():
-                entry = tarfile.TarInfo(name)
-                entry.size = len(content)
-                entry.mode = 0o600
-                archive.addfile(entry, io.BytesIO(content))
-            archive.add(snapshot, STORE)
+        target.writelines(pack_entries(chain(entries, store)))
         target.flush()
         os.fsync(target.fileno())
 

@@ -13,6 +13,8 @@ from pathlib import Path
 
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.formats.units import human_size
+from knarr.trees.tree import Rel, Tree
+from knarr.trees.walk import walk
 
 NAME_LENGTH = 128
 """The length of the longest file name in a backup, which is a SHA-512 digest in hex."""
@@ -107,32 +109,20 @@ def archive_size(top: Path) -> int:
 
 def _walk(top: Path) -> Iterator[os.stat_result]:
     """Yield the stat result of each inode below ``top`` once, skipping mount points and files that disappear."""
-    directories = [os.fspath(top)]
+
+    def refuse(rel: Rel) -> None:
+        raise LocalClusterError(f"cannot read {top.joinpath(*rel)}: change its owner or mode, or remove it")
+
     linked: set[int] = set()
-    while directories:
-        directory = directories.pop()
-        with suppress(OSError), os.scandir(directory) as entries:
-            device = os.lstat(directory).st_dev
-            for entry in entries:
-                try:
-                    info = entry.stat(follow_symlinks=False)
-                except OSError:
-                    continue
-                is_directory = stat.S_ISDIR(info.st_mode)
-                if (is_directory and info.st_dev != device) or info.st_ino in linked:
-                    continue
-                if is_directory or stat.S_ISREG(info.st_mode):
-                    _require_readable(entry.path)
-                if is_directory:
-                    directories.append(entry.path)
-                elif info.st_nlink > 1:
-                    linked.add(info.st_ino)
+    with suppress(OSError), Tree(top.resolve()) as tree:
+        device = os.fstat(tree.fd).st_dev
+        for rel, info, parent in walk(tree, enters=lambda _, info: info.st_dev == device, on_denied=refuse):
+            if stat.S_ISREG(info.st_mode) and not os.access(rel[-1], os.R_OK, dir_fd=parent) and tree.lstat(rel):
+                refuse(rel)
+            if info.st_ino not in linked:
                 yield info
-
-
-def _require_readable(path: str) -> None:
-    if not os.access(path, os.R_OK) and os.path.lexists(path):
-        raise LocalClusterError(f"cannot read {path}: change its owner or mode, or remove it")
+            if info.st_nlink > 1 and not stat.S_ISDIR(info.st_mode):
+                linked.add(info.st_ino)
 
 
 def _round_up(size: int, unit: int) -> int:

@@ -18,7 +18,7 @@ from knarr.ctl.local.backup.checksums import Damaged
 from knarr.ctl.local.state.layout import Layout
 from knarr.storage.files import make_directory
 from knarr.trees.entry import BadArchive, Owner
-from knarr.trees.keep import Keep, is_capability
+from knarr.trees.keep import Keep, is_portable_xattr
 from knarr.trees.pack import pack
 from knarr.trees.read import Reader
 from knarr.trees.tar_reader import read_archive
@@ -29,7 +29,8 @@ PACK = "pack"
 UNPACK = "unpack"
 TOP = "volume"
 """The name of the top-level directory in a volume's archive. This entry preserves the volume's owner and mode."""
-_KEEP = Keep(xattrs=is_capability, special_files=True)
+_KEEP = Keep(xattrs=lambda name: is_portable_xattr(name) or name.startswith("system.posix_acl_"), special_files=True)
+"""ACLs are kept, because without its ACL, a file's group would get the rights of every user that the ACL names."""
 
 
 def transfer(verb: str, layout: Layout, files: Mapping[Path, Path]) -> list[str]:
@@ -44,14 +45,13 @@ def transfer(verb: str, layout: Layout, files: Mapping[Path, Path]) -> list[str]
     return result.stdout.splitlines()
 
 
-def read_owners(file: Path) -> set[Owner]:
-    """The owners of the files in an archive. Raises Damaged if it is incomplete, and OSError."""
+def check_archive(file: Path) -> None:
+    """Raise Damaged if a volume's archive is incomplete. Raises OSError."""
     try:
         with tarfile.TarFile(file) as archive:
-            owners = {(member.uid, member.gid) for member in archive}
             # tarfile takes a truncated or corrupt header for the end. The real end is followed by two blocks.
-            if owners and file.stat().st_size == archive.offset + 2 * tarfile.BLOCKSIZE:
-                return owners
+            if archive.getmembers() and file.stat().st_size == archive.offset + 2 * tarfile.BLOCKSIZE:
+                return
     except FileNotFoundError:
         raise Damaged(f"{file.name} is missing") from None
     except (tarfile.TarError, ValueError, OverflowError):
@@ -83,6 +83,7 @@ def _pack(directory: Path, file: Path) -> None:
 
 def _unpack(directory: Path, file: Path) -> list[Owner]:
     """Unpack a volume's archive, and return the file owners that could not be restored."""
+    check_archive(file)
     make_directory(scratch := directory.with_name(".partial"), 0o700)
     with file.open("rb") as source, Tree(scratch) as tree:
         unpacker = Unpacker(tree, _KEEP)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import io
 import posixpath
 import re
-import tarfile
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -36,6 +34,8 @@ from knarr.ctl.projects.engine.containers import (
 )
 from knarr.ctl.projects.engine.resources import apply_change, plan_changes
 from knarr.ctl.projects.progress import report_detail, report_progress, warn
+from knarr.trees.entry import Entry
+from knarr.trees.pack import pack
 
 if TYPE_CHECKING:
     from knarr.containers.docker_responses import ImageDetails
@@ -250,18 +250,14 @@ class Up:
 
     def create_container(self, name: str, service: Service, body: Data) -> str:
         """Create a container, copy in any secrets and configs that are not files, and return the container ID."""
-        archive = io.BytesIO()
-        with tarfile.open(fileobj=archive, mode="w") as tar:
-            for target, use, resource in self._project.files_of(service):
-                if "file" not in resource:
-                    content = self._project.content_of(resource)
-                    member = tarfile.TarInfo(target.lstrip("/"))
-                    member.size = len(content)
-                    member.mode = int(use.get("mode", "444"), 8)
-                    member.mtime = int(time.time())
-                    member.uid, member.gid = int(use.get("uid", 0)), int(use.get("gid", 0))
-                    tar.addfile(member, io.BytesIO(content))
-            has_files = bool(tar.getmembers())
+        entries = []
+        for target, use, resource in self._project.files_of(service):
+            if "file" not in resource:
+                content = self._project.content_of(resource)
+                entry = Entry(target.lstrip("/"), size=len(content), mtime_ns=time.time_ns(), content=[content])
+                entry.mode = int(use.get("mode", "444"), 8)
+                entry.uid, entry.gid = int(use.get("uid", 0)), int(use.get("gid", 0))
+                entries.append(entry)
         body = {**body, "Env": with_proxies(body.get("Env"))}
         created = self._client.create(
             "/containers/create", body, name=name, platform=self._project.platform_of(service)
@@ -269,8 +265,8 @@ class Up:
         for warning in created.get("Warnings") or ():
             warn(f'service "{body["Labels"][labels.SERVICE]}": {warning}')
         try:
-            if has_files:
-                self._client.open("PUT", f"/containers/{created['Id']}/archive", [archive.getvalue()], path="/").read()
+            if entries:
+                self._client.open("PUT", f"/containers/{created['Id']}/archive", pack(entries), path="/").read()
         except CtlError:
             self._client.delete(f"/containers/{created['Id']}", v=True)
             raise

@@ -2,7 +2,7 @@
 
 import io
 import posixpath
-import tarfile
+import stat
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -13,9 +13,17 @@ from knarr.ctl.lib.container_paths import Found
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.files import Change, Stamp
+from knarr.trees.content import FileContent
+from knarr.trees.entry import DIRECTORY
+from knarr.trees.entry import Entry as Member
+from knarr.trees.keep import Keep
+from knarr.trees.pack import pack
+from knarr.trees.read import Reader
 
 ARGUMENTS_MAX = 200
 """The maximum number of paths to pass to one ``rm`` or ``rmdir`` command."""
+_KEEP = Keep(owner=(0, 0), mode_bits=0o1777)
+"""The setuid and setgid bits are dropped, because the container's user will own the files."""
 
 
 @dataclass(frozen=True)
@@ -152,19 +160,18 @@ def _directories_of(target: str, entry: Entry) -> dict[str, Path]:
 
 def archive(sources: Mapping[str, Path]) -> bytes:
     """Create a tar archive from a mapping of member names to host paths. Raises OSError."""
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as tar:
-        for name, source in sorted(sources.items()):
-            with suppress(FileNotFoundError, NotADirectoryError):  # the next change reports it
-                tar.inodes.clear()  # type: ignore[attr-defined]  # store hard links as files
-                member = tar.gettarinfo(source, name.lstrip("/"))
-                member.mode = member.mode & 0o1777 | (0o700 if member.isdir() else 0)
-                member.uid = 0
-                member.gid = 0
-                member.uname = ""
-                member.gname = ""
-                member.mtime = time.time()  # programs that reload files compare times
-                content = source.read_bytes() if member.isreg() else b""  # its size may have changed
+    members = (member for name in sorted(sources) for member in _read(name.strip("/"), sources[name]))
+    return b"".join(pack(members, exact_times=True))
+
+
+def _read(name: str, source: Path) -> Iterator[Member]:
+    with suppress(FileNotFoundError, NotADirectoryError):  # the next change reports it
+        for member in Reader(_KEEP).read(str(source), name, source.lstat()):
+            member.mtime_ns = time.time_ns()  # programs that reload files compare times
+            if isinstance(member.content, FileContent):  # an editor may still be writing it
+                content = io.FileIO(member.content.fd, closefd=False).readall()
+                member.content = [content]
                 member.size = len(content)
-                tar.addfile(member, io.BytesIO(content))
-    return buffer.getvalue()
+            elif member.type == DIRECTORY:
+                member.mode |= stat.S_IRWXU  # later syncs write into it
+            yield member

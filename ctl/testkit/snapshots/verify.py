@@ -35,10 +35,10 @@ def _check_without_checksums(directory: Path, snapshot: Snapshot) -> dict[str, C
     if not snapshot.containers:
         return {}
     from knarr.ctl.local.backup.images import CATALOG, STORE, read_catalog, required_blobs
-    from knarr.ctl.local.backup.volume_archives import read_owners
+    from knarr.ctl.local.backup.volume_archives import check_archive
 
     for name in snapshot.volumes:
-        read_owners(directory / VOLUMES / f"{name}.tar")
+        check_archive(directory / VOLUMES / f"{name}.tar")
     had_images = (directory / STORE).parent.exists() or any(name.startswith("pods/") for name in snapshot.ready)
     if had_images and not (directory / STORE / CATALOG).exists():
         raise Damaged(f"{STORE / CATALOG} is missing")

@@ -8,7 +8,6 @@ followed.
 import os
 import posixpath
 import stat
-import tarfile
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -24,6 +23,8 @@ from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.rules import is_below
 from knarr.storage.files import replacing
+from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, BadArchive
+from knarr.trees.tar_reader import read_archive
 
 SKIPPED_DIRECTORIES = (
     "node_modules",
@@ -35,7 +36,7 @@ SKIPPED_DIRECTORIES = (
     ".git",
 )
 """Directories that are never copied to the host, such as installed packages and caches."""
-DIRECTORY = "directory"
+A_DIRECTORY = "directory"
 NOT_A_FILE = "not a file"
 """These two take the place of a digest."""
 CANNOT_RUN_CODES = (126, 127)
@@ -109,7 +110,7 @@ def copying_back(container: Container, paths: Sequence[SyncedPath]) -> Iterator[
     try:
         directories: dict[Path, _File] = {}
         for file in _read_files(container, paths):
-            if file.digest == DIRECTORY:
+            if file.digest == A_DIRECTORY:
                 directories[file.path] = file
             else:
                 _merge(file, before.get(file.path), directories)
@@ -159,13 +160,9 @@ def _read_files(container: Container, paths: Sequence[SyncedPath]) -> Iterator[_
 def _read_archive(container: Container, place: Place) -> Iterator[_Member]:
     with tempfile.TemporaryFile() as output:
         _run_tar(container, place, output)
-        if not output.tell():
-            return
-        output.seek(0)
         try:
-            with tarfile.open(fileobj=output, mode="r:") as archive:
-                yield from _members(archive)
-        except (tarfile.TarError, KeyError) as err:
+            yield from _members(output)
+        except BadArchive as err:
             fail(f"cannot read {place.directory} from the container: {err}")
 
 
@@ -191,17 +188,23 @@ def _is_missing(container: Container, place: Place) -> bool:
     return result.code == 1
 
 
-def _members(archive: tarfile.TarFile) -> Iterator[_Member]:
-    excluded_parts = {"", "..", *SKIPPED_DIRECTORIES}
-    for member in archive:
-        path = posixpath.normpath(member.name)
+def _members(archive: BinaryIO) -> Iterator[_Member]:
+    excluded_parts = {"", *SKIPPED_DIRECTORIES}
+    linked = {entry.linkname for entry in read_archive(archive) if entry.type == HARD_LINK}
+    contents: dict[str, bytes] = {}
+    for entry in read_archive(archive):
+        content = b"".join(entry.content) if entry.type == FILE else None
+        if entry.type == HARD_LINK:
+            content = contents.get(entry.linkname)
+        elif content is not None and entry.name in linked:
+            contents[entry.name] = content
+        path = posixpath.normpath(entry.name)
         if not excluded_parts.isdisjoint(path.split("/")):
             continue
-        if member.isdir():
-            yield _Member(path, b"", DIRECTORY, member.mode & 0o1777 | stat.S_IRWXU)
-        elif (member.isreg() or member.islnk()) and (file := archive.extractfile(member)):
-            content = file.read()
-            yield _Member(path, content, sha256(content).hexdigest(), member.mode & 0o777)
+        if entry.type == DIRECTORY:
+            yield _Member(path, b"", A_DIRECTORY, entry.mode & 0o1777 | stat.S_IRWXU)
+        elif content is not None:
+            yield _Member(path, content, sha256(content).hexdigest(), entry.mode & 0o777)
 
 
 def _merge(file: _File, before: Version | None, directories: Mapping[Path, _File]) -> None:
@@ -216,7 +219,7 @@ def _merge(file: _File, before: Version | None, directories: Mapping[Path, _File
         elif action is Action.COPY and host is None:
             _create(file, directories)
             report_progress(f"Copied to the host: {name} (new)")
-        elif action is Action.COPY and DIRECTORY in (host, file.digest):
+        elif action is Action.COPY and A_DIRECTORY in (host, file.digest):
             warn(f"{name} is kept, because a file and a directory cannot replace each other on the host")
         elif before and action is Action.COPY:
             _replace(file, _new_mode(file, before))
@@ -228,13 +231,13 @@ def _merge(file: _File, before: Version | None, directories: Mapping[Path, _File
 
 
 def _read_host(file: _File) -> str | None:
-    """Return the host file's digest, None if it is missing, or else ``DIRECTORY`` or ``NOT_A_FILE``."""
+    """Return the host file's digest, None if it is missing, or else ``A_DIRECTORY`` or ``NOT_A_FILE``."""
     resolved = Path(os.path.realpath(file.path))
     without_links = Path(os.path.realpath(file.root), file.path.relative_to(file.root))
     if resolved != without_links:
         return NOT_A_FILE
     if file.path.is_dir():
-        return DIRECTORY
+        return A_DIRECTORY
     if not file.path.is_file():
         return NOT_A_FILE if file.path.exists() else None
     with file.path.open("rb") as content:
@@ -254,7 +257,7 @@ def _create(file: _File, directories: Mapping[Path, _File]) -> None:
     for parent in reversed(file.path.parents):
         if not parent.is_dir():
             parent.mkdir(directories[parent].mode if parent in directories else 0o777)
-    if file.digest == DIRECTORY:
+    if file.digest == A_DIRECTORY:
         file.path.mkdir(file.mode)
         return
     descriptor = os.open(file.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, file.mode)
@@ -273,7 +276,7 @@ def _change_mode(file: _File, before: Version) -> bool:
     mode = _new_mode(file, before)
     if mode == stat.S_IMODE(file.path.stat().st_mode):
         return False
-    if file.digest == DIRECTORY:
+    if file.digest == A_DIRECTORY:
         file.path.chmod(mode)
         return True
     if _host_stamp(file.path) != before.host_stamp:  # the user has saved it, so a sync has changed the mode

@@ -33,6 +33,8 @@ class Syncer:
         self._pods = pods
         self._present: dict[str, Entries] = {}
         """The synced files that each container has received, keyed by container ID."""
+        self._last_copied: dict[str, set[str]] = {}
+        """The paths in the last archive that each container has unpacked."""
 
     def find_replicas(self, workloads: Sequence[Workload], name: str) -> Iterator[Replica]:
         """The containers of a service in the current pods."""
@@ -57,6 +59,7 @@ class Syncer:
         existing = {status.containerID for pod in self._pods.all() for status in pod.status.containerStatuses}
         for container_id in self._present.keys() - existing:
             del self._present[container_id]
+            self._last_copied.pop(container_id, None)
 
     def update(
         self,
@@ -101,7 +104,11 @@ class Syncer:
 
     def _copy(self, replica: Replica, entries: Entries) -> str:
         """Copy and delete files in a running container. Return an error message or an empty string."""
-        entries, sources = plan_sync(entries, partial(self._probe, replica))
+        sources = {target: entry.source for target, entry in entries.items() if entry.stamp}
+        # Usually, the same file is saved again. Its directories were just checked, so one command is enough.
+        is_repeated = entries.keys() == sources.keys() & self._last_copied.pop(replica.id, set())
+        if not is_repeated:
+            entries, sources = plan_sync(entries, partial(self._probe, replica))
         steps: list[tuple[Sequence[str], bytes | None]] = [(command, None) for command in removal_commands(entries)]
         if sources:
             steps.append((UNPACK, archive(sources)))
@@ -112,6 +119,7 @@ class Syncer:
                 first_line = result.output.partition("\n")[0]
                 cause = first_line or f"exit code {result.exit_code}"
                 return f"{program} failed in pod {replica.pod.metadata.name} ({cause})"
+        self._last_copied[replica.id] = {*sources}
         return ""
 
     def _probe(self, replica: Replica, paths: Sequence[str]) -> dict[str, Found]:

@@ -4,9 +4,8 @@ Helm refuses to render objects of unknown kinds, so it is given a temporary copy
 emptied. The files are not deleted, because other templates may include them.
 """
 
-import io
+import gzip
 import shutil
-import tarfile
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -19,6 +18,8 @@ from knarr.ctl.dev.project.chart_dependencies import read_archive
 from knarr.ctl.dev.project.custom_kinds import served_versions
 from knarr.ctl.dev.project.documents import OMITTED, group_of, value_at
 from knarr.ctl.dev.project.placeholders import find_own_templates, read_templates
+from knarr.trees.entry import Entry
+from knarr.trees.pack import pack
 
 
 @contextmanager
@@ -51,8 +52,5 @@ def _empty(template: Path) -> None:
         return
     files = read_archive(archive) | {str(template.relative_to(archive)): b""}
     archive.unlink()
-    with tarfile.open(archive, "w:gz") as output:
-        for name, content in files.items():
-            member = tarfile.TarInfo(name)
-            member.size = len(content)
-            output.addfile(member, io.BytesIO(content))
+    entries = (Entry(name, size=len(content), content=[content]) for name, content in files.items())
+    archive.write_bytes(gzip.compress(b"".join(pack(entries))))
