@@ -43,6 +43,7 @@ CAMPAIGNS = {
     "tests/contract/engine/test_compose_sequences.py",
     "differential-config": f"KNARR_TEST_COMPOSE_SEEDS=0-{size(2999, 999)} {PYTEST} "
     "tests/contract/ctl/test_compose_files.py",
+    "carried-trees": f"KNARR_TEST_SEEDS={SEED}:{SEED + size(60, 6)} {PYTEST} tests/e2e/test_carried_trees.py",
     "chaos-store": f"python -m tests.chaos --seed {SEED} --seconds {size(300, 60)}",
     "chaos-runtime": f"KNARR_CHAOS_KILLS={size(1000, 50)} {PYTEST} tests/contract/cri/test_chaos.py",
     "chaos-engine": f"KNARR_CHAOS_CUTS={size(20, 3)} KNARR_CHAOS_KILLS={size(40, 10)} {PYTEST} "
