@@ -65,8 +65,9 @@ def _search(log: Sequence[str]) -> Quote:
             messages += 1
         if rank in (Rank.ROUTINE, Rank.PLAIN) and not _SHUTDOWN.search(text):
             ordinary += 1
-        was_working = ordinary > SURVIVED_LINES or (best.is_error and rank is Rank.ROUTINE)
-        if rank is Rank.ERROR or was_working or messages >= LINES_READ:
+            if ordinary > SURVIVED_LINES or (best.is_error and rank is Rank.ROUTINE):
+                break
+        if rank is Rank.ERROR or messages >= LINES_READ:
             break
     return best
 

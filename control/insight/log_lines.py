@@ -56,8 +56,8 @@ _DETAIL = re.compile(
     r"|^\S+:\d+:in [`'][^']*'$|^Tasks: TOP"  # Ruby
     r"|^Node\.js v\d|^Require stack:|^Emitted '|^npm (?:error|ERR!)(?:$|  | (?:code|errno|syscall|path|To see) )"
     r"|complete log of this run|This is related to npm|^npm \S+ \w+$"
-    r"|^\(.*\)$|^\[(?:SQL|parameters): |\b(?:DETAIL|HINT|CONTEXT|STATEMENT|hint|detail): |^note: |Did you mean"
-    r"|^[Uu]sage\b|--help\b|[Tt]he above exception(?:,| was)"
+    r"|^\(.*\)$|^\[(?:SQL|parameters): |\b(?:DETAIL|HINT|CONTEXT|STATEMENT):  |^(?:\S+: )?(?:note|hint|detail): "
+    r"|^[Uu]sage\b|^(?i:try|see|run|use) .*--help|^Did you mean|[Tt]he above exception(?:,| was)"
 )
 _SERVED_REQUEST = re.compile(r"\b(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) /\S*(?: HTTP/[\d.]+)?\"? [1-4]\d\d\b")
 _HARMLESS = re.compile(

@@ -124,6 +124,18 @@ def test_the_quote_says_where_it_comes_from(log: str, text: str) -> None:
     assert describe_error(log.splitlines()) == text
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "NameError: name 'prnt' is not defined. Did you mean: 'print'?",
+        "app: error: unknown long flag '--x', try --help",
+        "Error: the insert was rejected, detail: duplicate key",
+    ],
+)
+def test_an_error_may_include_a_hint_and_precede_a_noisy_shutdown(line: str) -> None:
+    assert find_error(["starting", line, "INFO Shutting down", "WARN failed to flush metrics"]).text == line
+
+
 def test_a_long_error_keeps_its_root_cause() -> None:
     text = find_error([f"Error: {'while starting: ' * 40}disk full"]).text
     assert text.startswith("Error: ") and text.endswith("disk full") and len(text) < 320
