@@ -3,11 +3,13 @@
 import asyncio
 import time
 from collections import Counter
+from functools import partial
 
-from sim.cluster import goals
+from sim.cluster import agreement, goals
 from sim.cluster.control_plane import ControlPlane
 from sim.cluster.disturbances import Disturbances
 from sim.cluster.invariants import ELECTIONS, Invariants
+from sim.cluster.kubelets.runs import statuses_of
 from sim.cluster.placement import allocatable_cpu
 from sim.cluster.user import User
 
@@ -21,6 +23,8 @@ SCHEDULING_S = 40
 """How long scheduling may take in a run without faults. This is less than the timeout for provisioning a volume."""
 QUIET_S = 12
 """For how long nothing may be written at the end of a run."""
+LATER_S = 3600
+"""After this long at rest, a container that has recovered from its crashes must no longer be under suspicion."""
 
 
 class Nodes:
@@ -44,6 +48,14 @@ class Nodes:
     def unmet(self):
         """Return a sentence for each thing that is not yet as it should be on the nodes."""
         return []
+
+    def is_broken(self, pod):
+        """Return whether a scheduled pod has really failed, or does not work now."""
+        return pod.status.phase == "Failed"
+
+    async def break_container(self):
+        """Perhaps let a container fail for good. Return whether that happened, once the cluster can know it."""
+        return False
 
 
 class HollowNodes(Nodes):
@@ -79,6 +91,7 @@ class Scenario:
             await self._settle(QUIET_S)
         await self._until(lambda: not any(self._stopping_tasks()))
         self._check_watches()
+        await self._check_health()
         if world.random.random() < 0.2:
             await self._stop()
 
@@ -167,6 +180,20 @@ class Scenario:
         calls = [call for call in self._plane.network.calls if call.method == "Watch" and call.kind == "Pod"]
         watches = Counter(call.peer.name for call in calls if call.peer.role in ELECTIONS)
         self._world.check(max(watches.values(), default=0) <= 1, f"watches of pods have leaked: {dict(watches)}")
+
+    async def _check_health(self):
+        """Check the verdicts at rest, and then at several moments of a lasting failure."""
+        history = self._plane.history
+        check = partial(agreement.check, self._world, history, self._nodes.is_broken)
+        check(time.time() + LATER_S + sum(map(abs, self._plane.jumps_s)))
+        statuses = [status for pod in history.all("Pod") for status in statuses_of(pod).values()]
+        if self._plane.jumps_s or any(status.restartCount for status in statuses):
+            return
+        check(time.time())
+        if await self._nodes.break_container():
+            for _ in range(8):
+                check(time.time())
+                await asyncio.sleep(2)
 
     async def _stop(self):
         for component in reversed(self._plane.components):

@@ -19,12 +19,16 @@ ACTIONS = (
     *(f"accepted patch of {part}" for part in ("spec", "resize", "ephemeralcontainers")),
 )
 REACTIONS = ("container start", "container restart", "container gets SIGTERM", "container gets SIGKILL")
+VERDICTS = (
+    *(f"verdict on a {truth} {kind}" for truth in ("failing", "healthy") for kind in ("pod", "workload")),
+    *("lasting crash loop", "lasting failure of a probe"),
+)
 
 
 def test_the_kubelets_keep_their_invariants():
     counts = run_seeds("cluster", range(10))
     # Any change to the code gives other runs, so a few seeds cannot be relied on to include every kind.
-    for kinds in (FAULTS, ACTIONS, REACTIONS):
+    for kinds in (FAULTS, ACTIONS, REACTIONS, VERDICTS):
         assert sum(kind in counts for kind in kinds) >= len(kinds) // 3
 
 
@@ -32,7 +36,7 @@ def test_the_kubelets_keep_their_invariants():
 @pytest.mark.timeout(1800)
 def test_many_seeds_include_every_operation_and_fault():
     counts = run_seeds("cluster", range(400))
-    assert [kind for kind in (*FAULTS, *ACTIONS, *REACTIONS) if not counts[kind]] == []
+    assert [kind for kind in (*FAULTS, *ACTIONS, *REACTIONS, *VERDICTS) if not counts[kind]] == []
 
 
 @pytest.mark.slow
