@@ -9,13 +9,13 @@ from pathlib import Path
 from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.trees.entry import Entry, PendingParents
-from knarr.trees.keep import Keep, is_portable_xattr
+from knarr.trees.keep import Keep, is_user_xattr
 from knarr.trees.pack import pack
 from knarr.trees.read import Reader
 from knarr.trees.tree import Rel, Tree
 from knarr.trees.walk import walk
 
-_CONTEXT_KEEPS = Keep(map_owner=lambda uid, gid: (0, 0), xattrs=is_portable_xattr)
+_CONTEXT_KEEPS = Keep(map_owner=lambda uid, gid: (0, 0), xattrs=is_user_xattr)
 _TAR_MAGIC_AT = 257
 _COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\0")
 HEAD_BYTES = _TAR_MAGIC_AT + 5

@@ -23,7 +23,7 @@ from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.rpc.http2.channel import Stream
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, HARD_LINK, SYMLINK, Entry
-from knarr.trees.keep import is_portable_xattr
+from knarr.trees.keep import is_user_xattr
 from knarr.trees.tar_reader import chunks_of, read_tar
 
 # The bits of Go's fs.FileMode.
@@ -170,7 +170,7 @@ def _entry(file: bk.File) -> Entry:
     entry.mtime_ns = file.mtime_ns
     entry.linkname = os.fsdecode(file.link)
     if xattrs := file.xattrs:
-        entry.xattrs = {name: xattrs[name] for name in xattrs if is_portable_xattr(name)}
+        entry.xattrs = {name: xattrs[name] for name in xattrs if is_user_xattr(name)}
     if mode & _DIRECTORY:
         entry.type = DIRECTORY
     elif file.link:
