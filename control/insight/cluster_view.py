@@ -163,6 +163,11 @@ class ClusterView:
         """Return the last lines of a container's log, or an empty sequence if the log is unavailable."""
         return self._query("previous log" if previous else "log", pod, container, lines=lines) or ()
 
+    def is_log_empty(self, pod: core.Pod, container: str, previous: bool) -> bool:
+        """Whether a container's log is available and has no lines."""
+        lines = self._query("previous log" if previous else "log", pod, container, lines=LINES_READ)
+        return lines is not None and not lines
+
     def sockets(self, pod: core.Pod) -> "Sequence[Socket] | None":
         """Return the listening sockets in a pod's network namespace, or None if they are unknown."""
         sockets = self._sockets(pod)

@@ -51,7 +51,7 @@ def describe_exit(last: core.ContainerStateTerminated) -> str:
         return "The container exited successfully (exit code 0), but the pod's restartPolicy requires it to run."
     if last.exitCode > 128:
         return f"{prefix}, which usually means signal {SIGNALS.get(last.exitCode - 128, last.exitCode - 128)}."
-    return f"{prefix}, {EXIT_CODES.get(last.exitCode, 'which the program chose: check its logs for the reason')}."
+    return f"{prefix}, {EXIT_CODES.get(last.exitCode, 'which the program chose')}."
 
 
 def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> pb.WhyResponse:
@@ -83,7 +83,8 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
         steps = [*issue.steps, *steps]
     else:
         how = f"with code {last.exitCode}" if last.exitCode else "successfully, but is expected to keep running"
-        text = f"{start} exited {how}. {describe_error(lines)}".rstrip()
+        quote = "Its log is empty." if cluster.is_log_empty(pod, status.name, previous) else describe_error(lines)
+        text = f"{start} exited {how}. {quote}".rstrip()
         brief = (find_error(lines).text if last.exitCode else "") or text
         reasons += [f"A possible cause: {warning.text}." for warning in checks.warnings]
         steps += checks.steps()

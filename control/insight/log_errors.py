@@ -44,7 +44,7 @@ def find_error(log: Sequence[str]) -> Quote:
     best = _search(log)
     text = best.text
     if best.is_error and _HEADING.search(text):
-        following = (clean(line).strip() for line in log[best.position + 1 :][:3])
+        following = dict.fromkeys(clean(line).strip() for line in log[best.position + 1 :][:3])
         text = " ".join([text, *(line for line in following if _continues_message(line))])
     text = " ".join(text.split())
     if len(text) > QUOTE_MAX:  # a chain of errors ends with its root cause

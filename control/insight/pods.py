@@ -341,6 +341,9 @@ def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerSta
         cause, steps = probes.failing_probe(pod, name, "liveness", cluster)
         if steps and (status.restartCount or "listens" in cause):  # otherwise it may only have been slow once
             checks.issues.append(Issue(cause, [*steps, remedies.describe(pod, "show its probes")]))
+    is_unexplained = event is not None and status.ready and not (status.restartCount or checks.issues)
+    if is_unexplained and (finding := probes.repeated_liveness(pod, name, cluster)):
+        checks.warnings.append(Issue(*finding))
 
 
 # -- terminated -------------------------------------------------------------------------------------------------------

@@ -9,13 +9,16 @@ from typing import Any
 
 from knarr.control.insight import remedies
 from knarr.control.insight.cluster_view import ClusterView
-from knarr.control.insight.formatting import Finding, Step, join_names
+from knarr.control.insight.formatting import Finding, Step, ago, join_names
 from knarr.control.insight.log_errors import find_error
 from knarr.control.insight.sockets import open_ports, port_problem
 from knarr.protos.k8s import core_v1_pb2 as core
 
 RECENT_S = 60
 """How long a probe failure is considered recent, in seconds."""
+REPEAT_S = 330
+"""The longest pause between the kubelet's reports of a probe that keeps failing, in seconds."""
+REPEATED_FAILURES = 3
 REFUSED = re.compile(r"refused|Errno 111|connect call failed|cannot connect|failed to connect", re.IGNORECASE)
 TIMED_OUT = re.compile(r"timed out|deadline exceeded|Timeout exceeded", re.IGNORECASE)
 ERRORED = "probe errored"
@@ -96,6 +99,17 @@ def errored_liveness(pod: core.Pod, name: str, cluster: ClusterView) -> Finding 
     step = remedies.manifest(pod, cluster, "correct its livenessProbe")
     cause, steps = _wrong_target(probe) or _missing_program(probe) or (f"cannot be run ({probe.detail})", [step])
     return f"its liveness probe {cause}, so the container is not restarted if it hangs", steps
+
+
+def repeated_liveness(pod: core.Pod, name: str, cluster: ClusterView) -> Finding | None:
+    """Describe a liveness probe that has failed repeatedly and may still be failing, or return None."""
+    event = probe_event(pod, name, "liveness", cluster)
+    if event is None or event.count < REPEATED_FAILURES or cluster.now - event.lastTimestamp.seconds > REPEAT_S:
+        return None
+    text = f"its liveness probe has failed {event.count} times, last reported {ago(event.lastTimestamp, cluster.now)}"
+    if detail := _examine(pod, name, "liveness", cluster).detail:
+        text += f": {detail}"
+    return text, [remedies.describe(pod, "show its probes")]
 
 
 def is_misconfigured(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> bool:

@@ -37,12 +37,13 @@ def why_stuck(pod: core.Pod, name: str, reason: str, message: str, cluster: Clus
     """Explain why container ``name`` does not start, from the kubelet's ``reason`` and ``message``."""
     start = f"Pod {pod.metadata.name} cannot start:"
     report = sentence(message or reason)
+    notes = [f"This concerns init container {name}."] if remedies.is_init(pod, name) else []
     if finding := _find_cause(PodSubject(pod, name, cluster), f"{reason}: {message[:2000]}"):
         return build_response(
-            pod, f"{start} {finding[0]}.", [f"The kubelet reports: {report}"], finding[1], brief=finding[0]
+            pod, f"{start} {finding[0]}.", [f"The kubelet reports: {report}", *notes], finding[1], brief=finding[0]
         )
     steps = [remedies.describe(pod, "show its events and configuration")]
-    return build_response(pod, f"{start} {report}", steps=steps, brief=report)
+    return build_response(pod, f"{start} {report}", notes, steps, brief=report)
 
 
 def _find_cause(stuck: PodSubject, error: str) -> Finding | None:

@@ -724,6 +724,27 @@ def event_of(pod: dict[str, Any], reason: str, message: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
+    ("failures", "at", "is_mentioned"), [(25, "22:09", True), (2, "22:13", False), (25, "22:00", False)]
+)
+def test_a_liveness_probe_that_fails_without_a_restart(
+    explain: Explain, failures: int, at: str, is_mentioned: bool
+) -> None:
+    app = pod("app", "10.0.0.2", livenessProbe={"exec": {"command": ["check"]}, "failureThreshold": 100})
+    failure = event_of(app, "Unhealthy", "Liveness probe failed: no db")
+    response = explain("pods/app", app, failure | {"count": failures, "lastTimestamp": f"2023-11-14T{at}:00Z"})
+    assert (f"liveness probe has failed {failures} times" in response.summary) == is_mentioned
+    assert not response.is_problem
+
+
+def test_an_init_container_that_cannot_start_is_named(explain: Explain) -> None:
+    app = pod("app", "10.0.0.2")
+    app["spec"]["initContainers"] = [{"name": "setup", "image": "app:1", "command": ["run"]}]
+    state = {"waiting": {"reason": "Error", "message": "no such program"}}
+    app["status"] = {"phase": "Pending", "initContainerStatuses": [{"name": "setup", "state": state}]}
+    assert "This concerns init container setup." in [reason.text for reason in explain("pods/app", app).reasons]
+
+
+@pytest.mark.parametrize(
     ("resource", "given", "meant"),
     [
         ("memory", "128m", "128Mi"),

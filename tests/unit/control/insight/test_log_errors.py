@@ -154,3 +154,16 @@ def test_a_long_error_keeps_its_root_cause() -> None:
 )
 def test_the_addresses_of_a_client_are_not_dependencies(line: str) -> None:
     assert addresses.sockets_in(line) == [("10.0.0.2", 5000)]
+
+
+def test_a_repeated_line_is_quoted_once() -> None:
+    assert (
+        find_error(["Fatal error:", "no free connection", "no free connection"]).text
+        == "Fatal error: no free connection"
+    )
+
+
+@pytest.mark.parametrize("log", [[], ["starting"]])
+def test_an_empty_log_is_mentioned(explain: Explain, log: list[str]) -> None:
+    of_pod, _ = explain(log, 1)
+    assert of_pod.summary.endswith("Its log is empty.") == (not log)
