@@ -86,12 +86,13 @@ export function reconcile(parent, desired) {
 /** Identify a node among its siblings. A link or a button is never reused for another purpose, since it may have the focus. */
 function keyOf(node) {
   if (node.nodeType === Node.TEXT_NODE) return "";
-  const purposes = { A: () => node.getAttribute("href"), BUTTON: () => node.textContent, DETAILS: () => node.firstChild.textContent };
+  const purposes = { A: () => node.getAttribute("href"), BUTTON: () => node.textContent, DETAILS: () => node.firstChild.textContent.replace(/\d\w*/g, "") };
   return `${node.nodeName} ${node.dataset.key ?? purposes[node.nodeName]?.() ?? node.getAttribute("class")}`;
 }
 
 function patch(current, desired) {
   if (current.nodeType === Node.TEXT_NODE) return patchText(current, desired.data);
+  if (current.nodeName === "TR" && current.isEqualNode(desired) && !current.querySelector("button")) return; // this keeps long lists fast
   if (current.nodeName === "DETAILS") desired.open = current.open;
   for (const name of current.getAttributeNames()) if (!desired.hasAttribute(name)) current.removeAttribute(name);
   for (const { name, value } of desired.attributes) {

@@ -90,3 +90,9 @@ def test_other_kinds_are_judged_by_their_status_if_they_have_one() -> None:
 def test_a_malformed_request_is_rejected(body: Any) -> None:
     with pytest.raises(errors.BadRequest):
         answer(json.dumps(body).encode(), NOW)
+
+
+def test_a_killed_pod_is_failing_only_if_the_kubelet_has_backed_off() -> None:
+    pod = crash_loops.restarted(2, last_run_s=100, uptime_s=20, exitCode=143)
+    pod["status"]["conditions"] = [{"type": "Ready", "status": "True"}]
+    assert [health("v1/pods", pod, backedOffAt=time) for time in (0, NOW - 20)] == ["ready", "failing"]
