@@ -2,19 +2,38 @@
 
 import re
 import shlex
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from knarr.ctl.client.config import configured_target
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.local_cluster import local_state_dir
-from knarr.ctl.client.target_flags import FLAGS, RUNTIME, flags_read_by
+from knarr.ctl.client.target_flags import FLAGS, LOCAL, RUNTIME, flags_read_by
 from knarr.ctl.lib.errors import CtlError
 
 _QUOTED = r"""'[^']*'|"[^"]*\""""
-_INVOCATION = re.compile(rf"{_QUOTED}|(?:^|[|&] |\$\()ctl(?= (?P<verb>[\w-]+))")
+_INVOCATION = re.compile(rf"{_QUOTED}|(?:^|^eval \"\$\(|[|&] |\$\()ctl(?= (?P<verb>[\w-]+))")
 """Matches ``ctl`` at the start of a shell command. Quoted text is matched too, so that it is never searched."""
+_repeated_flags: dict[str, list[str]] = {}
+"""The flags that ``suggest`` adds. All threads of the running command share them."""
+
+
+@contextmanager
+def flags_repeated(context: Context) -> Iterator[None]:
+    """Within the block, let ``suggest`` repeat the flags of a command that acts only on the local cluster."""
+    _repeated_flags.update(_given_flags(context))
+    _repeated_flags.pop("--namespace", None)
+    try:
+        yield
+    finally:
+        _repeated_flags.clear()
+
+
+def suggest(command: str) -> str:
+    """Add the flags from ``flags_repeated`` to each ``ctl`` in a line of shell commands. The caller adds ``-n``."""
+    host_flags = {flag: words for flag, words in _repeated_flags.items() if flag in LOCAL}
+    return _add_flags(command, _repeated_flags, host_flags)
 
 
 def for_cluster(command: str, context: Context, keeps_user: bool = True) -> str:

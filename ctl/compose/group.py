@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from knarr.containers.dev_projects import find_record
+from knarr.ctl.client.advice import flags_repeated, suggest
 from knarr.ctl.client.docker.engine import Client, connect
 from knarr.ctl.compose.pods.engine_names import name_with_namespace, running_projects
 from knarr.ctl.lib.console.details import details_hidden
@@ -197,7 +198,7 @@ class Session:
         elif not self._listing and self._may_use_pods:
             self._require_no_record(name, directory)
         if not self.pods and self._run_on == "pods":
-            fail(f"the project {name} does not exist on pods: deploy it with 'ctl dev --run-on pods'")
+            fail(f"the project {name} does not exist on pods: deploy it with '{suggest('ctl dev --run-on pods')}'")
         if not self.pods and self._listing and directory:
             self._warn_about_other_name(name, directory)
         return self.pods
@@ -207,7 +208,7 @@ class Session:
         if find_record(self.context.layout.state_dir, name, directory):
             fail(
                 f"'ctl dev' has deployed the project {name} on pods, but the local cluster is stopped or not selected: "
-                "run 'ctl up', and check 'ctl config current-context'.\n"
+                f"run '{suggest('ctl up')}', and check '{suggest('ctl config current-context')}'.\n"
                 "For a second copy with separate data, use 'ctl compose --run-on engine'."
             )
 
@@ -285,7 +286,7 @@ def compose_command(name: str, **attributes: Any) -> Callable[[Callable[..., int
 
     def decorate(function: Callable[..., int | None]) -> cli.Command:
         def run(context: Context, /, **values: object) -> int | None:
-            with closing(Session(context)) as session:
+            with flags_repeated(context), closing(Session(context)) as session:
                 return function(session, **values)
 
         return cli.Command(function, name, run, **attributes)

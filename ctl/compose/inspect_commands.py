@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, cast
 
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.docker.container_rows import format_address, row_of
 from knarr.ctl.client.docker.prompts import parse_filters
 from knarr.ctl.compose.group import INDEX, SERVICES, Session, compose_command, of_services, print_lines
@@ -199,7 +200,8 @@ def port(
             return cli.echo(format_address(binding["IP"], binding["PublicPort"]))
     problem = f"{container.name} does not publish the port {inside}/{protocol}"
     if session.pods:
-        problem += f" on this host: see 'ctl url service/{object_name(name)} -n {session.pods.copy.namespace}'"
+        command = suggest(f"ctl url service/{object_name(name)} -n {session.pods.copy.namespace}")
+        problem += f" on this host: see '{command}'"
     fail(problem)
 
 

@@ -10,6 +10,7 @@ from os import fsencode
 from os.path import abspath
 from pathlib import Path
 
+from knarr.ctl.client.advice import flags_repeated
 from knarr.ctl.client.command import resolve_files
 from knarr.ctl.client.config import NoCluster
 from knarr.ctl.client.context import Context
@@ -190,7 +191,8 @@ def dev(
         volumes=volumes,
         take_over=take_over,
     )
-    _run(context, flags)
+    with flags_repeated(context):
+        _run(context, flags)
 
 
 def _run(context: Context, flags: Flags) -> None:

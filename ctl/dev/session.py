@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import partial
 
 from knarr.control.client import Client
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker.engine import connect
 from knarr.ctl.client.objects.charts import Release
@@ -133,6 +134,4 @@ def _place(context: Context, client: Client, origin: Origin, project: Project | 
 
 
 def _down_command(context: Context) -> str:
-    if context.namespace:
-        return f"ctl dev --down -n {context.namespace}"
-    return "ctl dev --down"
+    return suggest(f"ctl dev --down -n {context.namespace}" if context.namespace else "ctl dev --down")

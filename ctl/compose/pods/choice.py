@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from knarr.containers.dev_projects import PROJECT_LABEL
 from knarr.control.api.meta import is_deleting
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.dev.targets.origin import ORIGIN, Origin
 from knarr.ctl.dev.targets.ownership import Identities, Mark, Verdict, decide
 from knarr.ctl.lib.errors import fail
@@ -40,7 +41,7 @@ class Copy(NamedTuple):
     @property
     def dev_command(self) -> str:
         """The command that deploys this copy."""
-        return "ctl dev" if self.namespace == "default" else f"ctl dev -n {self.namespace}"
+        return suggest("ctl dev" if self.namespace == "default" else f"ctl dev -n {self.namespace}")
 
     def has_name(self, name: str) -> bool:
         """Return whether a Compose project name selects this copy."""

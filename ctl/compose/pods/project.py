@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 from knarr.control.api.meta import is_deleting
 from knarr.control.api.serialization.encode import to_json
 from knarr.control.client import Client
-from knarr.ctl.client.advice import why_command
+from knarr.ctl.client.advice import suggest, why_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.compose.pods.choice import Copy
@@ -106,7 +106,8 @@ class PodProject:
         workloads = self.workloads()
         for name in names:
             if not isinstance(workloads.get(object_name(name)), Deployment):
-                self.refuse(f"The service {name} has no Deployment there. To run it once, use 'ctl compose run {name}'")
+                command = suggest(f"ctl compose run {name}")
+                self.refuse(f"The service {name} has no Deployment there. To run it once, use '{command}'")
         selected = {object_name(name) for name in names or (project.services if project else workloads)}
         return [obj for name, obj in workloads.items() if name in selected and isinstance(obj, Deployment)]
 
@@ -141,7 +142,7 @@ class PodProject:
         if deletes_data and not (project and self.is_unambiguous and self._defines_all_data(project)):
             self.refuse(f"To delete it with all its volumes, run '{dev} --down --volumes --run-on pods'")
         if names:
-            self.refuse(f"To stop only some services, run 'ctl compose stop {' '.join(names)}'")
+            self.refuse(f"To stop only some services, run '{suggest('ctl compose stop')} {' '.join(names)}'")
         if not project:  # a name does not prove whose project it is
             self.refuse(f"To delete it, run '{dev} --down' in its directory")
         defined = {object_name(name) for name in project.services | project.inactive}

@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 from knarr.control.api import errors
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.config import NoCluster
 from knarr.ctl.client.config_source import ExternalClusterError
 from knarr.ctl.client.context import Context
@@ -39,12 +40,12 @@ def start_cluster(context: Context, is_verbose: bool) -> None:
 
     A subprocess is needed because a rootless ``ctl up`` enters other Linux namespaces.
     """
-    report_progress("No cluster is running, so 'ctl up' starts it. 'ctl down' stops it again.")
+    report_progress(f"No cluster is running, so 'ctl up' starts it. '{suggest('ctl down')}' stops it again.")
     flags = [f"--state-dir={context.layout.state_dir}"] if context.state_dir else []
     argv = [sys.executable, "-P", "-m", "knarr.ctl", *flags, "up"]
     if os.isatty(2) and not is_verbose:
         argv.append("--quiet")
     result = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=2, check=False)
     if result.returncode:
-        fail("the cluster did not start: 'ctl doctor' checks this host")
+        fail(f"the cluster did not start: '{suggest('ctl doctor')}' checks this host")
     context.forget_resolved()

@@ -18,6 +18,7 @@ from knarr.control.api.meta import ApiObject
 from knarr.control.api.networking.ingress import LEGACY_CLASS
 from knarr.control.api.serialization.documents import Document
 from knarr.control.api.storage.claims import CREATED_HOST_PATHS
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.objects.charts import is_auxiliary
 from knarr.ctl.dev.plan.plan import Plan
 from knarr.ctl.dev.project.addons import INSTALL_COMMANDS, describe_migration, is_optional
@@ -188,7 +189,7 @@ def describe(need: Need) -> str:
     if key.kind == HOST_PATH:
         return (
             f"{need.referrer} uses the path {key.name}, which this host lacks. If it is meant for a "
-            "node, as on minikube, run: ctl down && ctl up --node-files"
+            f"node, as on minikube, run: {suggest('ctl down && ctl up --node-files')}"
         )
     if isinstance(need, VolumeNeed):
         return (
@@ -214,7 +215,7 @@ def format_remedy(need: Need) -> str:
     """The command that creates a missing object, or adds its missing keys."""
     key = need.key
     if key.kind == "StorageClass":
-        return f"echo {shlex.quote(json.dumps(to_json(new_class(key))))} | ctl create -f -"
+        return suggest(f"echo {shlex.quote(json.dumps(to_json(new_class(key))))} | ctl create -f -")
     kind = ["secret", "generic"] if key.kind == "Secret" else [key.kind.lower()]
     words = ["create", *kind, key.name]
     if isinstance(need, DataNeed) and need.exists:
@@ -223,7 +224,7 @@ def format_remedy(need: Need) -> str:
     elif isinstance(need, DataNeed):
         words += _source_flags(need)
     # Even "default" is spelled out, because the user's current namespace may be another one.
-    return shlex.join(["ctl", *words, *(["-n", key.namespace] if key.namespace else [])])
+    return suggest(shlex.join(["ctl", *words, *(["-n", key.namespace] if key.namespace else [])]))
 
 
 def new_class(key: Key) -> ApiObject:
@@ -248,7 +249,7 @@ def _describe_api(need: ApiNeed) -> str:
         names = ", ".join(map(str, need.omitted))
         problem = f"the application runs without {names}, because the cluster"
         if command := INSTALL_COMMANDS.get(group):
-            remedy = f"To change that, run this, and start 'ctl dev' again:\n  {command}"
+            remedy = f"To change that, run this, and start 'ctl dev' again:\n  {suggest(command)}"
             return f"{problem} lacks the CustomResourceDefinitions of {group}. {remedy}"
         remedy = f" To turn it off in the chart, add: --set {need.enabling_value}=false" if need.enabling_value else ""
         return f"{problem} has no {need.key.name}.{remedy}"
@@ -267,7 +268,7 @@ def _api_remedy(need: ApiNeed) -> str:
     elif not versions:
         group = group_of(need.api_version)
         if command := INSTALL_COMMANDS.get(group):
-            return f"remove the object, or install its CustomResourceDefinition:\n  {command}"
+            return f"remove the object, or install its CustomResourceDefinition:\n  {suggest(command)}"
         return (
             f"remove the object, or install the operator for {group}, which the project's README should name. "
             "For a file with its CustomResourceDefinition, run:\n  ctl apply --server-side -f CRD_FILE"

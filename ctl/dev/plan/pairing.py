@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from knarr.control.api.serialization.documents import Document
 from knarr.control.api.storage.claims import PROVISIONED_BY
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.dev.plan.needs import CLAIM, Need, VolumeNeed
 from knarr.ctl.dev.project.documents import key_of, value_at
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolume
@@ -35,9 +36,10 @@ def describe_released(volumes: Sequence[PersistentVolume], documents: Sequence[D
         if _is_static(volume) and volume.status.phase == "Released" and _is_claimed_by(volume, documents):
             name = volume.metadata.name
             patch = '{"spec":{"claimRef":{"uid":null}}}'
+            command = suggest(f"ctl patch pv {name} -p '{patch}'")
             yield (
                 f"persistentvolume/{name} has kept the data of the deleted claim {volume.spec.claimRef.name}, and "
-                f"a new claim does not get it. To let a waiting claim use it, run: ctl patch pv {name} -p '{patch}'"
+                f"a new claim does not get it. To let a waiting claim use it, run: {command}"
             )
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from knarr.containers.image_names import repository_of
 from knarr.control.api.kinds import by_kind
 from knarr.control.api.serialization.documents import Document
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, is_auxiliary
 from knarr.ctl.dev.project.builds import find_builds
 from knarr.ctl.dev.project.charts import Objects, read_releases
@@ -199,7 +200,9 @@ def _suggest_without_chart(directory: Path) -> str:
         if candidate.format is not Format.CHART and candidate.is_suitable and not candidate.flaw:
             return f"\nTo run the project without the chart:\n  {candidate.option.label}"
     offer = None if has_default_compose_file(directory) else offer_compose_file(directory)
-    return f"\nTo run only the Dockerfile, without the chart:\n  {offer.command} && ctl dev" if offer else ""
+    return (
+        f"\nTo run only the Dockerfile, without the chart:\n  {offer.command} && {suggest('ctl dev')}" if offer else ""
+    )
 
 
 # -- Skaffold -------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from knarr.containers.image_names import base_name
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.objects.charts import is_chart
 from knarr.ctl.client.objects.manifests import Kustomization
 from knarr.ctl.dev.project.discovery.candidates import (
@@ -213,7 +214,7 @@ def _find_in_usual_places(selection: Selection, directory: Path, sources: set[Pa
     if has_default_compose_file(directory) and not selection.modules and not selection.needs_chart:
         note = ""
         if skaffold:
-            note = f"The Compose file takes precedence. For Skaffold's, run: ctl dev -f {skaffold.name}"
+            note = f"The Compose file takes precedence. For Skaffold's, run: {suggest('ctl dev')} -f {skaffold.name}"
         return Choice("Compose selects it by default", note=note)
     if skaffold:
         return Choice("Skaffold selects it by default", skaffold_file=str(skaffold))

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.lib.errors import CtlError
 
 COMMANDS_SHOWN = 15
@@ -146,10 +147,10 @@ def require_choice(problem: str, options: Sequence[Option], prompt: str, has_def
 def format_command(flags: Sequence[Flag], arguments: Sequence[str] = (), assignments: Sequence[str] = ()) -> str:
     """Format a ``ctl dev`` shell command, preceded by any environment variable assignments."""
     prefix = ""
-    words = [*assignments, "ctl", "dev", *arguments]
+    words = ["ctl", "dev", *arguments]
     for flag, value in flags:
         if flag == CHANGE_DIRECTORY:
             prefix += f"cd {shlex.quote(value)} && "
         else:
             words += [flag, value]
-    return prefix + shlex.join(words)
+    return prefix + " ".join([*map(shlex.quote, assignments), suggest(shlex.join(words))])

@@ -4,6 +4,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from knarr.control.api.serialization.documents import Document
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.objects.charts import hook_events
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import containers_in, template_of, value_at
@@ -26,7 +27,8 @@ def refuse_subcommand(application: Application, names: Sequence[str]) -> None:
     known = {*application.project.services, *application.project.inactive}
     known.update(item["metadata"].get("name", "") for item in application.documents if template_of(item))
     if names and known and names[0] in _COMMANDS and names[0] not in known:
-        fail(f"there is no service {names[0]}, and 'ctl dev' has no subcommands. {_COMMANDS[names[0]]}")
+        advice = _COMMANDS[names[0]].replace("ctl dev", suggest("ctl dev"))
+        fail(f"there is no service {names[0]}, and 'ctl dev' has no subcommands. {advice}")
 
 
 def select_services(application: Application, names: Collection[str]) -> Application:

@@ -9,6 +9,7 @@ from typing import Any
 
 from knarr.control.api.meta import is_deleting
 from knarr.control.client import Client
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.command import run_in_loop
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker.engine import connect
@@ -99,7 +100,7 @@ def run_in_service(context: Context, objects: Objects, selection: Selection, nam
     if not containers and not pods:
         fail(
             f"this directory's application is not running in the namespace {origin.namespace}: "
-            f"start it with 'ctl dev -n {origin.namespace}'"
+            f"start it with '{suggest('ctl dev')} -n {origin.namespace}'"
         )
     name = find_service(name, _service_names(containers, pods, project))
     for container in containers:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from knarr.control.api.networking.dev_names import ANNOTATION, DevName, format_names, names_of
 from knarr.control.client import Client, errors
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.browser import HttpUrl
 from knarr.ctl.client.urls.https import HttpsPorts, https_url
@@ -35,7 +36,7 @@ from knarr.rpc.blocking_client import run_blocking
 RETRY_S = 0.2
 RECHECK_S = 5.0
 """How often to check that no other program has taken the preferred HTTPS port."""
-UNTRUSTED = "Browsers and curl accept the HTTPS URLs after you have run 'ctl trust' once."
+UNTRUSTED = "Browsers and curl accept the HTTPS URLs after you have run '{command}' once."
 
 
 class _Desired(NamedTuple):
@@ -86,7 +87,7 @@ class _RetryTimer:
         if now - self._failing_since > URL_TIMEOUT_S and not self._has_warned:
             message = f"the HTTPS URLs do not work: {err}"
             if isinstance(err, Unreachable):
-                message += ". If knarr was upgraded, run 'ctl upgrade'."
+                message += f". If knarr was upgraded, run '{suggest('ctl upgrade')}'."
             warn(message)
             self._has_warned = True
         delay_s = CHECK_S if self._has_warned else RETRY_S
@@ -124,7 +125,7 @@ class _UrlPrinter:
         if outdated := describe_outdated(self._ports.ca, read_record()):
             warn(f"{outdated}; {REMEDY}")
         elif not self.is_trusted:
-            report_progress(UNTRUSTED)
+            report_progress(UNTRUSTED.format(command=suggest("ctl trust")))
 
 
 class _ServiceWriter:

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.projects.fingerprints import read_fingerprints
 from knarr.ctl.projects.names import object_name
 from knarr.linux.libc import syscall
@@ -62,7 +63,7 @@ class Origin(NamedTuple):
     @property
     def purge_command(self) -> str:
         """The command that deletes the project's data, with an explicit ``-n`` to protect other namespaces."""
-        return f"ctl dev --down --volumes -n {self.namespace}"
+        return suggest(f"ctl dev --down --volumes -n {self.namespace}")
 
     def annotation(self) -> str:
         """Return the ``knarr.dev/origin`` annotation value for this directory."""

@@ -29,6 +29,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
 
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.dev.targets.origin import Identity, Origin, directory_of, identity_of, project_id
 from knarr.ctl.projects import fingerprints
 from knarr.ctl.projects.names import object_name
@@ -147,7 +148,7 @@ def format_choice(mark: Mark, origin: Origin, arguments: Sequence[str]) -> str:
 
 def format_take_over(mark: Mark, arguments: Sequence[str]) -> str:
     """Return the ``ctl dev --take-over`` command for the directory recorded in ``mark``."""
-    return shlex.join(["ctl", "dev", *arguments, "--take-over", str(mark.directory)])
+    return suggest(shlex.join(["ctl", "dev", *arguments, "--take-over", str(mark.directory)]))
 
 
 def format_apart(origin: Origin, arguments: Sequence[str]) -> str:
@@ -158,7 +159,7 @@ def format_apart(origin: Origin, arguments: Sequence[str]) -> str:
     if arguments and arguments[0] == "-n":
         arguments = arguments[2:]
     others = [word for word in arguments if word != "--down"]
-    return shlex.join(["ctl", "dev", "-n", namespace, *others])
+    return suggest(shlex.join(["ctl", "dev", "-n", namespace, *others]))
 
 
 def may_be_same(recorded: Identity, current: Identity) -> bool:

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from pathlib import Path
 
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.dev.targets.engine.resources import Resources
 from knarr.ctl.dev.targets.origin import Origin, read_identity
 from knarr.ctl.dev.targets.ownership import Plan, Verdict, format_choice, plan_takeover
@@ -64,7 +65,7 @@ def _require_one_name(engine: Resources, plan: Plan, origin: Origin, requested: 
             f"cannot take over {requested}, because both projects have containers or volumes "
             f"on the engine ({', '.join(sorted(names))}), and only one can be used: "
             "first delete those of this project with "
-            f"'ctl dev -n {origin.namespace} --down --volumes --run-on engine'"
+            f"'{suggest('ctl dev')} -n {origin.namespace} --down --volumes --run-on engine'"
         )
 
 

@@ -11,9 +11,18 @@ from support.advice import parse_advice
 
 from knarr.control.insight.docker_subject import Container
 from knarr.control.insight.formatting import type_and_name
-from knarr.ctl.client.advice import for_cluster, for_engine, needs_other_host, why_command
+from knarr.ctl.client.advice import flags_repeated, for_cluster, for_engine, needs_other_host, suggest, why_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.target_flags import flags_read_by
+from knarr.ctl.dev.plan.needs import Need, format_remedy
+from knarr.ctl.dev.project.documents import Key
+from knarr.ctl.dev.project.questions import format_command
+from knarr.ctl.dev.targets.origin import Origin
+from knarr.ctl.dev.targets.ownership import Mark, format_apart, format_take_over
+from knarr.ctl.dev.targets.pods.objects.objects import Objects
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.main import run
+from knarr.protos.k8s.core_v1_pb2 import Service
 
 INSIGHT = Path(__file__).resolve().parents[3] / "control/insight"
 SAMPLES = {
@@ -127,3 +136,33 @@ def test_a_compose_command_selects_the_project_of_its_container() -> None:
     command = for_engine(container.compose("up -d"), context_of("--cluster c"))
     assert command == "ctl --cluster c compose -p b -f /a/x.yml -f /a/y.yml up -d db"
     assert parse_advice(command)
+
+
+@pytest.mark.parametrize("flags", ["--cluster b", "--state-dir '/a b'", "--context shop"])
+def test_the_commands_that_dev_suggests_keep_the_cluster(flags: str, tmp_path: Path) -> None:
+    origin = Origin(tmp_path, "shop")
+    key = Key("ServiceAccount", "shop", "web")
+    with flags_repeated(context_of(f"{flags} -n other")):
+        with pytest.raises(CtlError, match=f"ctl {flags} delete service/web -n shop"):
+            Objects(None, "a", origin).refuse(Service(metadata={"name": "web", "namespace": "shop"}))
+        assert format_command([], assignments=["A=b"]) == f"A=b ctl {flags} dev"
+        take_over = format_take_over(Mark("a", "1:/a"), [])
+        for command in (origin.purge_command, take_over, format_apart(origin, []), format_remedy(Need(key, key))):
+            assert command.startswith(f"ctl {flags} ")
+            assert parse_advice(command)[0].namespace != "other"
+    assert origin.purge_command == "ctl dev --down --volumes -n shop"
+
+
+def test_other_programs_get_the_environment_of_the_same_cluster() -> None:
+    with flags_repeated(context_of("--cluster b")):
+        assert suggest('eval "$(ctl env)" && helm list') == 'eval "$(ctl --cluster b env)" && helm list'
+
+
+@pytest.mark.parametrize("command", ["dev --dry-run down", "compose --run-on pods ps"])
+def test_dev_and_compose_repeat_their_flags(command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "compose.yaml").write_text("services: {web: {image: a}}")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    with pytest.raises(CtlError, match=re.escape(f"ctl --state-dir {tmp_path}/state dev --")):
+        run(["--state-dir", "state", *command.split()])
+    assert suggest("ctl dev") == "ctl dev"

@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.dev.plan.placement import Presence
@@ -360,7 +361,7 @@ def require_external(client: Client, project: Project) -> None:
         names = [item["name"] for item in project.used(section).values() if item.get("external")]
         for name in names:
             if not find(client.inspect_resource, f"/{section}/{name}"):
-                commands.append(f"\n  ctl container {kind} create {name}")
+                commands.append(f"\n  {suggest('ctl container')} {kind} create {name}")
     if commands:
         problem = "the project uses external networks or volumes that do not exist."
         fail(f"{problem} To create them, run:{''.join(commands)}")

@@ -20,6 +20,7 @@ from knarr.control.api.codec import to_json
 from knarr.control.api.kinds import UnknownKind, by_name, message_type
 from knarr.control.api.meta import is_deleting
 from knarr.control.client import errors
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.dev.plan.needs import (
     CLAIM,
     CREATED,
@@ -229,7 +230,7 @@ async def _warn_about_unused(objects: Objects, key: Key, values: Mapping[str, st
     if unused:
         _warn_once(
             f"{key} already exists, so your answers for {', '.join(unused)} are not used. "
-            f"To change its values, run: ctl edit {key.qualified}"
+            f"To change its values, run: {suggest('ctl edit')} {key.qualified}"
         )
 
 

@@ -14,6 +14,7 @@ from knarr.control.api.storage.claims import SELECTED_NODE
 from knarr.control.client import Client, errors
 from knarr.control.insight.interceptions import has_placeholder
 from knarr.control.insight.progress import WAITING
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.urls.listeners import observe
 from knarr.ctl.dev.project.application import Application
@@ -201,10 +202,11 @@ class ComposeDeployment:
         for request, cause in taken.items():
             if self._taken.get(request) != cause:
                 name = request.workload
+                flag = f" -n {self._context.namespace}" if self._context.namespace else ""
                 report_progress(
                     f"Warning: {name}: port {request.port} is not opened on this host, "
                     f"because {cause}, and start 'ctl dev' again. "
-                    f"Until then, 'ctl url service/{name}' prints another address."
+                    f"Until then, '{suggest('ctl url')} service/{name}{flag}' prints another address."
                 )
         settled = {request: cause for request, cause in self._taken.items() if request.workload not in self._unclaimed}
         self._taken = settled | taken

@@ -18,6 +18,7 @@ from knarr.control.api.meta import condition_is
 from knarr.control.api.serialization.documents import Document
 from knarr.control.client import Client
 from knarr.control.commands.apply import LAST_APPLIED
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.helm.history import (
     History,
     Record,
@@ -72,7 +73,7 @@ async def require_own(history: History, objects: Objects) -> None:
     mark = marks[0] if marks else Mark(owner)
     remedy = (
         "Choose another name with --release, or take it over with its data: "
-        f"ctl label secret -n {history.namespace} -l owner=helm,name={history.name} "
+        f"{suggest('ctl label')} secret -n {history.namespace} -l owner=helm,name={history.name} "
         f"{PROJECT}={objects.project} --overwrite"
     )
     fail(objects.format_conflict("it", history.namespace, mark, remedy))

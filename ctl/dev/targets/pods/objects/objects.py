@@ -17,6 +17,7 @@ from knarr.control.api.pods.images import images_of, workload_kinds
 from knarr.control.api.serialization.decode import from_json
 from knarr.control.api.serialization.documents import Document, Manifest
 from knarr.control.client import Client, errors
+from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.helm.history import is_revision
 from knarr.ctl.client.objects.deletion import wait_until_gone
 from knarr.ctl.client.objects.targets import Target
@@ -247,14 +248,14 @@ class Objects:
         """Raise CtlError for a conflicting object, and suggest commands that resolve the conflict."""
         key = key_of_object(live)
         mark = claims.mark_of(live)
-        target = key.qualified
+        delete = suggest(f"ctl delete {key.qualified}")
         if is_hook and key.kind != CLAIM:
-            remedy = f"The chart's hook would delete it: rename or disable the hook, or run 'ctl delete {target}'."
+            remedy = f"The chart's hook would delete it: rename or disable the hook, or run '{delete}'."
         elif has_data(live) or key.kind == "Secret":
-            command = f"ctl label {target} {PROJECT}={self.project} --overwrite"
+            command = suggest(f"ctl label {key.qualified} {PROJECT}={self.project} --overwrite")
             remedy = f"To take it over with its data: {command}"
         else:
-            remedy = f"To delete it, run:\n  ctl delete {target}"
+            remedy = f"To delete it, run:\n  {delete}"
         fail(self.format_conflict(str(key), key.namespace, mark, remedy))
 
     def format_conflict(self, subject: str, namespace: str, mark: Mark, remedy: str) -> str:
@@ -306,7 +307,7 @@ class Objects:
         try:
             await wait_until_gone(self.client, target, obj.metadata.uid, time.monotonic() + timeout_s)
         except TimeoutError:
-            fail(f"{key} is still being deleted: see 'ctl why {key.qualified}'")
+            fail(f"{key} is still being deleted: see '{suggest('ctl why')} {key.qualified}'")
 
     async def delete_if_owned(self, obj: ApiObject, with_claims: bool) -> None:
         """Delete an object, or report why it is kept."""
@@ -314,7 +315,8 @@ class Objects:
         if not self.owns(obj):
             report_progress(f"{key} kept: 'ctl dev' does not manage it")
         elif SUPPLIED in obj.metadata.annotations or (with_claims and await self._may_unlock_other_data(obj)):
-            report_progress(f"{key} kept, because data may depend on it. To delete it: ctl delete {key.qualified}")
+            command = suggest(f"ctl delete {key.qualified}")
+            report_progress(f"{key} kept, because data may depend on it. To delete it: {command}")
         elif is_kept(obj) and not with_claims:
             report_progress(f"{key} kept: '{self.purge_command}' deletes it with its data")
         else:
