@@ -131,7 +131,7 @@ def plan_sync(
     paths = sorted({path for own in directories.values() for path in own})
     found = probe(paths) if paths else {}
     applicable = {}
-    sources = {}
+    sources: dict[str, Path] = {}
     for target, entry in entries.items():
         own = directories[target]
         links = [path for path in own if found.get(path) is Found.LINK]
