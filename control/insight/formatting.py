@@ -119,7 +119,8 @@ def count(number: int, noun: str, plural: str = "") -> str:
 
 def ago(instant: Time | MicroTime, now: float) -> str:
     """Format a past time, such as "5m ago"."""
-    return f"{times.human_duration(times.seconds_since(instant, now))} ago"
+    age_s = 0 if times.is_zero(instant) else now - instant.seconds - instant.nanos / 1e9
+    return f"{times.human_duration(age_s)} ago"
 
 
 def sentence(text: str) -> str:
