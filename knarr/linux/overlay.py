@@ -46,7 +46,7 @@ def _mount_by_numbers(fds: Sequence[int], more: str, target: str) -> None:
     """Mount with the descriptors' numbers as relative paths, which leaves room for the kernel's limit of 500 layers."""
     options = options_of([str(fd) for fd in fds], more)
     if not _fits(options):  # the kernel would silently cut them off
-        raise OSError(errno.E2BIG, f"the options for mounting {len(fds)} layers are too long", target)
+        raise OSError(errno.EINVAL, f"the options for mounting {len(fds)} layers are too long", target)
     libc("unshare", CLONE_FS, subject=target)  # so that the other threads keep their working directory
     previous = os.open(".", _DIRECTORY)
     try:
