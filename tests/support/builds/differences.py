@@ -28,5 +28,24 @@ def unexplained(actual: Outcome, expected: Outcome) -> dict[str, tuple[Any, Any]
         return {"builds with Docker": (is_portable, bool(expected.facts))}
     if not is_portable:
         return {}
-    pairs = {key: (actual.facts.get(key), expected.facts.get(key)) for key in sorted({*actual.facts, *expected.facts})}
-    return {key: pair for key, pair in pairs.items() if pair[0] != pair[1]}
+    found = _differing(actual.facts, expected.facts)
+    return {key: pair for key, pair in found.items() if not _is_dropped_by_buildkit(key, pair[1])}
+
+
+def _is_dropped_by_buildkit(key: str, expected: Any) -> bool:
+    """BuildKit's layers omit the attributes in the ``user`` namespace, although its later steps see them."""
+    return key.startswith(("dockerd ", "containerd ")) and ": xattrs: user." in key and expected is None
+
+
+def _differing(actual: dict[str, Any], expected: dict[str, Any]) -> dict[str, tuple[Any, Any]]:
+    """Compare facts. A path that exists on both sides has one result for each property, such as "/tmp: mode"."""
+    found = {}
+    for key in sorted({*actual, *expected}):
+        ours, theirs = pair = actual.get(key), expected.get(key)
+        if ours == theirs:
+            continue
+        if isinstance(ours, dict) and isinstance(theirs, dict):
+            found |= {f"{key}: {name}": values for name, values in _differing(ours, theirs).items()}
+        else:
+            found[key] = pair
+    return found

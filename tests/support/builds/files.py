@@ -6,10 +6,11 @@ import io
 import lzma
 import os
 import random
+import struct
 import subprocess
 import tarfile
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 MTIME = 1_500_000_000
@@ -25,6 +26,7 @@ class File:
     kind: bytes = tarfile.REGTYPE
     owner: int = 0
     mtime: int = MTIME
+    xattrs: Mapping[str, bytes] = field(default_factory=dict)
 
 
 def directory(mode: int = 0o755, owner: int = 0) -> File:
@@ -51,6 +53,8 @@ def archive(files: Mapping[str, File], below: bytes = b"") -> bytes:
             member.mode = file.mode
             member.uid = member.gid = file.owner
             member.mtime = file.mtime
+            for key, value in file.xattrs.items():
+                member.pax_headers[f"SCHILY.xattr.{key}"] = value.decode()
             if member.isfile():
                 member.size = len(file.content)
             else:
@@ -59,13 +63,23 @@ def archive(files: Mapping[str, File], below: bytes = b"") -> bytes:
     return output.getvalue()
 
 
+_NET_RAW = {"security.capability": struct.pack("<5I", 0x02000001, 1 << 13, 0, 0, 0)}
+"""The attribute that ``setcap cap_net_raw+ep`` writes."""
+_NOTE = {"user.note": b"kept"}
 BASE_IMAGE = {
     **{name: directory() for name in ("dev", "etc", "home", "proc", "root", "run", "sys", "var")},
-    "etc/passwd": File(b"root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n"),
-    "etc/group": File(b"root:x:0:\nstaff:x:50:app\napp:x:1001:\n"),
+    "etc/passwd": File(b"root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\nweb:x:33:33::/home/web:\n"),
+    "etc/group": File(b"root:x:0:\nstaff:x:50:app\napp:x:1001:\nweb:x:33:\n"),
     "etc/motd": File(b"welcome\n", 0o640, owner=7),
     "etc/issue": symlink("motd"),
     "home/app": directory(0o750, 1000),
+    "home/app/.cache": replace(directory(0o700, 1000), xattrs=_NOTE),
+    "home/app/.profile": File(b"profile\n", 0o600, owner=1000, xattrs=_NOTE),
+    "home/web": directory(0o711, 33),
+    "home/web/ping": File(b"ping\n", 0o755, owner=33, xattrs=_NET_RAW),
+    "home/web/site": directory(0o555, 33),
+    "home/web/site/one": File(b"linked\n", 0o4755, owner=33),
+    "home/web/site/two": File(b"home/web/site/one", 0o4755, tarfile.LNKTYPE, 33),
     "srv": directory(0o2775, 50),
     "srv/lib": directory(0o700, 7),
     "srv/lib/old": File(b"old\n"),
@@ -101,6 +115,12 @@ _OTHER_FILES = {
     "lib.tar.xz": File(lzma.compress(archive({"lib/new": File(b"new\n")}))),
     "plain.gz": File(gzip.compress(b"not an archive", mtime=0)),
 }
+MARKED_FILES = {
+    "marked": replace(directory(0o750), xattrs=_NOTE),
+    "marked/noted": File(b"noted\n", xattrs=_NOTE),
+    "marked/capable": File(b"capable\n", 0o755, xattrs=_NET_RAW),
+}
+"""Files with extended attributes."""
 
 
 def generate_context(rng: random.Random, name: str) -> dict[str, File]:
@@ -125,7 +145,9 @@ def write(root: Path, files: Mapping[str, File]) -> None:
     with tarfile.open(fileobj=io.BytesIO(archive(files))) as tar:
         tar.extraction_filter = lambda member, path: member
         tar.extractall(root, numeric_owner=True)
-    for name, file in files.items():  # tarfile does not set the times of symbolic links
+    for name, file in files.items():  # tarfile does not set extended attributes, or the times of symbolic links
+        for key, value in file.xattrs.items():
+            os.setxattr(root / name, key, value)
         os.utime(root / name, (file.mtime, file.mtime), follow_symlinks=False)
 
 

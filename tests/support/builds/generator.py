@@ -4,8 +4,8 @@ import random
 import re
 from dataclasses import dataclass, replace
 
-from support.builds.files import MTIME, TEXT_FILES, File, generate_context
-from support.builds.grammar import RULES
+from support.builds.files import MARKED_FILES, MTIME, TEXT_FILES, File, archive, generate_context
+from support.builds.grammar import LAYER_RULES, RULES
 
 STAMP = "tmp/stamp"
 """A file with random content. If it is the same after a second build, its step came from the cache."""
@@ -28,22 +28,29 @@ class Case:
 
     name: str
     builds: tuple[Build, ...]
+    script: str = ""
+    """What a container of the image runs before it is committed."""
 
 
 def generate(seed: int, count: int) -> list[Case]:
     return [_Generator(f"{seed}-{number}").case() for number in range(count)]
 
 
+def generate_layers(name: str, may_chown: bool) -> Case:
+    """Generate a valid build that only changes files. ``may_chown`` says whether its commands may set owners."""
+    return _Generator(name, LAYER_RULES if may_chown else {**LAYER_RULES, "chown": "«move»"}).layer_case()
+
+
 def case_of(name: str, dockerfile: str) -> Case:
     """Create a case with the given Dockerfile and a generated context."""
-    return Case(name, (Build(dockerfile, generate_context(random.Random(name), name)),))
+    return Case(name, (Build(dockerfile, generate_context(random.Random(name), name) | MARKED_FILES),))
 
 
 class _Generator:
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, rules: dict[str, str] = RULES) -> None:
         self._name = name
         self._rng = random.Random(name)
-        self._rules = {**RULES, "case": name, "stage": "base"}
+        self._rules = {**rules, "case": name, "stage": "base"}
         # One error hides all other results. So most cases are long and valid, and the unusual lines are in short ones.
         self._is_short = self._chance(0.35)
 
@@ -67,6 +74,10 @@ class _Generator:
             text = text.replace("\n", "\r\n")
         first = Build(text, files, tuple(options))
         return Case(self._name, (first, self._change(first)) if is_rebuilt else (first,))
+
+    def layer_case(self) -> Case:
+        files = {**generate_context(self._rng, self._name), **MARKED_FILES, "marked.tar": File(archive(MARKED_FILES))}
+        return Case(self._name, (Build(self._text("dockerfile"), files, ("--network=none",)),), self._text("script"))
 
     def _chance(self, probability: float) -> bool:
         return self._rng.random() < probability

@@ -134,3 +134,41 @@ RULES = {
     "build option": """--build-arg=A=given | --build-arg=B=two words | --build-arg=VERSION= | --build-arg=DIR=/given
         | --build-arg=http_proxy=http://127.0.0.1:1 | --label=A=$given | --no-cache | --build-arg=TARGETOS=other""",
 }
+
+LAYER_RULES = {
+    "owner": "app | app:staff | web | 5:6 | root",
+    "flags": """∅ | ∅ | ∅ | --chown=«owner» ∅ | --chown=«owner» ∅ | --chmod=750 ∅ | --chown=«owner» --chmod=2775 ∅
+        | --link ∅ | --link --chown=5:6 ∅""",
+    "directory": """/tmp | /tmp/new/deep | /home | /home/app | /home/app/.cache | /home/app/project | /home/web
+        | /home/web/site | /srv | /srv/lib | /srv/new | /app | /app/lib""",
+    "file": """/etc/motd | /home/app/.profile | /home/web/ping | /home/web/site/one | /home/web/site/two | /srv/lib/old
+        | «directory»/a.txt""",
+    "path": "«directory» | «file»",
+    "source": "a.txt | run.sh | *.txt | src | docs | empty | dir-link | marked | marked/noted",
+    # BuildKit overlooks a file that only gets a hard link or a user's attribute, so these commands also touch it.
+    "change": """mkdir -p «directory» | p=«directory»/a.txt; «write» | p=«file»; «write» | touch «file»
+        | rm -rf «path»
+        | d=«directory»; rm -rf $d; mkdir -p $d/lib $d/site | rm -rf «directory»/* | chmod «permissions» «path»
+        | p=«file»; touch -c $p; ln $p «directory»/hard | ln -s «file» «directory»/soft | mkfifo «directory»/pipe
+        | p=«path»; touch -c $p; setfattr -n user.added -v 1 $p | setcap cap_chown+ep «file»
+        | chmod -R g+w «directory»""",
+    # In a user namespace, the kernel clears the setuid bit of a file even if root writes to it.
+    "write": "chmod ug-s $p; echo more >>$p",
+    "permissions": "700 | 755 | 1777 | 2750 | 4711",
+    "move": "mv «file» «directory»/renamed | mv «directory» /moved | sed -i s/e/E/ «file»",
+    "chown": "chown -h «owner» «path» | chown -R «owner» «directory» | cp -a «directory» /copied",
+    "script": "«change»; «change»; «change»; true",
+    "user's script": "mkdir -p /mine/a/b | echo new >/mine/a.txt | ln -sf a.txt /mine/soft",
+    "step": """COPY «flags»«source» «directory»/ | COPY «flags»«source» «directory»/ | COPY «flags»a.txt «file»
+        | ADD «flags»«archive» «directory»/ | COPY --from=base «flags»«staged» «directory»/ | WORKDIR «directory»
+        | USER «owner»¶WORKDIR «directory»/work¶USER root | COPY «flags»<<EOF «directory»/text¶text¶EOF
+        | COPY a.txt /var/run/app/ | RUN «script» | RUN «script» | «step with owners» | «step with owners»""",
+    "step with owners": """RUN «move»; «script» | RUN «chown»; «script»
+        | COPY --chown=app empty /mine¶USER app¶RUN «user's script»¶USER root""",
+    "archive": "pkg.tar | pkg.tgz | lib.tar.xz | marked.tar",
+    "staged": "/home | /home/app | /home/web | /home/web/ping | /srv | /etc/motd",
+    "steps": "«step»¶«step»¶«step»",
+    "dockerfile": """FROM base¶«steps»¶«steps»
+        | FROM base AS first¶«steps»¶WORKDIR /home¶FROM base¶COPY --from=first «flags»/home «directory»/¶«steps»""",
+}
+"""The grammar of valid Dockerfiles in which every step changes files, mostly below directories of other users."""

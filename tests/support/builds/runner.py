@@ -1,18 +1,14 @@
 """Runs builds with docker buildx on one engine, and describes the resulting images."""
 
-import io
-import json
 import os
-import posixpath
+import secrets
 import shutil
 import subprocess
 import sys
-import tarfile
+import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import lru_cache
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +16,10 @@ import docker
 
 from support import dockerd
 from support.builds import files
+from support.builds.facts import directory_facts, image_facts
 from support.builds.generator import STAMP, Build, Case
-from support.waiting import TIMEOUT_FACTOR, until
+from support.builds.readers import REGISTRY_PORT, Readers, serving
+from support.waiting import TIMEOUT_FACTOR
 
 BUILDX = Path(sys.prefix, "docker", "bin", "docker-buildx")
 _BASE_IMAGES = {
@@ -31,8 +29,8 @@ _BASE_IMAGES = {
         *('ENTRYPOINT ["entry"]', 'CMD ["argument"]', "VOLUME /srv", "ONBUILD ENV B=triggered"),
     ],
 }
-_TAG = "result"
-_RECENT = files.MTIME + 10**8
+ROUTES = ("save", "push", "commit", "oci", "docker", "tar", "local")
+"""The ways in which an image leaves the engine. The last four are types of ``--output``."""
 
 
 @dataclass(frozen=True)
@@ -44,109 +42,144 @@ class Outcome:
 
 
 class Runner:
-    """Builds on the engine at ``host``, with the contexts in ``directory``."""
+    """Builds on the engine at ``host``, with the contexts in ``directory``. The caller must close it.
 
-    def __init__(self, host: str, api: docker.APIClient, directory: Path) -> None:
-        self._api = api
+    ``programs`` is an archive with the programs of the base images.
+    """
+
+    def __init__(self, host: str, directory: Path, readers: Readers, programs: bytes) -> None:
+        self.api = docker.APIClient(host, version="1.44", timeout=90 * TIMEOUT_FACTOR)
         self._directory = directory
+        self._readers = readers
         self._environment = {"DOCKER_HOST": host, "DOCKER_CONFIG": str(directory / "config"), "TOKEN": "hidden"}
+        for name, changes in _BASE_IMAGES.items():
+            self.api.import_image_from_data(files.archive(files.BASE_IMAGE, programs), name, changes=changes)
+
+    def close(self) -> None:
+        self.api.close()
 
     def run(self, case: Case) -> list[Outcome]:
-        outcomes = [self._build(self._directory / case.name, build) for build in case.builds]
-        stamps = [outcome.facts.pop(f"/{STAMP}", None) for outcome in outcomes]
+        """Describe the saved image of each build, both by its archive and by what the readers see."""
+        outcomes = [self._build_and_save(case.name, build) for build in case.builds]
+        stamps = [
+            [outcome.facts.pop(key) for key in [*outcome.facts] if key.endswith(f"/{STAMP}")] for outcome in outcomes
+        ]
         if len(stamps) == 2 and all(stamps):
             outcomes[1].facts["cached"] = stamps[0] == stamps[1]
         return outcomes
 
-    def clear_cache(self) -> None:
-        self._api.prune_builds(all=True)
+    def deliver(self, case: Case, route: str) -> Outcome:
+        """Describe the files that arrive if the image of a valid build leaves the engine by ``route``."""
+        image = new_image_name()
+        with tempfile.TemporaryDirectory(dir=self._directory) as scratch:
+            output = Path(scratch, "output")
+            options = [] if route in ("save", "push", "commit") else [f"--output=type={route},dest={output}"]
+            result = self.build(case.name, case.builds[0], f"--tag={image}", *options)
+            if result.returncode:
+                return Outcome(result.stderr, {})
+            match route:
+                case "save":
+                    facts = self._read(image, self.save(image))
+                case "push":
+                    messages = self.api.push(image)
+                    assert '"error"' not in messages, messages
+                    facts = self._read(image)
+                case "commit":
+                    committed = self.commit(image, case.script)
+                    facts = self._read(committed, self.save(committed))
+                case "oci" | "docker":
+                    facts = self._read(image, output)
+                case "tar":
+                    (unpacked := Path(scratch, "unpacked")).mkdir()
+                    flags = ["--numeric-owner", "--xattrs", "--xattrs-include=*"]
+                    subprocess.run(["tar", "-xf", output, "-C", unpacked, *flags], check=True)
+                    facts = directory_facts(unpacked)
+                case "local":
+                    facts = directory_facts(output)
+        return Outcome(result.stderr, facts)
 
-    def _build(self, context: Path, build: Build) -> Outcome:
-        text = build.dockerfile.encode()
-        files.write(context, {**build.files, "Dockerfile": files.File(text)})
-        options = ["--progress=plain", "--provenance=false", "--secret=id=token,env=TOKEN", f"--tag={_TAG}"]
+    def build(self, name: str, build: Build, *options: str) -> "subprocess.CompletedProcess[str]":
+        """Run buildx on a context directory with the given name."""
+        context = self._directory / name
+        files.write(context, {**build.files, "Dockerfile": files.File(build.dockerfile.encode())})
+        flags = ["--progress=plain", "--provenance=false", "--secret=id=token,env=TOKEN"]
         result = subprocess.run(
-            [BUILDX, "build", *options, *build.options, context],
+            [BUILDX, "build", *flags, *options, *build.options, context],
             env={**self._environment, "PATH": os.defpath, "BUILDX_GIT_INFO": "false"},
             capture_output=True,
+            errors="replace",
             timeout=120 * TIMEOUT_FACTOR,
         )
         shutil.rmtree(context)
-        facts = {}
-        if result.returncode == 0:
-            facts = _image_facts(b"".join(self._api.get_image(_TAG)))
-        return Outcome(result.stderr.decode(errors="replace"), facts)
+        return result
+
+    def save(self, image: str) -> Path:
+        """Save an image to a file, which the next call overwrites."""
+        archive = self._directory / "saved.tar"
+        archive.write_bytes(b"".join(self.api.get_image(image)))
+        return archive
+
+    def commit(self, image: str, script: str) -> str:
+        """Run a script in a container, commit the container, and return the name of the new image."""
+        committed = new_image_name()
+        with self._exited(image, script) as container:
+            self.api.commit(container, *committed.rsplit(":", 1))
+        return committed
+
+    def output_of(self, image: str, script: str) -> str:
+        with self._exited(image, script) as container:
+            return self.api.logs(container).decode()
+
+    def clear_cache(self) -> None:
+        self.api.prune_builds(all=True)
+
+    @contextmanager
+    def _exited(self, image: str, script: str) -> Iterator[str]:
+        host_config = self.api.create_host_config(network_mode="none")
+        container = self.api.create_container(image, ["sh", "-c", script], user="0", host_config=host_config)["Id"]
+        try:
+            self.api.start(container)
+            assert self.api.wait(container)["StatusCode"] == 0, self.api.logs(container)
+            yield container
+        finally:
+            self.api.remove_container(container, force=True)
+
+    def _build_and_save(self, name: str, build: Build) -> Outcome:
+        image = new_image_name()
+        result = self.build(name, build, f"--tag={image}")
+        if result.returncode:
+            return Outcome(result.stderr, {})
+        archive = self.save(image)
+        facts = image_facts(archive.read_bytes())
+        if any(key.startswith("/") for key in facts):  # an image without layers cannot be mounted
+            facts |= self._read(image, archive)
+        return Outcome(result.stderr, facts)
+
+    def _read(self, image: str, archive: Path | None = None) -> dict[str, Any]:
+        with self._readers.mounted(image, archive) as roots:
+            return {
+                f"{reader} {path}": facts
+                for reader, root in roots.items()
+                for path, facts in directory_facts(root).items()
+            }
+
+
+def new_image_name() -> str:
+    """Return an unused name, so that a reader cannot mistake an earlier image for this one."""
+    return f"127.0.0.1:{REGISTRY_PORT}/result:{secrets.token_hex(8)}"
 
 
 @contextmanager
-def prepared(host: str, host_pid: int, directory: Path, busybox: bytes) -> Iterator[Runner]:
-    """Import the base images, and serve the downloads in the engine's network namespace."""
-    with ExitStack() as stack:
-        api = stack.enter_context(docker.APIClient(host, version="1.44", timeout=90 * TIMEOUT_FACTOR))
-        for name, changes in _BASE_IMAGES.items():
-            api.import_image_from_data(files.archive(files.BASE_IMAGE, busybox), name, changes=changes)
-        # An invalid Dockerfile may turn the name of a stage into that of an image, which must not be looked up.
-        (directory / "hosts").write_text("127.0.0.1 localhost registry-1.docker.io\n")
-        subprocess.run([*dockerd.enter(host_pid), "mount", "--bind", directory / "hosts", "/etc/hosts"], check=True)
-        served = directory / "served"
-        files.write_downloads(served)
-        git_programs = subprocess.check_output(["git", "--exec-path"], text=True).strip()
-        servers = {
-            8000: ["busybox", "httpd", "-f", "-p", "127.0.0.1:8000", "-h", served],
-            9418: [f"{git_programs}/git-daemon", "--listen=127.0.0.1", "--export-all", f"--base-path={served}"],
-        }
-        for command in servers.values():
-            server = stack.enter_context(subprocess.Popen([*dockerd.enter(host_pid), *command]))
-            stack.callback(server.terminate)
-        sockets = Path(f"/proc/{host_pid}/net/tcp")
-        until(lambda: all(f":{port:04X} " in sockets.read_text() for port in servers), "the servers to listen")
-        yield Runner(host, api, directory)
-
-
-def _image_facts(saved: bytes) -> dict[str, Any]:
-    """Describe the configuration, the history and the files of an image, from the output of ``docker save``."""
-    facts = {}
-    with tarfile.open(fileobj=io.BytesIO(saved)) as tar:
-        (manifest,) = json.load(tar.extractfile("manifest.json"))
-        image = json.load(tar.extractfile(manifest["Config"]))
-        for name in manifest["Layers"] or ():
-            _apply_layer(facts, _read_layer(tar.extractfile(name).read()))
-    facts |= {key: image.get(key) for key in ("os", "architecture", "variant", "author")}
-    facts |= {f"config {key}": value for key, value in image["config"].items() if value}
-    for number, entry in enumerate(image.get("history") or ()):
-        if entry.get("created_by"):  # the entry of the imported base has none
-            facts[f"history {number}"] = [entry["created_by"], entry.get("comment")]
-    return facts
-
-
-@lru_cache(32)  # nearly every image has the layer of the base
-def _read_layer(blob: bytes) -> list[tuple[tarfile.TarInfo, dict[str, Any]]]:
-    with tarfile.open(fileobj=io.BytesIO(blob)) as layer:
-        return [(member, _describe(member, layer)) for member in layer]
-
-
-def _apply_layer(paths: dict[str, Any], layer: list[tuple[tarfile.TarInfo, dict[str, Any]]]) -> None:
-    lower = set(paths)
-    lower_directories = {posixpath.dirname(path) for path in lower}
-    for member, facts in layer:
-        path = posixpath.normpath(f"/{member.name}")
-        replaced = path.removesuffix("/.wh..wh..opq").replace("/.wh.", "/")
-        if not member.isdir() and replaced in lower_directories:
-            for hidden in [other for other in lower if other.startswith(f"{replaced}/")]:
-                paths.pop(hidden, None)
-        if replaced == path:
-            paths[path] = facts
-            lower.discard(path)
-        elif not path.endswith("..opq"):
-            paths.pop(replaced, None)
-
-
-def _describe(member: tarfile.TarInfo, layer: tarfile.TarFile) -> dict[str, Any]:
-    facts = {"type": member.type.decode(), "mode": f"{member.mode & 0o7777:o}", "owner": f"{member.uid}:{member.gid}"}
-    if not member.isdir():
-        facts["time"] = "now" if member.mtime > _RECENT else int(member.mtime)
-        content = layer.extractfile(member).read() if member.isfile() else member.linkname.encode()
-        if b"FROM " in content:  # a copy of the Dockerfile, which dockerd may have received with other line endings
-            content = content.replace(b"\r\n", b"\n")
-        facts["content"] = content.decode("latin-1") if len(content) < 2000 else sha256(content).hexdigest()
-    return facts
+def downloads(host_pid: int, directory: Path) -> Iterator[None]:
+    """Serve the files that ADD downloads, in an engine's network namespace."""
+    # An invalid Dockerfile may turn the name of a stage into that of an image, which must not be looked up.
+    (directory / "hosts").write_text("127.0.0.1 localhost registry-1.docker.io\n")
+    subprocess.run([*dockerd.enter(host_pid), "mount", "--bind", directory / "hosts", "/etc/hosts"], check=True)
+    served = directory / "served"
+    files.write_downloads(served)
+    git_daemon = Path(subprocess.check_output(["git", "--exec-path"], text=True).strip(), "git-daemon")
+    with (
+        serving(host_pid, 8000, "busybox", "httpd", "-f", "-p", "127.0.0.1:8000", "-h", served),
+        serving(host_pid, 9418, git_daemon, "--listen=127.0.0.1", "--export-all", f"--base-path={served}"),
+    ):
+        yield
