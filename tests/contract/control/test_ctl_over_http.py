@@ -81,7 +81,8 @@ def test_ctl_prints_the_same_as_kubectl(over_http: Kubectl, kubectl: Kubectl) ->
 def test_explain_prints_the_same_over_http_as_over_grpc(over_http: Kubectl, ctl: Kubectl, rest_url: str) -> None:
     def is_same(*args: str) -> bool:
         result = over_http(*args)
-        assert result.returncode == 0 and result.stdout == ctl(*args).stdout, args
+        assert result.returncode == 0, args
+        assert _without_cluster_flags(result.stdout) == _without_cluster_flags(ctl(*args).stdout)
         return True
 
     for args in (
@@ -95,6 +96,11 @@ def test_explain_prints_the_same_over_http_as_over_grpc(over_http: Kubectl, ctl:
     error = over_http("history", "pod/web").stderr
     assert "needs knarr's API server" in error
     assert f"is running at {rest_url}\n" in over_http("cluster-info").stdout
+
+
+def _without_cluster_flags(text: str) -> str:
+    """Remove the flags with which suggested commands select the cluster, because each client has its own."""
+    return re.sub(r" --(kubeconfig|config|server|state-dir) \S+", "", text)
 
 
 def _without_ages(text: str) -> str:
