@@ -45,8 +45,9 @@ _FOREIGN_ARCHITECTURE = (
     "output, or install a binfmt_misc emulator (Debian: qemu-user-static)"
 )
 _ONE_OWNER = (
-    "without subordinate IDs, any owner that a RUN command sets is lost, as with chown, useradd, su, tar or cp -a; "
-    "use COPY --chown or USER instead, or run 'ctl doctor' to get such IDs"
+    "without subordinate IDs, any owner that a RUN command sets is lost, as with chown, useradd, su, tar or cp -a, "
+    "and so is that of a file that it both moves and changes; use COPY --chown or USER, "
+    "or run 'ctl doctor' to get such IDs"
 )
 _LAST_LINES = 10
 _LAYER_VERSION = 3

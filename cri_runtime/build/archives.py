@@ -57,11 +57,11 @@ def unpack_archive(
 
 def decompress(file: BinaryIO) -> BinaryIO:
     """Decompress bzip2 and xz, which ADD supports and layers do not. Other files are returned unchanged."""
-    magic = file.read(6)
+    magic = file.read(tarfile.BLOCKSIZE)
     file.seek(0)
-    if magic.startswith(b"BZh"):
+    if magic.startswith(b"BZh") and not is_header(magic):  # a plain archive starts with a file name
         return cast(BinaryIO, bz2.BZ2File(file))
-    if magic == b"\xfd7zXZ\0":
+    if magic.startswith(b"\xfd7zXZ\0"):
         return cast(BinaryIO, lzma.LZMAFile(file))
     return file
 

@@ -3,13 +3,14 @@
 All such files belong to root on disk, and chown(2) has no effect. Their owners follow from the image's records
 (``images/layers/owners.py``) instead:
 
-- A file that was changed or moved keeps its owner.
+- A file that was either changed or moved keeps its owner. If it was both, it cannot be recognized.
 - A file that root has replaced keeps its owner too, because programs such as ``sed -i`` and ``useradd`` restore it.
 - Any other file belongs to the user of the process. In a directory with the setgid bit, it gets that directory's group.
 """
 
 import os
 import stat
+from collections.abc import Hashable
 from functools import cached_property, lru_cache
 from itertools import chain
 
@@ -24,9 +25,6 @@ from knarr.trees.walk import walk
 
 _ORIGIN_XATTR = f"{PRIVILEGES.overlay_marks}origin"
 """The mark of a file that overlayfs has copied from a lower layer. It omits the mark if that file has hard links."""
-_SET_IDS = stat.S_ISUID | stat.S_ISGID
-
-_Traits = tuple[int, int, int] | str | None
 
 
 class RunOwners:
@@ -46,10 +44,8 @@ class RunOwners:
             return
         before = self._original(rel, st, parent)
         uid, gid = _owner(before) if before else (self._user[0], self._setgid_groups.get(rel[:-1], self._user[1]))
-        if (entry.uid, entry.gid) == PRIVILEGES.owner(uid, gid) != (uid, gid):  # otherwise, the disk knows better
+        if (entry.uid, entry.gid) == PRIVILEGES.owner(uid, gid) != (uid, gid):  # the node cannot store this owner
             entry.uid, entry.gid = uid, gid
-            if before and entry.type != DIRECTORY and entry.mode & 0o777 == before.st_mode & 0o777:
-                entry.mode |= before.st_mode & _SET_IDS  # the unpacked file lacked these bits
         if entry.type == DIRECTORY and entry.mode & stat.S_ISGID:
             self._setgid_groups[rel] = entry.gid
 
@@ -78,18 +74,18 @@ class RunOwners:
 
     def _moved_to(self, rel: Rel, found: StackEntry) -> os.stat_result | None:
         """Return the removed file that looks like this file, unless several with different owners do."""
-        by_name = self._removed.get(_traits(rel, found), {})
+        by_name = self._removed.get(_traits(rel, found, Stack([self._upper])), {})
         candidates = by_name.get(rel[-1]) or by_name.get("", {})
         return next(iter(candidates.values())) if len(candidates) == 1 else None
 
     @cached_property
-    def _removed(self) -> dict[_Traits, dict[str, dict[Owner, os.stat_result]]]:
-        """The files that the process has removed, by their traits, name and owner. The empty name has all of them."""
-        removed: dict[_Traits, dict[str, dict[Owner, os.stat_result]]] = {}
+    def _removed(self) -> dict[Hashable, dict[str, dict[Owner, os.stat_result]]]:
+        """The removed files, by their traits, name and owner. The name "" lists the files of every name."""
+        removed: dict[Hashable, dict[str, dict[Owner, os.stat_result]]] = {}
         for kind, top in changes(self._upper, self._lower):
             if kind == "D" and (first := self._lower.lookup(top)):
                 for rel, found, _ in chain([(top, first, -1)], self._lower.walk(top)):
-                    by_name = removed.setdefault(_traits(rel, found), {})
+                    by_name = removed.setdefault(_traits(rel, found, self._lower), {})
                     for name in rel[-1], "":
                         by_name.setdefault(name, {})[_owner(found.st)] = found.st
         return removed
@@ -106,8 +102,9 @@ def _owner(st: os.stat_result) -> Owner:
     return st.st_uid, st.st_gid
 
 
-def _traits(rel: Rel, found: StackEntry) -> _Traits:
-    """Return what mv leaves unchanged. No new file has the exact time of a file from the image."""
+def _traits(rel: Rel, found: StackEntry, stack: Stack) -> Hashable:
+    """Return what mv leaves unchanged, which includes the exact modification time."""
     if found.is_link:
         return found.tree.readlink(rel)
-    return stat.S_IFMT(found.st.st_mode), 0 if found.is_dir else found.st.st_size, found.st.st_mtime_ns
+    st = found.st
+    return (st.st_mtime_ns, st.st_mode, *stack.listdir(rel)) if found.is_dir else (st.st_mtime_ns, st.st_size)

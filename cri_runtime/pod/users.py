@@ -146,7 +146,7 @@ def owner_of(fd: int) -> tuple[int, int] | None:
 
 
 def open_entry(lower: Sequence[Path], path: str, follows_links: bool = False) -> int:
-    """Open ``path`` in the topmost layer that has it. Return -1 if it is missing."""
+    """Open ``path`` in the topmost layer that has it, or return -1. By default, no symlink is followed."""
     with ExitStack() as opened:
         stack = Stack([opened.enter_context(Tree(layer)) for layer in lower])
         with suppress(OSError, UnsafeLayer):  # a name is too long, or the links form a loop

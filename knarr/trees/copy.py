@@ -1,4 +1,4 @@
-"""Copies a directory tree, like ``cp -a``."""
+"""Copies a directory tree."""
 
 import errno
 from contextlib import closing

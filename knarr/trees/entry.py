@@ -48,7 +48,7 @@ class Entry:
     """The ``size`` bytes of a regular file. They can be read once, and only until the next entry is requested."""
 
     def give_to(self, uid: int, gid: int) -> None:
-        """Change the owner. A program loses the privileges that the new owner has never granted."""
+        """Change the owner. A program loses its setuid or setgid bit, so that it does not run as the new owner."""
         if self.type != DIRECTORY:
             if uid != self.uid:
                 self.mode &= ~stat.S_ISUID

@@ -34,7 +34,7 @@ def pack(entries: Iterable[Entry], exact_times: bool = False) -> Generator[bytes
 
 
 def tee(entries: Iterable[Entry], write: Callable[[bytes | memoryview], None]) -> Iterator[Entry]:
-    """Pass the entries on as the archive stores them, and meanwhile ``write`` the archive that :func:`pack` gives."""
+    """Pass the entries on with their times in whole seconds, and meanwhile ``write`` them as an archive."""
 
     def written(content: Iterable[bytes | memoryview]) -> Iterator[bytes | memoryview]:
         for piece in content:

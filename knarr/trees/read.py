@@ -126,10 +126,10 @@ def read_xattrs(file: int | str, selects: XattrFilter) -> dict[str, bytes]:
     is_open = isinstance(file, int)  # Python refuses follow_symlinks=False for a descriptor
     try:
         names = os.listxattr(file, follow_symlinks=is_open)
+        return {name: os.getxattr(file, name, follow_symlinks=is_open) for name in sorted(names) if selects(name)}
     except OSError as err:
-        if err.errno != errno.ENOTSUP:
-            raise
-        return {}
-    if not names:
-        return {}
-    return {name: os.getxattr(file, name, follow_symlinks=is_open) for name in sorted(names) if selects(name)}
+        if err.errno == errno.ENOTSUP:
+            return {}
+        if err.errno == errno.ENODATA and os.listxattr(file, follow_symlinks=is_open) != names:
+            return read_xattrs(file, selects)  # a container has just removed one
+        raise

@@ -40,10 +40,13 @@ def read_archive(file: BinaryIO, decode: Callable[[BinaryIO], Iterator[bytes]] =
     Raises BadArchive if the archive is cut off or has a name that leaves its top. So nothing of it gets unpacked.
     """
     file.seek(0)
-    for entry in read_tar(ChunkReader(decode(file))):
+    stream = ChunkReader(decode(file))
+    for entry in read_tar(stream):
         names_of(entry.name)
         if entry.type == HARD_LINK:
             names_of(entry.linkname)
+    if stream.tell() % _BLOCK:
+        raise BadArchive("cannot read the archive: it is cut off")
     file.seek(0)
     return read_tar(ChunkReader(decode(file)))
 
@@ -69,7 +72,9 @@ def read_tar(stream: ChunkReader) -> Iterator[Entry]:
                 if stream.tell() < end:
                     return
                 entry = _next(stream, tar)
-    except tarfile.TarError as err:
+    except BadArchive:
+        raise
+    except (tarfile.TarError, ValueError, RecursionError) as err:  # tarfile does not check all extended headers
         raise BadArchive(f"cannot read the archive: {err}") from err
 
 

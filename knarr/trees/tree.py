@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Self
 
+from knarr.installation import portable
+from knarr.linux.constants import O_PATH
 from knarr.trees.entry import BadArchive
 
 Rel = tuple[str, ...]
@@ -57,6 +59,15 @@ def resolve(path: Rel, readlink: Callable[[Rel], str | None], follow_last: bool 
     return tuple(resolved)
 
 
+def _enter(parent: int, name: str) -> int:
+    try:
+        return os.open(name, OPEN_DIRECTORY, dir_fd=parent)
+    except PermissionError:  # the user may still be allowed to pass through the directory, as with mode 0711
+        if not portable.LINUX:
+            raise
+        return os.open(name, O_PATH | OPEN_DIRECTORY, dir_fd=parent)
+
+
 class Tree:
     """An open host directory whose files are accessed without following symbolic links. It must be closed."""
 
@@ -87,7 +98,7 @@ class Tree:
         if depth:  # in the order of use: the first is the oldest
             fd = self._cached_fds[rel[:depth]] = self._cached_fds.pop(rel[:depth])
         for end in range(depth + 1, len(rel) + 1):
-            fd = self._cached_fds[rel[:end]] = os.open(rel[end - 1], OPEN_DIRECTORY, dir_fd=fd)
+            fd = self._cached_fds[rel[:end]] = _enter(fd, rel[end - 1])
             if len(self._cached_fds) > _CACHED_FDS_MAX:
                 os.close(self._cached_fds.pop(next(iter(self._cached_fds))))
         self._last = rel, fd
@@ -114,7 +125,7 @@ class Tree:
         fd = os.dup(self.fd)
         try:
             for name in rel:
-                inner = os.open(name, OPEN_DIRECTORY, dir_fd=fd)
+                inner = _enter(fd, name)
                 os.close(fd)
                 fd = inner
             yield fd

@@ -34,6 +34,8 @@ _SHORT_NAME = 63
 class Unpacker:
     """Unpacks one stream of entries into a tree. Files replace existing files, and directories are merged."""
 
+    _ignored_xattr_errors: tuple[int, ...] = _UNSUPPORTED
+
     def __init__(
         self,
         tree: Tree,
@@ -61,7 +63,7 @@ class Unpacker:
         self.skipped: set[str] = set()
         """The names of the special files that were left out."""
         self._unfinished: dict[Rel, Entry] = {}
-        """The directories that get their attributes last, because these would forbid or alter new files."""
+        """The directories that get their attributes last, because they are read-only or have a default ACL."""
         self._last_parent: tuple[str | None, Rel] = None, ()
         """The previous entry's parent, as text and as a path. It saves a fifth of the CPU time for many small files."""
 
@@ -69,7 +71,9 @@ class Unpacker:
         """Unpack the entries. ``scratch`` is a directory for temporary files. Raises BadArchive, OSError."""
         self._times = DirectoryTimes(scratch)
         with closing(self._times), ExitStack() as stack:
-            stack.callback(self._finish_directories)  # even after an error, read-only directories must not stay open
+            stack.callback(
+                self._finish_directories
+            )  # even after an error, read-only directories must not stay writable
             top = self._directory(self._below)
             for entry in entries:
                 try:
@@ -258,7 +262,7 @@ class Unpacker:
             try:
                 os.setxattr(file, name, value)
             except OSError as err:
-                if err.errno not in _UNSUPPORTED:
+                if err.errno not in self._ignored_xattr_errors:
                     raise
         if entry.mode != stat.S_IMODE(present.st_mode):
             os.chmod(file, entry.mode)  # noqa: PTH101

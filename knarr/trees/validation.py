@@ -8,6 +8,7 @@ from knarr.trees.tree import Rel, resolve, split
 
 _NAME_BYTES_MAX = 255
 _PATH_BYTES_MAX = 4096
+_DEPTH_MAX = 2048
 _HEADER_BYTES_MAX = 1 << 20
 _ID_MAX = (1 << 32) - 2
 _MTIME_S_MIN = -(1 << 31)
@@ -29,7 +30,7 @@ class BoundedTarInfo(tarfile.TarInfo):
 def names_of(path: str) -> Rel:
     """Split an entry's path into names. Raises BadArchive if it leaves the root or is not a possible path."""
     names = split(path)
-    if "\0" in path or max(map(len, os.fsencode(path).split(b"/"))) > _NAME_BYTES_MAX or len(path) > _PATH_BYTES_MAX:
+    if "\0" in path or max(map(len, os.fsencode(path).split(b"/"))) > _NAME_BYTES_MAX or len(names) > _DEPTH_MAX:
         raise BadArchive(f'"{path[:100]}": invalid file name')
     if ".." not in names:
         return names

@@ -19,7 +19,10 @@ from knarr.trees.walk import walk
 
 LAYER_KEEPS = Keep(needs_owners=True, xattrs=is_portable_xattr, special_files=True)
 OPAQUE_XATTR = f"{'user.overlay.' if os.geteuid() else PRIVILEGES.overlay_marks}opaque"
-"""The mark of a directory that hides the layers below. Ordinary users read only a rootless cluster's layers."""
+"""The mark of a directory that hides the layers below.
+
+A rootless cluster uses the prefix ``user.``, and an ordinary user can read the layers of no other cluster.
+"""
 DEPTH_MAX = 256
 """The maximum directory depth. It is far more than images need, but low enough for recursive functions."""
 
@@ -104,7 +107,7 @@ class Stack:
         return sorted(name for name in is_visible if is_visible[name])
 
     def narrow(self, rel: Rel) -> "Stack":
-        """Return only the layers that contribute to the directory ``rel``. Below it, they show the same files."""
+        """Return only the layers that contribute to the directory ``rel``. Lookups below it need no others."""
         trees = self._candidates((*rel, ""))
         return Stack([tree for tree in trees if (st := tree.lstat(rel)) and stat.S_ISDIR(st.st_mode)])
 
@@ -131,7 +134,10 @@ class Stack:
 
 
 def hides_lower(tree: Tree, rel: Rel) -> bool:
-    """Whether a parent of ``rel`` in ``tree`` is opaque or not a directory, which hides the trees below."""
+    """Whether a parent of ``rel`` in ``tree`` is opaque or not a directory, which hides the trees below.
+
+    To include ``rel`` itself, append an empty name to it.
+    """
     fd = os.dup(tree.fd)
     try:
         for name in rel[:-1]:

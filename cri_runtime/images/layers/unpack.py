@@ -7,6 +7,7 @@ A layer reads the lower layers only where it must: for a parent directory that i
 link to one of their files, and at its end for its whiteouts. Layers can therefore unpack in parallel.
 """
 
+import errno
 import os
 import stat
 import tarfile
@@ -132,6 +133,8 @@ class _LayerUnpacker(Unpacker):
         super().__init__(tree, LAYER_KEEPS, below, replaces_types=True, changes_top=not below)
         self._whiteouts = whiteouts
         self._is_layer = is_layer
+        if is_layer:  # a program must not lose its capabilities silently
+            self._ignored_xattr_errors = (errno.ENOTSUP,)
         self._implied_ns = implied_ns
         self._donor = donor
         self._copied_up: set[Rel] = set()
@@ -161,7 +164,10 @@ class _LayerUnpacker(Unpacker):
         owner = PRIVILEGES.owner(entry.uid, entry.gid)
         if owner != (entry.uid, entry.gid):
             self.owners["/".join(rel)] = [entry.uid, entry.gid, entry.mode]
-            entry.give_to(*owner)
+            if PRIVILEGES.has_one_id:  # all users are the same, so a setuid bit grants nothing, and RUN should see it
+                entry.uid, entry.gid = owner
+            else:
+                entry.give_to(*owner)
         elif self.owners:
             self.owners.pop("/".join(rel), None)
 
@@ -179,6 +185,7 @@ class _LayerUnpacker(Unpacker):
 
     def _update_directory(self, entry: Entry, rel: Rel) -> None:
         check_depth(rel)
+        check_owner(entry.name, entry.uid, entry.gid)
         entry.give_to(*PRIVILEGES.owner(entry.uid, entry.gid))  # the root directory has not been through _confine
         super()._update_directory(entry, rel)
 
@@ -224,7 +231,9 @@ class _LayerUnpacker(Unpacker):
         if found and found.is_dir:
             self._copy_up(found, rel)
         else:
-            super()._add(Entry("/".join(rel), DIRECTORY, 0o755, os.geteuid(), os.getegid()), rel)
+            above = os.fstat(self._tree.cached_fd(rel[:-1]))
+            gid = above.st_gid if above.st_mode & stat.S_ISGID else os.getegid()
+            super()._add(Entry("/".join(rel), DIRECTORY, 0o755, os.geteuid(), gid), rel)
         if self._implied_ns:
             self._times.keep(rel, self._implied_ns)
 

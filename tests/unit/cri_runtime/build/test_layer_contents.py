@@ -129,6 +129,8 @@ async def test_a_directory_can_be_a_change_although_its_mode_and_owner_are_the_s
         "RUN sed -i s/x/y/ home/app/own",
         "RUN cd home/app; mv own moved; mv tool shared",
         "RUN mv home/app moved",
+        "RUN cp -a tmp copy; rm -r home/app",
+        "RUN find . -type f -perm /6000 -exec chmod a-s {} +",
         "RUN ln home/app/own first",
         "RUN rm -r home/app/log; mkdir home/app/log; touch home/app/log/old",
         "USER 1000\nRUN mkdir -p srv/a/b tmp/a; echo >>home/app/shared; ln -s a tmp/link",
@@ -143,7 +145,7 @@ async def test_a_single_id_gives_the_layer_that_root_gets(build, store, runner, 
     image = await builder.build(BuildRequest((FROM_BASE + steps).encode(), tmp_path / "context0.tar"))
     assert top_layer(rootless, image) == expected
     on_disk = [path.lstat() for path in (rootless.root / "snapshots").rglob("*")]
-    assert not any(st.st_uid or st.st_mode & 0o4000 for st in on_disk)
+    assert not any(st.st_uid for st in on_disk)
 
 
 async def test_the_owners_of_a_layer_that_an_older_release_unpacked_are_recovered(build, store, monkeypatch):

@@ -130,3 +130,20 @@ def test_a_tree_is_packed_with_its_links_and_without_sockets(root: int, inside: 
     unpack_archive(root, "/", io.BytesIO(b"".join(pack_path(root, "/d", "copy"))))
     assert (inside / "copy/same").read_bytes() == content
     assert (inside / "copy/same").samefile(inside / "copy/file")
+
+
+def test_an_archive_that_is_cut_between_two_files_is_refused(root: int, inside: Path) -> None:
+    with pytest.raises(BadArchive, match="cut off"):
+        unpack_archive(root, "/", io.BytesIO(archive(("a", REGTYPE, ""), ("b", REGTYPE, "")).read(700)))
+    assert not list(inside.iterdir())
+
+
+def test_a_file_name_is_not_taken_for_compression(root: int, inside: Path) -> None:
+    unpack_archive(root, "/", archive(("BZh.txt", REGTYPE, "")))
+    assert (inside / "BZh.txt").exists()
+
+
+def test_a_path_may_be_longer_than_the_kernel_accepts(root: int) -> None:
+    name = "/".join(["n" * 200] * 22)
+    unpack_archive(root, "/", archive((name, REGTYPE, "")))
+    assert listing(root, "/", "")[-1] == (name, REGTYPE, "")

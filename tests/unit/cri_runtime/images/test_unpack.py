@@ -14,6 +14,7 @@ import pytest
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.stack import OPAQUE_XATTR
 from knarr.cri_runtime.images.layers.unpack import Limits
+from knarr.linux.privileges import PRIVILEGES
 
 pytestmark = pytest.mark.root
 
@@ -345,3 +346,17 @@ def test_an_unlisted_directory_takes_nothing_from_a_hidden_one(unpacked: Make, t
     upper, _ = unpacked(tar(e("d"), e("d/.wh..wh..opq", b""), e("d/private/f", b"")), [lower])
     st = (upper / "d/private").stat()
     assert (st.st_mode & 0o7777, st.st_uid) == (0o755, 0)
+
+
+def test_a_capability_is_not_dropped_silently(unpacked: Make, tar: Make, e: Make) -> None:
+    with pytest.raises(OSError, match="program"):
+        unpacked(tar(e("program", b"", pax_headers={"SCHILY.xattr.security.capability": "invalid"})))
+
+
+def test_a_program_of_an_unmapped_user_does_not_become_setuid_root(
+    unpacked: Make, tar: Make, e: Make, monkeypatch
+) -> None:
+    monkeypatch.setattr(PRIVILEGES, "is_confined", True)
+    monkeypatch.setattr(PRIVILEGES, "uids", 65536)
+    root, _ = unpacked(tar(e("program", b"", mode=0o4755, uid=70000)))
+    assert (root / "program").stat().st_mode & 0o7777 == 0o755
