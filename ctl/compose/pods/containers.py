@@ -22,7 +22,11 @@ class PodContainer(Container):
         self.health = ""
         state, text = _describe_state(status)
         if state == "running" and spec.HasField("readinessProbe"):
-            unready = "unhealthy" if judge_pod_container(pod, status, time.time()).is_problem else "starting"
+            # As in Docker, a container is not unhealthy before its health check has used all of its retries.
+            probe = spec.readinessProbe
+            is_new = time.time() - status.state.running.startedAt.seconds < probe.periodSeconds * probe.failureThreshold
+            is_failing = not is_new and judge_pod_container(pod, status, time.time()).is_problem
+            unready = "unhealthy" if is_failing else "starting"
             self.health = "healthy" if status.ready else unready
             text += " (health: starting)" if self.health == "starting" else f" ({self.health})"
         summary = ContainerSummary(
