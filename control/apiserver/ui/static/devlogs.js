@@ -51,7 +51,11 @@ class ServiceLog extends LogBuffer {
 }
 
 /** The prefix of a line: the service's name, with the end of the replica's name if there are several. */
-const labelOf = (service, replicas, name) => (replicas.length > 1 ? `${service.name}-${name.split("-").at(-1)}` : service.name);
+export function labelOf(service, replicas, name) {
+  const suffixOf = (text) => text.split("-").at(-1);
+  const suffixes = new Set(replicas.map((replica) => suffixOf(replica.name))); // a container and its replacement count once
+  return suffixes.size > 1 ? `${service.name}-${suffixOf(name)}` : service.name;
+}
 
 /** Return the log sources of a pod. The node keeps the logs of each container's last two runs. */
 function podSources(service, pod) {

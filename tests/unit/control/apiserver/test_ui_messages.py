@@ -218,3 +218,9 @@ def test_the_headline_reports_what_ctl_dev_has_written() -> None:
     [phrases] = call_js(["projectHeadline", projects], module="devstatus.js")
     assert [phrase["text"] for phrase in phrases] == ["The build of web failed.", "Building api …"]
     assert phrases[0]["service"]["buildErrorLine"] == 1 and phrases[0]["service"]["canRebuild"]
+
+
+def test_a_replacement_is_not_labelled_as_a_second_replica() -> None:
+    others = ("47cd701fe9f0_shop-web-1", "shop-web-2")
+    calls = (["labelOf", {"name": "web"}, [{"name": "shop-web-1"}, {"name": other}], other] for other in others)
+    assert call_js(*calls, module="devlogs.js") == ["web", "web-2"]
