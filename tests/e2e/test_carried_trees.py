@@ -191,7 +191,7 @@ def test_cp_with_a_container(host: Host, command: str, form: str, direction: str
     promise = Promise(owner, 0o1777 if owner else 0o7777, updates_directories=is_docker or is_archive)
     docker_unpacks = is_docker and direction == "out"
     if docker_unpacks:
-        promise = promise._replace(limits_set_id=False)
+        promise = promise._replace(limits_set_id=False, sets_owners=False)
 
     def copy(seed: int) -> str:
         source, target = ("tree/.", "tree") if form == "contents" else ("tree", "")

@@ -24,6 +24,8 @@ class Promise(NamedTuple):
     xattrs: bool = False
     updates_directories: bool = False
     """Whether a directory that exists already may get the mode and owner of the source."""
+    sets_owners: bool = True
+    """If this is false, such a directory gets only the mode."""
     limits_set_id: bool = True
     """Whether the setuid and setgid bits are dropped if the owner changes."""
 
@@ -43,7 +45,8 @@ def find_faults(source: Tree, before: Tree, after: Tree, promise: Promise, is_co
         elif not new:
             problems = ["is missing"]
         else:
-            problems = [*_gains(original, new, promise), *_losses(original, new, promise)]
+            expected = promise._replace(owner=old.owner) if is_merged and not promise.sets_owners else promise
+            problems = [*_gains(original, new, promise), *_losses(original, new, expected)]
         faults += [f"{name} {text}: sent {_show(original)}, had {_show(old)}, has {_show(new)}" for text in problems]
     if is_complete and promise.hard_links and not faults:
         pairs = {(node.inode, after[name].inode) for name, node in sent.items() if node.kind == "file"}
