@@ -115,7 +115,8 @@ async def test_a_layer_lists_the_parents_of_its_entries(build, store, step):
     [("cp -a home aside; rm -r home aside/app/log/old; mv aside home", "home/app/log"), ("touch -d @5 srv", "srv")],
 )
 async def test_a_directory_can_be_a_change_although_its_mode_and_owner_are_the_same(build, store, command, path):
-    assert path in top_layer(store, (await build(f"{FROM_BASE}RUN {command}", context())).image)
+    image = (await build(f"{FROM_BASE}RUN {command}", context())).image
+    assert len(image.layers) == 2 and path in top_layer(store, image)
 
 
 @pytest.mark.parametrize(
