@@ -7,7 +7,6 @@ file as a blob, then reads the index to find the images. A sweep removes the oth
 """
 
 import posixpath
-import tarfile
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -47,8 +46,9 @@ from knarr.cri_runtime.images.progress import Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.lookup import find_name_or_pinned
 from knarr.cri_runtime.images.storage.store import ImageStore
-from knarr.trees.entry import CHUNK_BYTES, BadArchive
-from knarr.trees.validation import BoundedTarInfo
+from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SYMLINK, BadArchive, Entry
+from knarr.trees.pack import pack
+from knarr.trees.tar_reader import chunks_of, read_tar
 
 _REF_NAME = "org.opencontainers.image.ref.name"
 _FULL_NAME = "io.containerd.image.name"
@@ -137,20 +137,27 @@ def _artifact(store: ImageStore, manifest: Descriptor) -> _SaveEntry:
 
 def save(store: ImageStore, images: Sequence[_SaveEntry], docker: bool) -> Iterator[bytes]:
     """Stream the archive in chunks. The same images produce the same bytes. Raises OSError."""
+    return pack(_saved_files(store, images, docker))
+
+
+def _saved_files(store: ImageStore, images: Sequence[_SaveEntry], docker: bool) -> Iterator[Entry]:
     converted: dict[Digest, bytes] = {}
     entries: list[dict[str, Any]] = []
     for named in images:
         is_unchanged = docker or named.keeps_digest
         entries += _index_entries(named, named.listed if is_unchanged else _to_oci(store, named.listed, converted))
-    yield from _file("oci-layout", _LAYOUT)
-    yield from _file("index.json", dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries}))
+    yield _file("oci-layout", _LAYOUT)
+    yield _file("index.json", dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries}))
     if docker:
-        yield from _file("manifest.json", _docker_manifest(images))
-    yield from _directory("blobs")
-    yield from _directory("blobs/sha256")
+        yield _file("manifest.json", _docker_manifest(images))
+    yield Entry("blobs", DIRECTORY, 0o755)
+    yield Entry("blobs/sha256", DIRECTORY, 0o755)
     for digest in sorted({digest for named in images for digest in named.digests}.union(converted)):
-        yield from _file(_path(digest), converted[digest]) if digest in converted else _blob(store, digest)
-    yield b"\0" * tarfile.BLOCKSIZE * 2
+        if digest in converted:
+            yield _file(_path(digest), converted[digest])
+            continue
+        with store.blobs.open(digest) as blob:
+            yield Entry(_path(digest), size=store.blobs.size(digest), content=chunks_of(blob))
 
 
 def _to_oci(store: ImageStore, descriptor: Descriptor, converted: dict[Digest, bytes]) -> Descriptor:
@@ -198,33 +205,8 @@ def _path(digest: Digest) -> str:
     return f"blobs/{digest.algorithm}/{digest.hex}"
 
 
-def _header(name: str, size: int, kind: bytes, mode: int) -> bytes:
-    entry = tarfile.TarInfo(name)
-    entry.size = size
-    entry.type = kind
-    entry.mode = mode
-    return entry.tobuf(tarfile.PAX_FORMAT)
-
-
-def _directory(name: str) -> Iterator[bytes]:
-    yield _header(name, 0, tarfile.DIRTYPE, 0o755)
-
-
-def _file(name: str, data: bytes) -> Iterator[bytes]:
-    yield _header(name, len(data), tarfile.REGTYPE, 0o644) + data + _padding(len(data))
-
-
-def _blob(store: ImageStore, digest: Digest) -> Iterator[bytes]:
-    size = store.blobs.size(digest)
-    yield _header(_path(digest), size, tarfile.REGTYPE, 0o644)
-    with store.blobs.open(digest) as file:
-        while chunk := file.read(CHUNK_BYTES):
-            yield chunk
-    yield _padding(size)
-
-
-def _padding(size: int) -> bytes:
-    return b"\0" * (-size % tarfile.BLOCKSIZE)
+def _file(name: str, data: bytes) -> Entry:
+    return Entry(name, size=len(data), content=[data])
 
 
 # --- loading
@@ -286,28 +268,23 @@ def _ingest(store: ImageStore, archive: Path) -> _Files:
     links: dict[str, str] = {}
     with archive.open("rb") as file, LayerReader(file) as reader:
         try:
-            with tarfile.open(fileobj=reader, mode="r|", bufsize=CHUNK_BYTES, tarinfo=BoundedTarInfo) as tar:
-                while (entry := tar.next()) is not None:
-                    name = posixpath.normpath(entry.name)
-                    if entry.issym() or entry.islnk():
-                        base = posixpath.dirname(name) if entry.issym() else ""
-                        links[name] = posixpath.join(base, entry.linkname)
-                    elif entry.isfile():
-                        blobs[name] = _ingest_file(store, tar, entry)
-                    tar.members.clear()  # type: ignore[attr-defined]
-                    if len(blobs) + len(links) > _ENTRIES_MAX:
-                        raise InvalidArchive(f"the archive has more than {_ENTRIES_MAX} files")
-        except (tarfile.TarError, BadArchive, UnsafeLayer) as err:
+            for entry in read_tar(reader):
+                name = posixpath.normpath(entry.name)
+                if entry.type in (SYMLINK, HARD_LINK):
+                    base = posixpath.dirname(name) if entry.type == SYMLINK else ""
+                    links[name] = posixpath.join(base, entry.linkname)
+                elif entry.type == FILE:
+                    blobs[name] = _ingest_file(store, entry)
+                if len(blobs) + len(links) > _ENTRIES_MAX:
+                    raise InvalidArchive(f"the archive has more than {_ENTRIES_MAX} files")
+        except (BadArchive, UnsafeLayer) as err:
             raise InvalidArchive(f"this is not an image archive: {err}") from err
     return _Files(blobs, links)
 
 
-def _ingest_file(store: ImageStore, tar: tarfile.TarFile, entry: tarfile.TarInfo) -> Digest:
-    content = tar.extractfile(entry)
-    if content is None:
-        raise InvalidArchive(f'"{entry.name}" cannot be read')
+def _ingest_file(store: ImageStore, entry: Entry) -> Digest:
     with store.blobs.writer() as writer:
-        while chunk := content.read(CHUNK_BYTES):
+        for chunk in entry.content:
             writer.write(chunk)
         return writer.commit()
 
