@@ -11,8 +11,8 @@ def test_an_image_with_synced_files_does_not_take_the_draft_name_of_a_running_bu
     (tmp_path / "compose.yaml").write_text("{name: shop, services: {web: {build: .}}}")
     project = load(Options(), tmp_path, {}, print)
     monkeypatch.setattr(versions, "build_snapshot", Mock())
-    monkeypatch.setattr(versions, "copied", lambda entries: ["/page"])
+    overlay = Mock(entries={"/page": Mock()})
     loop = Mock()
-    versions.Versions(None, loop, "shop-0123abcd").update(project, "web", Mock(entries={}), is_synced=True)
+    versions.Versions(None, loop, "shop-0123abcd").update(project, "web", overlay, is_synced=True)
     [pinned] = loop.images.pin.call_args.args
     assert pinned != draft_name(project.image_of("web"), "0123abcd")
