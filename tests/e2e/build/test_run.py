@@ -41,7 +41,7 @@ RUN id -u > /who
     image = await build(text, {"a": "A", "b": "B"})
     assert await names_in(world.images, image) == [
         ["d", "d/a"],
-        ["d/b"],
+        ["d", "d/b"],
         ["d", "d/.wh.a", "d/b", "d/hard", "d/new", "d/soft"],
         ["d", "d/.wh..wh..opq", "d/again"],
         ["who"],
