@@ -57,7 +57,7 @@ class Recorder(Client):
         return {"Id": "id"}
 
     def open(self, method, url, chunks, **query):
-        with tarfile.open(fileobj=io.BytesIO(chunks[0])) as archive:
+        with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as archive:
             self.sent += [(m.name, m.uid, m.gid, m.mode, archive.extractfile(m).read()) for m in archive]
         return io.BytesIO()
 
