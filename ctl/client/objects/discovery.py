@@ -60,12 +60,12 @@ async def discover_gateway_api(client: "Client") -> None:
     await discover_kinds(client, lambda group: group == GROUP)
 
 
-async def discover_kinds(client: "Client", is_wanted: "Callable[[str], bool]") -> None:
-    """Register the custom kinds of the wanted API groups using discovery data, which is much smaller than CRDs."""
+async def discover_kinds(client: "Client", is_selected: "Callable[[str], bool]") -> None:
+    """Register the custom kinds of the selected API groups using discovery data, which is much smaller than CRDs."""
     from knarr.control.api.custom.definitions import kinds_of
     from knarr.control.client.http.discovery import synthesize_definitions
 
-    served = [item for item in await client.resources() if is_wanted(item.type.api_version.rpartition("/")[0])]
+    served = [item for item in await client.resources() if is_selected(item.type.api_version.rpartition("/")[0])]
     for resource in served:
         resource.message = ""
     for definition in synthesize_definitions(served, KNOWN.defined()):
