@@ -74,20 +74,20 @@ class RunOwners:
 
     def _moved_to(self, rel: Rel, found: StackEntry) -> os.stat_result | None:
         """Return the removed file that looks like this file, unless several with different owners do."""
-        by_name = self._removed.get(_traits(rel, found, Stack([self._upper])), {})
-        candidates = by_name.get(rel[-1]) or by_name.get("", {})
+        by_hint = self._removed.get(_traits(rel, found, Stack([self._upper])), {})
+        candidates = by_hint.get(rel[-1]) or by_hint.get(found.st.st_mode) or by_hint.get("", {})
         return next(iter(candidates.values())) if len(candidates) == 1 else None
 
     @cached_property
-    def _removed(self) -> dict[Hashable, dict[str, dict[Owner, os.stat_result]]]:
-        """The removed files, by their traits, name and owner. The name "" lists the files of every name."""
-        removed: dict[Hashable, dict[str, dict[Owner, os.stat_result]]] = {}
+    def _removed(self) -> dict[Hashable, dict[object, dict[Owner, os.stat_result]]]:
+        """The removed files, by their traits, a hint and their owner. A hint is a name, a mode, or "" for any."""
+        removed: dict[Hashable, dict[object, dict[Owner, os.stat_result]]] = {}
         for kind, top in changes(self._upper, self._lower):
             if kind == "D" and (first := self._lower.lookup(top)):
                 for rel, found, _ in chain([(top, first, -1)], self._lower.walk(top)):
-                    by_name = removed.setdefault(_traits(rel, found, self._lower), {})
-                    for name in rel[-1], "":
-                        by_name.setdefault(name, {})[_owner(found.st)] = found.st
+                    by_hint = removed.setdefault(_traits(rel, found, self._lower), {})
+                    for hint in rel[-1], found.st.st_mode, "":
+                        by_hint.setdefault(hint, {})[_owner(found.st)] = found.st
         return removed
 
     @cached_property

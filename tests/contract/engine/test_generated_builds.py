@@ -49,7 +49,8 @@ RARE = {
 """Dockerfiles that have given other results, and that a small sample is unlikely to have."""
 RARE_LAYERS = """FROM base
     COPY marked /marked
-    RUN chmod u-s /home/web/site/one; chmod g+w /home/web/site/two"""
+    RUN chmod u-s /home/web/site/one; chmod g+w /home/web/site/two
+    RUN mv /etc/motd /renamed; rm /home/app/.profile"""
 LOST_SNAPSHOT = "failed to prepare extraction snapshot"
 """dockerd's error when it has lost a cached layer. It says nothing about the Dockerfile, so the case is repeated."""
 ACCOUNTS = ("as_root", "with_subordinate_ids", "with_one_id")
