@@ -112,7 +112,7 @@ def select_for_save(
         selected[item.listed.digest] = replace(item, keeps_digest=item.keeps_digest or referrers or "@" in reference)
     if not referrers:
         return [*selected.values()]
-    subjects = [each.digest for item in selected.values() for each in content_of(store.blobs, item.listed).documents]
+    subjects = [part.digest for item in selected.values() for part in content_of(store.blobs, item.listed).documents]
     for subject in subjects:
         for descriptor in store.referrers_of(subject):
             if descriptor.digest not in selected:
