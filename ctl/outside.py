@@ -24,8 +24,8 @@ def main(keeper_pid: int, report: Path) -> None:
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     pidfd = compat.pidfd_open(keeper_pid)
-    with socket_owner.TABLE.open() as table:
-        clients = LocalClients(table)
+    with socket_owner.open_tables() as tables:
+        clients = LocalClients(tables)
         setns(pidfd, CLONE_NEWUSER)
         process.run(serve(sys.stdin.fileno(), pidfd, report, clients, lambda: print("ready", flush=True)))
 

@@ -218,6 +218,11 @@ def test_a_loopback_server_can_identify_its_user_and_is_not_exposed_externally(p
     server = plain.listen(plain.cluster, TCP, "127.0.0.1", 5000)
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000), server) == "127.0.0.1"
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000, user=USER + 1), server) == OTHER_USER_ADDRESS
+    for user, source in ((USER, "127.0.0.1"), (USER + 1, OTHER_USER_ADDRESS)):
+        with plain.machine.call(socket.socket, socket.AF_INET6) as like_java:
+            os.fchown(like_java.fileno(), user, user)
+            like_java.connect(("::ffff:127.0.0.1", 5000))
+            assert talk(like_java, server) == source
     with pytest.raises(ConnectionRefusedError):
         plain.connect_now(plain.world, TCP, ADDRESS, 5000)
 

@@ -1,10 +1,11 @@
 """Decides which of the host's users count as the cluster's owner when they connect to a port on localhost."""
 
 import os
+from collections.abc import Iterator
 from typing import TextIO
 
 from knarr.linux.host_access import is_localhost_exported
-from knarr.linux.socket_owner import BYPASS_ADDRESS, OTHER_USER_ADDRESS, find_owner
+from knarr.linux.socket_owner import find_owner
 
 
 def acts_for_owner(user: int | None, owner: int, has_relay: bool) -> bool:
@@ -19,21 +20,23 @@ def acts_for_owner(user: int | None, owner: int, has_relay: bool) -> bool:
 class LocalClients:
     """Looks up the users of the host's TCP connections.
 
-    Open ``table``, the kernel's list of sockets, and create this object before entering the cluster's user namespace.
+    Open ``tables``, the kernel's lists of sockets, and create this object before entering the cluster's user namespace.
     The kernel translates user IDs for the namespace that opened the file. In the cluster's namespace, the host's root
     would look like any other user.
     """
 
-    def __init__(self, table: TextIO) -> None:
-        self._table = table
+    def __init__(self, tables: list[TextIO]) -> None:
+        self._tables = tables
         self._owner = os.geteuid()
         self._has_relay = is_localhost_exported()
 
     def is_owner(self, client: tuple[str, int], server: tuple[str, int]) -> bool:
         """Return whether an IPv4 connection counts as one of the cluster's owner. Raises OSError."""
-        if client[0] in (OTHER_USER_ADDRESS, BYPASS_ADDRESS):  # another cluster relays it for an unknown user
-            return False
-        # Each lookup gets a new buffer, because an old one could hold sockets that have been closed since.
-        os.lseek(self._table.fileno(), 0, os.SEEK_SET)
-        with os.fdopen(self._table.fileno(), closefd=False) as lines:
-            return acts_for_owner(find_owner(lines, client, server), self._owner, self._has_relay)
+        return acts_for_owner(find_owner(self._lines(), client, server), self._owner, self._has_relay)
+
+    def _lines(self) -> Iterator[str]:
+        for table in self._tables:
+            # Each lookup gets a new buffer, because an old one could hold sockets that have been closed since.
+            os.lseek(table.fileno(), 0, os.SEEK_SET)
+            with os.fdopen(table.fileno(), closefd=False) as lines:
+                yield from lines
