@@ -4,6 +4,7 @@ import socket
 import struct
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from ipaddress import IPv6Address
 from itertools import chain
 from pathlib import Path
 from typing import TextIO
@@ -70,6 +71,6 @@ def find_owner(lines: Iterable[str], client: tuple[str, int], server: tuple[str,
 
 def _spellings(host: str, port: int) -> tuple[str, str]:
     """Format an IPv4 address as each of the two tables does, in 32-bit words of host byte order."""
-    words = struct.unpack("=4I", socket.inet_pton(socket.AF_INET6, MAPPED + host))
+    words = struct.unpack("=4I", IPv6Address(MAPPED + host).packed)
     digits = "".join(f"{word:08X}" for word in words)
     return f"{digits[-8:]}:{port:04X}", f"{digits}:{port:04X}"
