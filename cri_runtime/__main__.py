@@ -19,6 +19,7 @@ from knarr.cri_runtime.pod.cdi import DIRECTORIES
 from knarr.cri_runtime.teardown import teardown
 from knarr.formats.units import parse_size
 from knarr.rpc.serving import add_flags, configure_logging, require_root, run
+from knarr.storage import full_disk
 
 
 def parser() -> argparse.ArgumentParser:
@@ -201,6 +202,7 @@ def main() -> None:
     gc.freeze()  # exclude imported modules from garbage collection, which would block all calls for some 12 ms
     settings = {name: getattr(args, name) for name in Config.__dataclass_fields__}
     config = Config(**settings)
+    full_disk.set_data_directory(config.root)
     if args.teardown:
         run(teardown(config))
         return

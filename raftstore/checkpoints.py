@@ -16,6 +16,7 @@ from knarr.raftstore.logwriter import LogWriter
 from knarr.raftstore.raft.node import Node
 from knarr.raftstore.raft.types import Index, Snapshot
 from knarr.raftstore.state_machine import StateMachine
+from knarr.storage import full_disk
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +31,9 @@ class DiskFullRetrier:
     @property
     def disk_full_message(self) -> str:
         """The error to report to clients while an operation waits for disk space, or an empty string."""
-        return f"{DISK_FULL}: writes wait for space in {self._directory}" if self._waiting else ""
+        if not self._waiting:
+            return ""
+        return f"{DISK_FULL}: writes wait for space in {self._directory}: {full_disk.remedy(self._directory)}"
 
     async def retry_until_written(
         self,

@@ -31,6 +31,7 @@ from knarr.control.kubelet.storage.projection import objects_of_volumes, used_vo
 from knarr.control.kubelet.storage.volumes import refuse_block_volumes
 from knarr.control.kubelet.tokens import Tokens
 from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.storage import full_disk
 
 REFRESH_S, REFRESH_S_MIN = 60.0, 2.0
 """The normal interval between volume updates, and the shorter interval that is used after a clock jump, in seconds."""
@@ -147,7 +148,7 @@ class PodVolumes:
             # Acquire all claims together, or two pods could each hold a ReadWriteOncePod volume that the other needs.
             self._acquire(pod, claimed)
         except (ConfigError, errors.ApiError, OSError) as err:
-            return {volume.name: str(err) for volume in volumes}
+            return {volume.name: full_disk.explain(err) for volume in volumes}
         self.claimed |= claimed
         failures: dict[str, str] = {}
         for volume in volumes:
@@ -179,7 +180,7 @@ class PodVolumes:
             try:
                 fetched[volume.name] = await self._fetch_sources(pod, volume)
             except SETUP_ERRORS as err:
-                failures[volume.name] = str(err)
+                failures[volume.name] = full_disk.explain(err)
 
         await run_all(*map(fetch_for, volumes))
         for volume in volumes:
@@ -207,7 +208,7 @@ class PodVolumes:
         try:
             self._subject.volume_paths[volume.name] = await self._set_up(pod, volume, sources)
         except SETUP_ERRORS as err:
-            return {volume.name: str(err)}
+            return {volume.name: full_disk.explain(err)}
         return {}
 
     async def _set_up(self, pod: core.Pod, volume: core.Volume, sources: Sources) -> str:

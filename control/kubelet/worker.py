@@ -63,6 +63,7 @@ from knarr.control.kubelet.shared_state import PodState, Services
 from knarr.control.kubelet.status_writer import StatusWriter
 from knarr.control.kubelet.storage.csi.mounter import DriverError
 from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.storage import full_disk
 
 log = logging.getLogger(__name__)
 
@@ -379,17 +380,18 @@ class PodWorker:
             self.wake()
 
     def _record_failure(self, action: Action, name: str, err: RuntimeCallError | OSError) -> None:
-        fields = {"pod": self.subject.key, "action": " ".join(action.key), "cause": str(err)}
+        cause = full_disk.explain(err)
+        fields = {"pod": self.subject.key, "action": " ".join(action.key), "cause": cause}
         log.warning("action failed", extra=fields)
         if isinstance(action, ResizeContainer | ResizePod):
-            self._resize_error = str(err)
+            self._resize_error = cause
         elif isinstance(action, RunSandbox):
-            self.subject.event("Warning", "FailedCreatePodSandBox", f"Failed to create pod sandbox: {err}")
-            self._fail("", "FailedCreatePodSandBox", str(err))
+            self.subject.event("Warning", "FailedCreatePodSandBox", f"Failed to create pod sandbox: {cause}")
+            self._fail("", "FailedCreatePodSandBox", cause)
         elif isinstance(action, StartContainer):
-            self.subject.event("Warning", "Failed", f"Error: {err}", name)
+            self.subject.event("Warning", "Failed", f"Error: {cause}", name)
             started = isinstance(err, RuntimeCallError) and err.call == "StartContainer"
-            self._fail(name, "RunContainerError" if started else "CreateContainerError", str(err))
+            self._fail(name, "RunContainerError" if started else "CreateContainerError", cause)
 
     def _fail(self, name: str, reason: str, message: str, retry_at: float | None = None) -> None:
         now = self.services.now()

@@ -12,6 +12,7 @@ from knarr.cri_runtime.engine import arguments, own_socket
 from knarr.cri_runtime.engine.sockets import listen, tls_of
 from knarr.cri_runtime.pod.socket_activation import LISTEN_FDS
 from knarr.processes.process import add_flags, configure_logging, run
+from knarr.storage import full_disk
 from knarr.storage.files import is_at
 
 IDLE_S = 60.0
@@ -70,6 +71,7 @@ def main() -> None:
     args = parser().parse_args()
     configure_logging("engine", args.log_format, args.log_level)
     os.umask(0o022)  # containers' users must be able to read their volumes
+    full_disk.set_data_directory(args.state_dir)
     run(_serve(args))
 
 

@@ -1,6 +1,7 @@
 """The engine's errors and their HTTP statuses. Clients match on the messages, so they follow Docker's if possible."""
 
 from knarr.rpc.blocking_client import CallFailed
+from knarr.storage import full_disk
 
 
 class EngineError(Exception):
@@ -85,7 +86,7 @@ def to_engine_error(err: Exception) -> EngineError:
         if err.code == "UNIMPLEMENTED":
             return Unsupported(f"{err.details}: if the runtime is older than the installed knarr, run 'ctl upgrade'")
         return _BY_CODE.get(err.code, EngineError)(err.details)
-    return err if isinstance(err, EngineError) else EngineError(str(err))
+    return err if isinstance(err, EngineError) else EngineError(full_disk.explain(err))
 
 
 def discard_warning(name: str) -> str:

@@ -8,6 +8,7 @@ from knarr.cri_runtime.registry.app import PUSHES
 from knarr.cri_runtime.registry.garbage_collection import Policy
 from knarr.cri_runtime.registry.serve import Options, serve
 from knarr.processes.process import add_flags, configure_logging, run
+from knarr.storage import full_disk
 
 
 def main() -> None:
@@ -37,6 +38,7 @@ def main() -> None:
         options = _options(flags)
     except OSError as err:
         parser.error(str(err))
+    full_disk.set_data_directory(flags.root)
     run(serve(flags.root, flags.listen, options))
 
 

@@ -21,6 +21,7 @@ from knarr.cri_runtime.registry.repositories import Repositories, Repository, is
 from knarr.cri_runtime.registry.uploads import Upload, Uploads
 from knarr.cri_runtime.registry.users import Users
 from knarr.linux.socket_owner import owner_of
+from knarr.storage import full_disk
 
 log = logging.getLogger(__name__)
 
@@ -445,7 +446,8 @@ async def _handle_errors(request: web.Request, handler: Handler) -> web.StreamRe
         log.error("storage failed", extra={"path": request.path, "cause": str(err)})
         if request.writer.output_size:
             return _abort_connection(request)
-        failure = errors.RegistryRefusal(500, "UNKNOWN", f"the registry's storage failed: {err.strerror}")
+        text = full_disk.explain(err, f"the registry's storage failed: {err.strerror}")
+        failure = errors.RegistryRefusal(500, "UNKNOWN", text)
         return web.Response(status=500, body=failure.body(), content_type="application/json")
 
 

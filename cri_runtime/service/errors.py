@@ -21,6 +21,7 @@ from knarr.cri_runtime.service.streaming import TooManyPending
 from knarr.cri_runtime.shim import failures
 from knarr.formats.redaction import redact
 from knarr.protos.knarr.pods_pb2 import StartFailure
+from knarr.storage import full_disk
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -74,7 +75,7 @@ def start_failure_of(err: Exception) -> StartFailure | None:
 async def _abort(context: grpc.aio.ServicerContext, err: Exception) -> None:
     if (failure := start_failure_of(err)) is not None:
         context.set_trailing_metadata(((START_FAILURE, failure.SerializeToString()),))
-    await context.abort(code_of(err), redact(str(err)))
+    await context.abort(code_of(err), redact(full_disk.explain(err)))
 
 
 Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any] | AsyncIterator[Any]])

@@ -5,7 +5,6 @@ For an unavailable registry CRI clients expect code UNKNOWN and a text that begi
 
 from __future__ import annotations
 
-import errno
 import functools
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import grpc
 
 from knarr.cri_runtime.images import errors
+from knarr.storage import full_disk
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -42,10 +42,9 @@ F = TypeVar("F", bound=Callable[..., Awaitable[Any]])
 def status_of(err: Exception) -> tuple[grpc.StatusCode, str]:
     """The status code and text for an error of images or builds, or an OSError."""
     if isinstance(err, OSError):
-        full = err.errno in (errno.ENOSPC, errno.EDQUOT)
-        text = "the disk of the image store is full: free some space, or run ctl image prune" if full else str(err)
-        return (grpc.StatusCode.RESOURCE_EXHAUSTED if full else grpc.StatusCode.INTERNAL), text
-    return next(code for kind, code in _STATUS_CODES if isinstance(err, kind)), str(err)
+        code = grpc.StatusCode.RESOURCE_EXHAUSTED if err.errno in full_disk.ERRNOS else grpc.StatusCode.INTERNAL
+        return code, full_disk.explain(err)
+    return next(code for kind, code in _STATUS_CODES if isinstance(err, kind)), full_disk.explain(err)
 
 
 def translate_image_errors(handler: F) -> F:

@@ -15,6 +15,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.table import render
 from knarr.ctl.local.backup.scratch import NEW, content_of, partial_directory, recover, scratch_for
+from knarr.storage import full_disk
 from knarr.storage.files import sync_directory
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ def partial_file(file: Path, name: Path) -> Iterator[Path]:
     if file.exists() and not file.is_file():  # do not replace /dev/null and the like
         raise CtlError(f"cannot write {name}: it is not a regular file")
     try:
-        with scratch_for(file) as scratch:
+        with full_disk.writing_to(file), scratch_for(file) as scratch:
             yield scratch / NEW
             (scratch / NEW).rename(file)
         sync_directory(file.parent)

@@ -13,6 +13,7 @@ from typing import BinaryIO
 from knarr.ctl.lib.container_paths import Found
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
+from knarr.storage import full_disk
 from knarr.trees.entry import DIRECTORY, HARD_LINK, BadArchive, Entry
 from knarr.trees.keep import Keep
 from knarr.trees.tar_reader import read_archive
@@ -53,7 +54,8 @@ def save_archive(
             inside = (_relative_to(top.name, entry) for entry in chain([top], entries))
             skipped = _save_directory(inside, target, keep, changes_directories)
         else:
-            skipped = _save_file(replace(top, name=target.name), target, keep)
+            with full_disk.writing_to(target):
+                skipped = _save_file(replace(top, name=target.name), target, keep)
     except BadArchive as err:
         fail(str(err))
     for name in sorted(skipped):
@@ -72,7 +74,7 @@ def _save_directory(entries: Iterable[Entry], target: Path, keep: Keep, changes_
     is_new = not os.path.lexists(target)
     if is_new:
         target.mkdir(0o700, parents=True)
-    with Tree(target) as tree:
+    with full_disk.writing_to(target), Tree(target) as tree:
         unpacker = Unpacker(tree, keep, changes_top=is_new, changes_directories=changes_directories)
         unpacker.unpack(entries)
     return unpacker.skipped

@@ -136,12 +136,19 @@ def _is(err: BaseException, module: str, name: str) -> bool:
 
 def explain(err: BaseException) -> str | None:
     """Return the user-facing message for an exception, or None if the exception is unexpected."""
-    if isinstance(err, CtlError) or _is(err, "knarr.cri_runtime.build.errors", "BuildError"):
-        return f"error: {err}"
-    for rule in (_from_server, _from_grpc, _from_system, _from_missing_library, _from_old_code):
+    for rule in (_from_ctl, _from_server, _from_grpc, _from_system, _from_missing_library, _from_old_code):
         if (text := rule(err)) is not None:
+            if isinstance(err, OSError) or err.__cause__:
+                from knarr.storage import full_disk
+
+                return full_disk.explain(err, text)
             return text
     return None
+
+
+def _from_ctl(err: BaseException) -> str | None:
+    is_own = isinstance(err, CtlError) or _is(err, "knarr.cri_runtime.build.errors", "BuildError")
+    return f"error: {err}" if is_own else None
 
 
 def _from_missing_library(err: BaseException) -> str | None:

@@ -22,6 +22,7 @@ from knarr.concurrency.tasks import TaskSet, expected_errors
 from knarr.formats.redaction import redact
 from knarr.installation import portable
 from knarr.processes import watchdog
+from knarr.storage import full_disk
 
 log = logging.getLogger("knarr")
 
@@ -144,9 +145,9 @@ def run(service: Coroutine[Any, Any, None]) -> None:
         with when_stuck(on_stuck), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_until_signaled(service))
     except OSError as err:
-        sys.exit(f"error: {err}")
+        sys.exit(f"error: {full_disk.explain(err)}")
     except BaseExceptionGroup as group:
-        sys.exit("error: " + "; ".join(str(err) for err in expected_errors(group, OSError)))
+        sys.exit("error: " + "; ".join(map(full_disk.explain, expected_errors(group, OSError))))
 
 
 def _exit_at_once(reason: str) -> None:

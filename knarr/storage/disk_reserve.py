@@ -5,12 +5,13 @@ portions, so that some is left if a container's writes consume the first one. Th
 functions never raise OSError.
 """
 
-import errno
 import os
 import shutil
 import tempfile
 from contextlib import suppress
 from pathlib import Path
+
+from knarr.storage import full_disk
 
 NAME = "reserve"
 PORTIONS = 8
@@ -55,7 +56,7 @@ def _has_room(directory: Path, portions: float) -> bool:
         with tempfile.TemporaryFile(dir=directory) as file:
             os.posix_fallocate(file.fileno(), 0, int(portions * PORTION_BYTES))
     except OSError as err:
-        if err.errno in (errno.ENOSPC, errno.EDQUOT):
+        if err.errno in full_disk.ERRNOS:
             return False
         raise
     return True

@@ -7,6 +7,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from knarr.storage import full_disk
+
 TEMP_SUFFIX = ".new"
 SHARED_TEMP_PREFIX = ".new-"
 
@@ -22,7 +24,7 @@ def replacing(path: Path, mode: int = 0o666, *, durable: bool = True, shared: bo
     temp_path = path.with_name(SHARED_TEMP_PREFIX + os.urandom(8).hex()) if shared else path.with_suffix(TEMP_SUFFIX)
     fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | (os.O_EXCL if shared else os.O_TRUNC), mode)
     try:
-        with os.fdopen(fd, "wb") as file:
+        with full_disk.writing_to(path), os.fdopen(fd, "wb") as file:
             yield file
             if durable:
                 file.flush()

@@ -37,21 +37,24 @@ def test_space_can_be_freed(lacking, is_root):
         enter = ["nsenter", "-t", str(computer.pid), "-n", "-m"]
         subprocess.run([*enter, "mount", "-t", "tmpfs", f"-osize=64m,nr_inodes=3000,uid={USER}", "d", disk], check=True)
 
-        def ctl(*words):
+        def ctl(*words, fails=False):
             command = [*(enter if is_root else computer.as_user), sys.executable, "-P", "-m", "knarr.ctl"]
             result = subprocess.run([*command, f"--state-dir={disk}/s", *words], capture_output=True, text=True)
-            assert result.returncode == 0, result.stderr
-            return result.stdout
+            assert bool(result.returncode) == fails, result.stderr
+            return result.stderr if fails else result.stdout
 
-        def on_full_disk(*words):
+        def on_full_disk(*words, fails=False):
             for resource in lacking:
                 subprocess.run([*enter, sys.executable, "-c", FILL, disk, resource], check=True)
-            return ctl(*words)
+            return ctl(*words, fails=fails)
 
         try:
             ctl("image", "from-host", "true", "--tag", "first")
             ctl("image", "from-host", "false", "--tag", "second")
             ctl("container", "create", "--name=idle", "second")
+            for command in ("container volume create more", "container create second", "image tag first third"):
+                error = on_full_disk(*command.split(), fails=True)
+                assert f"free some space on the disk of {disk}/s, " in error and "Errno" not in error
             assert "Deleted" in on_full_disk("image", "rm", "first")
             assert on_full_disk("container", "rm", "idle") == "idle\n"
             on_full_disk("down")

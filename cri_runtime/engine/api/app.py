@@ -40,6 +40,7 @@ from knarr.cri_runtime.engine.api.httputils import (
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, NotModified, to_engine_error
 from knarr.formats.redaction import redact
+from knarr.storage import full_disk
 from knarr.storage.disk_reserve import make_room
 
 if TYPE_CHECKING:
@@ -107,7 +108,8 @@ async def _handle_errors(request: web.Request, handler: Handler) -> web.StreamRe
         is_unknown = err.status in (404, 405)
         status, text = (404, "page not found") if is_unknown else (err.status, err.text or err.reason)
     except EXPECTED_ERRORS as err:
-        status, text = to_engine_error(err).status, str(to_engine_error(err))
+        error = to_engine_error(err)
+        status, text = error.status, full_disk.explain(error)
     except Exception as err:
         log.exception("request failed", extra={"method": request.method, "path": request.path})
         status, text = 500, f"internal error, see the runtime's log: {type(err).__name__}: {err}"

@@ -31,6 +31,7 @@ from knarr.cri_runtime.engine.model.request_types import BuildOutput
 from knarr.cri_runtime.images.errors import ImageError
 from knarr.formats.redaction import redact
 from knarr.protos.knarr import images_pb2 as pb
+from knarr.storage import full_disk
 
 T = TypeVar("T")
 
@@ -54,7 +55,7 @@ async def build(request: web.Request) -> web.StreamResponse:
         error = BadRequest(str(err)) if isinstance(err, ImageError) else to_engine_error(err)
         if not lines.prepared:
             raise error from err
-        await lines.send(_error_line(str(error), getattr(err, "exit_code", 0)))
+        await lines.send(_error_line(full_disk.explain(err, str(error)), getattr(err, "exit_code", 0)))
     finally:
         del _running[canceled]
     return lines

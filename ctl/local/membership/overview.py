@@ -199,7 +199,7 @@ def _member_problems(planes: Sequence[Machine]) -> Iterator[str]:
             yield f"if {names} are permanently lost and powered off, 'ctl recover' on {survivor} continues without them"
     for plane in planes:
         if plane.member and plane.member.disk_trouble:
-            yield f"on {plane.name}, {plane.member.disk_trouble}: free up space there"
+            yield f"on {plane.name}, {plane.member.disk_trouble}"
     if leader:
         for plane in unreachable:
             yield _unreachable_advice(plane, ", and join another host as a control plane")

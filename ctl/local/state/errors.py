@@ -10,13 +10,13 @@ LocalClusterError
   Leftovers          resources of the cluster are still in the kernel after everything was stopped
 """
 
-import errno
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.sudo import with_sudo
+from knarr.storage import full_disk
 
 
 class LocalClusterError(CtlError):
@@ -43,8 +43,7 @@ class NotWritable(LocalClusterError):
     """The state directory, or a part of its path, cannot be written."""
 
     def __init__(self, path: Path, cause: OSError) -> None:
-        is_full = cause.errno in (errno.ENOSPC, errno.EDQUOT)
-        remedy = "free some space on its disk" if is_full else "choose another with --state-dir"
+        remedy = full_disk.remedy(path) if cause.errno in full_disk.ERRNOS else "choose another with --state-dir"
         super().__init__(f"the state directory {path} is not writable ({cause.strerror}): {remedy}")
 
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, BinaryIO
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import CallFailed
+from knarr.storage import full_disk
 from knarr.storage.files import replacing
 
 if TYPE_CHECKING:
@@ -144,7 +145,7 @@ async def _unpack(stream: AsyncIterable[pb.Chunk], target: Path) -> None:
         await _copy(stream, spool)
         target.mkdir(parents=True, exist_ok=True)
         try:
-            with Tree(target.resolve()) as tree:
+            with full_disk.writing_to(target), Tree(target.resolve()) as tree:
                 unpacker = Unpacker(tree, Keep(xattrs=is_portable_xattr, special_files=True), replaces_types=True)
                 unpacker.unpack(entry for entry in read_archive(spool) if entry.type not in DEVICE_TYPES)
         except BadArchive as err:

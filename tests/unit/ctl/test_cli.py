@@ -72,7 +72,8 @@ def test_output_that_cannot_be_written_is_an_error() -> None:
         result = subprocess.run(
             [sys.executable, "-m", "knarr.ctl", "--help"], stdout=full, stderr=subprocess.PIPE, check=False
         )
-    assert (result.returncode, result.stderr) == (1, b"error: [Errno 28] No space left on device\n")
+    assert result.returncode == 1
+    assert result.stderr.startswith(b"error: No space left on device: free some space on the disk ")
 
 
 def test_an_unknown_command_may_be_a_plugin(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from knarr.formats.redaction import redact
 from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import failure_of
+from knarr.storage import full_disk
 
 CANCELLED = "context canceled"
 """Clients show a step with this error as CANCELED."""
@@ -179,7 +180,7 @@ def error_message(err: BaseException) -> str:
     """Format an error for the client."""
     if isinstance(err, asyncio.CancelledError):
         return CANCELLED
-    return redact(failure.details if (failure := failure_of(err)) else str(err))
+    return redact(failure.details if (failure := failure_of(err)) else full_disk.explain(err))
 
 
 def _now() -> bk.Time:
