@@ -4,6 +4,7 @@ import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from knarr.concurrency.unraised import log_unraised
 from knarr.cri_runtime.pod.state import Container, RuntimeState
 from knarr.linux.trees import disk_usage
 
@@ -35,5 +36,9 @@ class LayerUsage:
 
 def _store_result(container: Container, measurement: "asyncio.Future[tuple[int, int]]") -> None:
     container.pending_measurement = None
-    if not measurement.cancelled() and measurement.exception() is None:
+    if measurement.cancelled():
+        return
+    if error := measurement.exception():
+        log_unraised([error])
+    else:
         container.layer = (time.time_ns(), *measurement.result())

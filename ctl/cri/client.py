@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from knarr.concurrency.tasks import outcomes
+from knarr.concurrency.unraised import pick_first
 from knarr.ctl.client.context import Context
 from knarr.ctl.cri.group import settings_of
 from knarr.ctl.cri.options import with_template
@@ -97,8 +98,7 @@ async def for_each(items: Iterable[str], work: Callable[[str], Coroutine[object,
     """Call ``work`` for all items concurrently. Raises CtlError with all errors after all calls have finished."""
     results = await outcomes([work(item) for item in items])
     failures = [result for result in results if isinstance(result, BaseException)]
-    for failure in failures:
-        if not isinstance(failure, CtlError):
-            raise failure
+    if others := [failure for failure in failures if not isinstance(failure, CtlError)]:
+        raise pick_first(others)
     if failures:
         raise CtlError("\n".join(map(str, failures)))

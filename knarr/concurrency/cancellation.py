@@ -10,6 +10,8 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
+from knarr.concurrency.unraised import log_unraised
+
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
@@ -53,6 +55,7 @@ def keep_cancellation() -> Iterator[None]:
         yield
     except Exception as err:
         if task.cancelling() > earlier:
+            log_unraised([err])
             raise asyncio.CancelledError from err
         raise
     if task.cancelling() > earlier:
@@ -77,7 +80,7 @@ async def await_protected(step: asyncio.Future[T]) -> T:
 
 def _log_failure(step: asyncio.Future[Any]) -> None:
     if not step.cancelled() and (error := step.exception()) is not None:
-        log.info("a step failed while its caller was being canceled", extra={"cause": repr(error)})
+        log_unraised([error])
 
 
 async def wait_until_stopped(tasks: Collection[asyncio.Future[Any]]) -> None:

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar
 
 from knarr.concurrency.cancellation import await_protected, current_task, wait_until_stopped
+from knarr.concurrency.unraised import leaves, log_unraised, pick_first
 
 log = logging.getLogger(__name__)
 
@@ -28,17 +29,11 @@ def expected_errors(error: BaseException, *types: type[E]) -> list[E]:
     Use this instead of ``except*`` in a handler that raises another exception. Before Python 3.11.4, ``except*`` wraps
     that new exception in a group.
     """
-    errors = _leaves(error)
+    errors = leaves(error)
     expected = [leaf for leaf in errors if isinstance(leaf, types)]
     if len(expected) < len(errors):
         raise error
     return expected
-
-
-def _leaves(error: BaseException) -> list[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
-    return [error]
 
 
 class TaskSet:
@@ -50,8 +45,10 @@ class TaskSet:
 
     def __init__(self, on_error: Callable[[BaseException], object] | None = None) -> None:
         self._on_error = on_error
-        self._tasks: dict[asyncio.Task[Any], bool] = {}
-        """The tasks in the order of their start, and whether this set reports each one's error."""
+        self._tasks: dict[asyncio.Task[Any], Callable[[asyncio.Task[Any], BaseException], None] | None] = {}
+        """The tasks in the order of their start, each with the function that receives its error."""
+        self._submitted_errors: list[BaseException] | None = None
+        """The errors of submitted tasks during an ``async with`` block, or None outside of one."""
         self.is_closed = False
 
     def __len__(self) -> int:
@@ -61,21 +58,33 @@ class TaskSet:
         return iter(list(self._tasks))
 
     async def __aenter__(self) -> Self:
+        self._submitted_errors = []
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()
+    async def __aexit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        try:
+            await self.close()
+        except asyncio.CancelledError as cancellation:
+            error = cancellation
+            raise
+        finally:
+            if self._submitted_errors:
+                log_unraised(self._submitted_errors, raised=error)
+            self._submitted_errors = None
 
     def start(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
         """Start a task. If the set is closed, the task is canceled before it runs."""
         task = self.submit(work, name)
-        self._tasks[task] = True
+        self._tasks[task] = self._report
         return task
 
     def submit(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
-        """Like :meth:`start`, for a task whose result the caller will read. The set does not report its error."""
+        """Like :meth:`start`, for a task whose result the caller will read.
+
+        The error is logged only if the set's ``async with`` block ends without raising it, or if the set is closed.
+        """
         task = asyncio.create_task(work, name=name)
-        self._tasks[task] = False
+        self._tasks[task] = self._note_submitted_error
         task.add_done_callback(self._remove)
         if self.is_closed:
             task.cancel()
@@ -87,10 +96,11 @@ class TaskSet:
         Unlike :func:`shielded`, this lets the caller leave at once, so it suits work that has no time limit.
         """
         task = self.submit(work)
+        self._tasks[task] = None
         try:
             await asyncio.wait([task])
         except asyncio.CancelledError:
-            self._tasks[task] = True
+            self._tasks[task] = self._report
             if task.done():
                 self._remove(task)
             raise
@@ -120,10 +130,18 @@ class TaskSet:
                     self._remove(task)
 
     def _remove(self, task: asyncio.Task[Any]) -> None:
-        is_reported = self._tasks.pop(task, False)
+        receiver = self._tasks.pop(task, None)
         error = None if task.cancelled() else task.exception()
-        if error is None or not is_reported:
-            return
+        if error is not None and receiver is not None:
+            receiver(task, error)
+
+    def _note_submitted_error(self, _task: asyncio.Task[Any], error: BaseException) -> None:
+        if self._submitted_errors is not None:
+            self._submitted_errors.append(error)
+        elif self.is_closed:
+            log_unraised([error])
+
+    def _report(self, task: asyncio.Task[Any], error: BaseException) -> None:
         if self._on_error is None:
             log.error("a task failed", extra={"task": task.get_name()}, exc_info=error)
         else:
@@ -184,9 +202,10 @@ class TaskGroup:
         errors, self._errors = self._errors, []
         for error in errors:
             if isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit):
+                log_unraised(errors, raised=error)
                 return error
         if self._owner.cancelling() > self._earlier_cancellations:
-            log.info("a task failed while its owner was being canceled", extra={"cause": repr(errors)})
+            log_unraised(errors)
             return asyncio.CancelledError()
         group = BaseExceptionGroup("unhandled errors in a TaskGroup", errors)
         group.__suppress_context__ = True
@@ -207,7 +226,7 @@ async def background(*coroutines: Coroutine[Any, Any, Any]) -> AsyncIterator[Non
             yield
             tasks.cancel()
     except BaseExceptionGroup as group:
-        first = group.exceptions[0]
+        first = pick_first(group.exceptions)
         raise first from first.__cause__
 
 
@@ -241,7 +260,7 @@ async def gather(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
         async with TaskGroup() as tasks:
             started = [tasks.create_task(coroutine) for coroutine in work]
     except BaseExceptionGroup as group:
-        first = group.exceptions[0]
+        first = pick_first(group.exceptions)
         raise first from first.__cause__
     return [task.result() for task in started]
 
@@ -254,17 +273,21 @@ async def both(first: Coroutine[Any, Any, T], second: Coroutine[Any, Any, U]) ->
 
 async def outcomes(work: Sequence[Coroutine[Any, Any, T]]) -> list[T | BaseException]:
     """Run all coroutines concurrently to completion, and return the result or the error of each, in order."""
-    async with TaskSet() as tasks:
-        started = [tasks.submit(coroutine) for coroutine in work]
-        await tasks.wait()
-    return [task.result() if (error := task.exception()) is None else error for task in started]
+    errors: list[BaseException] = []
+    try:
+        async with TaskSet(errors.append) as tasks:
+            started = [tasks.start(coroutine) for coroutine in work]
+            await tasks.wait()
+        return [task.result() if (error := task.exception()) is None else error for task in started]
+    except asyncio.CancelledError:
+        log_unraised(errors)
+        raise
 
 
-async def run_all(*coroutines: Coroutine[Any, Any, None]) -> None:
+async def run_all(*coroutines: Coroutine[Any, Any, object]) -> None:
     """Run all coroutines concurrently to completion, and then raise the first error in argument order, if any."""
-    for outcome in await outcomes(coroutines):
-        if outcome is not None:
-            raise outcome
+    if errors := [outcome for outcome in await outcomes(coroutines) if isinstance(outcome, BaseException)]:
+        raise pick_first(errors)
 
 
 async def shielded(work: Coroutine[Any, Any, T]) -> T:

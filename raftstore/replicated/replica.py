@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.concurrency.tasks import TaskGroup, TaskSet
+from knarr.concurrency.unraised import log_unraised
 from knarr.raftstore.driver import Driver
 from knarr.raftstore.errors import InvariantBroken, NoLeader
 from knarr.raftstore.raft.errors import ProposalDropped
@@ -154,6 +155,8 @@ class Replica:
         failure = self._failure()
         if not isinstance(failure, NotRegistered):
             log.critical("the node stopped", extra={"node": self.address, "cause": str(failure)})
+        if not task.cancelled() and (error := task.exception()):
+            log_unraised([error], raised=failure)
         self._writes.fail(failure)
         waiting: list[asyncio.Future[Any]] = [*self._pending_reads.values(), *self._leader_waiters]
         waiting += [future for _, future in self._applied_waiters]

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from knarr.concurrency.offload import compute
-from knarr.concurrency.tasks import outcomes
+from knarr.concurrency.tasks import run_all
 from knarr.control.api import errors
 from knarr.control.api.admission.matching import EXEMPT, matches_rules
 from knarr.control.api.cel.budget import ExpressionError
@@ -108,9 +108,7 @@ class Webhooks:
         hooks = list(self._hooks(VALIDATING, request.kind)) if plugins.VALIDATING_WEBHOOK in self._enabled else []
         calls = [call for hook in hooks if (call := await self._call(hook, request))]
         if calls:
-            for outcome in await outcomes([self._invoke(call, request, is_mutating=False) for call in calls]):
-                if isinstance(outcome, BaseException):
-                    raise outcome
+            await run_all(*(self._invoke(call, request, is_mutating=False) for call in calls))
 
     def _hooks(self, configurations: Kind, kind: Kind) -> Iterator[Any]:
         """Yield the registered webhooks, ordered by configuration name."""

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from knarr.concurrency.tasks import outcomes, run_all
+from knarr.concurrency.unraised import pick_first
 from knarr.control.api import meta
 from knarr.control.api.errors import NAMESPACE_TERMINATING
 from knarr.control.api.meta import ApiObject
@@ -98,10 +99,11 @@ class PodOwner(Controller):
                     self.recorder.normal(owner, "SuccessfulCreate", f"Created pod: {pod.metadata.name}")
             if failures:
                 self.expectations.created(key, len(failures) + len(pods) - started)
-                if _is_namespace_terminating(failures[0]):
+                failure = pick_first(failures)
+                if _is_namespace_terminating(failure):
                     return  # the owner is about to be deleted too
-                self.recorder.warning(owner, "FailedCreate", f"Error creating: {failures[0]}")
-                raise failures[0]
+                self.recorder.warning(owner, "FailedCreate", f"Error creating: {failure}")
+                raise failure
 
     async def _delete(self, key: str, owner: Owner, pod: core.Pod) -> None:
         uid = pod.metadata.uid

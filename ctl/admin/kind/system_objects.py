@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
-from knarr.concurrency.tasks import outcomes
+from knarr.concurrency.tasks import run_all
 from knarr.containers.component_records import IMAGE_PREFIX, NAMESPACE
 from knarr.containers.kind import differences
 from knarr.control.api import errors, meta
@@ -70,9 +70,12 @@ async def install(cluster: LocalCluster, warn: Callable[[str], None]) -> None:
 
 async def _create_all(client: Client, objects: Iterable[Any]) -> None:
     """Create the objects concurrently, skipping any that already exist. Raises ApiError."""
-    for result in await outcomes([client.create(obj) for obj in objects]):
-        if isinstance(result, BaseException) and not isinstance(result, errors.AlreadyExists):
-            raise result
+
+    async def create(obj: Any) -> None:
+        with suppress(errors.AlreadyExists):
+            await client.create(obj)
+
+    await run_all(*map(create, objects))
 
 
 async def _wait_for_dns_pod(client: Client) -> bool:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.unraised import pick_first
 from knarr.control.client import Client, errors
 from knarr.ctl.client.command import run_in_loop
 from knarr.ctl.compose.pods.containers import PodContainer, container_id
@@ -39,7 +40,7 @@ class PodLogs:
         try:
             run_in_loop(self.pods.context, lambda client: self._print_all(client, services, index))
         except ExceptionGroup as group:
-            raise group.exceptions[0] from None
+            raise pick_first(group.exceptions) from None
 
     async def _print_all(self, client: Client, services: Sequence[str], index: int) -> None:
         copy = self.pods.copy

@@ -81,9 +81,10 @@ def run_in_dependency_order(graph: Mapping[str, Iterable[str]], work: Callable[[
         futures[name] = pool.submit(follow, name)
     pool.shutdown(wait=False)
     # The list waits for all tasks, so that none is still changing containers when an error is raised.
-    for error in [future.exception() for future in futures.values()]:
-        if error:
-            raise error
+    if errors := [error for future in futures.values() if (error := future.exception())]:
+        from knarr.concurrency.unraised import pick_first
+
+        raise pick_first(errors)
 
 
 def _sort_breaking_cycles(predecessors: dict[str, list[str]]) -> list[str]:
