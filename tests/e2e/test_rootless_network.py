@@ -168,3 +168,20 @@ def test_the_users_browser_signs_in_to_the_web_ui(computer: Computer) -> None:
 def test_kubectl_works_in_the_users_shell(computer: Computer) -> None:
     nodes = computer.run("kubectl", f"--kubeconfig={computer.home}/.kube/config", "get", "nodes", "-o", "wide")
     assert ADDRESS in nodes.stdout
+
+
+def test_docker_networks_avoid_a_vpn_and_the_doctor_reports_a_later_overlap(computer: Computer) -> None:
+    def route(verb: str, subnet: str, table: str) -> None:
+        subprocess.run(in_netns(computer.pid, "ip", "route", verb, subnet, "dev", "eth0", "table", table), check=True)
+
+    with ExitStack() as stack:
+        for subnet, table in (("172.16.0.0/13", "main"), ("172.24.9.0/24", "52"), ("128.0.0.0/1", "52")):
+            route("add", subnet, table)
+            stack.callback(route, "delete", subnet, table)
+        computer.ctl("container", "network", "create", "beside")
+        stack.callback(computer.ctl, "container", "network", "rm", "beside")
+        assert "172.25.0.0/16" in computer.ctl("container", "network", "inspect", "beside")
+        route("add", "172.25.4.0/22", "52")
+        stack.callback(route, "delete", "172.25.4.0/22", "52")
+        report = computer.run("ctl", "doctor", check=False).stdout
+        assert "172.25.4.0/22 on eth0 overlaps the Docker network beside (172.25.0.0/16)" in report

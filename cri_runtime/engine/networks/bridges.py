@@ -13,13 +13,13 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 from knarr.concurrency.tasks import TaskSet, in_thread
-from knarr.cri_runtime.engine.errors import Conflict, Forbidden, Unsupported
+from knarr.cri_runtime.engine.errors import Conflict, Forbidden, NotFound, Unsupported
 from knarr.cri_runtime.engine.networks.definition import Network, Pool, free_subnet, overlap, try_parse, with_gateway
-from knarr.cri_runtime.linux import links
+from knarr.cri_runtime.linux.links import Prefix
+from knarr.cri_runtime.network import host_routes
 from knarr.cri_runtime.network.bridge import POOLS, BridgeNetwork, repair_forever
 from knarr.cri_runtime.network.node import remove_user_bridge
 from knarr.linux import forwarding, locks, resolver
-from knarr.linux.netlink import Netlink
 
 
 class Bridges:
@@ -45,9 +45,10 @@ class Bridges:
         """Whether the records of the network's bridge contain an allocated address."""
         return not network.is_predefined and any((self._directory / network.bridge).glob(f"{POOLS[0]}/*"))
 
-    def place(self, network: Network, others: Iterable[Network]) -> None:
+    def place(self, network: Network, others: Iterable[Network], outside: Iterable[Prefix]) -> None:
         """Check a network's explicit subnets for conflicts, and allocate its automatic subnets.
 
+        ``outside`` lists the networks that the host routes outside of a rootless cluster's network namespace.
         The bridge must not exist yet, and the caller must hold :func:`allocation_lock`. Raises EngineError.
         """
         others = [other for other in others if other is not network]
@@ -56,12 +57,11 @@ class Bridges:
         versions = {*network.automatic, *(subnet.version for subnet in network.subnets)}
         if 6 in versions and not _has_ipv6():
             raise Unsupported(f"network {network.name} needs IPv6, which is disabled on this host")
-        with Netlink() as kernel:
-            routes = list(filter(None, map(links.parse_route, kernel.request(links.dump_routes()))))
+        routes = host_routes.read()
         used = [*map(ip_network, self._cluster), *(subnet for other in others for subnet in other.subnets)]
         used += [route.destination for route in routes if route.is_connected]
-        # A VPN may route half of all addresses. Only automatic subnets avoid routes and name servers.
-        avoided = [*used, *(route.destination for route in routes if route.destination.prefixlen >= 8)]
+        # Only automatic subnets avoid routes and name servers.
+        avoided = [*used, *outside, *(route.destination for route in routes)]
         servers = (try_parse(ip_address, server) for server in resolver.servers(resolver.read_for_pods().text))
         avoided += map(ip_network, filter(None, servers))
         pools: dict[int, Pool] = {ip_network(pool["Subnet"]).version: pool for pool in network.pools}
@@ -72,7 +72,11 @@ class Bridges:
                     text = "Pool overlaps with other one on this address space"
                     raise Forbidden(f"invalid pool request: {text}: {subnet} of network {network.name}, and {other}")
             elif subnet is None or overlap(subnet, avoided):
-                pools[version] = with_gateway({"Subnet": str(free_subnet(version, network.id, avoided))})
+                try:
+                    pools[version] = with_gateway({"Subnet": str(free_subnet(version, network.id, avoided))})
+                except NotFound:  # if a VPN routes all private ranges, an existing network keeps its subnet
+                    if subnet is None or overlap(subnet, used):
+                        raise
         network.pools = [pools[version] for version in sorted(pools)]
 
     async def set_up(self, network: Network) -> BridgeNetwork:

@@ -34,6 +34,7 @@ from knarr.cri_runtime.engine.networks.definition import (
     with_gateway,
 )
 from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.network import host_routes
 from knarr.cri_runtime.network.bridge import BridgeNetwork
 from knarr.cri_runtime.network.errors import AddressTaken, NetworkError
 from knarr.cri_runtime.network.node import USER_BRIDGES
@@ -138,8 +139,9 @@ class Catalog:
                 return await self.bridges.set_up(network)
 
     async def _create_bridge(self, network: Network) -> BridgeNetwork:
+        outside = await host_routes.ask_forwarder()
         async with allocation_lock():
-            self.bridges.place(network, (other for other in self._by_name.values() if not other.is_predefined))
+            self.bridges.place(network, (other for other in self._by_name.values() if not other.is_predefined), outside)
             make_directory(self._directory, 0o700)
             replace_file(self._path(network), stored.encode(asdict(network)), durable=True)
             with translate_network_errors():

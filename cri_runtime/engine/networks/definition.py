@@ -256,7 +256,10 @@ def free_subnet(version: int, id: str, used: Sequence[Prefix]) -> Prefix:
     for candidate in candidates:
         if overlap(candidate, used) is None:
             return candidate
-    raise NotFound("all predefined address pools have been fully subnetted: remove networks, or specify --subnet")
+    raise NotFound(
+        "all predefined address pools have been fully subnetted, or overlap the host's routes: "
+        "remove networks, or specify --subnet"
+    )
 
 
 def overlap(subnet: Prefix, others: Sequence[Prefix]) -> Prefix | None:

@@ -92,6 +92,7 @@ CHECKS = (
     _check("network-services", "network.service_ports"),
     _check("network-redirects", "network.redirects"),
     _check("network-ranges", "network.ranges", is_quick=True),
+    _check("network-docker", "network.docker_networks"),
     _check("network-firewall", "network.firewall"),
     _check("network-outside", "network.port_forwarding"),
     _check("network-resolver", "network.name_servers", is_quick=True),

@@ -1,5 +1,6 @@
 """Checks of ports, address ranges, packet filters, name servers and proxies. This module is pure (it does no I/O)."""
 
+import shlex
 from collections.abc import Collection, Iterable, Iterator
 from ipaddress import IPv4Network
 
@@ -90,6 +91,29 @@ def _overlaps(settings: Settings, taken: Iterable[IPv4Network]) -> dict[IPv4Netw
 
 def _cluster_ranges(settings: Settings) -> list[IPv4Network]:
     return [IPv4Network(cidr) for cidr in settings.ranges]
+
+
+def docker_networks(facts: Facts) -> Iterator[Finding]:
+    """Check that no Docker network overlaps a route of the host, such as one of a VPN that was connected later."""
+    yield from list(_docker_overlaps(facts)) or [ok("no Docker network overlaps the host's routes")]
+
+
+def _docker_overlaps(facts: Facts) -> Iterator[Finding]:
+    for network in facts.docker_networks:
+        for subnet in network.subnets:
+            overlapping = [
+                (other, device)
+                for other, device in facts.all_routes
+                if device != network.bridge and other.version == subnet.version and other.overlaps(subnet)
+            ]
+            if overlapping:
+                widest, device = min(overlapping, key=lambda route: route[0].prefixlen)
+                yield warning(
+                    f"{widest} on {device} overlaps the Docker network {network.name} ({subnet}): "
+                    "hosts or containers with these addresses are unreachable",
+                    "stop its containers, remove the network, and create it again with a free or automatic subnet: "
+                    f"{facts.ctl} container network rm {shlex.quote(network.name)}",
+                )
 
 
 def firewall(facts: Facts) -> Iterator[Finding]:

@@ -5,7 +5,6 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, nullcontext
 from functools import partial
-from types import SimpleNamespace
 
 from aiohttp import web
 from sim.engine.host import Bridge, Host
@@ -19,6 +18,7 @@ from knarr.cri_runtime.engine.containers import attempts, containers, lifecycle
 from knarr.cri_runtime.engine.model.record import Port
 from knarr.cri_runtime.engine.networks import bridges, catalog, dns, iptables, member, ports
 from knarr.cri_runtime.engine.streams import logs
+from knarr.cri_runtime.network import host_routes
 from knarr.linux import host_access, resolver
 from knarr.linux.privileges import PRIVILEGES
 
@@ -43,11 +43,11 @@ def install(world: World, host: Host, kernel: Kernel) -> None:
         volumes: {"_mount": host.mount, "_unmount": host.unmount},
         bridges: {
             "BridgeNetwork": partial(Bridge, host),
-            "Netlink": lambda: nullcontext(SimpleNamespace(request=lambda dump: [])),
             "_exists": host.devices.__contains__,
             "remove_user_bridge": host.remove_bridge,
             "repair_forever": lambda bridges: asyncio.Event().wait(),
         },
+        host_routes: {"read": list},
         catalog: {"allocation_lock": _allocation_lock, "mtu_of": lambda device: 1500},
         member: {"_delete": lambda owner: None},
         member.Member: {"_route": lambda *args, **kwargs: None},

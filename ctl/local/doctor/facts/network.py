@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 import socket
+from contextlib import suppress
 from functools import cached_property
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -19,6 +20,8 @@ from knarr.ctl.local.state.settings import PORTS, Settings
 from knarr.linux import resolver
 
 if TYPE_CHECKING:
+    from knarr.cri_runtime.engine.networks.definition import Network as DockerNetwork
+    from knarr.cri_runtime.linux.links import Prefix
     from knarr.ctl.local.host.port_conflicts import Conflict
     from knarr.linux.firewall.plan import Obstacle
 
@@ -105,6 +108,30 @@ class Network(Program):
     def routes(self) -> dict[IPv4Network, str]:
         """The routes to networks other than the cluster's, each with its interface."""
         return {route.network: route.card for route in addresses.routes()}
+
+    @cached_property
+    def all_routes(self) -> "list[tuple[Prefix, str]]":
+        """Like ``routes``, but including IPv6, and the other routing tables, which many VPNs use."""
+        from knarr.cri_runtime.network import host_routes
+
+        names = dict(socket.if_nameindex())
+        routes = [(route.destination, names.get(route.device, "*")) for route in host_routes.read()]
+        return [(network, device) for network, device in routes if device != "lo" and not device.startswith("knarr")]
+
+    @cached_property
+    def docker_networks(self) -> "list[DockerNetwork]":
+        """The Docker networks that users have created. They are read from disk, so that the engine need not start."""
+        from knarr.cri_runtime.engine import stored
+        from knarr.cri_runtime.engine.networks.definition import Network as DockerNetwork
+        from knarr.storage.stored_records import from_stored
+
+        directory = self.layout.state_dir / "networks"
+        networks = []
+        for path in sorted(directory.iterdir()) if directory.exists() else ():  # glob would hide a PermissionError
+            if path.suffix == ".json":
+                with suppress(FileNotFoundError, stored.UnsupportedVersion, *stored.DAMAGED):  # see 'docker info'
+                    networks.append(from_stored(DockerNetwork, stored.read(path)))
+        return networks
 
     @cached_property
     def obstacles(self) -> "list[Obstacle]":

@@ -7,16 +7,19 @@ import asyncio
 import json
 import logging
 import os
+import socket
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from socket import IPPROTO_TCP
 
 from knarr.concurrency.clock import until_tick
-from knarr.concurrency.tasks import TaskGroup
+from knarr.concurrency.connections import accept_into
+from knarr.concurrency.tasks import TaskGroup, TaskSet
 from knarr.cri_runtime.linux.namespace import setns
+from knarr.cri_runtime.network import host_routes
 from knarr.cri_runtime.network.relay import Endpoint, Hop, Relay
 from knarr.ctl.local.host.port_forwarder import gateway, sockets
 from knarr.ctl.local.host.port_forwarder.borrowed_ports import BORROWED, REQUESTED, MirrorRedirects, Signals
@@ -165,6 +168,15 @@ class Forwarder:
         self._reconciled: object = None
         """The inputs of the last complete reconciliation, or None if another pass is needed."""
         tasks.create_task(self._gateway.serve_uplink(), name="uplink")
+        tasks.create_task(self._serve_routes(), name="routes")
+
+    async def _serve_routes(self) -> None:
+        """Tell the container engine about the host's routes whenever it asks. Raises OSError."""
+        listener = self._cluster.call(socket.socket, socket.AF_UNIX)
+        listener.bind(host_routes.ADDRESS)
+        async with TaskSet() as connections:
+            with closing(await asyncio.start_unix_server(accept_into(connections, host_routes.respond), sock=listener)):
+                await asyncio.Event().wait()
 
     def poll(self) -> None:
         """Update the relays if any ports or settings have changed. Raises OSError."""

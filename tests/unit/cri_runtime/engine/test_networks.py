@@ -13,7 +13,8 @@ from knarr.cri_runtime.engine.go_json import conform, decode
 from knarr.cri_runtime.engine.model import request_types, settings
 from knarr.cri_runtime.engine.model.docker_types import Config, Endpoint
 from knarr.cri_runtime.engine.model.record import Container, Port
-from knarr.cri_runtime.engine.networks import definition, endpoints, files, ports
+from knarr.cri_runtime.engine.networks import bridges, definition, endpoints, files, ports
+from knarr.cri_runtime.engine.networks.definition import Network
 from knarr.ctl.container.network import pools
 from knarr.ctl.lib.errors import CtlError
 from knarr.linux.port_holder import Holder
@@ -226,3 +227,14 @@ async def test_a_container_takes_over_only_a_port_that_the_proxy_has_on_localhos
 def test_a_pool_that_does_not_work_with_dockerd_28_is_refused(pool: dict[str, Any], problem: str) -> None:
     with pytest.raises(BadRequest, match=problem):
         define({"Subnet": "10.9.0.0/24"} | pool)
+
+
+def test_only_an_existing_network_may_overlap_a_vpn_that_routes_all_pools(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(bridges.host_routes, "read", list)
+    place = bridges.Bridges(tmp_path, [], None).place
+    vpn = [ip_network("172.16.0.0/12"), ip_network("192.168.0.0/16")]
+    old = Network("a" * 64, "old", pools=[{"Subnet": "172.18.0.0/16"}], automatic=[4])
+    place(old, [], vpn)
+    assert old.subnets == [ip_network("172.18.0.0/16")]
+    with pytest.raises(EngineError, match="the host's routes"):
+        place(Network("b" * 64, "new", automatic=[4]), [], vpn)

@@ -4,7 +4,7 @@ import json
 import re
 import subprocess
 from contextlib import ExitStack
-from ipaddress import IPv4Network
+from ipaddress import IPv4Network, ip_network
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from knarr.control.kubelet.config import settings as housekeeping
+from knarr.cri_runtime.engine.networks.definition import Network
 from knarr.ctl.local.doctor import (
     cgroups,
     clock,
@@ -543,3 +544,18 @@ def test_a_terminal_shows_only_the_findings_that_need_attention():
         "To see all 4 results, add --verbose.",
     ]
     assert all(finding.text in report.as_list(results, is_verbose=True) for finding in findings)
+
+
+@pytest.mark.parametrize(
+    ("routes", "level", "text"),
+    [
+        ({"172.18.0.0/16": "br-abc", "172.19.0.0/16": "tun0"}, OK, "no Docker network"),
+        ({"172.18.4.20/32": "wlan0", "172.18.4.0/22": "wlan0"}, WARNING, "172.18.4.0/22 on wlan0"),
+        ({"fd00::/48": "wg0"}, WARNING, "shop (fd00::/64)"),
+    ],
+)
+def test_docker_networks_are_compared_with_the_routes_of_other_devices(routes: dict, level: Level, text: str) -> None:
+    shop = Network("abc", "shop", pools=[{"Subnet": "172.18.0.0/16"}, {"Subnet": "fd00::/64"}])
+    parsed = [(ip_network(subnet), device) for subnet, device in routes.items()]
+    [finding] = network.docker_networks(facts_with(docker_networks=[shop], all_routes=parsed))
+    assert finding.level is level and text in finding.text
