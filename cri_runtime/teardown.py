@@ -30,6 +30,7 @@ from knarr.cri_runtime.pod.state import RuntimeState
 from knarr.linux.netlink import NetlinkError
 from knarr.linux.privileges import may_isolate
 from knarr.linux.unmounting import mounts_below, unmount
+from knarr.storage.disk_reserve import make_room
 
 log = logging.getLogger(__name__)
 
@@ -54,6 +55,7 @@ class NoImages:
 
 async def teardown(config: Config) -> None:
     """Remove pods, mounts and network. Idempotent. Raises OSError if a daemon still uses ``config.root``."""
+    make_room(config.root)  # a store that was waiting for space has used what "ctl down" released
     if not may_isolate():  # the daemon has only served images
         return
     prepare(config)

@@ -70,7 +70,7 @@ def _device_of(path: Path) -> int:
 def _failed_file_operation(error: BaseException | None) -> OSError | None:
     """Find the cause that a file operation has raised. knarr's other system calls add their name to ``strerror``."""
     while error is not None:
-        if isinstance(error, OSError) and error.strerror in map(os.strerror, ERRNOS):
+        if isinstance(error, OSError) and error.errno in ERRNOS and error.strerror == os.strerror(error.errno):
             return error
         error = error.__cause__
     return None
