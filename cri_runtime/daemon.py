@@ -134,7 +134,7 @@ async def serve(config: Config) -> None:
         network = make_network(config)
         stack.push_async_callback(network.aclose)
         opened = open_images(
-            config.root / "images",
+            (config.root / "images").resolve(),  # builds mount its directories, and the shim follows no links
             config.registries,
             config.certs_dir,
             config.registry_containers,

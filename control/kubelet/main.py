@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import functools
 import hashlib
+import json
 import logging
 import os
 from base64 import b64decode, b64encode
@@ -56,6 +57,8 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr.node_pb2_grpc import add_NodeServicer_to_server
 from knarr.rpc.serving import TLS, running, shared_server
 from knarr.rpc.shared_port import Load
+from knarr.storage import full_disk
+from knarr.storage.moved_paths import MovedPaths
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -98,6 +101,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--keep-id", action="store_true", help="the runtime has this flag, which changes the owners that pods see")
     add("--root-dir", type=Path, default=Path("/var/lib/knarr/kubelet"), help="directory for volumes and logs of pods")
     add("--host-paths-dir", type=Path, help="where to keep the hostPath volumes that may not be created on the host")
+    add("--moved-paths", type=json.loads, default={}, help="JSON map from former directories of volumes to new ones")
     add("--node-files", action="store_true", help="resolve hostPath volumes in the node's own tree in --root-dir")
     add(
         "--node-mount",
@@ -149,6 +153,7 @@ def _wireguard_key_and_port(args: argparse.Namespace) -> str:
 async def serve(args: argparse.Namespace) -> None:
     """Run the kubelet until canceled. The pods keep running afterwards."""
     os.umask(0o022)  # containers' users must be able to read their files; private files get a mode of their own
+    full_disk.set_data_directory(args.root_dir)
     settings = _settings(args)
     rotated = _certificates_to_rotate(args)
     async with services(args, settings) as (shared, service_informer):
@@ -284,7 +289,7 @@ async def services(
                 client=client,
                 runtime=runtime,
                 images=Images(runtime, fetch=peers.fetch, records=records, is_pinned=is_pinned),
-                volumes=Volumes(root / "pods", files, args.host_paths_dir),
+                volumes=Volumes(root / "pods", files, args.host_paths_dir, MovedPaths(args.moved_paths)),
                 node=node,
                 read_dns=functools.partial(read_dns, args),
                 recorder=EventRecorder(client, "kubelet", args.node_name),

@@ -19,7 +19,12 @@ def arguments(runtime: str, state_dir: Path) -> tuple[str, ...]:
 
 def own_socket(runtime: str, state_dir: Path) -> Path:
     """Return the path on which the engine listens if it does not inherit a socket from the runtime."""
-    return state_dir.resolve() / f"{zlib.crc32(os.fsencode(_resolve_endpoint(runtime))) >> 8:06x}.sock"
+    return state_dir.resolve() / f"{engine_id(_resolve_endpoint(runtime))}.sock"
+
+
+def engine_id(resolved_endpoint: str) -> str:
+    """Return the name that distinguishes the engines of different runtimes, which may share a state directory."""
+    return f"{zlib.crc32(os.fsencode(resolved_endpoint)) >> 8:06x}"
 
 
 def _resolve_endpoint(endpoint: str) -> str:

@@ -5,7 +5,9 @@ to the runtime, which records it, creates it, and removes it when it is empty. T
 not survive a power failure either.
 """
 
+import hashlib
 import json
+import os
 import re
 from collections.abc import Collection, Iterable
 from pathlib import Path
@@ -15,6 +17,11 @@ from knarr.cri_runtime.cgroups.base import Join
 from knarr.storage.files import replace_file
 
 _CONTAINER = re.compile(r"[0-9a-f]{64}")
+
+
+def default_parent(root: Path) -> str:
+    """The parent cgroup of the containers that specify none, for the runtime whose data is in ``root``."""
+    return f"/knarr-{hashlib.sha256(os.fsencode(root)).hexdigest()[:8]}"
 
 
 class CgroupParents:

@@ -1,7 +1,6 @@
 """The shared state of this package: the tables of sandboxes and containers, and access to disk, kernel and network."""
 
 import asyncio
-import hashlib
 import logging
 import os
 from collections.abc import Coroutine, Sequence
@@ -17,7 +16,7 @@ from knarr.cri_runtime.linux.process import bounding_set
 from knarr.cri_runtime.network.errors import NetworkError
 from knarr.cri_runtime.network.types import HostNetwork, Network
 from knarr.cri_runtime.pod.apparmor import AppArmor
-from knarr.cri_runtime.pod.cgroup_parents import CgroupParents
+from knarr.cri_runtime.pod.cgroup_parents import CgroupParents, default_parent
 from knarr.cri_runtime.pod.claims import Claims
 from knarr.cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, StartFailed, SupervisorExited, WrongState
 from knarr.cri_runtime.pod.events import Events
@@ -167,7 +166,7 @@ class RuntimeState:
     """The starts, stops and removals in progress, which go on if their clients disconnect."""
 
     def __post_init__(self) -> None:
-        self.cgroup_parent = f"/knarr-{hashlib.sha256(os.fsencode(self.root)).hexdigest()[:8]}"
+        self.cgroup_parent = default_parent(self.root)
         self.state = self.state.resolve()  # the shim follows no links
         self.ancestors = CgroupParents(self.state, self.cgroups)
 

@@ -13,6 +13,7 @@ from knarr.concurrency.tasks import both, gather
 from knarr.control.api.cluster.nodes import HOLLOW, host_address
 from knarr.control.api.formats.times import human_duration
 from knarr.cri_runtime.pod.engine_record import read_engine_record
+from knarr.ctl.client.advice import for_engine
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import Failure
 from knarr.ctl.lib.parsing import cli
@@ -23,6 +24,7 @@ from knarr.ctl.local.host.firewall import firewall_warnings
 from knarr.ctl.local.host.health import check, disk_trouble, engine_problem
 from knarr.ctl.local.host.port_conflicts import dead_redirects, forwarding_conflict, service_conflicts
 from knarr.ctl.local.host.port_forwarder import start as outside
+from knarr.ctl.local.host.restart import find_superseded
 from knarr.ctl.local.host.rootless.namespaces import inside, read_record
 from knarr.ctl.local.host.stacks import stacks_of
 from knarr.ctl.local.membership import overview
@@ -30,6 +32,7 @@ from knarr.ctl.local.state.addresses import is_local
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, Probe, components
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.location import read_location, stopped_after_move
 from knarr.ctl.local.state.nodes import Node
 from knarr.ctl.local.state.nodes import nodes as local_nodes
 from knarr.ctl.local.state.settings import Settings
@@ -67,6 +70,11 @@ def status(
     if not layout.settings.exists():
         cli.inform(f"nothing is running ({layout.state_dir}); 'ctl up' starts a cluster")
         raise Failure(1)
+    location = read_location(layout)
+    if location.moved_from:  # its pid files, if there are any, are the original's
+        location.check_was_stopped()
+        cli.inform(stopped_after_move(layout))
+        raise Failure(1)
     if stacks is not None:
         with inside(layout, "ctl status") if layout.rootless.exists() else nullcontext():
             cli.echo(stacks_of(LocalCluster.load(layout), stacks), nl=False)
@@ -85,6 +93,13 @@ def status(
         cli.echo(render(HEADER, rows), nl=False)
         if settings.control_plane.is_upstream_here:
             cli.inform(f"\nThe control plane is {settings.control_plane.name} ({settings.kubernetes_dir}).")
+        if old := find_superseded(layout, components(cluster)):
+            names = ", ".join(component.name for component in old)
+            cli.echo(
+                f"note: these components are older than the installed knarr, or come from another installation: "
+                f"{names}. '{for_engine('ctl upgrade', context)}' restarts them.",
+                err=True,
+            )
         if ("proxy", "Healthy") in [row[:2] for row in rows]:
             conflicts += service_conflicts(settings) or ()
         elif layout.rootless.exists():  # its redirects are in its own network namespace, and do not affect the host

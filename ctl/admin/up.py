@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from knarr.concurrency.tasks import TaskGroup, expected_errors
 from knarr.control.client.config import read_config
 from knarr.control.client.kubeconfig import extension
-from knarr.ctl.admin import address_change
+from knarr.ctl.admin import address_change, moves
 from knarr.ctl.admin.certificate_renewal import renew_logins
 from knarr.ctl.admin.doctor import check_host, note_logout
 from knarr.ctl.admin.down import bring_down, finish_interrupted_stop
@@ -36,7 +36,7 @@ from knarr.ctl.local.external_etcd.control_planes import register
 from knarr.ctl.local.host import external_runtime, http_api, supervisor_client, systemd
 from knarr.ctl.local.host.certificates import overdue_files
 from knarr.ctl.local.host.clients import client_of
-from knarr.ctl.local.host.converge import HEALTH_DEADLINE_S, Reporter, converge, missing, prepare
+from knarr.ctl.local.host.converge import HEALTH_DEADLINE_S, Reporter, check_socket_paths, converge, missing, prepare
 from knarr.ctl.local.host.firewall import firewall_warnings
 from knarr.ctl.local.host.node_marks import mark_nodes
 from knarr.ctl.local.host.node_readiness import wait_for_node
@@ -44,6 +44,7 @@ from knarr.ctl.local.host.port_forwarder.start import is_forwarded
 from knarr.ctl.local.host.ports import check_available, check_network
 from knarr.ctl.local.host.processes import find
 from knarr.ctl.local.host.proxy_settings import changed_proxy_warning
+from knarr.ctl.local.host.relocation import check_move
 from knarr.ctl.local.host.restart import find_outdated, restart_components
 from knarr.ctl.local.host.rootless.namespaces import as_root, print_limitations
 from knarr.ctl.local.membership import kubeadm, members, registry_hosting
@@ -139,6 +140,8 @@ def up(
     etcd.check_choice(layout, requested["store"])
     selected = resolve_settings(layout, **requested)  # reports wrong flags before anything is created
     planned = LocalCluster(layout, selected)
+    check_socket_paths(planned)
+    check_move(planned)
     if reason := address_change.lan_range_error(planned):
         if requested["lan"] is not None:
             raise LocalClusterError(reason)
@@ -174,6 +177,7 @@ def up(
                 changed = bring_up(cluster, cli.inform)
         if requested["lan"] is not None and not settings.joined:
             asyncio.run(address_change.publish_lan_range(cluster))
+        moves.adopt_contexts(layout)
         context_notes = list(cluster_kubeconfig.add_cluster(cluster, kubeconfig, keep_context, is_new=changed))
     try:
         systemd.set_user_unit(layout, is_active=True)
@@ -413,6 +417,7 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
                 await mark_nodes(client, [node.name for node in all_nodes], settings.node_specs.split())
             if not settings.joined:
                 await members.announce(cluster)
+                await moves.update_volume_paths(cluster, report)
             if settings.has_registry:
                 await _publish_registry(client, cluster, report)
         if settings.borrowed_port and layout.rootless.exists():

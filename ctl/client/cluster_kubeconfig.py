@@ -26,6 +26,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.sudo import caller
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.location import read_location
 from knarr.rpc.tls import TLS
 from knarr.storage.files import replace_file
 from knarr.storage.stored_records import from_stored
@@ -180,6 +181,7 @@ def add_cluster(
     record = replace(record, is_current=record.is_current if keep_context is None else not keep_context)
     if cluster.settings.rest and record.is_told:
         file = caller_file()
+        file = replace(file, path=read_location(layout).moved_paths.translate(file.path))  # 'ctl env' may be outdated
         if Path(file.path) == layout.kubeconfig.absolute():
             # 'ctl env' has set $KUBECONFIG to the cluster's own file, which needs no second context. Other terminals
             # still use the file in which 'ctl down' has unset the current context.
@@ -276,6 +278,21 @@ def release_context(layout: Layout, is_purged: bool) -> Iterator[str]:
         return before and f"kubectl's current context is {before} again"
 
     return _change_all(layout, edit, "still refers to the cluster")
+
+
+def adopt_entries(layout: Layout) -> Iterator[str]:
+    """After a move, take over the entries of the old directory, unless it still has a cluster. Yields warnings."""
+    vacated = [place.state_dir for place in read_location(layout).vacated]
+
+    def edit(config: Config, others: Config) -> str:
+        for section in SECTIONS:
+            for entry in entries(config, section).values():
+                if mark_of(entry).get("state-dir") in vacated:
+                    entry.update(_with_extension(entry, **{"state-dir": str(layout.state_dir.absolute())}))
+        return ""
+
+    if vacated:
+        yield from _change_all(layout, edit, "still refers to the old state directory")
 
 
 def add_user(layout: Layout, user: str, tls: TLS) -> Iterator[str]:
@@ -414,7 +431,7 @@ def _as_user(uid: int) -> Iterator[None]:
 
 def _read(layout: Layout) -> Record:
     try:
-        record = json.loads(_record_path(layout).read_text())
+        record = read_location(layout).moved_paths.translate_json(json.loads(_record_path(layout).read_text()))
         return from_stored(Record, {**record, "files": tuple(from_stored(File, file) for file in record["files"])})
     except (OSError, ValueError, TypeError, KeyError):
         return Record()

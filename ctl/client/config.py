@@ -1,5 +1,6 @@
 """Builds ctl's kubeconfig-style config file, and resolves the server and credentials that a command uses."""
 
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -7,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.sudo import with_sudo
+from knarr.ctl.local.state.layout import Layout
 from knarr.storage.user_files import is_pipe
 
 if TYPE_CHECKING:
@@ -17,6 +19,19 @@ if TYPE_CHECKING:
 
 class NoCluster(CtlError):
     """There is no cluster to connect to. The message includes the remedy."""
+
+
+class MovedCluster(NoCluster):
+    """The local cluster is stopped, and another cluster may be running with the same keys and ports."""
+
+
+def check_not_moved(layout: Layout) -> None:
+    """Raise MovedCluster if a command for a copy of a state directory could act on the original."""
+    if os.access(layout.settings, os.F_OK):
+        from knarr.ctl.local.state.location import stopped_after_move
+
+        if message := stopped_after_move(layout):
+            raise MovedCluster(message)
 
 
 def render_config(
@@ -93,6 +108,9 @@ def _resolve_target(context: "GlobalFlags") -> "Target":
 
     source = source_of(context)
     warn_about_source(context)
+    owner = Layout(source.files[0].parent)
+    if source.files[0] in (owner.config, owner.kubeconfig):
+        check_not_moved(owner)
     try:
         target = target_in(source.files[0], source.config, source.name)
     except HttpApiRequired as err:

@@ -221,9 +221,12 @@ class Context(GlobalFlags):
         if urls and not any(url.startswith("https://") for url in urls):
             return urls, None
         if not urls or self.layout.settings.exists():
+            from knarr.ctl.client.config import check_not_moved
             from knarr.ctl.local.host.clients import store_access
             from knarr.ctl.local.state.cluster import LocalCluster
 
+            if not urls:
+                check_not_moved(self.layout)
             local_urls, tls = store_access(LocalCluster.load(self.layout))
             if not urls or {url.replace("//localhost:", "//127.0.0.1:") for url in urls} & {*local_urls}:
                 return urls or local_urls, tls

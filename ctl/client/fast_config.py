@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from knarr.ctl.client.global_flags import DEFAULT_CONTEXT
+from knarr.ctl.lib.defaults import RUN_DIR, STATE_DIR
 from knarr.storage.user_files import read_file
 
 TYPE_CHECKING = False
@@ -50,9 +51,20 @@ def access_of(context: Context) -> Access | None:
     if not os.path.isfile(path):  # noqa: PTH113 - the full path could not read a pipe again
         return None
     try:
-        return _read(_parse(read_file(path).decode().strip()))
+        access = _read(_parse(read_file(path).decode().strip()))
     except _UNUSUAL:  # ``target()`` reports it
         return None
+    return None if access and _may_have_moved(os.fspath(path), access) else access
+
+
+def _may_have_moved(config: str, access: Access) -> bool:
+    """Whether ``config`` is in a state directory whose cluster is not running there, as is true of a copy."""
+    directory = os.path.normpath(f"{config}/..")
+    if not os.access(f"{directory}/up.json", os.F_OK):
+        return False
+    run = RUN_DIR if directory == STATE_DIR else f"{directory}/run"
+    is_started = any(os.access(f"{run}/{name}.pid", os.F_OK) for name in ("apiserver", "kubelet"))
+    return access.ca != f"{directory}/pki/ca.crt" or not is_started
 
 
 def _has_default_kubeconfig(path: str) -> bool:

@@ -72,9 +72,10 @@ def writable(upper: str, work: str, durable: bool = False) -> str:
     Unless ``durable`` is set, the mount is ``volatile``, so neither fsync nor unmounting flushes data to disk.
 
     ``redirect_dir`` and ``metacopy`` are always off, because they would let an image's file redirect to another path or
-    to another file's data. In a user namespace, ``userxattr`` already disables them.
+    to another file's data. In a user namespace, ``userxattr`` already disables them. ``index`` is off because it ties
+    the layer to the inodes of the image, so that a copy of the state directory could not mount the layer.
     """
-    safe = "" if PRIVILEGES.is_confined else ",redirect_dir=off,metacopy=off"
+    safe = "" if PRIVILEGES.is_confined else ",redirect_dir=off,metacopy=off,index=off"
     return f",upperdir={_escape(upper)},workdir={_escape(work)}{'' if durable else ',volatile'}{safe}"
 
 

@@ -6,6 +6,7 @@ This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from pathlib import PurePath
 
 from knarr.control.api.formats import quantity, selectors
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -105,6 +106,15 @@ def clone_source(
 def selected_node(claim: core.PersistentVolumeClaim) -> str:
     """Return the node that the scheduler selected for the claim's volume, or "" if no node is selected."""
     return claim.metadata.annotations.get(SELECTED_NODE, "")
+
+
+def is_stored_in(volume: core.PersistentVolume, directory: PurePath) -> bool:
+    """Whether a provisioned volume's data is in a kubelet's ``directory`` of claims, under the volume's name.
+
+    Only the end of the path is compared, because the path is immutable, whereas the state directory can move.
+    """
+    stored = PurePath(volume.spec.persistentVolumeSource.local.path)
+    return bool(node_of(volume)) and stored.parts[-3:] == (directory / volume.metadata.name).parts[-3:]
 
 
 def node_of(volume: core.PersistentVolume) -> str:

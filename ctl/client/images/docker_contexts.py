@@ -34,6 +34,25 @@ def selects(name: str, engine_socket: str) -> bool:
     return scheme == "unix" and os.path.realpath(path) == os.path.realpath(engine_socket)
 
 
+def redirect_contexts(old_socket: str, new_socket: str) -> None:
+    """Point the user's contexts for an engine at its new socket, after its state directory has moved."""
+    from contextlib import suppress
+    from pathlib import Path
+
+    from knarr.storage.moved_paths import rewrite_json
+
+    def edit(context: dict[str, dict[str, dict[str, str]]]) -> object:
+        endpoint = context["Endpoints"]["docker"]
+        if endpoint["Host"] == f"unix://{old_socket}":
+            endpoint["Host"] = f"unix://{new_socket}"
+        return context
+
+    with suppress(OSError):  # the cluster works without them
+        for file in Path(docker_config_file()).parent.glob("contexts/meta/*/meta.json"):
+            if file.lstat().st_uid == os.geteuid():  # with sudo, the new file would belong to root
+                rewrite_json(file, edit)
+
+
 def warn_about_ignored_settings(engine_socket: str) -> None:
     """Warn if docker would use another context, or would send additional headers."""
     if (name := os.environ.get("DOCKER_CONTEXT")) and not selects(name, engine_socket):

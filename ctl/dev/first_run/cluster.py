@@ -6,7 +6,7 @@ import sys
 
 from knarr.control.api import errors
 from knarr.ctl.client.advice import suggest
-from knarr.ctl.client.config import NoCluster
+from knarr.ctl.client.config import MovedCluster, NoCluster
 from knarr.ctl.client.config_source import ExternalClusterError
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import fail
@@ -21,6 +21,8 @@ def needs_start(context: Context) -> bool:
     try:
         if not context.is_own_cluster():
             return False
+    except MovedCluster:
+        return True
     except (NoCluster, ExternalClusterError):
         if context.config or context.context_name:
             return False

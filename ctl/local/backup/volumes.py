@@ -1,4 +1,4 @@
-"""Rewrites the paths of restored PersistentVolumes, so that they point into the new state directory.
+"""Rewrites the paths of restored or moved PersistentVolumes, so that they point into the new state directory.
 
 Otherwise the restored cluster could write to the original cluster's data.
 """
@@ -8,10 +8,13 @@ from pathlib import Path, PurePath
 
 from knarr.control.api.codec import from_envelope, to_envelope
 from knarr.control.api.storage.claims import node_of
+from knarr.ctl.local.external_etcd.connection import client
+from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.settings import NODES_MAX, Settings
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolume
+from knarr.raftstore.client import compare_mod, op_put, prefix_end
 
 PREFIX = b"/registry/persistentvolumes/"
 CLAIMS = "claims"
@@ -44,6 +47,26 @@ class VolumeRelocation:
         relative = directory / volume.metadata.name
         if PurePath(local.path).parts[-len(relative.parts) :] != relative.parts:  # such as another host named NODE-2
             return key, value
-        self.paths[self._state_dir / relative] = local.path
+        self.paths.setdefault(self._state_dir / relative, local.path)
+        if local.path == str(self._state_dir / relative):
+            return key, value
         local.path = str(self._state_dir / relative)
         return key, to_envelope(volume)
+
+
+async def relocate_volumes(cluster: LocalCluster) -> dict[Path, str]:
+    """Correct the paths of this host's volumes in the running store, since the API forbids changing them.
+
+    Return the former path of each corrected volume, by its new path. Raises EtcdError, DecodeError.
+    """
+    relocation = VolumeRelocation(cluster.layout, cluster.settings)
+    async with client(cluster) as store:
+        is_complete = False
+        while not is_complete:
+            is_complete = True
+            for pair in (await store.range(PREFIX, prefix_end(PREFIX))).kvs:
+                key, value = relocation(pair.key, pair.value)
+                if value != pair.value:
+                    response = await store.txn([compare_mod(key, "=", pair.mod_revision)], [op_put(key, value)])
+                    is_complete &= response.succeeded
+    return {path: before for path, before in relocation.paths.items() if str(path) != before}

@@ -11,6 +11,7 @@ from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.host import docker_socket, health, processes, supervisor_client
 from knarr.ctl.local.host.ports import check_available
 from knarr.ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
+from knarr.ctl.local.host.relocation import check_move, relocate
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.component_pods import write_component_records
 from knarr.ctl.local.state.components import BORROWED_PORT_FILE, Component, audit_policy_file, components
@@ -44,12 +45,14 @@ def prepare(cluster: LocalCluster) -> None:
     settings = cluster.settings
     node_layouts = [node.files(layout) for node in nodes(settings)]
     check_socket_paths(cluster)
+    check_move(cluster)
     try:
         layout.logs.mkdir(mode=0o755, parents=True, exist_ok=True)
         for files in node_layouts:
             _prepare_node(files)
         layout.stopping.unlink(missing_ok=True)  # what starts now is not part of an earlier stop
         write_settings(layout, settings)
+        relocate(layout)
         reserve(settings.bridge, layout.settings)
         write_registries(cluster)
         docker_socket.prepare(cluster)

@@ -1,5 +1,6 @@
 """The processes of a cluster: their command lines, listening addresses and health checks."""
 
+import json
 import sys
 import zlib
 from collections.abc import Sequence
@@ -14,6 +15,7 @@ from knarr.ctl.local.state import mirror, upstream_flags
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import FRONT_PROXY, FRONT_PROXY_CA, PEER
 from knarr.ctl.local.state.local_https import dev_ports
+from knarr.ctl.local.state.location import read_location
 from knarr.ctl.local.state.nodes import Node, nodes, own_files
 from knarr.ctl.local.state.settings import Settings, store_of
 from knarr.ctl.local.state.userns_launcher import launcher
@@ -287,6 +289,8 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
         argv.append("--keep-id")
     if settings.cluster_name:
         argv.append(f"--components={cluster.layout.component_records}")
+    if moved := read_location(cluster.layout).moved_paths.directories:
+        argv.append(f"--moved-paths={json.dumps(moved, sort_keys=True)}")
     argv += _encryption(cluster)
     if node.has_own_network:
         argv += [f"--machine-ip={settings.node_ip}", f"--host-netns={files.host_netns}"]

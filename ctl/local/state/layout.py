@@ -108,6 +108,11 @@ class Layout:
         return self.state_dir / ".scratch-purging"
 
     @property
+    def location(self) -> Path:
+        """The file that lists the current and former paths of the state directory."""
+        return self.state_dir / ".scratch-location"  # with this prefix, older releases also purge it
+
+    @property
     def rootless(self) -> Path:
         """The file that identifies a rootless cluster's namespaces."""
         return self.state_dir / "rootless.json"

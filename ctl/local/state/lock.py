@@ -18,6 +18,7 @@ from typing import BinaryIO
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import ClusterPurged, NotWritable
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.location import discard_copied_processes
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.staging import roll_back
 from knarr.linux import locks
@@ -92,6 +93,7 @@ def exclusive(layout: Layout) -> Iterator[None]:
         if record is not None and not is_at(record, layout.rootless):
             raise ClusterPurged(layout.state_dir)
         roll_back(layout)
+        discard_copied_processes(layout)
         yield
 
 

@@ -60,6 +60,7 @@ from knarr.ctl.local.host.rootless import cgroup, id_mapping, restrictions
 from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.location import read_location
 from knarr.ctl.local.state.lock import acquire, rootless_records
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.userns_launcher import launcher
@@ -158,6 +159,7 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
         return
     if layout.settings.exists() and layout.settings.stat().st_uid != os.geteuid():
         raise NotRoot(command_name)
+    read_location(layout).check_was_stopped()
     make_room(layout.runtime_root)
     is_needed = is_used or (lambda: layout.settings.exists() and (layout.run.exists() or record.has_sockets()))
     with ExitStack() as stack:
@@ -175,6 +177,12 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
         namespace = _hold_mount_namespace(record.holder, stack)
         try:
             if _is_alone(file) and not is_needed():  # a logout has removed the sockets of a cluster that ran
+                if namespace and layout.settings.exists():
+                    cli.echo(
+                        f"note: stopping the cluster in {layout.state_dir}, because its runtime directory "
+                        f"{record.run or layout.run} is gone, as after a logout: 'ctl up' starts it again",
+                        err=True,
+                    )
                 _destroy_namespaces(namespace)
             fcntl.flock(file, fcntl.LOCK_SH)
             keeper_input, confirmation = os.pipe()
@@ -211,7 +219,10 @@ def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
     record = before
     is_fresh = False
     if not before.holder.alive():
-        if is_fresh := not (member := _surviving_component(layout)):
+        is_copy = read_location(layout).is_unstarted_copy  # its files list the original's components and pods
+        member = 0 if is_copy else _surviving_component(layout)
+        is_fresh = not member
+        if is_fresh and not is_copy:
             _stop_orphaned_pods(layout)
         record = _start_keeper(layout, before, member, keeper_input)
     is_new_keeper = record is not before
@@ -243,9 +254,12 @@ def _adapt_to_ids(layout: Layout, before: Record, after: Record) -> None:
 def read_record(layout: Layout) -> Record:
     """Read the cluster's rootless.json. Returns an empty record if the file is missing or damaged."""
     try:
-        return from_stored(Record, json.loads(layout.rootless.read_text()))
+        record = from_stored(Record, json.loads(layout.rootless.read_text()))
     except (OSError, ValueError, TypeError):
         return Record()
+    if record.run != str(layout.run.absolute()) and read_location(layout).is_unstarted_copy:
+        return replace(record, started_ticks=0, run="")  # the original's keeper must count as dead
+    return record
 
 
 def _surviving_component(layout: Layout) -> int:

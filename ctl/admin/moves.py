@@ -1,0 +1,35 @@
+"""The last steps of ``ctl up`` after a move. ``ctl/local/host/relocation.py`` has the steps before the start."""
+
+from pathlib import Path
+
+from knarr.ctl.client import cluster_kubeconfig
+from knarr.ctl.client.images.docker_contexts import redirect_contexts
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host.converge import Reporter
+from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.location import read_location
+from knarr.ctl.local.state.nodes import nodes
+from knarr.raftstore.errors import EtcdError
+
+
+def adopt_contexts(layout: Layout) -> None:
+    """Point the contexts of kubectl and Docker at the state directory, if they refer to a place that it has left."""
+    for warning in cluster_kubeconfig.adopt_entries(layout):
+        cli.echo(f"warning: {warning}", err=True)
+    for place in read_location(layout).vacated:
+        redirect_contexts(f"{place.run}/{layout.engine_socket.name}", str(layout.engine_socket.absolute()))
+
+
+async def update_volume_paths(cluster: LocalCluster, report: Reporter) -> None:
+    """Let the PersistentVolumes show where their data is. The kubelets find the data even if this fails."""
+    if not any(any(node.files(cluster.layout).kubelet.glob("claims/*")) for node in nodes(cluster.settings)):
+        return
+    from knarr.control.api.codec import DecodeError
+    from knarr.ctl.local.backup.volumes import relocate_volumes
+
+    try:
+        for path, before in (await relocate_volumes(cluster)).items():
+            report(f"volume {path.name} is now in {path.parent}, instead of {Path(before).parent}")
+    except (EtcdError, DecodeError) as err:
+        report(f"warning: cannot check the paths of the PersistentVolumes: {err}")
