@@ -7,11 +7,11 @@ from pathlib import Path
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.journal import Journal, JournalEntry
-from knarr.cri_runtime.engine.containers.retries import Retries
 from knarr.cri_runtime.engine.containers.tmpfs import unmount_tmpfs
 from knarr.cri_runtime.engine.containers.transitions import Observer, Transitions
 from knarr.cri_runtime.engine.errors import Conflict, NotFound
 from knarr.cri_runtime.engine.model.record import Container, Mount
+from knarr.cri_runtime.engine.retries import Retries
 from knarr.linux.trees import remove_tree
 
 

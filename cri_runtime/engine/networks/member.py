@@ -187,9 +187,9 @@ class Member:
         """Forward the given host ports to the container. Raises EngineError, CallFailed."""
         if self.netns is None:
             return
-        previous, self._publisher = self._publisher, self.gateway
-        if ports and previous and previous is not self._publisher and self.ips(previous):
-            await self._publish_in(previous, ())
+        if ports and self._publisher and self._publisher is not self.gateway and self.ips(self._publisher):
+            await self._publish_in(self._publisher, ())
+        self._publisher = self.gateway
         if ports and self._publisher:
             await self._publish_in(self._publisher, ports)
 

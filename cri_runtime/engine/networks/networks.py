@@ -38,6 +38,7 @@ from knarr.cri_runtime.engine.networks.definition import (
 from knarr.cri_runtime.engine.networks.member import Member
 from knarr.cri_runtime.engine.networks.names import Names
 from knarr.cri_runtime.engine.programs import find_program
+from knarr.cri_runtime.engine.retries import Retries
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access, resolver
@@ -60,10 +61,13 @@ class Networks:
         self._table = table
         self.catalog = Catalog(runtime, state_dir / "networks", events, tasks)
         self._members: dict[str, Member] = {}  # by the id of the container
+        self._held: list[Network] = []
+        """The networks with a change that is not yet saved. After a failure or a crash, a container returns to them."""
         self._names = Names(runtime, self.catalog, table, self._members)
         self.members = self._names.members
         self.host_gateway = self._names.host_gateway
         self._reserved = ports.Reservations(self._published_address)
+        self._retries = Retries(self._restore, tasks)
         # CNI plugins cannot change a sandbox's network, so its ports are set when it is created.
         self._uses_cni = bool(runtime.config["cni_conf_dir"])
 
@@ -199,7 +203,13 @@ class Networks:
                 if member.netns and _had_dns(member):
                     await self._serve_names(member, member.netns)
                 member.files = self._names.render_files(member)
-                await self._converge(member, list(member.networks))
+                with self._retries.after_failure(member.container):
+                    await self._restore(member.container)
+
+    async def _restore(self, container: Container) -> None:
+        """Connect a running container to the networks in its record, after a change has failed or was interrupted."""
+        if member := self._members.get(container.id):
+            await self._converge(member, list(filter(None, map(self.catalog.get, container.endpoints))))
 
     @property
     def is_needed(self) -> bool:
@@ -281,7 +291,7 @@ class Networks:
         """Return whether a network is user-defined and is not used by any running container or cluster node."""
         if self.catalog.clusters_in(network):
             return False
-        is_used = any(network in member.networks for member in self._members.values())
+        is_used = network in self._held or any(network in member.networks for member in self._members.values())
         return not (network.is_predefined or is_used) and self.catalog.get(network.name) is network
 
     async def remove(self, name: str) -> None:
@@ -343,6 +353,8 @@ class Networks:
         old = container.endpoints
         if member and self._uses_cni:
             self._refuse_with_cni("changing the networks of a running container")
+        if member and network:
+            self._held.append(network)
         try:
             container.endpoints = new
             if member:
@@ -350,9 +362,12 @@ class Networks:
             container.save_settings()
         except EXPECTED_ERRORS:
             container.endpoints = old
-            if member:
-                await self._converge(member, [*map(self.catalog.find, old)])
+            with self._retries.after_failure(container):
+                await self._restore(container)
             raise
+        finally:
+            if member and network:
+                self._held.remove(network)
         if member and network:
             self.catalog.announce(network, action, container=container.id)
 

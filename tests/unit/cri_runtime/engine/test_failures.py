@@ -1,6 +1,7 @@
 """What the engine does when a call to the runtime fails, when a container exits unnoticed, or when the clock jumps."""
 
 import asyncio
+import json
 import time
 from unittest.mock import AsyncMock, Mock
 
@@ -8,7 +9,8 @@ import pytest
 from support.recording_engine import S, serve_node
 from support.waiting import until_async
 
-from knarr.cri_runtime.engine.model.record import Attempt
+from knarr.cri_runtime.engine.containers import lifecycle
+from knarr.cri_runtime.engine.model.record import STATE, Attempt
 from knarr.cri_runtime.engine.runtime import Process
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.rpc.blocking_client import CallFailed
@@ -138,3 +140,42 @@ async def test_the_sandbox_is_stopped_if_a_first_start_failed_while_the_engine_e
     await containers.converge()
     node.engine.cri.StopPodSandbox.assert_awaited_once()
     assert container.state.status == "created"
+
+
+@pytest.mark.parametrize(("failures", "code", "is_running"), [(1, 204, True), (2, 500, False)])
+async def test_a_start_whose_status_cannot_be_read_is_recorded_or_undone(
+    node, containers, monkeypatch, failures, code, is_running
+):
+    monkeypatch.setattr(lifecycle, "STATUS_RETRIES_S", [0])
+    container = node.add("web")
+    containers._attempts.prepare = AsyncMock()
+    node.engine.runtime.start_failure = Mock()
+    running = cri.ContainerStatus(state=cri.CONTAINER_RUNNING, started_at=2 * S), Process()
+    node.engine.runtime.status.side_effect = [*[BUSY] * failures, running]
+    assert await node.send("POST /containers/web/start") == code
+    assert (container.is_running, node.engine.cri.StopPodSandbox.called) == (is_running, not is_running)
+
+
+async def test_an_exit_is_recorded_although_the_status_could_not_be_read_at_first(node, containers, monkeypatch):
+    monkeypatch.setattr(lifecycle, "STATUS_RETRIES_S", [])
+    container = node.add("web", "running")
+    node.engine.runtime.status.side_effect = [BUSY, node.engine.runtime.status.return_value]
+    containers.spawn(container, containers.observe(container))
+    await until_async(lambda: not containers.has_work)
+    assert container.state.status == "exited"
+
+
+@pytest.mark.parametrize(
+    "line", ["POST /containers/web/stop?t=0", "POST /containers/web/kill", "DELETE /containers/web?force=1"]
+)
+async def test_a_stop_is_saved_before_the_first_signal(node, containers, line):
+    container = node.add("web", "running", RestartPolicy=ALWAYS)
+    await container.commit_state()
+    saved = []
+
+    async def read_record(*args):
+        saved.append(json.loads((container.directory / STATE).read_text()))
+
+    containers._signal = node.engine.cri.StopContainer = read_record
+    assert await node.send(line) == 204
+    assert saved[0]["stopped_at"] > 0

@@ -14,11 +14,12 @@ from knarr.cri_runtime.engine.containers import attempts, lifecycle
 from knarr.cri_runtime.engine.errors import Conflict, EngineError, Forbidden
 from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.go_json import decode
-from knarr.cri_runtime.engine.model.docker_types import Config
+from knarr.cri_runtime.engine.model.docker_types import Config, Endpoint
 from knarr.cri_runtime.engine.model.record import Port
 from knarr.cri_runtime.engine.model.request_types import ContainerUpdate, NetworkCreate
 from knarr.cri_runtime.engine.networks import ports
 from knarr.cri_runtime.engine.networks.definition import from_request
+from knarr.cri_runtime.engine.networks.member import Member
 from knarr.cri_runtime.engine.runtime import Process
 from knarr.cri_runtime.engine.volumes import Volume
 from knarr.linux import host_access
@@ -252,3 +253,34 @@ async def test_the_name_of_a_network_is_not_free_while_its_record_exists(node):
         during = catalog.get("a"), record.exists()
     await removal
     assert during == (None, False)
+
+
+@pytest.fixture
+def member(node):
+    """A running container in the network "a"."""
+    networks = node.engine.networks
+    networks.catalog.bridges.remove = AsyncMock()
+    network = networks.catalog._by_name["a"] = from_request(decode({"Name": "a"}, NetworkCreate), "id-a", S)
+    networks.catalog._path(network).parent.mkdir()
+    networks.catalog._path(network).touch()
+    container = node.add("web", "running")
+    container.endpoints = {"a": decode({}, Endpoint)}
+    member = networks._members[container.id] = Member(container, None, [], networks.catalog, node.engine.runtime)
+    member.networks = [network]
+    return member
+
+
+async def test_a_network_is_in_use_until_the_disconnection_is_saved(node, member):
+    node.engine.networks._converge = gate = Gate()
+    async with gate.holding(node.engine.networks.disconnect(member.container, "a")):
+        await member.leave(member.networks[0])
+        assert await node.send("DELETE /networks/a") == 403
+    assert await node.send("DELETE /networks/a") == 204
+
+
+async def test_the_rollback_of_a_disconnection_is_repeated_until_it_succeeds(node, member):
+    node.engine.networks._converge = converge = AsyncMock(side_effect=[OSError(), OSError(), None])
+    with pytest.raises(OSError):
+        await node.engine.networks.disconnect(member.container, "a")
+    await until_async(lambda: converge.call_count == 3)
+    converge.assert_awaited_with(member, member.networks)
