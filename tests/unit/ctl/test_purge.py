@@ -42,6 +42,16 @@ def run_down(layout, *flags):
     run([f"--state-dir={layout.state_dir}", "down", *flags])
 
 
+def test_the_completion_of_an_interrupted_stop_keeps_the_containers(layout, monkeypatch):
+    stops = []
+    monkeypatch.setattr(down, "bring_down", lambda *_, keep=True, timeout_s: stops.append((keep, timeout_s)))
+    create_cluster(layout)
+    layout.stopping.parent.mkdir(parents=True, exist_ok=True)
+    layout.stopping.write_text("7")
+    down.finish_interrupted_stop(layout, print)
+    assert stops == [(True, 7)]
+
+
 def test_only_purge_removes_the_data(layout, capsys):
     volume = create_cluster(layout)
     run_down(layout)

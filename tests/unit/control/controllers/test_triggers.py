@@ -6,6 +6,7 @@ from support.watch_caches import make
 
 from knarr.control.controllers.jobs.cronjob import CronJobController
 from knarr.control.controllers.workloads.disruption import DisruptionController
+from knarr.control.controllers.workloads.statefulset import StatefulSetController
 
 
 async def queue_after(controller, changed):
@@ -40,3 +41,20 @@ async def test_a_relabeled_pod_updates_the_budget_that_it_leaves_or_joins(before
     controller = DisruptionController(environment(budget, make("pods", "a/web-1", "", labels={"tier": before})))
     queue = await queue_after(controller, make("pods", "a/web-1", "", labels={"tier": after}))
     assert len(queue) == 1
+
+
+@pytest.mark.parametrize(
+    ("plural", "key", "is_woken"),
+    [
+        ("persistentvolumeclaims", "a/data-my-db-0", True),
+        ("persistentvolumeclaims", "a/data-other-0", False),
+        ("pods", "a/my-db-0", True),
+    ],
+)
+async def test_a_removal_wakes_the_stateful_set_that_needs_the_name(plural, key, is_woken):
+    removed = make(plural, key, "")
+    controller = StatefulSetController(environment(make("statefulsets", "a/my-db", ""), removed))
+    while len(controller.queue):
+        controller.queue.done(await controller.queue.get())
+    controller.env.informer(type(removed))._replace({})
+    assert len(controller.queue) == is_woken

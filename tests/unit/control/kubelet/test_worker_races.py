@@ -169,3 +169,20 @@ def test_a_jump_of_the_clock_during_a_stop_does_not_change_the_grace_period(host
     jump = (5, setattr, host, "clock_offset_s", jump_s)
     host.run(pod(WITH_HOOK, init=[SIDECAR]), [sandbox(), *running], (1, host.start_deletion), jump)
     assert [grace_s for _, _, grace_s in host.stops] == [20, 19]
+
+
+def test_a_post_start_hook_is_recorded_before_its_container_starts(host, pod, sandbox, tmp_path):
+    """A kubelet that crashes during the start leaves only that record to tell its successor to run the hook."""
+    executor = host.worker._executor
+    executor._pod_dir = lambda: tmp_path
+    unfinished = {}
+
+    async def call(name, *args, **options):
+        unfinished[name] = executor.unfinished_hooks()
+        await host.call(name, *args, **options)
+
+    host.worker.services.runtime.call = call
+    hooked = pod()
+    hooked.spec.containers[0].lifecycle.postStart.sleep.seconds = 1
+    host.run(hooked, [sandbox()], (10, host.start_deletion))
+    assert (unfinished["StartContainer"], unfinished["StopContainer"]) == ({"main"}, set())

@@ -91,6 +91,14 @@ def test_an_invalid_host_config_is_refused(fields, words):
         settings.check_host(host_of(**fields))
 
 
+@pytest.mark.parametrize(("text", "expected"), [("a", [True, False]), ("a:rw", [True, False]), ("a:ro", [True, True])])
+def test_a_read_only_mount_of_another_container_stays_read_only(tmp_path, text, expected):
+    other = container_of(tmp_path)
+    other.mounts = [Mount("bind", "/a", "/keys", readonly=True), Mount("bind", "/b", "/data")]
+    requested = requested_mounts(config_of(), host_of(VolumesFrom=[text]), lambda name: other)
+    assert [request.mount.readonly for request in requested] == expected
+
+
 def test_own_mounts_come_before_those_of_other_containers_and_of_the_image(tmp_path):
     other = container_of(tmp_path)
     other.mounts = [Mount("volume", "/a", "/v/theirs", name="theirs"), Mount("volume", "/b", "/v/b", name="b")]
