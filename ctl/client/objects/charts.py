@@ -165,7 +165,8 @@ def wait_until_established(client: Client, documents: Sequence[Document]) -> Non
 
 def _template(release: Release) -> str:
     def run(*flags: str) -> str:
-        return run_helm(["template", "--include-crds", *flags, *release.arguments()], release.kubeconfig)
+        output = run_helm(["template", "--include-crds", *flags, *release.arguments()], release.kubeconfig)
+        return _without_progress(output, "---")
 
     offline = f"--kube-version={OFFLINE_VERSION}"
     if release.kubeconfig == NO_CLUSTER:
@@ -178,6 +179,15 @@ def _template(release: Release) -> str:
         if _FINAL_ERROR.search(str(err)):
             raise
     return run(offline)  # the cluster may lack the chart's own CRDs
+
+
+def _without_progress(output: str, start: str) -> str:
+    """Return helm's output from the first line that begins with ``start``, or "" if there is no such line.
+
+    Some versions of Helm report a chart's download on stdout, before they print the result.
+    """
+    match = re.search(f"^{start}", output, re.MULTILINE)
+    return output[match.start() :] if match else ""
 
 
 def _source(release: Release) -> list[str]:
@@ -194,7 +204,8 @@ def _chart_name(release: Release) -> str:
         if (file := Path(release.chart, CHART_FILE)).is_file():
             return _name_in(read_text(file))
     try:
-        return _name_in(run_helm(["show", "chart", *_source(release)], release.kubeconfig))
+        output = run_helm(["show", "chart", *_source(release)], release.kubeconfig)
+        return _name_in(_without_progress(output, "name:"))
     except HelmError as err:
         raise ChartError(f"helm cannot render {release.chart}: {err}") from err
 

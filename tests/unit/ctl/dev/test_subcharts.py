@@ -11,7 +11,7 @@ import pytest
 from support.dev_plans import deployed, plan_of, write
 
 from knarr.ctl.client.helm.program import run_helm
-from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, preview
+from knarr.ctl.client.objects.charts import NO_CLUSTER, Release, preview, with_name
 from knarr.ctl.dev.project import subcharts
 from knarr.ctl.dev.project.charts import sources_of
 from knarr.ctl.dev.project.subcharts import refresh_subcharts
@@ -234,3 +234,13 @@ def test_only_older_archives_of_the_same_local_chart_are_replaced(
     subcharts._package(Path("top"), subcharts.Dependency("part", "*", repository_url, ""), may_change, has_one_source)
     assert archives() == expected.split()
     assert ("run helm dependency update top" in capsys.readouterr().err) is not may_change
+
+
+@pytest.mark.parametrize("progress", ["Pulled: a.test/top:1\nDigest: sha256:0\n", "Saving 1 charts\nNote: a: b\n"])
+def test_progress_before_the_output_of_helm_is_skipped(monkeypatch, progress):
+    chart("top")
+    expected = rendered()
+    run_helm(["package", "top"], NO_CLUSTER)
+    monkeypatch.setattr("knarr.ctl.client.objects.charts.run_helm", lambda *args: progress + run_helm(*args))
+    assert rendered() == expected
+    assert with_name(Release(NO_CLUSTER, "default", chart="top-1.0.0.tgz")).name == "top"
