@@ -335,14 +335,17 @@ class Interview:
 def _enter_values(need: DataNeed, known: dict[str, str]) -> dict[str, str]:
     """Prompt for the missing values of a Secret or ConfigMap, and return them merged with ``known``.
 
-    Return an empty dict if the user skips a required key.
+    A key that the user skips is left out, so that the next run asks only for that key.
     """
     report_progress(f"{need.referrer} needs {need.key.qualified}, which the project does not define.")
     values = dict(known)
     for name in need.data_keys:
-        values[name] = values.get(name) or _enter_value(need, name)
-        if not values[name]:
-            return {}
+        if value := values.get(name) or _enter_value(need, name):
+            values[name] = value
+    if skipped := [name for name in need.data_keys if name not in values]:
+        if values:
+            report_progress(f"  Your other answers are saved. The next run asks only for {', '.join(skipped)}.")
+        return values
     while need.uses_all_keys:
         name = prompts.enter("  A variable that it should have (Enter if no more):").strip()
         if not name:

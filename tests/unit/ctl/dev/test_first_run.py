@@ -453,9 +453,9 @@ def test_missing_values_are_asked_once_and_only_a_password_is_generated(run, cap
     write(
         {"k8s/a.yaml": json.dumps(document), "k8s/b.yaml": "{apiVersion: a.test/v1, kind: Note, metadata: {name: a}}"}
     )
-    assert values(None) == values(["", "", ""]) == {}
-    answered = values(["", "hunter2", "A=1", "A", "1", ""])
-    password = answered["secret/db -n default"]["password"]
+    assert values(None) == {}
+    [password] = values(["", "", ""])["secret/db -n default"].values()  # it is kept although the token is skipped
+    answered = values(["hunter2", "A=1", "A", "1", ""])
     assert answered == {
         "secret/db -n default": {"password": password, "token": "hunter2"},
         "configmap/env -n default": {"A": "1"},
