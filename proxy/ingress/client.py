@@ -21,6 +21,7 @@ from knarr.proxy.ingress.messages import (
     Response,
     can_switch,
     chunk,
+    redirect_to_tls,
     response_head,
     serialize_local_response,
     to_origin_form,
@@ -44,7 +45,9 @@ TOO_LARGE = LocalResponse(431, f"the request headers must not exceed {HEAD_BYTES
 class ClientConnection(asyncio.Protocol):
     """An HTTP/1.1 connection from a client."""
 
-    def __init__(self, state: ServerState, listener: Listener) -> None:
+    def __init__(self, state: ServerState, listener: Listener, lacks_tls: bool = False) -> None:
+        """``lacks_tls`` means that the client speaks plain HTTP on an HTTPS port, so it gets only redirects."""
+        self._lacks_tls = lacks_tls
         self.state = state
         self.listener = listener
         self.scheme = listener.scheme
@@ -69,7 +72,7 @@ class ClientConnection(asyncio.Protocol):
         self._target = b""
         self._head = b""  # what the parser has been given of the current head
         self._is_between = True  # the parser has read all of the last request, and nothing of another
-        self._is_new = True  # the first bytes determine the HTTP version
+        self._is_new = not lacks_tls  # the first bytes determine the HTTP version
         self._preface = b""
 
     @property
@@ -236,6 +239,8 @@ class ClientConnection(asyncio.Protocol):
         request = Request(method, target, headers, is_modern, is_last, upgrades)
         size = len(target) + len(headers.text)
         error = TOO_LARGE if size > HEAD_BYTES_MAX else validate_request(request)
+        if error is None and self._lacks_tls:
+            error = redirect_to_tls(to_origin_form(request))
         if error is None and upgrades and not can_switch(request):
             replayed = request._replace(method=b"POST", target=b"/") if self._request_line else request
             self._replayed_head = without_upgrade(replayed)

@@ -94,6 +94,17 @@ def validate_request(request: Request) -> LocalResponse | None:
     return None
 
 
+def redirect_to_tls(request: Request) -> LocalResponse:
+    """Return the response to a plain HTTP request on an HTTPS port.
+
+    The redirect is temporary, because another program may serve plain HTTP on that port later.
+    """
+    text = "a plain HTTP request was sent to an HTTPS port: use https://"
+    if not request.headers.host or not request.target.startswith(b"/"):
+        return LocalResponse(400, text)
+    return LocalResponse(307, text, [(b"location", b"https://" + request.headers.host + request.target, b"location")])
+
+
 def can_switch(request: Request) -> bool:
     """Return whether a request to upgrade the connection's protocol is allowed.
 

@@ -32,6 +32,7 @@ from knarr.linux.constants import SO_REUSEPORT
 from knarr.processes.process import raise_open_file_limit
 from knarr.proxy.ingress.certificates import Certificates
 from knarr.proxy.ingress.client import ClientConnection
+from knarr.proxy.ingress.https_port import HttpsPort
 from knarr.proxy.ingress.state import Listener, ServerState
 from knarr.proxy.userspace.sockets import BACKLOG, listen
 from knarr.streams.transport import send_nowait
@@ -62,7 +63,7 @@ class Listeners:
         self._certificates: dict[str, Certificates] = {}
         self._desired: set[Address] = set()
         self._is_shared = False
-        self._open: dict[Address, asyncio.Server] = {}
+        self._open: dict[Address, asyncio.Server | HttpsPort] = {}
         self._unavailable: dict[Address, float] = {}
         """Maps each address that could not be opened to the time when that was last reported."""
 
@@ -110,14 +111,12 @@ class Listeners:
         while self._open:
             self._open.popitem()[1].close()
 
-    async def _listen(self, host: str, port: int, listener: Listener) -> asyncio.Server:
-        certificates = self._certificates.get(listener.router)
-        return await asyncio.get_running_loop().create_server(
-            lambda: ClientConnection(self._state, listener),
-            sock=listen(host, port, self._is_shared),
-            ssl=certificates.context if certificates else None,
-            backlog=BACKLOG,
-        )
+    async def _listen(self, host: str, port: int, listener: Listener) -> asyncio.Server | HttpsPort:
+        sock = listen(host, port, self._is_shared)
+        if certificates := self._certificates.get(listener.router):
+            return HttpsPort(sock, certificates.context, self._state, listener)
+        loop = asyncio.get_running_loop()
+        return await loop.create_server(lambda: ClientConnection(self._state, listener), sock=sock, backlog=BACKLOG)
 
 
 class LoadReporter:

@@ -64,7 +64,7 @@ class ServerState:
         self._access: dict[str, Access] = {}  # by rules; retained across plans, with its verified passwords
         self._tables: dict[str, Any] = {}
         self.tasks = TaskSet()
-        """The tasks that connect to a backend or verify a password. All other work is done in callbacks."""
+        """The tasks that accept TLS, connect to a backend or verify a password. Callbacks do all other work."""
         self.pool = Pool(self.tasks)
         self.clients: set[Client] = set()
         self.clock = time.monotonic

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import re
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -114,6 +115,24 @@ async def test_requests_are_redirected_to_tls_and_their_paths_replaced(server: t
         for _ in range(3):  # also on reused connections
             async with client.get(URL(plain, encoded=True), headers={"Host": "d.test"}) as response:
                 assert (await response.json())["path"] == "/a%20b?c=d"
+
+
+@pytest.mark.parametrize(
+    ("sent", "expected"),
+    [
+        (b"POST /a/?b=%20 HTTP/1.1\r\nHost: a.test:8443\r\n\r\n", rb" 307 .*location: https://a.test:8443/a/\?b=%20\r"),
+        (b"GET / HTTP/1.0\r\n\r\n", rb" 400 "),
+        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", rb" 400 "),
+    ],
+)
+async def test_plain_http_on_the_https_port_gets_a_reply(server: Any, sent: bytes, expected: bytes) -> None:
+    _, send_plan = server
+    tls = free_port()
+    await send_plan(tls=tls, certificates=[[["a.test"], certificate("a.test")]])
+    reader, writer = await asyncio.open_connection("127.0.0.1", tls)
+    with contextlib.closing(writer):
+        writer.write(sent)
+        assert re.match(b"HTTP/1.1" + expected, await reader.readuntil(b"\r\n\r\n"), re.DOTALL)
 
 
 async def test_bodies_are_streamed_both_ways(server: tuple[int, SendPlan]) -> None:
