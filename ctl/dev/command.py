@@ -92,7 +92,7 @@ def dev(
         "--run-on",
         type=cli.choice("pods", "engine"),
         help="Run a Compose project on pods, or on the Compose engine. By default, an existing "
-        "project stays where it is, and a new one runs on pods if it behaves the same there.",
+        "project stays where it is, and a new one runs on pods unless it needs the engine.",
     ),
     exec_service: str | None = cli.option(
         "--exec",

@@ -25,7 +25,7 @@ async def ui(
     context: Context,
     client: Client,
     all_namespaces: bool,
-    text: bool = cli.option("--text", help="Show the cluster in the terminal instead, until Ctrl-C."),
+    text: bool = cli.option("--text", help="Show the cluster in the terminal instead, until you press q."),
     no_browser: bool = cli.option("--no-browser", help="Only print the address."),
 ) -> None:
     """Open the cluster's web UI in the browser: nodes and their pods, services, logs, terminals, and why a pod waits.

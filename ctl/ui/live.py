@@ -9,9 +9,10 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from knarr.concurrency.tasks import background
+from knarr.concurrency.tasks import background, race
 from knarr.control.client import Client
 from knarr.control.client.informer import Informer
+from knarr.ctl.lib.console.keys import is_interactive, reading_keys
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.ui.text import Objects, draw
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -25,7 +26,7 @@ ENTER, LEAVE = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
 
 
 async def show(client: Client, namespace: str, published: Callable[[], Mapping[str, str]]) -> None:
-    """Draw the cluster until Ctrl-C, or once if the output is not a terminal. Raises Forbidden.
+    """Draw the cluster until the user quits, or once if the output is not a terminal. Raises Forbidden.
 
     ``published`` returns a mapping from cluster addresses to their forwarded addresses on the host.
     """
@@ -43,13 +44,27 @@ async def show(client: Client, namespace: str, published: Callable[[], Mapping[s
             nodes, pods, services, slices = (informer.list() for informer in informers)
             return draw(Objects(nodes, pods, services, slices, published(), time.time()), width, colors)
 
-        if sys.stdout.isatty():
-            await _follow(render, changed)
+        if is_interactive():
+            await race(_wait_for_quit(), _follow(render, changed, "q"))
+        elif sys.stdout.isatty():
+            await _follow(render, changed, "Ctrl-C")
         else:
             cli.echo("\n".join(render(100, False)))
 
 
-async def _follow(render: Callable[[int, bool], list[str]], changed: asyncio.Event) -> None:
+async def _wait_for_quit() -> None:
+    loop = asyncio.get_running_loop()
+    pressed = asyncio.Event()
+
+    def on_key(key: str) -> None:
+        if key.lower() == "q" and not pressed.is_set():
+            loop.call_soon_threadsafe(pressed.set)
+
+    with reading_keys(on_key, on_resume=lambda: None):
+        await pressed.wait()
+
+
+async def _follow(render: Callable[[int, bool], list[str]], changed: asyncio.Event, quit_key: str) -> None:
     cli.echo(ENTER, nl=False, raw=True)
     try:
         while True:
@@ -58,7 +73,8 @@ async def _follow(render: Callable[[int, bool], list[str]], changed: asyncio.Eve
             rows = render(width, "NO_COLOR" not in os.environ)
             if len(rows) > height - 1:
                 rows = [*rows[: height - 2], f"... {len(rows) - height + 2} more lines: make the window taller"]
-            cli.echo("\x1b[H" + "".join(f"{row}\x1b[K\n" for row in rows) + "\x1b[J", nl=False, raw=True)
+            text = "".join(f"{row}\x1b[K\n" for row in rows)
+            cli.echo(f"\x1b[H{text}Press {quit_key} to quit.\x1b[J", nl=False, raw=True)
             await asyncio.sleep(PAUSE_S)
             with contextlib.suppress(TimeoutError):  # the size of the window may change, too
                 async with asyncio.timeout(2.0):

@@ -10,7 +10,7 @@ from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
-from knarr.ctl.dev.display.screen import Screen, is_interactive
+from knarr.ctl.dev.display.screen import Screen
 from knarr.ctl.dev.display.summary import error_lines, summary_lines, table
 from knarr.ctl.dev.display.url_checks import UrlChecks
 from knarr.ctl.dev.display.web_status import WebStatus, to_document
@@ -18,6 +18,7 @@ from knarr.ctl.dev.targets.remedies import advise_on_build
 from knarr.ctl.dev.targets.status import ServiceStatus, State, with_builds
 from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.lib.console.details import details_hidden
+from knarr.ctl.lib.console.keys import is_interactive
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_output, report_progress, warn
 from knarr.ctl.projects.watch.builder import Build

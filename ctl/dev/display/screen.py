@@ -1,18 +1,16 @@
-"""Draws status lines below a terminal's scrolling output, and reads single key presses.
+"""Draws status lines below a terminal's scrolling output.
 
 Each write erases the status lines, prints its text, and redraws them. The output therefore stays in the terminal's
 normal scrollback.
 """
 
 import os
-import signal
-import termios
 import threading
-import tty
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, redirect_stderr, suppress
+from contextlib import ExitStack, contextmanager, redirect_stderr
 
 from knarr.ctl.lib.console.fd_output import write_all
+from knarr.ctl.lib.console.keys import reading_keys
 from knarr.ctl.lib.console.thread_output import LineWriter
 from knarr.ctl.lib.sanitize import cell
 
@@ -21,17 +19,6 @@ RESET = "\x1b[0m"
 ERASE_BELOW = "\x1b[J"
 NO_WRAP = "\x1b[?7l"
 WRAP = "\x1b[?7h"
-
-
-def is_interactive() -> bool:
-    """Whether this command runs in the foreground, with a terminal for its input and output."""
-    if not all(os.isatty(descriptor) for descriptor in (0, 1, 2)):
-        return False
-    if os.environ.get("TERM") == "dumb":
-        return False
-    with suppress(OSError):
-        return os.tcgetpgrp(0) == os.getpgrp()
-    return False
 
 
 class _ScreenWriter(LineWriter):
@@ -79,21 +66,14 @@ class Screen:
     def attached(self, on_key: Callable[[str], None]) -> Iterator[None]:
         """Redirect stderr to this screen, and call ``on_key`` from a background thread for each key press."""
         with ExitStack() as stack:
-            stack.callback(_restore_terminal, termios.tcgetattr(0))
-            tty.setcbreak(0)
-            previous_handler = signal.signal(signal.SIGCONT, self._resume)
-            stack.callback(signal.signal, signal.SIGCONT, previous_handler)
+            stack.enter_context(reading_keys(on_key, self._resume))
             stack.enter_context(redirect_stderr(_ScreenWriter(self._write_text)))
             stack.callback(self.show, ())
-            threading.Thread(target=_read_keys, args=(on_key,), name="keys", daemon=True).start()
             yield
 
-    def _resume(self, *_: object) -> None:
-        """Restore single-key input when the process resumes after Ctrl-Z."""
-        # The shell has printed below the status lines, so they can no longer be erased.
+    def _resume(self) -> None:
+        # After Ctrl-Z, the shell has printed below the status lines, so they can no longer be erased.
         self._drawn = 0
-        if is_interactive():
-            tty.setcbreak(0)
 
 
 def _erase_lines(count: int) -> str:
@@ -117,19 +97,3 @@ def _format_status(lines: Sequence[str]) -> str:
     if not os.environ.get("NO_COLOR"):
         text = f"{DIM}{text}{RESET}"
     return f"{NO_WRAP}{text}{WRAP}"
-
-
-def _restore_terminal(attributes: list[object]) -> None:
-    with suppress(termios.error):  # it was closed
-        termios.tcsetattr(0, termios.TCSANOW, attributes)  # type: ignore[arg-type]
-
-
-def _read_keys(on_key: Callable[[str], None]) -> None:
-    """Call ``on_key`` for each single byte of the input.
-
-    Several bytes at once are an escape sequence or pasted text, which must not act as commands.
-    """
-    with suppress(OSError):
-        while data := os.read(0, 1024):
-            if len(data) == 1:
-                on_key(data.decode(errors="replace"))

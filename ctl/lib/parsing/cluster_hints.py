@@ -61,6 +61,11 @@ COMMANDS: dict[str, str] = {
     f"\n{REAL_KIND}",
     "kind completion": "'ctl completion' completes 'ctl kind'",
     "up --build": "did you mean 'ctl compose up --build', or 'ctl dev'?",
+    **dict.fromkeys(
+        ("dev -d", "dev --detach"),
+        "'ctl dev' stays in the foreground to watch your files, but the application keeps running after Ctrl-C",
+    ),
+    **dict.fromkeys(("dev --build", "dev --watch"), "omit it, because 'ctl dev' always builds and watches your files"),
     **dict.fromkeys(("up --driver", "up --disk-size"), f"{_NO_VM}: omit it"),
     **dict.fromkeys(
         ("up --cpus", "up --memory"), f"{_NO_VM}: omit it, or size the nodes with --node-spec cpu=2,memory=4Gi"

@@ -1,6 +1,11 @@
 """The text overview in the terminal, and when a browser can be opened."""
 
+import os
+import pty
 import re
+import subprocess
+import sys
+import termios
 import webbrowser
 from types import SimpleNamespace
 
@@ -126,3 +131,28 @@ def test_the_printed_link_never_reaches_a_command_line(tmp_path, monkeypatch, ca
     arguments = (tmp_path / "arguments").read_text()
     assert "#any" not in arguments and ("#own" in arguments) is not is_wsl
     assert not is_wsl or (tmp_path / "input").read_text() == "http://127.0.0.1:1/ui/#any\n"
+
+
+LIVE = """
+import asyncio
+from unittest.mock import AsyncMock
+from knarr.ctl.ui import live
+live.Informer = lambda *_: AsyncMock(list=list, add_handler=id)
+asyncio.run(live.show(AsyncMock(), "", dict))
+"""
+
+
+def test_q_ends_the_text_view_and_restores_the_terminal() -> None:
+    screen, device = pty.openpty()
+    before = termios.tcgetattr(screen)
+    command = ["setsid", "--ctty", sys.executable, "-c", LIVE]
+    terminal = dict.fromkeys(("stdin", "stdout", "stderr"), device)
+    with subprocess.Popen(command, env=os.environ | {"TERM": "xterm"}, **terminal) as ui, os.fdopen(screen, "rb"):
+        os.close(device)
+        shown = b""
+        while b" to quit." not in shown:
+            shown += os.read(screen, 4096)
+        assert b"Press q to quit." in shown
+        os.write(screen, b"q")
+        assert ui.wait(60) == 0
+        assert termios.tcgetattr(screen) == before
