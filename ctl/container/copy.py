@@ -18,6 +18,7 @@ from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.client.docker.files import ContainerFiles
 from knarr.ctl.container.group import engine_command
 from knarr.ctl.lib.console.fd_output import write_all
+from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.container_paths import Found
 from knarr.ctl.lib.copies import list_directories, save_archive, without_existing
 from knarr.ctl.lib.errors import fail
@@ -171,4 +172,5 @@ def commit(client: Client, name: str = cli.argument(metavar="CONTAINER"), **quer
 
     To record how an image is built, use a Dockerfile and 'ctl image build' instead.
     """
-    cli.echo(client.create("/commit", container=name, **query)["Id"])
+    with spinner(f"Committing {name}"):
+        cli.echo(client.create("/commit", container=name, **query)["Id"])

@@ -12,7 +12,7 @@ from knarr.cri_runtime.build.context.packing import tar_directory
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import image_command
 from knarr.ctl.lib.console.progress import Transfer
-from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.console.spinner import Upload, spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.build.output import write_layout, write_stream
@@ -60,13 +60,14 @@ async def load(
     """Read images from a tar archive of docker, podman, skopeo or ``ctl image save``."""
     if source is None and sys.stdin.isatty():
         raise CtlError("refusing to read an archive from a terminal: use -i FILE, or redirect")
-    with spinner("Loading images"), contextlib.ExitStack() as stack:
+    upload = Upload("Loading images")
+    with spinner(upload), contextlib.ExitStack() as stack:
         if source and Path(source).is_dir():
             pieces: Iterable[bytes] = tar_directory(Path(source), Ignore())
         else:
             file = stack.enter_context(Path(source).open("rb")) if source else sys.stdin.buffer  # noqa: ASYNC230
             pieces = iter(lambda: file.read(CHUNK_BYTES), b"")
-        names = await _upload(images, (pb.Chunk(data=data) for data in pieces), quiet)
+        names = await _upload(images, (pb.Chunk(data=data) for data in upload.count(pieces)), quiet)
     if not quiet:
         for name in names:
             kind = "image ID" if name.startswith("sha256:") else "image"

@@ -11,7 +11,7 @@ from knarr.ctl.client.docker.changes import changes_option
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import image_command
 from knarr.ctl.client.images.docker_config import PLATFORM
-from knarr.ctl.lib.console.spinner import spinner
+from knarr.ctl.lib.console.spinner import Upload, spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 
@@ -39,9 +39,11 @@ async def import_(
         ctl container export web | ctl image import -c 'CMD ["sh"]' - web:flat
     """
     start = pb.ImportStart(image=pb.NewImage(tag=tag, comment=message, changes=changes), platform=platform)
-    with spinner("Importing the archive"), ExitStack() as opened:
+    upload = Upload("Importing the archive")
+    with spinner(upload), ExitStack() as opened:
         file = _open(source, opened)
-        chunks = (pb.ImportRequest(archive=data) for data in iter(lambda: file.read(CHUNK_BYTES), b""))
+        pieces = upload.count(iter(lambda: file.read(CHUNK_BYTES), b""))
+        chunks = (pb.ImportRequest(archive=data) for data in pieces)
         cli.echo((await images.Import(chain([pb.ImportRequest(start=start)], chunks))).id)
     return (tag,) if tag else ()
 

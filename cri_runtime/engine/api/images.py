@@ -1,9 +1,13 @@
 """The routes for images and registries: ``/images``, ``/commit``, ``/auth`` and ``/distribution``."""
 
+import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
+from itertools import count
 
 from aiohttp import web
 
+from knarr.concurrency.tasks import background
 from knarr.containers.docker_responses import JsonMessage
 from knarr.cri_runtime.engine.api.httputils import (
     JsonLinesResponse,
@@ -109,9 +113,8 @@ async def _create(request: web.Request) -> web.StreamResponse:
     else:
         url = f"http://{source}"
     start = pb.ImportStart(image=_new_image(request, "message"), platform=platform, url=url)
-    lines = JsonLinesResponse(request)
-    await lines.send({"status": await archives.import_archive(engine, start, _body(request))})
-    return lines
+    work = archives.import_archive(engine, start, _body(request))
+    return await _stream_progress(request, work, upload_status="Importing")
 
 
 @routes.post("/images/{name:.+}/push")
@@ -125,8 +128,9 @@ async def _push(request: web.Request) -> web.StreamResponse:
 
 @routes.post("/images/load")
 async def _load(request: web.Request) -> web.StreamResponse:
-    lines = archives.load(engine_of(request), _body(request), bool_param(request, "quiet", True))
-    return await _stream_progress(request, lines, is_streamed=True)
+    quiet = bool_param(request, "quiet", True)
+    work = archives.load(engine_of(request), _body(request), quiet)
+    return await _stream_progress(request, work, is_streamed=True, upload_status="" if quiet else "Loading")
 
 
 @routes.post("/commit")
@@ -177,20 +181,38 @@ def _body(request: web.Request) -> AsyncIterator[bytes]:
     return request.content.iter_chunked(_CHUNK_BYTES)
 
 
+async def _report_upload(request: web.Request, lines: JsonLinesResponse, status: str) -> None:
+    """Tell the docker command regularly how much of its archive has arrived. It shows this only in a terminal.
+
+    Other clients get no such lines, because some of them parse the whole response as one JSON document.
+    """
+    if not status or not request.headers.get("User-Agent", "").startswith("Docker-Client/"):
+        return
+    with suppress(ConnectionError):
+        for seconds in count(1):
+            await asyncio.sleep(1)
+            if size := request.content.total_bytes:  # the command would print a line without a size even to a pipe
+                text = f"{status} ({seconds} s)"
+                await lines.send({"id": "archive", "status": text, "progressDetail": {"current": size}})
+
+
 async def _stream_progress(
-    request: web.Request, work: AsyncIterator[JsonMessage], is_streamed: bool = False
+    request: web.Request, work: AsyncIterator[JsonMessage], is_streamed: bool = False, upload_status: str = ""
 ) -> JsonLinesResponse:
     """Stream the request's warnings and then the messages from ``work`` as JSON lines.
 
     An error is sent as the last line. If nothing has been sent yet and ``is_streamed`` is false, the error becomes an
-    HTTP error response instead.
+    HTTP error response instead. ``upload_status`` is shown with the size of the upload until the first message.
     """
     lines = JsonLinesResponse(request)
     try:
+        async with background(_report_upload(request, lines, upload_status)):
+            first = await anext(work, None)
+        for text in warnings_of(request):
+            await lines.send({"status": f"Warning: {text}"})
+        if first is not None:
+            await lines.send(first)
         async for line in work:
-            if not lines.prepared:
-                for text in warnings_of(request):
-                    await lines.send({"status": f"Warning: {text}"})
             await lines.send(line)
     except EXPECTED_ERRORS as err:
         if not lines.prepared and not is_streamed:

@@ -65,8 +65,10 @@ def _paused(engine: Engine, container: Container, should_pause: bool) -> Iterato
             engine.containers.pause(container, False)
 
 
-async def import_archive(engine: Engine, start: pb.ImportStart, archive: AsyncIterator[bytes]) -> str:
-    """Create an image from an archive of files, and return its id."""
+async def import_archive(
+    engine: Engine, start: pb.ImportStart, archive: AsyncIterator[bytes]
+) -> AsyncIterator[JsonMessage]:
+    """Create an image from an archive of files, and yield a message with its id."""
 
     async def requests() -> AsyncIterator[pb.ImportRequest]:
         yield pb.ImportRequest(start=start)
@@ -77,7 +79,7 @@ async def import_archive(engine: Engine, start: pb.ImportStart, archive: AsyncIt
     image: pb.Image = await engine.images.Import(requests())
     await publish_tags(engine, image.id, [start.image.tag] if start.image.tag else [])
     publish(engine, "import", image)
-    return image.id
+    yield {"status": image.id}
 
 
 async def load(engine: Engine, archive: AsyncIterator[bytes], quiet: bool) -> AsyncIterator[JsonMessage]:

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
     from typing import Any, TextIO
 
 DELAY_S = 0.5
@@ -21,8 +21,27 @@ FRAMES = "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"
 ERASE = "\r\x1b[K"
 
 
+class Upload:
+    """A text for a spinner that also shows how much data has been sent."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._sent_bytes = 0
+
+    def count(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield ``pieces``, and add up their sizes."""
+        for piece in pieces:
+            self._sent_bytes += len(piece)
+            yield piece
+
+    def __str__(self) -> str:
+        from knarr.formats.units import human_size
+
+        return f"{self._text}: {human_size(self._sent_bytes)}" if self._sent_bytes else self._text
+
+
 @contextmanager
-def spinner(text: str) -> Iterator[None]:
+def spinner(text: str | Upload) -> Iterator[None]:
     """Show a spinner with ``text`` on stderr while the block runs. This also works as a decorator.
 
     The spinner starts a thread, so a command that enters Linux namespaces must do that first.
@@ -53,7 +72,7 @@ def _is_interactive(stdout: TextIO | None, stderr: TextIO | None) -> bool:
 class _StatusLine:
     """An animated status line below the other output on the terminal."""
 
-    def __init__(self, terminal: TextIO, text: str) -> None:
+    def __init__(self, terminal: TextIO, text: str | Upload) -> None:
         self._terminal = terminal
         self._text = text
         self._lock = threading.RLock()

@@ -5,7 +5,9 @@ import gzip
 import hashlib
 import http.server
 import io
+import json
 import os
+import socket
 import tarfile
 import threading
 import time
@@ -245,6 +247,19 @@ def test_load_shows_the_progress_of_new_layers_on_request(client: DockerClient, 
     assert [*api.load_image(archive, quiet)] == [last]
     [failure] = api.load_image(b"noise", quiet)
     assert "not an image archive" in failure["error"]
+
+
+@pytest.mark.parametrize("path", ["create?fromSrc=-", "load?quiet=0"])
+def test_the_docker_command_sees_the_progress_of_its_upload(client: DockerClient, path: str) -> None:
+    head = f"POST /images/{path} HTTP/1.1\r\nHost: a\r\nUser-Agent: Docker-Client/29\r\nContent-Length: 6\r\n\r\n"
+    with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as response:
+        connection.settimeout(60)
+        connection.connect(client.api.get_adapter(client.api.base_url).socket_path)
+        connection.sendall(f"{head}noise".encode())
+        messages = (json.loads(line) for line in response if line.startswith(b"{"))
+        assert next(messages)["progressDetail"] == {"current": 5}
+        connection.sendall(b"!")
+        assert "archive" in next(message for message in messages if "id" not in message)["error"]
 
 
 def test_disk_usage_and_prune_agree_with_the_files_of_the_store(client: DockerClient, node: Any) -> None:

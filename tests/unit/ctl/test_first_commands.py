@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
-from knarr.ctl.lib.console.spinner import ERASE, spinner
+from knarr.ctl.lib.console.spinner import ERASE, Upload, spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cluster_hints
 from knarr.ctl.lib.parsing.cli import Group
@@ -45,6 +45,8 @@ def test_the_first_screen_of_the_help_is_enough_for_the_first_day(monkeypatch: p
         ("start --driver=docker", "'ctl up'"),
         ("start web", "'ctl container start'"),
         ("stop", "'ctl down'"),
+        ("dev -d", "keeps running after Ctrl-C"),
+        ("dev --build", "always builds"),
         ("dashboard", "'ctl ui'"),
         ("service web --url", "'ctl url service/NAME'"),
         ("docker-env", "ctl env"),
@@ -114,10 +116,12 @@ def test_a_long_step_shows_a_spinner_below_its_output(monkeypatch: pytest.Monkey
         patch.setenv("TERM", "xterm")
         for name in ("stdout", "stderr"):
             patch.setattr(sys, name, terminal)
-        with spinner("Working"):
+        upload = Upload("Working")
+        with spinner(upload):
             until(lambda: "Working (" in read())
             print("first")
-            until(lambda: "Working (" in read().partition("first")[2])
+            assert [*upload.count([b"ab", b"c"])] == [b"ab", b"c"]
+            until(lambda: "Working: 3B (" in read().partition("first")[2])
         print("last")
         until(lambda: "last\r\n" in read())
     assert [line.rpartition(ERASE)[2] for line in shown.decode().split("\r\n")] == ["first", "last", ""]
