@@ -169,6 +169,8 @@ def _watches_of(application: Application, rule: Rule) -> Iterator[_Watch]:
         for pattern in sync.get("infer", ()):
             yield _Watch(rule.path / pattern, "sync", "sync.infer")
         yield _Watch(rule.path, "rebuild", "the Dockerfile, and the files that it uses")
+    elif rule.is_installed:
+        yield _Watch(rule.path, "rebuild", "it is mounted, but a RUN step can read it")
     elif rule.path.is_dir() and rule.path not in rule.mounted:
         yield _Watch(rule.path, "rebuild", "the build context")
     elif rule.path.is_file() and artifact is None:

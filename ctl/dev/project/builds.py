@@ -41,7 +41,11 @@ class Builds:
         """Return a Compose project with these builds as its active services, based on ``compose`` if given."""
         name = object_name(directory.name)
         project = compose or Project(name, directory, [], {}, model_of({}), {})
-        return project.with_services(self.services)
+        # The manifests do not have the Compose file's mounts, so the files in them need a build or a sync too.
+        services = {key: service.copy() for key, service in self.services.items()}
+        for service in services.values():
+            service.pop("volumes", None)
+        return project.with_services(services)
 
 
 def find_builds(

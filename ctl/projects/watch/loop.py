@@ -34,6 +34,7 @@ from knarr.ctl.projects.watch.dependencies import awaited_build, users_of
 from knarr.ctl.projects.watch.extension import Extension
 from knarr.ctl.projects.watch.files import Change, Watcher
 from knarr.ctl.projects.watch.images import Images
+from knarr.ctl.projects.watch.mounted import EXPLAIN, MountedFiles
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.reach import find_unreached
 from knarr.ctl.projects.watch.rules import RELOAD, Rule, reload_rules, rules_of
@@ -115,6 +116,7 @@ class Loop:
         self.overlays: dict[str, Overlay] = defaultdict(Overlay)
         self._sources: set[Path] = set()
         self._rules: list[Rule] = []
+        self._mounted = MountedFiles(explains=bool(owner))
         self._needs_load = self._needs_rules = self._needs_full_deploy = False
         self._unbuilt: set[str] = set()
         """The services whose images have not been built since the last load."""
@@ -213,7 +215,9 @@ class Loop:
         paths = self._wait()
         if not paths:
             return []
-        return self.extension.classify(self._watcher.changes(paths))
+        changes = self._mounted.filter(self._watcher.changes(paths))
+        self._needs_rules |= not self._mounted.explains and any(rule.action == EXPLAIN for rule in self._rules)
+        return self.extension.classify(changes)
 
     def _wait(self) -> set[Path]:
         """Wait briefly for file events, and return their paths."""
@@ -251,12 +255,15 @@ class Loop:
 
     def _update_rules(self) -> None:
         self._rules = rules_of(self._project, warn)
+        self._rules += self._mounted.watch(self._project, self._rules)
         self._needs_rules = False
         self._watcher.set_rules([*reload_rules(self._sources), *self._rules])
 
     def _handle(self, changes: Sequence[Change], is_deferred: bool = False) -> None:
         self._needs_load |= any(change.rule.action == RELOAD for change in changes)
         self._needs_rules |= any(change.path.name.endswith(".dockerignore") for change in changes)
+        # A saved Dockerfile may install from other files than before.
+        self._needs_rules |= any(c.new and c.path == c.rule.path and c.rule.action == "rebuild" for c in changes)
         by_service: dict[str, list[Change]] = defaultdict(list)
         for change in changes:
             if change.rule.service in self._project.services:

@@ -14,6 +14,7 @@ from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.context import find_dockerfile, read_ignore
 from knarr.ctl.projects.compose.model import Hook, Service, WatchRule
 from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.watch.installed import installed_files
 
 ACTIONS = ("sync", "sync+restart", "sync+exec", "restart", "rebuild")
 RELOAD = "reload"
@@ -60,6 +61,8 @@ class Rule:
     initial_sync: bool = False
     needs_objects: bool = False
     """Whether the rule applies only to files that contain Kubernetes objects."""
+    is_installed: bool = False
+    """Whether ``path`` is a mounted file that needs a rebuild anyway, because the build installs from it."""
     hook: Hook | None = field(default=None, compare=False)
 
     def matches(self, path: Path) -> bool:
@@ -129,8 +132,13 @@ def rules_of(project: Project, warn: Callable[[str], object]) -> list[Rule]:
 
     Raises CtlError for an invalid rule, and BuildError for an invalid .dockerignore.
     """
-    data = [path for service in (project.services | project.inactive).values() for path in _database_mounts(service)]
+    data = database_directories(project)
     return [rule for name, service in project.services.items() for rule in _service_rules(name, service, data, warn)]
+
+
+def database_directories(project: Project) -> list[Path]:
+    """Return the host directories in which any service keeps a database."""
+    return [path for service in (project.services | project.inactive).values() for path in _database_mounts(service)]
 
 
 def _database_mounts(service: Service) -> Iterator[Path]:
@@ -155,7 +163,8 @@ def _service_rules(name: str, service: Service, data: Sequence[Path], warn: Call
     """Yield a service's watch rules.
 
     A Dockerfile change always triggers a rebuild. Without ``develop.watch``, so does any change in the build context,
-    except in the service's bind mounts and in the database directories that ``data`` lists.
+    except in the service's bind mounts and in the database directories that ``data`` lists. In a bind mount, only the
+    files that the build installs from trigger a rebuild.
     """
     context = None
     dockerignore = tuple[str, ...]()
@@ -173,6 +182,9 @@ def _service_rules(name: str, service: Service, data: Sequence[Path], warn: Call
             yield Rule(name, "rebuild", path.resolve())
         if declared is None:
             mounted = tuple(path for path in map(Path.resolve, binds.values()) if path.is_relative_to(context))
+            for path in sorted(installed_files(service, context)) if mounted else ():
+                if any(map(path.is_relative_to, mounted)):
+                    yield Rule(name, "rebuild", path, is_installed=True)
             mounted += tuple(path for path in data if context in path.parents)
             yield Rule(name, "rebuild", context, context=context, dockerignore=dockerignore, mounted=mounted)
             for source in map(Path, build.get("additional_contexts", {}).values()):

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from support.waiting import until
 
+from knarr.ctl.dev.project.builds import Builds
 from knarr.ctl.lib.container_paths import Found
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
@@ -218,6 +219,58 @@ class Recorder:
 def test_the_loop(tmp_path, monkeypatch, first, edits, expected):
     write(tmp_path, {"compose.yaml": SYNC, "Dockerfile": "", "src/a": first})
     assert Recorder(tmp_path, edits).run(monkeypatch) == expected
+
+
+MOUNTED = "services: {web: {build: {args: {KIND: dev}}, volumes: ['.:/app']}}"
+
+
+@pytest.mark.parametrize(
+    ("steps", "expected"),
+    [
+        ("COPY a.txt .; RUN a; COPY app.py .", "a.txt"),
+        ("WORKDIR $HOME; COPY package*.json ./; RUN a; COPY . .", "package.json package-lock.json"),
+        ("ARG KIND=a; ADD /requirements/${KIND}.txt .; RUN a", "requirements/dev.txt"),
+        ("COPY ./requirements /r; RUN a", "requirements/dev.txt"),
+        ("RUN --mount=type=bind,source=a.txt,target=/a --mount=type=cache,target=/c a", "a.txt"),
+        ("COPY a.txt .; FROM base; RUN a", "a.txt"),
+        ("COPY a.txt .; RUN a; FROM other", ""),
+        ("COPY --from=other a.txt .; RUN a", ""),
+        ("COPY . .; RUN a", "package.json requirements/dev.txt"),
+        ("COPY * ./; RUN a", "package.json requirements/dev.txt"),
+        ("COPY missing .; RUN a", "missing"),
+        ("NONSENSE", ""),
+    ],
+)
+def test_a_mounted_file_causes_a_rebuild_if_the_build_installs_from_it(tmp_path, steps, expected):
+    write(tmp_path, {"Dockerfile": f"FROM a AS base; {steps}".replace("; ", "\n")})
+    names = ["a.txt", "app.py", "package.json", "package-lock.json", "requirements/dev.txt"]
+    found = rules(tmp_path, "{build: {args: {KIND: dev}}, volumes: ['.:/app']}", names)
+    assert {str(rule.path.relative_to(tmp_path)) for rule in found if rule.is_installed} == {*expected.split()}
+
+
+def test_only_new_content_of_an_installed_file_causes_a_rebuild(tmp_path, monkeypatch):
+    write(tmp_path, {"compose.yaml": MOUNTED, "Dockerfile": "FROM a", "src/a": "", "list": "1"})
+    edits = [{"list": "2"}, {"Dockerfile": "FROM a\nCOPY list .\nRUN a"}, {"list": "2"}, {"list": "33"}, {"src/a": "b"}]
+    assert Recorder(tmp_path, edits).run(monkeypatch).count("build") == 3
+
+
+@pytest.mark.parametrize(("limit", "named"), [(100, "b.py"), (2, "your files")])
+def test_the_first_save_in_a_mount_is_explained_once(tmp_path, monkeypatch, capsys, limit, named):
+    names = ["db.sqlite3", "b.py", "a.py"]
+    text = "services: {web: {image: a, working_dir: /app, volumes: ['.:/app']}}"
+    write(tmp_path, {"compose.yaml": text, **dict.fromkeys(names, "")})
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("knarr.ctl.projects.watch.mounted.ENTRIES_MAX", limit)
+    assert Recorder(tmp_path, [{name: "new"} for name in names]).run(monkeypatch, owner="a") == ["deploy []"]
+    [note] = [line for line in capsys.readouterr().err.splitlines() if not line.startswith("Watching")]
+    assert note.startswith(f"Note: web mounts {named},") and "press x" in note
+
+
+def test_manifests_do_not_get_the_mounts_of_the_compose_file(tmp_path):
+    write(tmp_path, {"compose.yaml": MOUNTED, "app.py": ""})
+    compose = load(Options(project_name="p"), tmp_path, {}, print)
+    found = rules_of(Builds(compose.services).to_project(compose, tmp_path), print)
+    assert "app.py" in files_of(found[-1], tmp_path)
 
 
 class Refuser(Recorder):
