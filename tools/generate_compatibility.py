@@ -396,6 +396,9 @@ def _compose_rows(support: compose.Support, section: str) -> Iterator[tuple[str,
         parent, _, name = f"{section}.{key}".rpartition(".")
         by_parent[parent].append(f"`{name}` (unless set to {' or '.join(exceptions)})" if exceptions else f"`{name}`")
     for parent, keys in sorted(by_parent.items()):
+        if parent == "services.pre_start":  # a hook can have most keys of a service
+            kept = [key.partition(".")[2] for key in support.supported(section) if key.startswith("pre_start.")]
+            keys = [f"All keys except {_code(kept)}"]
         for start in range(0, len(keys), KEYS_PER_ROW):
             yield f"`{parent}`", ", ".join(keys[start : start + KEYS_PER_ROW])
 
@@ -409,9 +412,9 @@ def compose_keys() -> Iterator[str]:
 
     yield "## Compose"
     yield paragraph(f"""
-        A key that is not in the Compose Specification is an error. `ctl compose up` and `ctl compose run` also refuse
+        An unknown key is an error. `ctl compose up` and `ctl compose run` also refuse
         {_code(compose.REFUSED)}, and external secrets and configs. The `up`, `run` and `build` commands ignore the
-        following keys, with a warning.
+        top-level `jobs` and the following keys, with a warning.
     """)
     yield gaps_of(compose.UP, "up")
     yield paragraph("""

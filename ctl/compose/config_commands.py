@@ -81,7 +81,7 @@ def _list_items(project: Project, model: Data, kind: str) -> Iterable[str]:
         services = (project.services | project.inactive).values()
         return {name for service in services for name in service.get("profiles", ())}
     if kind == "images":
-        return {*map(project.image_of, project.services)}
+        return {service.get("image") or project.image_of(name) for name, service in project.image_users()}
     if kind == "environment":
         return [f"{name}={value}" for name, value in project.variables.items()]
     return list(model.get(kind, ()))

@@ -50,6 +50,8 @@ def printed_project(project: Project, is_json: bool, has_unused_resources: bool 
 def _printed_service(service: Data) -> Data:
     if "scale" in service and "deploy" in service:
         service["deploy"] = service["deploy"] | {"replicas": service["scale"]}
+    if "pre_start" in service and "image" in service:
+        service["pre_start"] = [{"image": service["image"], **hook} for hook in service["pre_start"]]
     if service.get("mem_swappiness"):
         service["mem_swappiness"] = str(service["mem_swappiness"])
     return dict(sorted(service.items()))

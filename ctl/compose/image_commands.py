@@ -69,7 +69,7 @@ def pull(
     quiet = quiet or session.is_quiet
     attempted = set()
     has_failed = False
-    for name, service in project.services.items():
+    for name, service in project.image_users():
         image = service.get("image")
         platform = project.platform_of(service)
         if not image or (image, platform) in attempted or (ignore_buildable and image in buildable):

@@ -11,6 +11,7 @@ from knarr.ctl.projects.compose.model import (
     ResourceKind,
 )
 from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.engine import pre_start
 from knarr.ctl.projects.engine.containers import (
     Container,
     remove_container,
@@ -62,6 +63,7 @@ def down(
         stop_container(client, container, timeout, project)
         remove_container(client, container, volumes and container in selected)
 
+    pre_start.remove_leftovers(client, name, names)
     run_in_reverse_order([*selected, *orphans], take_down)
     project = project and project.choose(names, with_dependencies=False)
     filters = {"label": [f"{PROJECT}={name}"]}

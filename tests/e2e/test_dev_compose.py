@@ -63,6 +63,9 @@ NOT_OBSERVED = {
     *("mem_reservation", "deploy.resources.reservations.memory", "deploy.resources.reservations.cpus"),  # scheduling
     *("pull_policy", "stop_grace_period"),  # before the start, and after the end
     "network_mode",  # a NetworkPolicy
+    # Hooks have their own test, and their keys are converted like those of a service.
+    *(f"pre_start.{key}" for key in ("image", "command", "entrypoint", "environment", "user", "working_dir")),
+    "pre_start.privileged",
 }
 CONNECT = f"""
 import socket
@@ -253,3 +256,29 @@ def test_a_replaced_file_reaches_the_pod_and_a_failed_job_runs_again(project: Di
         project.expect_page("localhost:8420", "two")
     assert (project.path / "runs").read_text() == "\n\n"
     project.sh(f"ctl dev --down {namespace}")
+
+
+@pytest.mark.parametrize("place", ["engine", pytest.param("pods", marks=pytest.mark.long)])
+def test_hooks_run_again_after_a_fix_a_rebuild_and_a_reset(project: Directory, place: str) -> None:
+    def write_hook(code: str) -> None:
+        show = "import time; print('serving', open('/data/state').read(), flush=True); time.sleep(600)"
+        service = {"build": ".", "entrypoint": ["python3", "-c"], "command": [show], "stop_grace_period": "1s"}
+        service |= {"volumes": [".:/app", "data:/data"], "pre_start": [{"command": [code]}]}
+        (project.path / "compose.yaml").write_text(json.dumps({"services": {"web": service}, "volumes": {"data": {}}}))
+
+    (project.path / "Dockerfile").write_text('FROM compose-tools\nCOPY list /\nRUN ["cat", "/list"]\n')
+    (project.path / "list").write_text("one")
+    write_hook("import time; print('stuck', 1, flush=True); time.sleep(600)")
+    dev = f"ctl dev -n {project.path.name}"
+    project.host.prepare("ctl up")
+    try:
+        with project.running(f"{dev} --run-on {place}") as output:
+            output.expect("stuck 1")
+            write_hook("open('/data/state', 'a').write(open('/list').read())")
+            output.expect("serving one")
+            (project.path / "list").write_text("two")
+            output.expect("serving onetwo")
+            project.sh(f"{dev} --reset web --yes")
+            output.expect("serving two")
+    finally:
+        project.sh(f"{dev} --down --volumes")

@@ -9,6 +9,7 @@ from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.documents import key_of, template_of
 from knarr.ctl.dev.project.selection import selects
 from knarr.ctl.dev.targets.pods.compose.continuity import unnamed_claim
+from knarr.ctl.projects.compose.convert import hook_containers
 from knarr.ctl.projects.compose.labels import ONE_OFF
 from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import Project
@@ -95,6 +96,8 @@ def one_off_objects(name: str, workload: Document, others: Sequence[Document]) -
     for annotation in (KEEP_ADDRESS, KEEP_COMPLETED):
         pod["metadata"].get("annotations", {}).pop(annotation, None)
     pod["spec"]["restartPolicy"] = "Never"
+    for hook in hook_containers(pod["spec"]):  # as in Compose, they run only before the service itself
+        pod["spec"]["initContainers"].remove(hook)
     container = pod["spec"]["containers"][0]
     container.pop("readinessProbe", None)
     container["imagePullPolicy"] = "IfNotPresent"

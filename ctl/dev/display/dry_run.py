@@ -106,6 +106,11 @@ def _describe_release(release: Release) -> Step:
 
 
 def _list_hooks(application: Application) -> Iterator[Step]:
+    project = application.project
+    for name in project.services if application.is_converted else ():
+        for container in project.pre_start_of(name):
+            command = [*(container.get("entrypoint") or ()), *(container.get("command") or ())]
+            yield {"phase": "pre_start", "service": name, "command": command, "onHost": False}
     if not application.pipeline:
         return
     for hook in application.pipeline.hooks:

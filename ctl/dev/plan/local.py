@@ -23,6 +23,7 @@ from knarr.ctl.projects.compose.build_order import full_name, plan_of
 from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
+from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.builder import with_bases
 
 DECLARATIONS = (instructions.Arg, instructions.Env, instructions.Expose, instructions.Volume)
@@ -101,6 +102,8 @@ def without_build(
         }
         service["entrypoint"] = [PLACEHOLDER_PROGRAM]
         service["command"] = []
+        if service.pop("pre_start", None):
+            warn(f"the pre_start hooks of {name} do not run, because its image is not built: run them yourself")
         user = str(service.get("user", ""))
         if not user.replace(":", "").isdecimal():  # the placeholder has no /etc/passwd
             service.pop("user", None)

@@ -4,7 +4,7 @@ Pods and the engine use different volumes, so a project is never moved automatic
 
 1. Follow ``--run-on``. This fails if ``ctl dev`` still has containers in the other place.
 2. Use the place where more of the project already exists, as ranked by ``Presence``.
-3. Use pods if the project would behave the same there, and otherwise use the engine.
+3. Use pods unless the project needs something that only the engine offers.
 """
 
 from collections.abc import Mapping, Sequence
@@ -87,7 +87,7 @@ def _apply_rules(requested: str, presence: Mapping[str, Presence], differences: 
             "the project has data both on pods and on the Compose engine: choose with --run-on pods or --run-on engine"
         )
     if not differences:
-        return Placement(PODS, "the project behaves there as it does with Compose", differences)
+        return Placement(PODS, "the project needs nothing that only the Compose engine offers", differences)
     reason = f"pods would change the application: {differences[0].rstrip('.')}"
     if len(differences) > 1:
         reason += f" (and {len(differences) - 1} more)"

@@ -40,7 +40,7 @@ from knarr.ctl.dev.project.subcharts import DownloadError
 from knarr.ctl.dev.project.tokens import is_placeholder
 from knarr.ctl.lib.errors import CtlError, causes, fail
 from knarr.ctl.projects.build.context import find_dockerfile
-from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX
+from knarr.ctl.projects.compose.convert import HOOK_SUFFIX, SEEDER_SUFFIX
 from knarr.ctl.projects.compose.local import LocalConversion
 from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import Project, replicas_of, restart_policy_of
@@ -92,7 +92,7 @@ class Application:
         """Return the service that provides a container's image, preferring a service named like the container."""
         candidates = self.services_by_image.get(container.get("image", ""), [])
         own_name = container.get("name") or ""
-        for name in (own_name, own_name.removesuffix(SEEDER_SUFFIX)):
+        for name in (own_name, own_name.removesuffix(SEEDER_SUFFIX), HOOK_SUFFIX.sub("", own_name)):
             for candidate in candidates:
                 if object_name(candidate) == name:
                     return candidate

@@ -12,6 +12,7 @@ from knarr.ctl.dev.targets.origin import Origin
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.labels import PROJECT
 from knarr.ctl.projects.progress import report_progress
 from knarr.rpc.blocking_client import run_blocking
 
@@ -49,7 +50,7 @@ def _find_containers(context: Context, origin: Origin, selection: Selection, nam
         return None
     name = find_service(name, {container.service for container in containers})
     replicas = [container for container in containers if container.service == name]
-    return EngineService(engine, replicas, find_project(selection))
+    return EngineService(engine, replicas, find_project(selection, replicas[0].labels[PROJECT]))
 
 
 def _find_workload(objects: Objects, name: str) -> PodService:

@@ -11,12 +11,13 @@ from knarr.ctl.dev.reset.decisions import Volume
 from knarr.ctl.dev.targets.engine.resources import Resources
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, remove_container, stop_container
+from knarr.ctl.projects.engine.up import Up
 
 ENDPOINT_SETTINGS = ("Aliases", "IPAMConfig", "Links", "DriverOpts")
 
 
 class EngineService:
-    """A Compose service whose data can be reset. ``project`` is needed only to run ``pre_stop`` hooks."""
+    """A Compose service whose data can be reset. ``project`` is needed only to run its hooks."""
 
     def __init__(self, resources: Resources, containers: Sequence[Container], project: Project | None) -> None:
         self._resources = resources
@@ -59,8 +60,12 @@ class EngineService:
             client.delete(f"/volumes/{volume['Name']}")
             client.create("/volumes/create", {"Name": volume["Name"], "Labels": volume["Labels"]})
         for name, body in bodies.items():
-            created = client.create("/containers/create", body, name=name)
-            client.post(f"/containers/{created['Id']}/start")
+            client.create("/containers/create", body, name=name)
+        created = [container for container in self._resources.containers() if container.name in bodies]
+        if self._project and created[0].service in self._project.services:
+            Up(client, self._project).run_pre_start(created[0].service, created)
+        for container in created:
+            client.post(f"{container.path}/start")
 
 
 def _describe(volume: str) -> str:

@@ -53,13 +53,13 @@ def find_engine(context: Context, origin: Origin) -> Resources | None:
     return None
 
 
-def find_project(selection: Selection) -> Project | None:
-    """Load the Compose project silently, or return None on failure.
+def find_project(selection: Selection, name: str = "") -> Project | None:
+    """Load the Compose project silently, or return None on failure. ``name`` overrides its name.
 
     Errors are ignored, because deployed services can be used and removed without their Compose files.
     """
     with suppress(CtlError, OSError), redirect_stderr(io.StringIO()):
-        return load_compose_project(selection, Path.cwd(), set())
+        return load_compose_project(selection, Path.cwd(), set(), name)
     return None
 
 

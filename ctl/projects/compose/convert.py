@@ -3,6 +3,7 @@
 import re
 from base64 import b64encode
 from collections.abc import Callable, Mapping
+from copy import deepcopy
 from ipaddress import ip_address
 from itertools import combinations
 from math import ceil
@@ -40,6 +41,8 @@ CLAIM_SIZE = "1Gi"
 DOCKER_SOCKET = "docker.sock"
 SEEDER_SUFFIX = "-volumes"
 """The name suffix of the init container that copies an image's files into empty volumes."""
+HOOK_SUFFIX = re.compile(r"-pre-start-\d+$")
+"""Matches the name suffix of an init container that runs a ``pre_start`` hook."""
 _SEED = """\
 n=0
 for source; do
@@ -173,7 +176,7 @@ class Conversion:
         sysctls = [{"name": key, "value": value} for key, value in safe.items()]
         container = self._container(name, service) | _non_empty(volumeMounts=mounts)
         pod = _non_empty(
-            initContainers=_volume_seeders(container, volumes),
+            initContainers=_volume_seeders(container, volumes) + self._hooks(name, service, mounts),
             containers=[container],
             volumes=volumes,
             hostname=service.get("hostname") and object_name(service["hostname"]),
@@ -198,6 +201,18 @@ class Conversion:
         self._add(
             "apps/v1", "Deployment", name, spec=spec | {"selector": {"matchLabels": selector}, "template": template}
         )
+
+    def _hooks(self, name: str, service: Service, mounts: list[Document]) -> list[Document]:
+        """Return an init container for each ``pre_start`` hook of a service."""
+        containers = []
+        for index, hook in enumerate(self._project.pre_start_of(name)):
+            if replicas_of(service) > 1 and not hook.get("per_replica"):
+                self.notes.append(f"{name}: its pre_start hooks run in each replica, instead of once")
+            container = self._container(name, hook) | _non_empty(volumeMounts=deepcopy(mounts))
+            container["name"] = f"{object_name(name)[:50]}-pre-start-{index}"
+            containers.append(container)
+        self.notes = list(dict.fromkeys(self.notes))  # each hook repeats the notes on the settings that it inherits
+        return containers
 
     def _container(self, name: str, service: Service) -> Document:
         command, arguments = (
@@ -227,7 +242,7 @@ class Conversion:
                 requests[key] = limits[key]
         return _non_empty(
             name=object_name(name),
-            image=self._project.image_of(name),
+            image=service.get("image") or self._project.image_of(name),
             imagePullPolicy={"always": "Always", "never": "Never"}.get(service.get("pull_policy", ""), "IfNotPresent"),
             command=command,
             args=arguments,
@@ -385,6 +400,11 @@ class Conversion:
             self.notes.append(f"{name}: for other pods, its hostname {hostname} leads to another service")
         else:
             self._add_alias(name, service, hostname)
+
+
+def hook_containers(pod: Document) -> list[Document]:
+    """Return the init containers in a pod's spec that run ``pre_start`` hooks."""
+    return [item for item in pod.get("initContainers", ()) if HOOK_SUFFIX.search(item["name"])]
 
 
 def claim_spec() -> Document:

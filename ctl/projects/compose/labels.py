@@ -7,3 +7,4 @@ NUMBER = f"{LABEL}.container-number"
 HASH, IMAGE, ONE_OFF, DEPENDS_ON = (f"{LABEL}.{name}" for name in ("config-hash", "image", "oneoff", "depends_on"))
 FILES = f"{PROJECT}.config_files"
 DIRECTORY = f"{PROJECT}.working_dir"
+HOOK = f"{LABEL}.hook"

@@ -86,8 +86,6 @@ def load(
     for warning in portability_warnings(merged):
         warn(warning)
     model = apply_defaults(merged, name)
-    if model.get("models"):
-        warn("ctl compose ignores the unsupported top-level key models")
     profiles = {*(options.profiles or map(str.strip, variables.get("COMPOSE_PROFILES", "").split(",")))}
     inactive = {
         key: model["services"].pop(key)
@@ -103,7 +101,8 @@ def load(
         own_reader = untyped.pop(_READER, reader)
         if key not in selected.inactive:
             with _error_context(f'service "{key}"'):
-                _read_environment(key, untyped, own_reader)
+                for container in (untyped, *untyped.get("pre_start", ())):
+                    _read_environment(key, container, own_reader)
     return selected
 
 
@@ -309,6 +308,8 @@ class _Reader:
                 service["build"].setdefault("context", str(self.directory))
             if self.including:
                 service.setdefault(_READER, self)
+        for key in filter(model.get, ("models", "jobs")):
+            self.warn(f"ctl compose ignores the unsupported top-level key {key}")
         for key, volume in model.get("volumes", {}).items():
             options = volume.get("driver_opts", {})
             if options.get("o") == "bind" and "device" in options:

@@ -17,7 +17,7 @@ from knarr.ctl.projects.compose.convert import DOCKER_SOCKET, Conversion, has_pr
 from knarr.ctl.projects.compose.model import Mount, Port, Service
 from knarr.ctl.projects.compose.project import Project, replicas_of, restart_policy_of
 from knarr.ctl.projects.compose.schema import Data
-from knarr.ctl.projects.compose.supported_keys import DEV, REFUSED
+from knarr.ctl.projects.compose.supported_keys import DEV, UP
 from knarr.ctl.projects.names import object_name
 from knarr.linux.architecture import architecture
 
@@ -41,7 +41,8 @@ class LocalConversion(Conversion):
 
     def _note_omitted(self, name: str, *settings: str) -> None:
         super()._note_omitted(name, *settings)
-        if settings and all(setting in REFUSED for setting in settings):
+        lacked_by_engine = UP.unsupported("services", self._project.services.get(name, {}))
+        if settings and all(setting in lacked_by_engine for setting in settings):
             self._shared_with_engine.add(self.notes[-1])
 
     def _unsupported(self, section: str, item: Mapping[str, object]) -> list[str]:
@@ -92,6 +93,10 @@ class LocalConversion(Conversion):
                 self.notes.append(f"{name}: the Docker socket {path} does not list pods")
             elif mount["type"] == "volume" and not mount.get("source") and replicas_of(service) > 1:
                 self.notes.append(lost_data_note(name, mount["target"]))
+        hooks = self._project.pre_start_of(name)
+        has_volume = any(mount["type"] == "volume" for mount in service.get("volumes", ()))
+        if has_volume and hooks and hooks[0]["image"] != self._project.image_of(name):
+            self.notes.append(f"{name}: its new volumes get their first files from the image of its pre_start hook")
         for other, use in service.get("depends_on", {}).items():
             dependency = self._project.services.get(other)
             if dependency and use["condition"] == "service_healthy" and not has_probe(dependency):

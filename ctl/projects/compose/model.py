@@ -174,6 +174,7 @@ class Endpoint(TypedDict, total=False):
     interface_name: str
     priority: int
     gw_priority: int
+    use_service_name_alias: bool
     driver_opts: Labels
 
 
@@ -263,6 +264,7 @@ class Service(TypedDict, total=False):
     deploy: Deploy
     restart: str
     healthcheck: Healthcheck
+    pre_start: "list[PreStartHook]"
     post_start: list[Hook]
     pre_stop: list[Hook]
     stop_signal: str
@@ -329,13 +331,19 @@ class Service(TypedDict, total=False):
     oom_score_adj: int
     pids_limit: int
     ulimits: dict[str, int | Ulimit]
-    # These are not supported, and are only printed: see ``supported_keys.REFUSED``
+    # These are not supported, and are only printed: see ``supported_keys.py``
     use_api_socket: bool
     blkio_config: Any
     credential_spec: Any
     provider: Any
     models: Any
-    pre_start: Any
+    umask: Any
+
+
+class PreStartHook(Service, total=False):
+    """A container that must succeed before its service starts. It can have the keys in ``schema.CONTAINER``."""
+
+    per_replica: bool
 
 
 class Resource(TypedDict, total=False):

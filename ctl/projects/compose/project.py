@@ -10,16 +10,18 @@ from typing import cast
 
 from knarr.ctl.client.images.docker_config import PLATFORM
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.projects.compose.merge import merge
 from knarr.ctl.projects.compose.model import (
     FileKind,
     FileResource,
     FileUse,
     Model,
+    PreStartHook,
     Resource,
     ResourceKind,
     Service,
 )
-from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.schema import CONTAINER, Data
 from knarr.ctl.projects.compose.short_syntax import clean_path
 from knarr.storage.user_files import BYTES_MAX, read_repeatably
 
@@ -54,6 +56,31 @@ class Project:
         """The name of the image that a service runs."""
         return str((self.services | self.inactive)[name].get("image") or f"{self.name}-{name}".lower())
 
+    def pre_start_of(self, name: str) -> list[PreStartHook]:
+        """Return a service's ``pre_start`` hooks, completed with the settings that they inherit from it.
+
+        The service's volumes are left out, because a hook must share even the anonymous ones with the container.
+        """
+        service: Data = {**self.services[name], "image": self.image_of(name)}
+        hooks = []
+        for hook in service.get("pre_start", ()):
+            inherited = CONTAINER.keys() - {"volumes", "volumes_from"}
+            if hook.get("image", service["image"]) != service["image"]:
+                inherited -= {"command", "entrypoint", "user"}  # they need the programs and users of that image
+            if "network_mode" in hook:
+                inherited.remove("networks")
+            if "networks" in hook:
+                inherited.remove("network_mode")
+            base = {key: value for key, value in service.items() if key in inherited}
+            hooks.append(cast(PreStartHook, merge(base, hook, at=("services", name))))
+        return hooks
+
+    def image_users(self) -> Iterator[tuple[str, Service]]:
+        """Yield (name, settings) for each selected service, and for each of its hooks that runs another image."""
+        for name, service in self.services.items():
+            yield name, service
+            yield from ((name, hook) for hook in self.pre_start_of(name) if hook["image"] != self.image_of(name))
+
     def container_name_of(self, name: str, number: int = 1) -> str:
         """Return the name that Compose gives to one of the containers of the service ``name``."""
         return self.services[name].get("container_name") or f"{self.name}-{name}-{number}"
@@ -79,15 +106,7 @@ class Project:
     def references(self, name: str) -> list[tuple[ResourceKind, str]]:
         """Return (section, name) for each network, volume, secret and config that a service uses."""
         service = self.services[name]
-        volumes = [mount.get("source") for mount in service.get("volumes", ()) if mount["type"] == "volume"]
-        build_secrets = service["build"].get("secrets", []) if "build" in service else []
-        keys: dict[ResourceKind, list[str]] = {
-            "networks": sorted(service.get("networks", ())),
-            "volumes": [key for key in volumes if key],
-            "secrets": [use.get("source", "") for use in (*build_secrets, *service.get("secrets", ()))],
-            "configs": [use.get("source", "") for use in service.get("configs", ())],
-        }
-        return [(kind, key) for kind in RESOURCES for key in keys[kind]]
+        return [pair for item in (service, *service.get("pre_start", ())) for pair in _references_of(item)]
 
     def used(self, kind: ResourceKind) -> dict[str, Resource]:
         """The resources of a kind that the selected services use."""
@@ -139,6 +158,18 @@ class Project:
         return replace(self, model={**self.model, "services": services}, inactive=inactive)
 
 
+def _references_of(service: Service) -> list[tuple[ResourceKind, str]]:
+    volumes = [mount.get("source") for mount in service.get("volumes", ()) if mount["type"] == "volume"]
+    build_secrets = service["build"].get("secrets", []) if "build" in service else []
+    keys: dict[ResourceKind, list[str]] = {
+        "networks": sorted(service.get("networks", ())),
+        "volumes": [key for key in volumes if key],
+        "secrets": [use.get("source", "") for use in (*build_secrets, *service.get("secrets", ()))],
+        "configs": [use.get("source", "") for use in service.get("configs", ())],
+    }
+    return [(kind, key) for kind in RESOURCES for key in keys[kind]]
+
+
 def replicas_of(service: Service) -> int:
     """How many containers a service has."""
     return int(service.get("scale", service.get("deploy", {}).get("replicas", 1)))
@@ -181,7 +212,7 @@ def apply_defaults(model: Data, name: str) -> Model:
                 fail(f"{kind}.{key}: a name may contain only letters, digits, '.', '_' and '-'")
     for service in model["services"].values():
         _complete_service(service)
-        if "default" in service.get("networks", ()):
+        if any("default" in item.get("networks", ()) for item in (service, *service.get("pre_start", ()))):
             model["networks"].setdefault("default", {})
     for kind in RESOURCES:
         for key, resource in model[kind].items():

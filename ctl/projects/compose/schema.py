@@ -39,7 +39,7 @@ Data = dict[str, Any]
 
 _RESTORED_BY_NULL = ("command", "entrypoint")
 """The keys for which null means "use the image's default"."""
-_MAY_BE_NULL = ("deploy", "develop", "pid", "include")
+_MAY_BE_NULL = ("deploy", "develop", "pid", "include", "umask")
 """The keys that Docker Compose allows to be null, and that are then ignored."""
 
 
@@ -117,12 +117,21 @@ class Expander:
             elif key.startswith("x-") or (key in shape and key in _RESTORED_BY_NULL):
                 result[key] = item
             elif key not in shape:
-                matches = get_close_matches(key, shape, 1)
-                remedy = f"did you mean {matches[0]}?" if matches else "check its indent"
-                raise ValueError(f"unknown field {field}: {remedy}")
+                raise ValueError(f"unknown field {field}: {_advise_on_unknown(key, item, shape)}")
             elif key not in _MAY_BE_NULL:
                 self.warn(f"{field} has no value. {scalars.REFUSED_BY_COMPOSE} unless the key is inherited: remove it")
         return result
+
+
+def _advise_on_unknown(key: str, value: object, shape: Data) -> str:
+    """Say why ``key`` may be missing from ``shape``. Indentation is blamed only for what fits at another level."""
+    newer = "If it is a new Compose key, remove it or upgrade knarr"
+    if matches := get_close_matches(key, shape, 1):
+        return f"did you mean {matches[0]}? {newer}"
+    is_service = isinstance(value, dict) and bool(value.keys() & {"image", "build"})
+    if is_service or any(key in other for other in (FILE, _SERVICE, _BUILD, _DEPLOY, _HEALTH)):
+        return f"it seems to belong at another level, so check its indentation. {newer}"
+    return f"this version of knarr does not know it. {newer}"
 
 
 def _any(value: object) -> object:
@@ -214,6 +223,7 @@ _ENDPOINT = {
     **_all(string, "ipv4_address ipv6_address mac_address interface_name"),
     **_all([string], "aliases link_local_ips"),
     **_all(scalars.priority, "priority gw_priority"),
+    "use_service_name_alias": flag,
     "driver_opts": _OPTIONS,
 }
 _DEPENDENCY = {
@@ -281,15 +291,23 @@ _SERVICE = {
     "networks": (names(), {"*": _ENDPOINT}),
     "oom_score_adj": scalars.between(-1000, 1000),
     "ports": [(short_syntax.port, _PORT)],
-    "pre_start": [{**_HOOK, "image": string, "per_replica": flag}],
     "provider": {"type": string, "options": {"*": (as_list, [text])}},
     "pull_policy": scalars.pull_policy,
     "restart": scalars.restart_policy,
     "stop_grace_period": duration,
     "storage_opt": _OPTIONS,
     "ulimits": {"*": short_syntax.ulimit},
+    "umask": scalars.string_or_number,
     "volumes": [(short_syntax.mount, _MOUNT)],
 }
+_ONLY_FOR_SERVICES = (
+    *("attach", "build", "container_name", "depends_on", "deploy", "develop", "expose", "extends", "external_links"),
+    *("healthcheck", "links", "ports", "post_start", "pre_stop", "profiles", "provider", "restart", "scale"),
+    *("stdin_open", "tty"),
+)
+CONTAINER = {key: shape for key, shape in _SERVICE.items() if key not in _ONLY_FOR_SERVICES}
+"""The keys of a service that a ``pre_start`` hook can also have."""
+_SERVICE["pre_start"] = [{**CONTAINER, "per_replica": flag}]
 _RESOURCE = {
     **_all(string, "name driver"),
     "labels": _LABELS,
@@ -311,6 +329,6 @@ FILE = {
     "volumes": {"*": (short_syntax.resource, _RESOURCE)},
     "secrets": {"*": (short_syntax.resource, _SECRET)},
     "configs": {"*": (short_syntax.resource, {**_SECRET, "content": string})},
-    "models": _any,
+    **_all(_any, "models jobs"),
 }
 """The schema of a complete Compose file."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 RESOLVED = "extends env_file label_file profiles"
 """The keys of a service that the loader applies, for all commands."""
-REFUSED = ("provider", "models", "pre_start", "use_api_socket", "credential_spec", "blkio_config")
+REFUSED = ("provider", "models", "use_api_socket", "credential_spec", "blkio_config")
 """The service keys that make ``up`` fail."""
 
 
@@ -149,6 +149,7 @@ UP = Support(
     no_action={
         "services": _join(
             _COMMON_NO_ACTION,
+            "pre_start",  # each hook is checked like a service when it runs
             _nested_keys("ports", "name app_protocol mode=ingress|host"),
             _nested_keys("build", "provenance=false sbom=false privileged=false isolation=default"),
         ),
@@ -165,6 +166,7 @@ CONVERT = Support(
             _COMMON,
             "pull_policy=always|never|missing|if_not_present|build network_mode=none",
             "deploy.resources.reservations.cpus ports.app_protocol",
+            _nested_keys("pre_start", "image command entrypoint environment user working_dir privileged"),
         ),
         "networks": "internal",
         "volumes": "name external",
@@ -175,6 +177,7 @@ CONVERT = Support(
             _COMMON_NO_ACTION,
             "build attach expose restart=always|unless-stopped ports.mode=ingress healthcheck.start_period",
             "depends_on.restart depends_on.required volumes.bind.create_host_path volumes.volume.nocopy",
+            _nested_keys("pre_start", "per_replica env_file"),
         ),
         "networks": "name attachable driver=bridge|overlay",
         "volumes": "driver=local",

@@ -47,10 +47,10 @@ def ensure_images(
     """
     unbuilt = []
     built = {project.image_of(name) for name, service in project.services.items() if "build" in service}
-    for name, service in project.services.items():
+    for name, service in project.image_users():
         pull_policy = policy or service.get("pull_policy")
         can_build = "build" in service and builds is not False
-        reference = project.image_of(name)
+        reference = service.get("image") or project.image_of(name)
         with errors_about(f'service "{name}"'):
             is_missing = not find(client.inspect_image, reference)
         if can_build and (builds or pull_policy == "build" or (is_missing and pull_policy != "always")):

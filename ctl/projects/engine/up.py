@@ -6,7 +6,7 @@ import posixpath
 import re
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Literal
 
@@ -21,7 +21,7 @@ from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import RESOURCES, Project, replicas_of
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.compose.supported_keys import warn_unsupported_keys
-from knarr.ctl.projects.engine import engine_requests
+from knarr.ctl.projects.engine import engine_requests, pre_start
 from knarr.ctl.projects.engine.conditions import COMPLETED, RUNNING_OR_HEALTHY, STARTED, Wait
 from knarr.ctl.projects.engine.containers import (
     Container,
@@ -67,6 +67,8 @@ class Up:
         self._stopping_dependents = threading.Lock()
         self.cancelled = threading.Event()
         """An event that, when set, cancels all waits and prevents more containers from being created or started."""
+        self.in_pre_start: set[str] = set()
+        """The services whose ``pre_start`` hooks are running."""
         self._changes = 0
         self._changed = threading.Condition()
         """Guards the count of container changes in progress, and is notified when a change finishes."""
@@ -241,7 +243,11 @@ class Up:
 
     def image_of(self, name: str) -> str:
         """The image of a service's new containers."""
-        return self._project.image_of(name)
+        return self.build_of(self._project.image_of(name))
+
+    def build_of(self, image: str) -> str:
+        """Return the image to run where the Compose file says ``image``. A subclass may choose a certain build."""
+        return image
 
     def _with_profile(self, option: str) -> str:
         """Replace the profile path in a seccomp option with the file's content, as the engine requires."""
@@ -278,7 +284,9 @@ class Up:
         def start_service(name: str) -> None:
             service = self._project.services[name]
             self.wait_for_dependencies(service)
-            for container in self._containers(name):
+            containers = self._containers(name)
+            self.run_pre_start(name, containers)
+            for container in containers:
                 since = time.time()
                 starts = container.summary["State"] not in ("running", "restarting")
                 with self._changing(name):
@@ -290,6 +298,41 @@ class Up:
                     run_hooks(self._client, container, service, "post_start")
 
         self._in_order(start_service)
+
+    def run_pre_start(self, name: str, containers: Sequence[Container]) -> None:
+        """Run a service's ``pre_start`` hooks, before those of its ``containers`` start that are stopped.
+
+        A hook runs once, and only if no replica is running. With ``per_replica``, it runs for each stopped container.
+        """
+        hooks = self._project.pre_start_of(name)
+        stopped = [container for container in containers if not container.is_up]
+        if not hooks or not stopped:
+            return
+        first = stopped[:1] if len(stopped) == len(containers) else []
+        self.in_pre_start.add(name)
+        try:
+            pre_start.remove_leftovers(self._client, self._project.name, [name])
+            for index, hook in enumerate(hooks):
+                for container in stopped if hook.get("per_replica") else first:
+                    with self._changing(name):
+                        created = self._create_hook(container, index, hook)
+                        pre_start.run_to_completion(self._client, created, name, index, self.cancelled)
+        finally:
+            self.in_pre_start.remove(name)
+
+    def _create_hook(self, container: Container, index: int, hook: Service) -> str:
+        """Create the container of a hook, with the volumes of ``container``, and return its ID."""
+        name = container.service
+        warn_unsupported_keys("service", name, engine_requests.ignored_keys(self._project, hook))
+        body = engine_requests.container_body(self._project, name, self._resolve(hook), [])
+        is_same_image = hook["image"] == self._project.image_of(name)
+        body["Image"] = container.summary["ImageID"] if is_same_image else self.build_of(hook["image"])
+        body["HostConfig"]["VolumesFrom"].insert(0, container.id)
+        body["Healthcheck"] = {"Test": ["NONE"]}
+        # Without the label for its hash, no command takes this container for a replica.
+        own_labels = {labels.PROJECT: self._project.name, labels.SERVICE: name, labels.HOOK: "pre_start"}
+        body["Labels"] = hook.get("labels", {}) | own_labels
+        return self.create_container(f"{container.name}-pre-start-{index}", hook, body)
 
     def restart(self) -> None:
         """Restart all services. Each service first waits for its dependencies that have ``restart: true``."""

@@ -33,7 +33,8 @@ def awaited_build(
     if name in unbuilt:
         return name
     services = project.services
-    needed = [name]
+    hook_images = {hook.get("image") for hook in services[name].get("pre_start", ())}
+    needed = [name, *(other for other in services if other != name and project.image_of(other) in hook_images)]
     for current in needed:  # the list grows during the loop
         needed += sorted((services[current].get("depends_on", {}).keys() & services.keys()) - {*needed})
     for other in needed[1:]:

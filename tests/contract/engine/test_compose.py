@@ -25,7 +25,7 @@ from pathlib import Path
 import pytest
 
 PROJECTS = {path.stem: path.read_text() for path in sorted(Path(__file__).with_name("projects").glob("*.txt"))}
-QUICK = {"ctl": ("edits", "flags", "secrets", "tests"), "docker": ("networks",)}
+QUICK = {"ctl": ("edits", "flags", "migrations", "secrets", "tests"), "docker": ("networks",)}
 CASES = [
     pytest.param(program, name, marks=() if name in quick else pytest.mark.long)
     for program, quick in QUICK.items()
@@ -242,6 +242,14 @@ def test_run_runs_post_start_hooks(node, client, tmp_path):
     service["post_start"] = [{"command": ["touch", "/ran"]}]
     (shell.directory / "hooks.yaml").write_text(json.dumps({"services": {"once": service}}))
     shell.expect("compose -f hooks.yaml run --pull=never --rm -T once", "hooked\n")
+
+
+def test_down_removes_the_failed_hook_that_docker_compose_has_kept(node, client, tmp_path):
+    shell = set_up_project(node, client, tmp_path, "ctl", "migrations")
+    labels = {"com.docker.compose.project": "hooked", "com.docker.compose.hook": "pre_start"}
+    kept = client.containers.create("sample/busybox", "false", labels=labels)
+    shell.expect("compose -p hooked down >&2", "")
+    assert client.containers.list(all=True, filters={"id": kept.id}) == []
 
 
 def test_a_signal_during_the_start_reaches_the_container(node, client):

@@ -29,6 +29,7 @@ from knarr.ctl.projects.compose.build_order import full_name
 from knarr.ctl.projects.compose.model import ResourceKind, Service
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.engine import pre_start
 from knarr.ctl.projects.engine.containers import (
     Container,
     containers_of,
@@ -195,6 +196,8 @@ class Resources:
             remove_container(self.client, container)
 
         removed = [container for container in self.containers() if container.service not in kept]
+        for name, service in {(container.labels[labels.PROJECT], container.service) for container in removed}:
+            pre_start.remove_leftovers(self.client, name, [service])
         run_in_reverse_order(removed, take_down)
 
     def remove_all(self, project: Project | None, with_volumes: bool) -> bool:
@@ -292,16 +295,15 @@ class LabeledUp(Up):
         self._pinned = dict(pinned)
         self.resource_labels = resources.labels
 
-    def image_of(self, name: str) -> str:
-        """Return the pinned build of a service's image, or else its configured image."""
-        image = self._project.image_of(name)
+    def build_of(self, image: str) -> str:
+        """Return the pinned build of ``image``, or else ``image`` itself."""
         pinned = self._pinned.get(full_name(image))
         return pinned.name if pinned else image
 
     def create_container(self, name: str, service: Service, body: Data) -> str:
         """Create a container with the project's ownership label. The label is omitted if another replica lacks it."""
         replicas = self._containers(body["Labels"][labels.SERVICE])
-        if all(self._resources.owns(replica.labels) for replica in replicas):
+        if labels.HOOK not in body["Labels"] and all(self._resources.owns(replica.labels) for replica in replicas):
             body["Labels"] |= self.resource_labels
             self._name_anonymous_volumes(body)
         return super().create_container(name, service, body)

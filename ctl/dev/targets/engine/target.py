@@ -28,6 +28,7 @@ from knarr.ctl.projects.engine.containers import Container, stop_container
 from knarr.ctl.projects.engine.images import ensure_images, find
 from knarr.ctl.projects.engine.logs import Logs
 from knarr.ctl.projects.engine.target import Containers
+from knarr.ctl.projects.engine.up import POLL_S
 from knarr.ctl.projects.progress import report_detail, report_progress, warn
 from knarr.ctl.projects.watch.dependencies import users_of
 from knarr.ctl.projects.watch.extension import Extension
@@ -38,13 +39,17 @@ from knarr.rpc.blocking_client import run_blocking
 
 
 class _Step(threading.Thread):
-    """A thread that runs a function, stores the result or exception, and then calls ``on_done``."""
+    """A thread that runs a function, stores the result or exception, and then calls ``on_done``.
 
-    def __init__(self, work: Callable[[], object], on_done: Callable[[], object], is_pull: bool = False) -> None:
+    ``up`` is what the function uses to start a service. It is None if the function only pulls images.
+    """
+
+    def __init__(self, work: Callable[[], object], on_done: Callable[[], object], up: LabeledUp | None = None) -> None:
         super().__init__(daemon=True)
         self._work = work
         self._on_done = on_done
-        self.is_pull = is_pull
+        self._up = up
+        self.is_pull = up is None
         self.result: object = None
         self.error: Exception | None = None
         self.is_done = False
@@ -58,6 +63,25 @@ class _Step(threading.Thread):
             self.error = err
         self.is_done = True
         self._on_done()
+
+    @property
+    def is_in_hook(self) -> bool:
+        """Whether the thread is running a ``pre_start`` hook."""
+        return bool(self._up and self._up.in_pre_start)
+
+    def settle(self) -> bool:
+        """Wait until the thread changes no container. Return False if it runs a hook instead, which may never end."""
+        while self._up and self.is_alive():
+            if self.is_in_hook:
+                return False
+            self.join(POLL_S)
+        return True
+
+    def interrupt(self) -> None:
+        """Wait for the changes to containers, but stop a hook."""
+        if self._up and not self.settle():
+            self._up.cancelled.set()
+            self.join()
 
 
 class Engine(Containers):
@@ -109,7 +133,9 @@ class Engine(Containers):
         """Schedule the changed services for deployment. Later calls to ``poll`` start their containers."""
         project = self.project
         if rebuilt is None:
-            self._finish_steps()
+            for name, step in self._steps.items():
+                if not step.settle() and name not in project.services:
+                    step.interrupt()
             self._find_stale()
             self._resources.remove_containers(project, kept=self._plan.defined_services)
             self._reporter.keep_only(self._plan.defined_services)
@@ -119,11 +145,14 @@ class Engine(Containers):
                 del self._steps[name]
         self._held = held
         self._deployed = self._plan
-        built = users_of(project, self._loop.builder.builds())
+        built = {project.image_of(name) for name in users_of(project, self._loop.builder.builds())}
         for service in self._selected:
             is_due = service.name not in held and (rebuilt is None or service.name in rebuilt)
+            previous = service.inputs
             if is_due and self._has_changed(service):
-                service.needs_pull = service.name not in built and self._needs_pull(service.name)
+                if service.inputs != previous:
+                    self._interrupt_hook(service.name)
+                service.needs_pull = self._needs_pull(service.name, built)
                 self._schedule(service)
             if not service.has_started and (service.name in held or service.needs_pull):
                 service.is_late = True
@@ -133,9 +162,8 @@ class Engine(Containers):
         service = self._services[name]
         step = self._steps.get(name)
         # A thread may be replacing the container that would get the files, unless it only pulls.
-        if step and not step.is_pull:
-            step.join()
-        if service.phase in (Phase.PENDING, Phase.ABORTED):  # it gets the files when it starts
+        is_in_hook = step is not None and not step.settle()
+        if is_in_hook or service.phase in (Phase.PENDING, Phase.ABORTED):  # it gets the files when it starts
             containers = self._containers(name)
             if hooks:
                 self._hooked -= {container.id for container in containers}
@@ -183,6 +211,7 @@ class Engine(Containers):
         for service in self._selected:
             if service.name in names:
                 report_progress(f"Restarting {service.name}")
+                self._interrupt_hook(service.name)
                 self._schedule(service, restarts=True)
 
     def retry(self, names: Collection[str]) -> None:
@@ -202,12 +231,12 @@ class Engine(Containers):
 
     def leave(self, overlays: Overlays) -> None:
         """Wait for the container replacements in progress, so that no service is left half replaced."""
-        self._finish_steps()
-
-    def _finish_steps(self) -> None:
         for step in self._steps.values():
-            if not step.is_pull:
-                step.join()
+            step.interrupt()
+
+    def _interrupt_hook(self, name: str) -> None:
+        if (step := self._steps.get(name)) and step.is_in_hook:
+            step.interrupt()
 
     def _schedule(self, service: EngineService, restarts: bool = False) -> None:
         service.schedule(restarts)
@@ -231,9 +260,10 @@ class Engine(Containers):
             return True
         return has_sync_rules(project, name) or not service.is_settled
 
-    def _needs_pull(self, name: str) -> bool:
+    def _needs_pull(self, name: str, built: Collection[str]) -> bool:
+        images = {self.project.image_of(name), *(hook["image"] for hook in self.project.pre_start_of(name))}
         is_forced = self.project.services[name].get("pull_policy") == "always"
-        return is_forced or not find(self._client.inspect_image, self.project.image_of(name))
+        return any(is_forced or not find(self._client.inspect_image, image) for image in images.difference(built))
 
     def _advance_all(self, overlays: Overlays) -> None:
         late = {service.name for service in self._selected if service.is_late}
@@ -282,13 +312,13 @@ class Engine(Containers):
         files = Overlay(dict(overlay.entries))  # a copy, because the loop goes on changing it
         start = partial(self._start, name, steps, files, service.needs_restart)
         service.begin_start(_mounted_inodes(project.services[name]), late)
-        self._steps[name] = _Step(start, self._loop.wake)
+        self._steps[name] = _Step(start, self._loop.wake, steps)
 
     def _begin_pull(self, service: EngineService, project: Project) -> None:
         def pull() -> None:
             ensure_images(self._context, self._client, project, False, None, quiet_pull=True)
 
-        self._steps[service.name] = _Step(pull, self._loop.wake, is_pull=True)
+        self._steps[service.name] = _Step(pull, self._loop.wake)
         service.wait_for_pull(project.image_of(service.name))
 
     def _find_wait(self, service: Service) -> str:

@@ -80,6 +80,8 @@ services:
     logging: {driver: local, options: {tag: a}}
     healthcheck: {test: a, interval: 1s, timeout: 1s, retries: 1, start_period: 1s, start_interval: 1s}
     depends_on: {db: {condition: service_completed_successfully, restart: true, required: false}}
+    pre_start:
+      - {image: h, entrypoint: [h], command: [h], user: "7", working_dir: /h, environment: {H: h}}
     post_start: [&hook {command: [a], user: a, working_dir: /a, privileged: true, environment: {A: b}}]
     pre_stop: [*hook]
     ports: [{target: 80, published: "8080", protocol: udp, app_protocol: dns}, "127.0.0.1:90:90"]
@@ -107,6 +109,7 @@ services:
     image: db
     pull_policy: always
     privileged: true
+    pre_start: [{privileged: false}]
     network_mode: none
     healthcheck: {test: a, disable: true}
   worker:

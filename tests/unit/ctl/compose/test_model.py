@@ -8,6 +8,9 @@ import pytest
 from knarr.ctl.projects.compose import model, schema
 
 APPLIED_BY_LOADER = {"extends", "env_file", "label_file"}
+ONLY_IN_SERVICES = get_type_hints(model.Service).keys() - schema.CONTAINER.keys()
+OF_HOOKS = {f"pre_start.{key}" for key in (*ONLY_IN_SERVICES, "env_file", "label_file")}
+"""The type of a hook extends that of a service, so that the same code can create both containers."""
 
 
 def differences(annotation, shape, at):
@@ -34,7 +37,7 @@ def differences(annotation, shape, at):
 @pytest.mark.parametrize(
     ("section", "expected"),
     [
-        ("services", APPLIED_BY_LOADER | {"build.program"}),  # only Skaffold's artifacts have it
+        ("services", APPLIED_BY_LOADER | OF_HOOKS | {"build.program"}),  # only Skaffold's artifacts have it
         ("networks", set()),
         ("volumes", set()),
         ("secrets", {"content"}),  # only a config has it

@@ -12,7 +12,7 @@ from knarr.control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.documents import add_metadata
 from knarr.ctl.dev.targets.mounts import DEPENDENCY_DIRECTORIES
-from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX, claim_spec
+from knarr.ctl.projects.compose.convert import SEEDER_SUFFIX, claim_spec, hook_containers
 from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.watch.rules import is_below
@@ -106,11 +106,11 @@ def unnamed_claim(workload: Document, path: str) -> str:
 
 def _ensure_mount(workload: Document, path: str, default_name: str) -> str:
     """Add a mount at ``path`` if there is none, and return the name of its volume."""
-    mounts = _container(workload).setdefault("volumeMounts", [])
-    for mount in mounts:
+    for mount in _container(workload).get("volumeMounts", ()):
         if mount["mountPath"] == path:
             return str(mount["name"])
-    mounts.append({"name": default_name, "mountPath": path})
+    for container in (_container(workload), *hook_containers(_pod_spec(workload))):
+        container.setdefault("volumeMounts", []).append({"name": default_name, "mountPath": path})
     return default_name
 
 
