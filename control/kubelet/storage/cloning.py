@@ -9,11 +9,16 @@ from knarr.trees.copy import copy_tree
 from knarr.trees.keep import Keep, is_any_xattr
 
 
+def partial_path(target: Path) -> Path:
+    """Return the directory that holds an unfinished copy, which a crash can leave behind."""
+    return target.with_name(f"{target.name}.partial")
+
+
 def clone_directory(source: Path, target: Path) -> None:
     """Copy ``source`` to ``target`` atomically and durably. This call blocks, and may raise OSError."""
     if target.exists():
         return
-    partial = target.with_name(f"{target.name}.partial")
+    partial = partial_path(target)
     make_directory(target.parent)
     remove_tree(partial)
     try:

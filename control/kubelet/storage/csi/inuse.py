@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+from contextlib import suppress
 from pathlib import Path
 
 from knarr.control.api.storage.attachments import name_on_node
@@ -12,6 +13,8 @@ from knarr.protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 RETRY_S = 1.0
+RECHECK_S = 10.0
+"""How often the status is checked, because a delayed write or a new registration of the node can replace it."""
 
 
 class VolumesInUseReporter:
@@ -23,7 +26,7 @@ class VolumesInUseReporter:
         self._node = node
         self._pods = pods
         self._records = records
-        self._reported: list[str] | None = None
+        self._has_had_volumes = False
         self._writing = asyncio.Lock()
         self._changed = asyncio.Event()
         self._changed.set()
@@ -33,30 +36,30 @@ class VolumesInUseReporter:
         self._changed.set()
 
     async def report(self) -> None:
-        """Write the status now. Raises ApiError."""
+        """Write the status now, and keep checking it afterwards. Raises ApiError."""
+        self._changed.set()
+        await self._write()
+
+    async def _write(self) -> None:
         async with self._writing:
-            if self._reported is None:
-                self._reported = [*(await self._client.get(core.Node, self._node)).status.volumesInUse]
+            node = await self._client.get(core.Node, self._node)  # even a write that failed may have taken effect
             known = (json.loads(path.read_text()) for path in self._pods.glob(self._records))
-            names = sorted(
-                {
-                    name_on_node(record["driverName"], record["volumeHandle"])
-                    for record in known
-                    if record.get("attached")
-                }
-            )
-            if names != self._reported:
+            attached = (record for record in known if record.get("attached"))
+            names = sorted({name_on_node(record["driverName"], record["volumeHandle"]) for record in attached})
+            self._has_had_volumes |= bool(names)
+            if names != list(node.status.volumesInUse):
                 body = {"status": {"volumesInUse": names}}
                 await self._client.patch(core.Node, self._node, body, subresource="status")
-                self._reported = names
 
     async def run(self) -> None:
         """Update the node's ``volumesInUse`` after every change, until canceled."""
         while True:
-            await self._changed.wait()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RECHECK_S if self._has_had_volumes else None):
+                    await self._changed.wait()
             self._changed.clear()
             try:
-                await self.report()
+                await self._write()
             except errors.ApiError as err:
                 log.info("cannot report volumes in use, will retry", extra={"node": self._node, "cause": err.message})
                 self._changed.set()
