@@ -1,9 +1,10 @@
 """Build contexts that stay on disk between builds, so that a client sends only the files that have changed.
 
-The container engine updates a context, and the runtime builds from it and evicts it. Each context is a directory::
+The container engine updates the contexts of BuildKit clients, and the runtime those of ctl. The runtime builds from
+both kinds, and evicts them. Each context is a directory::
 
     files/          the context
-    listing         the client's description of the files; only the engine interprets it
+    listing         the client's description of the files
     state.json      the versions of the files; present only while the files agree with the listing
 
 The two processes coordinate with flock(2) on that directory: an exclusive lock to update or remove it, a shared lock
@@ -19,19 +20,20 @@ import json
 import os
 import re
 import secrets
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Collection, Iterable
+from contextlib import closing, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from knarr.cri_runtime.build.context_changes import ContextChanges, apply_changes
 from knarr.cri_runtime.build.errors import BuildError
-from knarr.cri_runtime.images.layers.unpack import Limits
+from knarr.cri_runtime.build.meter import Count, uncounted
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.installation.portable import boot_id
 from knarr.linux.trees import disk_usage, make_top, remove_tree
 from knarr.storage.files import replace_file
-from knarr.trees.tree import Rel
+from knarr.trees.tree import Rel, split
 
 FORMAT = 3
 VERSIONS_MAX = 2000
@@ -40,8 +42,6 @@ _HALF_NAME_DIGITS = 32
 """The first half of a context's name identifies the client's directory."""
 _OTHERS = "/"
 """The key for the version of all paths that have none of their own. It is not a valid relative path."""
-CONTEXT_LIMITS = Limits(free_bytes=1 << 42)
-"""The limits for unpacking a build context. They are very high, because the files are the user's own."""
 
 
 class CachedContext:
@@ -88,24 +88,19 @@ class CachedContext:
                     remove_tree(path)
                     return
 
-    @contextmanager
-    def updating(self, listing: bytes, size_bytes: int, changed: Iterable[Rel] | None) -> Iterator[None]:
-        """Mark the context as incomplete while the caller updates its files, and then store the new file list.
-
-        ``changed`` has the paths that the caller adds, modifies or removes. If it is None, all files are removed first.
-        """
-        versions = _next_versions(self._versions, changed)
+    def update(self, changes: ContextChanges, count: Count = uncounted) -> None:
+        """Apply a client's changes. The context counts as incomplete until they are all applied. Raises UnsafeLayer."""
+        before, self._versions = self._versions, {}
         (self._path / "state.json").unlink(missing_ok=True)
-        self._versions = {}
-        if changed is None:
-            remove_tree(self.files)
-            self.files.mkdir(0o700)
         try:
-            yield
-            (self._path / "listing").write_bytes(listing)
-            state = {"format": FORMAT, "boot_id": boot_id(), "size_bytes": size_bytes + len(listing)}
+            versions = _next_versions(before, apply_changes(self.files, changes, count))
+            (self._path / "listing").write_bytes(changes.listing)
+            state = {"format": FORMAT, "boot_id": boot_id(), "size_bytes": changes.size_bytes + len(changes.listing)}
             replace_file(self._path / "state.json", json.dumps(state | {"versions": versions}), durable=False)
             self._versions = versions
+        except OSError:
+            remove_tree(self.files)  # the disk may be full, and no build can use these files
+            raise
         finally:
             os.utime(self._path.parent)
 
@@ -123,13 +118,13 @@ class CachedContext:
         return dict((_read_json(self._path / "state.json") or {}).get("versions", {}))
 
 
-def _next_versions(before: dict[str, str], changed: Iterable[Rel] | None) -> dict[str, str]:
-    """Give a new version to the changed paths and to all directories above them."""
+def _next_versions(before: dict[str, str], changed: Iterable[str] | None) -> dict[str, str]:
+    """Give a new version to the changed paths and to all directories above them, or for None, to all paths."""
     new = secrets.token_hex(8)
     if changed is None:
         return {_OTHERS: new}
     versions = dict(before)
-    for path in changed:
+    for path in map(split, changed):
         versions.update(("/".join(path[:depth]), new) for depth in range(len(path) + 1))
         if len(versions) > VERSIONS_MAX:
             return {_OTHERS: new}

@@ -14,7 +14,8 @@ from knarr.cri_runtime.build.archives import decompress
 from knarr.cri_runtime.build.cache import BuildCache, CacheMounts, Record
 from knarr.cri_runtime.build.cache_limit import DEFAULT_BYTES, CacheLimit
 from knarr.cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
-from knarr.cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext, ContextCache
+from knarr.cri_runtime.build.context_cache import CachedContext, ContextCache
+from knarr.cri_runtime.build.context_changes import unpack_context
 from knarr.cri_runtime.build.download import download
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.instructions import read
@@ -28,7 +29,6 @@ from knarr.cri_runtime.images.content.cleanup import remove_in_background
 from knarr.cri_runtime.images.errors import ImageNotFound, InvalidManifest, RegistryError
 from knarr.cri_runtime.images.layers.layer import decompressed_chunks
 from knarr.cri_runtime.images.layers.stack import Stack
-from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, Descriptor, ImageConfig, Index, Platform, dump
 from knarr.cri_runtime.images.oci.reference import Reference, normalize
 from knarr.cri_runtime.images.progress import Progress
@@ -128,14 +128,15 @@ class Builder:
         self, request: BuildRequest, report: Report
     ) -> AsyncIterator[tuple[Tree, CachedContext | None]]:
         """Open the request's cached build context, or unpack its tar file into a temporary directory."""
-        if request.cached_context:
-            with closing(self.contexts.open(request.cached_context)) as kept, Tree(kept.files) as tree:
-                yield tree, kept
+        context = self.contexts.open(request.cached_context) if request.cached_context else request.context
+        if isinstance(context, CachedContext):
+            with closing(context), Tree(context.files) as tree:
+                yield tree, context
             return
         scratch = self._store.blobs.scratch()
         try:
             await metered(
-                partial(_unpack_context, request.context, scratch),
+                partial(_unpack_context, context, scratch),
                 lambda done_bytes: report("", "working", "unpacking the context", current_bytes=done_bytes),
             )
             with Tree(scratch) as tree:
@@ -222,7 +223,7 @@ def _unpack_context(tar: Path | None, scratch: Path, count: Count) -> None:
     if tar is not None:
         with tar.open("rb") as file:
             reader = ChunkReader(counted(decompressed_chunks(decompress(file)), count))
-            unpack(reader, scratch, limits=CONTEXT_LIMITS, whiteouts=False, records_owners=False)
+            unpack_context(reader, scratch)
 
 
 def _dockerfile_text(request: BuildRequest, context: Tree) -> bytes:

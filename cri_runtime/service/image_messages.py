@@ -8,6 +8,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from knarr.cri_runtime.build.commit import NewImage
+from knarr.cri_runtime.build.context_cache import CachedContext
 from knarr.cri_runtime.build.execute import BuildRequest
 from knarr.cri_runtime.build.instructions import NETWORKS
 from knarr.cri_runtime.images.client.hosts import Auth
@@ -56,11 +57,11 @@ def layer_messages(store: ImageStore, image: Image) -> Iterator[pb.Layer]:
         yield pb.Layer(chain_id=layer.chain_id, size_bytes=snapshot.size_bytes if snapshot else 0)
 
 
-def to_build_request(start: pb.BuildStart, context: Path) -> BuildRequest:
-    """The request for a build whose context is in the file ``context``. Raises ImageInputError."""
+def to_build_request(start: pb.BuildStart, context: Path | CachedContext | None) -> BuildRequest:
+    """Return the request for a build from an archive or a kept context. Raises ImageInputError."""
     return BuildRequest(
         dockerfile=start.dockerfile or None,
-        context=context if context.stat().st_size else None,
+        context=context,
         dockerfile_path=start.dockerfile_path or "Dockerfile",
         tags=[*start.tags],
         build_args=dict(start.build_args),

@@ -1,16 +1,20 @@
 """``knarr.images.v1.Images``: Docker's image commands as RPCs."""
 
 import asyncio
+import tempfile
 from collections.abc import AsyncIterator, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import grpc
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.commit import commit, import_archive
+from knarr.cri_runtime.build.context_cache import CachedContext
 from knarr.cri_runtime.build.execute import Builder, BuildRequest
+from knarr.cri_runtime.build.meter import metered
 from knarr.cri_runtime.build.runner import OpenShell, Shell
 from knarr.cri_runtime.images.errors import ImageInputError
 from knarr.cri_runtime.images.host.pack import from_host
@@ -36,6 +40,7 @@ from knarr.cri_runtime.service.image_messages import (
     to_build_request,
     to_new_image,
 )
+from knarr.cri_runtime.service.kept_directory import receive_changes, send_listing
 from knarr.cri_runtime.service.progress import Offer, stream_progress
 from knarr.cri_runtime.service.streaming import TOKEN_TTL_S, StreamingServer
 from knarr.linux.id_swap import IdSwap
@@ -226,24 +231,42 @@ class Images(images_pb2_grpc.ImagesServicer):
     @translate_image_errors
     async def Build(self, requests: AsyncIterator[pb.BuildRequest], context: grpc.aio.ServicerContext) -> None:
         """Build an image, streaming one line per step. The last message contains the image ID."""
-        first = await anext(aiter(requests), pb.BuildRequest())
-        if first.WhichOneof("message") != "start":
-            raise ImageInputError("the first message of Build must be start")
+        start = await _read_start(requests)
         scratch = self._store.blobs.scratch()
         try:
             await _spool(scratch, (message.context async for message in requests))
-            request = to_build_request(first.start, scratch)
-
-            async def operation(offer: Offer) -> str:
-                image = await self._builder.build(
-                    self._with_shell(request, offer) if first.start.shell_on_error else request,
-                    lambda step, status, text, **more: offer(pb.Progress(id=step, status=status, text=text, **more)),
-                )
-                return image.id
-
-            await stream_progress(context, operation)
+            await stream_progress(context, partial(self._build, start, scratch if scratch.stat().st_size else None))
         finally:
             scratch.unlink(missing_ok=True)
+
+    @translate_image_errors
+    async def BuildDirectory(self, requests: AsyncIterator[pb.BuildRequest], context: grpc.aio.ServicerContext) -> None:
+        """Receive the changes in a client's directory since its last build, and build an image from it."""
+        start = await _read_start(requests)
+        with closing(self._builder.contexts.acquire(f"directory {start.directory}")) as kept:
+            is_update = await send_listing(context, None if start.no_cache else kept)
+
+            async def update(offer: Offer) -> None:
+                def report(done_bytes: int) -> None:
+                    offer(pb.Progress(status="working", text="unpacking the context", current_bytes=done_bytes))
+
+                with tempfile.TemporaryFile(dir=kept.files.parent) as spool:
+                    changes = await receive_changes(requests, spool, is_update)
+                    await metered(partial(kept.update, changes), report)
+
+            async def operation(offer: Offer) -> str:
+                await update(offer)
+                return await self._build(start, kept, offer)
+
+            await stream_progress(context, operation)
+
+    async def _build(self, start: pb.BuildStart, files: Path | CachedContext | None, offer: Offer) -> str:
+        request = to_build_request(start, files)
+        image = await self._builder.build(
+            self._with_shell(request, offer) if start.shell_on_error else request,
+            lambda step, status, text, **more: offer(pb.Progress(id=step, status=status, text=text, **more)),
+        )
+        return image.id
 
     def _with_shell(self, request: BuildRequest, offer: Offer) -> BuildRequest:
         """Return a build request that opens a debug shell when a step fails and sends the shell's URL to the client."""
@@ -376,6 +399,13 @@ class Images(images_pb2_grpc.ImagesServicer):
     async def ListTags(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ListTagsResponse:
         """List the tags of a repository in its registry."""
         return pb.ListTagsResponse(tags=await self._puller.tags(request.image, auth_of(request)))
+
+
+async def _read_start(requests: AsyncIterator[pb.BuildRequest]) -> pb.BuildStart:
+    first = await anext(aiter(requests), pb.BuildRequest())
+    if first.WhichOneof("message") != "start":
+        raise ImageInputError("the first message of Build must be start")
+    return first.start
 
 
 async def _spool(path: Path, chunks: AsyncIterator[bytes]) -> None:

@@ -10,6 +10,7 @@ from knarr.ctl.compose.group import SERVICES, TIMEOUT, Session
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
+from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.compose.project import Project, check, check_container_names, is_true
 from knarr.ctl.projects.engine.containers import containers_of, remove_container, stop_container
 from knarr.ctl.projects.engine.engine_requests import container_body
@@ -118,7 +119,7 @@ class Creation:
         """Pull and build the images of the selected services."""
         builds = False if self.no_build else self.build or None
         quiet_pull = self.quiet_pull or session.is_quiet
-        build_flags = ["--quiet"] if self.quiet_build else session.build_flags
+        build_flags = Build(quiet=True) if self.quiet_build else session.build_flags
         ensure_images(session.context, session.client, project, builds, self.pull, quiet_pull, build_flags)
 
     def _handle_orphans(self, session: Session, project: Project) -> None:

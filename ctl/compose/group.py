@@ -17,6 +17,7 @@ from knarr.ctl.compose.pods.engine_names import name_with_namespace, running_pro
 from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.engine.containers import Container, containers_of
 from knarr.ctl.projects.progress import report_progress
@@ -122,11 +123,9 @@ class Session:
         return self._progress == "quiet"
 
     @property
-    def build_flags(self) -> list[str]:
-        """The flags that make ``ctl image build`` show its progress in the way that the user has asked for."""
-        if self._progress == "auto":
-            return []
-        return ["--quiet" if self.is_quiet else f"--progress={self._progress}"]
+    def build_flags(self) -> Build:
+        """The settings with which a build shows its progress in the way that the user has asked for."""
+        return Build(quiet=self.is_quiet, style=None if self._progress in ("auto", "quiet") else self._progress)
 
     @cached_property
     def client(self) -> Client:

@@ -1,11 +1,13 @@
 """The commands for the images of a project: build, pull and push."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from knarr.ctl.client.docker import pull as transfers
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.compose.group import PROGRESS, SERVICES, Session, compose_command
 from knarr.ctl.lib.parsing import cli
+from knarr.ctl.projects.build.flags import read_agent, read_build_args
 from knarr.ctl.projects.compose.build import build as build_images
 from knarr.ctl.projects.engine.images import find
 from knarr.ctl.projects.progress import report_progress
@@ -26,6 +28,10 @@ QUIET = cli.option("-q", "--quiet", is_flag=True, help="Print no progress.")
 def build(
     session: Session,
     names: Sequence[str],
+    no_cache: bool,
+    pull: bool,
+    push: bool,
+    quiet: bool,
     progress: str | None,
     force_rm: bool,
     parallel: bool | None,
@@ -36,16 +42,21 @@ def build(
         "--ssh", multiple=True, metavar="default|ID=PATH", help="SSH agent for RUN --mount=type=ssh; repeatable."
     ),
     with_dependencies: bool = cli.option("--with-dependencies", help="Also build the services' dependencies."),
-    **switches: bool,
 ) -> None:
     """Build the images of the services."""
     project = session.project(names).choose(names, with_dependencies)
-    flags = [f"--{name.replace('_', '-')}" for name, is_set in switches.items() if is_set]
-    flags += [f"--build-arg={text}" for text in arguments]
-    flags += [f"--ssh={agent}" for agent in agents]
     session.set_progress(progress)
+    flags = replace(
+        session.build_flags,
+        build_args=read_build_args(arguments),
+        agents=dict(map(read_agent, agents)),
+        no_cache=no_cache,
+        pull=pull,
+        push=push,
+        quiet=quiet or session.is_quiet,
+    )
     buildable = [name for name, service in project.services.items() if "build" in service]
-    build_images(session.context, project, buildable, [*flags, *session.build_flags])
+    build_images(session.context, project, buildable, flags)
 
 
 @compose_command("pull")

@@ -100,8 +100,10 @@ def methods_of(service: ServiceDescriptor) -> dict[str, Method]:
 class Service:
     """A blocking gRPC client stub. Call ``await service.Method(request)``, or use ``async for`` for a stream.
 
-    Client-streaming methods take an iterable of requests. The connection is reused after a call completes, and is
-    closed if a call is abandoned. Close the stub when you are done, or use it in a ``with`` statement.
+    Client-streaming methods take an iterable of requests, in which None waits for one response. The connection is
+    reused after a call completes, and is closed if a call is abandoned.
+
+    Close the stub when you are done, or use it in a ``with`` statement.
     """
 
     _idle: Connection | None = None
@@ -141,7 +143,7 @@ class Service:
 
         def ask(request: Any, metadata: Metadata = (), timeout: float | None = None) -> Response:
             if method.takes_stream:
-                sent: Iterable[bytes] = (message.SerializeToString() for message in request)
+                sent: Iterable[bytes | None] = (None if item is None else item.SerializeToString() for item in request)
             else:
                 sent = [request.SerializeToString()]
             return Response(method.parse, self._call(method.path, sent, metadata, timeout))
@@ -155,7 +157,7 @@ class Service:
             idle.close()
 
     def _call(
-        self, method: str, requests: Iterable[bytes], metadata: Metadata, timeout_s: float | None
+        self, method: str, requests: Iterable[bytes | None], metadata: Metadata, timeout_s: float | None
     ) -> Generator[bytes, None, None]:
         """Yield the response messages as they arrive. Raises CallFailed."""
         is_repeatable = self._idle is not None and isinstance(requests, list)

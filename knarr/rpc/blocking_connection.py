@@ -127,24 +127,36 @@ class Connection(Events):
         return self._is_reusable and not poller.poll(0)
 
     def run(
-        self, method: str, requests: Iterable[bytes], metadata: Metadata, timeout_s: float | None
+        self, method: str, requests: Iterable[bytes | None], metadata: Metadata, timeout_s: float | None
     ) -> Generator[bytes, None, dict[str, str]]:
-        """Call ``method``: yield the response messages as they arrive, then return the trailers. Raises OSError."""
+        """Call ``method``: yield the response messages as they arrive, then return the trailers. Raises OSError.
+
+        All requests are sent first, except that each None among them waits for one response.
+        """
         stream = self._begin(method, metadata, timeout_s)
         for request in requests:
-            self._send(stream, b"\0" + len(request).to_bytes(4) + request)
+            if request is not None:
+                self._send(stream, b"\0" + len(request).to_bytes(4) + request)
+            elif (response := self._next_response()) is not None:
+                yield response
             if self._trailers is not None:
                 self._is_reusable = False  # the service waits for the rest of the request
                 break
         else:
             self._core.end(stream)
-        while True:
-            while (end := 5 + int.from_bytes(self._received[1:5])) <= len(self._received):
-                yield bytes(self._received[5:end])
-                del self._received[:end]
+        yield from iter(self._next_response, None)
+        assert self._trailers is not None
+        return self._trailers
+
+    def _next_response(self) -> bytes | None:
+        """Wait for the next response message. Return None if the call has ended."""
+        while (end := 5 + int.from_bytes(self._received[1:5])) > len(self._received):
             if self._trailers is not None:
-                return self._trailers
+                return None
             self._receive()
+        response = bytes(self._received[5:end])
+        del self._received[:end]
+        return response
 
     def _begin(self, method: str, metadata: Metadata, timeout_s: float | None) -> Stream:
         self._trailers = self._deadline = self._failure = None

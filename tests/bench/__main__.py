@@ -35,6 +35,7 @@ FIRST = (
     "scale",
     "docker",
     "sizes",
+    "rebuilds",
     "images",
 )
 SECTIONS = [*dict.fromkeys((*FIRST, *sorted(path.stem[8:] for path in Path(__file__).parent.glob("section_*.py"))))]

@@ -89,7 +89,7 @@ def _measure(
         lookup = instance.command("get", "service", directory.name, "-o", "jsonpath={.spec.clusterIP}")
         wait_until(lambda: subprocess.run(lookup, capture_output=True).stdout, "the Service", child, log)
         url = f"http://{subprocess.check_output(lookup, text=True)}:8000"
-        wait_until(lambda: _fetch(f"{url}/built") == "first", "the first pod", child, log)
+        wait_until(lambda: fetch(f"{url}/built") == "first", "the first pod", child, log)
         times: dict[str, list[float]] = {"sync": [], "rebuild": []}
         for _ in range(SAVES * rounds + 1):
             for kind, name in (("sync", "site/page"), ("rebuild", "built")):
@@ -102,14 +102,14 @@ def _save(path: Path, url: str, log: Path) -> float:
     text = os.urandom(8).hex()
     start = time.perf_counter()
     path.write_text(text)
-    while _fetch(url) != text:
+    while fetch(url) != text:
         if time.perf_counter() > start + TIMEOUT_S:
             raise Skip(f"{path} was not served: {log.read_text()[-500:]}")
         time.sleep(0.01)
     return (time.perf_counter() - start) * 1e3
 
 
-def _fetch(url: str) -> str:
+def fetch(url: str) -> str:
     with suppress(OSError, HTTPException), build_opener(ProxyHandler({})).open(url, timeout=0.2) as response:
         return str(response.read().decode())
     return ""

@@ -94,7 +94,7 @@ def run(rounds: int, seconds: float) -> Section:
         knarr, dockerd = start_engines(stack, path, "--storage-driver=overlay2")
         for number in range(rounds):
             project = path / f"project{number}"
-            _write_project(project, random.Random(number))
+            write_project(project, random.Random(number))
             time.sleep(SETTLE_S)  # the previous round ended by deleting many files
             copies_s.append(_time_copy(project, path / f"copy{number}"))
             order = (knarr, dockerd) if number % 2 == 0 else (dockerd, knarr)
@@ -144,7 +144,7 @@ def _time_copy(project: Path, destination: Path) -> float:
     return time.perf_counter() - start
 
 
-def _write_project(project: Path, generator: random.Random) -> None:
+def write_project(project: Path, generator: random.Random) -> None:
     """Write the Dockerfiles, a source file and the dependencies, of which most are small and a few are large."""
     project.mkdir()
     (project / "one-stage.Dockerfile").write_text(ONE_STAGE)

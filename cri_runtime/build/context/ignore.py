@@ -38,6 +38,8 @@ class Ignore:
     def __init__(self, lines: Iterable[str] = ()) -> None:
         """Read the file's lines. Raises IgnoreError."""
         self._rules = [rule for number, line in enumerate(lines, 1) if (rule := _rule(number, line))]
+        self._last_directory = "", frozenset[int]()
+        """The last result of :meth:`_applied_to`, because consecutive files usually share their directory."""
 
     @classmethod
     def read(cls, content: bytes, name: object = DOCKERIGNORE) -> "Ignore":
@@ -64,14 +66,26 @@ class Ignore:
         """Whether the file or directory ``path`` (relative, with ``/``) is excluded."""
         if not self._rules:
             return False
-        applied: set[int] = set()  # the rules that changed the verdict of a directory above
-        for step in _parents(path):
-            verdict = False
-            for index, rule in enumerate(self._rules):
-                if index in applied or (rule.keeps == verdict and rule.regex.fullmatch(step)):
-                    applied.add(index)
-                    verdict = not rule.keeps
-        return verdict
+        return self._decide(path, self._applied_to(path.rpartition("/")[0]))[0]
+
+    def _applied_to(self, directory: str) -> frozenset[int]:
+        """Return the indexes of the rules that changed the verdict of a directory, or of one above it."""
+        previous, applied = self._last_directory
+        if directory != previous:
+            applied = frozenset()
+            for step in _parents(directory) if directory else ():
+                applied = self._decide(step, applied)[1]
+            self._last_directory = directory, applied
+        return applied
+
+    def _decide(self, path: str, applied: frozenset[int]) -> tuple[bool, frozenset[int]]:
+        """Return whether a path is excluded, and ``applied`` with the rules that changed this verdict."""
+        verdict = False
+        for index, rule in enumerate(self._rules):
+            if index in applied or (rule.keeps == verdict and rule.regex.fullmatch(path)):
+                applied |= {index}
+                verdict = not rule.keeps
+        return verdict, applied
 
     def prunes(self, directory: str) -> bool:
         """Whether an excluded directory can be skipped, because no later pattern includes a file below it."""

@@ -2,20 +2,21 @@
 
 import errno
 import os
-import stat
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.errors import BuildError
-from knarr.trees.entry import Entry, PendingParents
+from knarr.trees.entry import Entry
 from knarr.trees.keep import Keep, is_user_xattr
 from knarr.trees.pack import pack
 from knarr.trees.read import Reader
-from knarr.trees.tree import Rel, Tree
+from knarr.trees.tree import Rel, Tree, split
 from knarr.trees.walk import walk
 
-_CONTEXT_KEEPS = Keep(map_owner=lambda uid, gid: (0, 0), xattrs=is_user_xattr)
+CONTEXT_KEEPS = Keep(map_owner=lambda uid, gid: (0, 0), xattrs=is_user_xattr)
 _TAR_MAGIC_AT = 257
 _COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"BZh", b"\xfd7zXZ\0")
 HEAD_BYTES = _TAR_MAGIC_AT + 5
@@ -26,45 +27,75 @@ def is_archive(head: bytes) -> bool:
     return head[_TAR_MAGIC_AT:HEAD_BYTES] == b"ustar" or head.startswith(_COMPRESSED)
 
 
-def tar_directory(context: Path, ignore: Ignore, on_denied: Callable[[str], None] | None = None) -> Iterator[bytes]:
-    """Yield a tar archive of the directory in chunks. Entries are sorted and owned by root.
+OnDenied = Callable[[str], None]
+"""Receives the name of each file or directory that the user may not read.
 
-    Raises BuildError if a file cannot be read. However, if ``on_denied`` is given, it is called with the name of each
-    file or directory that the user may not read. Unless it raises, the archive omits that file or the directory's
-    contents.
-    """
+Unless it raises, the context omits that file or the directory's contents.
+"""
+
+
+def tar_directory(context: Path, ignore: Ignore, on_denied: OnDenied | None = None) -> Iterator[bytes]:
+    """Yield a tar archive of the directory in chunks. Entries are sorted and owned by root. Raises BuildError."""
+    reader = Reader(CONTEXT_KEEPS)
+    with open_context(context, ignore, on_denied) as files:
+        yield from pack(entry for file in files for entry in files.read(reader, file))
+
+
+class ContextFile(NamedTuple):
+    """A file of a context. ``parent`` is a descriptor of its directory, which is valid until the next file."""
+
+    name: str
+    st: os.stat_result
+    parent: int
+
+
+class ContextFiles:
+    """The files of a directory that belong to its build context."""
+
+    def __init__(self, tree: Tree, ignore: Ignore, on_denied: OnDenied | None) -> None:
+        self._tree = tree
+        self._ignore = ignore
+        self._on_denied = on_denied
+
+    def __iter__(self) -> Iterator[ContextFile]:
+        """Yield the files in sorted order. An excluded directory is yielded only as the parent of another file."""
+        excluded: list[tuple[Rel, os.stat_result]] = []
+        for rel, st, parent in walk(self._tree, enters=self._is_needed, on_denied=self._deny):
+            while excluded and len(excluded[-1][0]) >= len(rel):
+                excluded.pop()
+            name = "/".join(rel)
+            if self._ignore.excludes(name):
+                excluded.append((rel, st))
+                continue
+            while excluded:
+                above, status = excluded.pop(0)
+                with self._tree.directory(above[:-1]) as fd:
+                    yield ContextFile("/".join(above), status, fd)
+            yield ContextFile(name, st, parent)
+
+    def read(self, reader: Reader, file: ContextFile) -> Iterator[Entry]:
+        """Yield the entry of a file, or nothing if the file is omitted or has vanished."""
+        try:
+            yield from reader.read(file.name.rpartition("/")[2], file.name, file.st, file.parent)
+        except PermissionError:
+            self._deny(split(file.name))
+
+    def _is_needed(self, rel: Rel, *_: object) -> bool:
+        return not self._ignore.prunes("/".join(rel))
+
+    def _deny(self, rel: Rel) -> None:
+        if not self._is_needed(rel):
+            return
+        if self._on_denied is None:
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(self._tree.path.joinpath(*rel)))
+        self._on_denied("/".join(rel))
+
+
+@contextmanager
+def open_context(context: Path, ignore: Ignore, on_denied: OnDenied | None) -> Iterator[ContextFiles]:
+    """Open a directory as a build context. An OSError in the block is raised as BuildError."""
     try:
         with Tree(context.resolve()) as tree:
-            yield from pack(_included(tree, ignore, on_denied))
+            yield ContextFiles(tree, ignore, on_denied)
     except OSError as err:
         raise BuildError(0, f"cannot send the build context: {err}") from err
-
-
-def _included(tree: Tree, ignore: Ignore, on_denied: Callable[[str], None] | None) -> Iterator[Entry]:
-    """Yield the files that are not excluded. An excluded directory is sent only as the parent of such a file."""
-
-    def is_needed(rel: Rel, *_: object) -> bool:
-        return not ignore.prunes("/".join(rel))
-
-    def deny(rel: Rel) -> None:
-        if not is_needed(rel):
-            return
-        if on_denied is None:
-            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(tree.path.joinpath(*rel)))
-        on_denied("/".join(rel))
-
-    reader = Reader(_CONTEXT_KEEPS)
-    parents = PendingParents()
-    for rel, st, parent in walk(tree, enters=is_needed, on_denied=deny):
-        name = "/".join(rel)
-        is_excluded = ignore.excludes(name)
-        if is_excluded and not (stat.S_ISDIR(st.st_mode) and is_needed(rel)):
-            continue
-        try:
-            for entry in reader.read(rel[-1], name, st, parent):
-                if is_excluded:
-                    parents.add(entry)
-                else:
-                    yield from parents.followed_by(entry)
-        except PermissionError:
-            deny(rel)

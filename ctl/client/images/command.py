@@ -32,18 +32,28 @@ def image_command(
 
     def decorate(function: Callable[..., Coroutine[Any, Any, Names]]) -> cli.Command:
         def command(context: Context, /, **values: dict[str, Any]) -> None:
-            warn_about_ignored_settings(context.engine_socket)
-            endpoint = context.ensure_runtime(is_listing)
-            names = run_blocking(_run(function, endpoint, {**values, "cluster": context} if with_cluster else values))
-            if names and (others := context.neighbors()):
-                from knarr.containers.image_replication import replicate_images
-
-                with RpcErrorTranslator(endpoint):
-                    run_blocking(replicate_images(endpoint, others, names))
+            run_with_images(context, function, {**values, "cluster": context} if with_cluster else values, is_listing)
 
         return cli.Command(function, name, command, **attributes)
 
     return decorate
+
+
+def run_with_images(
+    context: Context,
+    function: Callable[..., Coroutine[Any, Any, Names]],
+    values: dict[str, Any],
+    is_listing: bool = False,
+) -> None:
+    """Run ``function(images, **values)`` as :func:`image_command` describes."""
+    warn_about_ignored_settings(context.engine_socket)
+    endpoint = context.ensure_runtime(is_listing)
+    names = run_blocking(_run(function, endpoint, values))
+    if names and (others := context.neighbors()):
+        from knarr.containers.image_replication import replicate_images
+
+        with RpcErrorTranslator(endpoint):
+            run_blocking(replicate_images(endpoint, others, names))
 
 
 async def _run(function: Callable[..., Coroutine[Any, Any, Names]], endpoint: str, values: dict[str, Any]) -> Names:

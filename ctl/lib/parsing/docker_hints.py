@@ -79,9 +79,7 @@ BUILD: dict[str, str] = {
     "--check": "a build checks the Dockerfile before its first step",
     "--compress": "the context is sent to the local runtime: omit it",
     "--isolation": _WINDOWS,
-    "--no-cache-filter": "--no-cache builds all stages again; --target builds only one, and those that it needs",
     "--security-opt": "RUN has the privileges of a container without flags",
-    "--shm-size": "mount a larger one: RUN --mount=type=tmpfs,target=/dev/shm,size=1g",
     "--squash": "end with a stage 'FROM scratch' and 'COPY --from=STAGE / /', which has one layer",
 }
 """Hints for the Docker flags that ``ctl image build`` does not support."""

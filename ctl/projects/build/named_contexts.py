@@ -1,7 +1,7 @@
 """``ctl image build --build-context NAME=...``: additional build contexts, each provided as an image."""
 
 import secrets
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -13,6 +13,7 @@ from knarr.ctl.client.images.client import pb
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.build.context import read_ignore
+from knarr.ctl.projects.build.upload import Directory, Files, send_build
 from knarr.rpc.blocking_client import CallFailed
 from knarr.trees.entry import CHUNK_BYTES
 
@@ -24,7 +25,7 @@ _NAME = "build-context"
 
 
 @asynccontextmanager
-async def named_contexts(images: "ImagesStub", texts: tuple[str, ...]) -> AsyncIterator[dict[str, str]]:
+async def named_contexts(images: "ImagesStub", sources: Mapping[str, str]) -> AsyncIterator[dict[str, str]]:
     """Yield a dict that maps each ``--build-context`` name to an image. Raises CtlError.
 
     Contexts made of files become temporary images, which are removed on exit.
@@ -32,8 +33,8 @@ async def named_contexts(images: "ImagesStub", texts: tuple[str, ...]) -> AsyncI
     references = {}
     temporary_tags = []
     try:
-        for text in texts:
-            name, source = parse_context(text)
+        for given_name, source in sources.items():
+            name = given_name.lower().removesuffix(":latest")
             if is_image(source):
                 references[name] = source.removeprefix(IMAGE)
                 continue
@@ -46,14 +47,6 @@ async def named_contexts(images: "ImagesStub", texts: tuple[str, ...]) -> AsyncI
         for tag in temporary_tags:
             with suppress(CallFailed):  # it may not exist yet
                 await images.Remove(pb.RemoveRequest(image=tag))
-
-
-def parse_context(text: str) -> tuple[str, str]:
-    """Split ``NAME=SOURCE``. Names are case-insensitive. Raises CtlError."""
-    name, _, source = text.partition("=")
-    if not name or not source:
-        raise CtlError(f"--build-context {text}: write NAME=DIR, NAME=URL or NAME=IMAGE")
-    return name.lower().removesuffix(":latest"), source
 
 
 def is_image(source: str) -> bool:
@@ -70,27 +63,21 @@ def is_image(source: str) -> bool:
     return True
 
 
-def _open(source: str, opened: ExitStack) -> Iterator[bytes]:
-    """Return a directory, Git repository or archive as a tar stream that is valid until ``opened`` is closed."""
+def _open(source: str, opened: ExitStack) -> Files:
+    """Return the files of a directory, Git repository or archive, which are valid until ``opened`` is closed."""
     path = Path(source)
     if path.is_dir():
-        return tar_directory(path, read_ignore(path, None))
+        return Directory(path, read_ignore(path, None))
     if not path.exists() and remote.is_repository(source):
         return tar_directory(remote.clone(source, opened), Ignore())
     file = opened.enter_context(path.open("rb")) if path.exists() else remote.download(source, opened)
     return iter(lambda: file.read(CHUNK_BYTES), b"")
 
 
-async def _image_of(images: "ImagesStub", chunks: Iterator[bytes], tag: str) -> str:
-    """Build an image that contains only the files in a tar stream, and return its ID."""
+async def _image_of(images: "ImagesStub", files: Files, tag: str) -> str:
+    """Build an image that contains only ``files``, and return its ID."""
     start = pb.BuildStart(dockerfile=b"FROM scratch\nCOPY . /\n", tags=[tag])
-
-    def requests() -> Iterator[pb.BuildRequest]:
-        yield pb.BuildRequest(start=start)
-        for data in chunks:
-            yield pb.BuildRequest(context=data)
-
     result = ""
-    async for progress in images.Build(requests()):
+    async for progress in send_build(images, start, files):
         result = progress.result or result
     return result

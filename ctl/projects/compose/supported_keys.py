@@ -124,6 +124,7 @@ UP = Support(
                 "build", "context dockerfile dockerfile_inline args labels tags target network no_cache pull ssh"
             ),
             _nested_keys("build", "extra_hosts platforms additional_contexts secrets.source secrets.target"),
+            _nested_keys("build", "shm_size no_cache_filter"),
             _nested_keys("deploy", "resources.limits.pids restart_policy.condition restart_policy.max_attempts"),
             _nested_keys("gpus deploy.resources.reservations.devices", "driver count device_ids capabilities options"),
             _nested_keys("depends_on", "restart required"),

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.docker.errors import DaemonError, errors_about
 from knarr.ctl.client.docker.pull import pull
 from knarr.ctl.lib.console.thread_output import redirect_thread_stdout
+from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.compose.build import build
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.progress import report_progress
@@ -38,7 +39,7 @@ def ensure_images(
     builds: bool | None,
     policy: str | None,
     quiet_pull: bool = False,
-    build_flags: Sequence[str] = (),
+    build_flags: Build | None = None,
 ) -> None:
     """Pull or build a project's images if they are missing or their pull policy requires it.
 

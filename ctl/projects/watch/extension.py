@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.watch.files import Change
+from knarr.ctl.projects.watch.index import Change
 
 
 class Extension:

@@ -7,21 +7,18 @@ polled for such hints.
 """
 
 import os
-import stat
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
-from typing import NamedTuple
 
 import watchfiles
 
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.progress import warn
+from knarr.ctl.projects.watch.index import Change, Index
 from knarr.ctl.projects.watch.polling import Poller
 from knarr.ctl.projects.watch.rules import Rule
 from knarr.ctl.projects.watch.shared import note_polling
-from knarr.linux.shared_directories import find_shared, shared_mount_of
+from knarr.linux.shared_directories import find_shared
 
 QUIET_MS = 20
 """The period without file events after which a batch of events is delivered."""
@@ -30,103 +27,6 @@ BATCH_MS = 1000
 EVENTS_MAX = 500
 """The batch size above which all files are rescanned, because the kernel may have dropped events."""
 EVERYTHING = Path("/")
-
-
-class Stamp(NamedTuple):
-    """The file metadata that is compared to detect changes. For a directory, only the type is recorded."""
-
-    mode: int
-    size: int = 0
-    inode: int = 0
-    changed_ns: int = 0
-    modified_ns: int = 0
-
-    @property
-    def is_directory(self) -> bool:
-        return stat.S_ISDIR(self.mode)
-
-
-class Change(NamedTuple):
-    """A change to a watched path. ``old`` is None for a new file, and ``new`` is None for a deleted file."""
-
-    rule: Rule
-    path: Path
-    old: Stamp | None
-    new: Stamp | None
-    new_parents: int = 0
-    """How many of the directories above ``path`` were created while the files were being watched."""
-
-
-class Index:
-    """The last known state of the files, symlinks and directories that match one watch rule."""
-
-    def __init__(self, rule: Rule) -> None:
-        self.rule = rule
-        self.directories: set[Path] = set()
-        """The directories that may contain files that match the rule."""
-        # Some shared file systems, such as sshfs, renumber a file whenever the kernel drops it from its cache.
-        self._has_stable_inodes = not shared_mount_of(rule.path)
-        self.stamps = dict(self._scan(rule.path, {}))
-        self._first_directories = {*self.directories, rule.path, *rule.path.parents}
-
-    def update(self, path: Path) -> list[Change]:
-        """Rescan ``path`` recursively, and return the changes."""
-        if self.rule.path.is_relative_to(path):
-            path = self.rule.path
-        elif path.parent not in self.directories:
-            return []
-        known = [path]
-        if path in self.directories:
-            known = [other for other in self.stamps if other.is_relative_to(path)]
-            self.directories -= {other for other in self.directories if other.is_relative_to(path)}
-        old = {other: self.stamps.pop(other) for other in known if other in self.stamps}
-        new = dict(self._scan(path, old))
-        self.stamps |= new
-        changed = sorted(other for other in old.keys() | new.keys() if old.get(other) != new.get(other))
-        return [
-            Change(self.rule, other, old.get(other), new.get(other), self._count_new_parents(other))
-            for other in changed
-        ]
-
-    def _count_new_parents(self, path: Path) -> int:
-        return sum(parent not in self._first_directories for parent in path.parents)
-
-    def _scan(self, path: Path, old: Mapping[Path, Stamp]) -> Iterator[tuple[Path, Stamp]]:
-        try:
-            status = path.lstat()
-            if not stat.S_ISDIR(status.st_mode):
-                is_supported = stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)
-                if is_supported and self.rule.matches(path) and not _is_own_output(status):
-                    # Unlike the modification time, ctime also changes when a tool such as 'cp -p' preserves times.
-                    # The modification time is needed too, because Windows may report the creation time as ctime.
-                    inode = status.st_ino if self._has_stable_inodes else 0
-                    yield path, Stamp(status.st_mode, status.st_size, inode, status.st_ctime_ns, status.st_mtime_ns)
-                return
-            if self.rule.skips(path):
-                return
-            children = list(path.iterdir())
-        except (FileNotFoundError, NotADirectoryError):
-            return
-        except OSError as err:  # the directory's files still exist, so a sync must not delete them
-            if kept := {other: stamp for other, stamp in old.items() if other.is_relative_to(path)}:
-                advice = "check its permissions" if isinstance(err, PermissionError) else err.strerror
-                warn(f"cannot read {path}, so its changes are not noticed: {advice}")
-            if kept.keys() - {path}:
-                self.directories.add(path)
-            yield from kept.items()
-            return
-        self.directories.add(path)
-        if path != self.rule.path and self.rule.matches(path):
-            yield path, Stamp(stat.S_IFDIR)
-        for child in children:
-            yield from self._scan(child, old)
-
-
-def _is_own_output(status: os.stat_result) -> bool:
-    """Return whether a file is this process's stdout or stderr, so that ``ctl dev > log`` triggers no rebuilds."""
-    with suppress(OSError):
-        return any(os.path.samestat(status, os.fstat(descriptor)) for descriptor in (1, 2))
-    return False
 
 
 class Watcher:
@@ -183,7 +83,7 @@ class Watcher:
     def _start_polling(self, directories: set[Path], indexes: Sequence[Index]) -> Poller:
         def is_watched(path: Path) -> bool:
             # Another thread may be updating the indexes. That is harmless, because this lookup is only a shortcut.
-            is_indexed = any(path in index.stamps for index in indexes)
+            is_indexed = any(path in index for index in indexes)
             return is_indexed or any(index.rule.concerns(path) for index in indexes)
 
         shared = find_shared(directories)

@@ -32,8 +32,9 @@ from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.builder import Builder, with_bases
 from knarr.ctl.projects.watch.dependencies import awaited_build, users_of
 from knarr.ctl.projects.watch.extension import Extension
-from knarr.ctl.projects.watch.files import Change, Watcher
+from knarr.ctl.projects.watch.files import Watcher
 from knarr.ctl.projects.watch.images import Images
+from knarr.ctl.projects.watch.index import Change
 from knarr.ctl.projects.watch.mounted import EXPLAIN, MountedFiles
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.reach import find_unreached

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.progress import report_progress
-from knarr.ctl.projects.watch.files import Change
+from knarr.ctl.projects.watch.index import Change
 from knarr.ctl.projects.watch.rules import Rule, database_directories, is_below
 
 EXPLAIN = "explain"

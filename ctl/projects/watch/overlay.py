@@ -12,7 +12,7 @@ from pathlib import Path
 from knarr.ctl.lib.container_paths import Found
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.progress import warn
-from knarr.ctl.projects.watch.files import Change, Stamp
+from knarr.ctl.projects.watch.index import Change, Stamp
 from knarr.trees.content import FileContent
 from knarr.trees.entry import DIRECTORY
 from knarr.trees.entry import Entry as Member

@@ -8,7 +8,7 @@ from knarr.ctl.projects.compose.build_order import sharing_build, with_dependent
 from knarr.ctl.projects.compose.model import Service
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.watch.dependencies import users_of
-from knarr.ctl.projects.watch.files import Change
+from knarr.ctl.projects.watch.index import Change
 
 
 class Unreached(NamedTuple):

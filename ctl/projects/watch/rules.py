@@ -1,7 +1,9 @@
 """Builds a project's file watch rules from ``develop.watch``, with validation and defaults."""
 
+import fnmatch
 import os
 import posixpath
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
@@ -24,8 +26,8 @@ ALL_FILES, FILES_WITH_OBJECTS = "<all files>", "<files with objects>"
 
 _DATABASE_DIRECTORIES = ("/var/lib/postgresql", "/var/lib/mysql", "/var/lib/redis", "/data/db")
 """Where common database images keep their files."""
-_TEMPORARY = Ignore(
-    f"**/{pattern}"
+_TEMPORARY_NAMES = (
+    pattern
     for patterns in (
         ".git .hg .svn .DS_Store __pycache__ .pytest_cache .mypy_cache .ruff_cache",
         "*~ .*.sw[a-px] 4913",  # vim, which creates 4913 to test a directory
@@ -35,6 +37,7 @@ _TEMPORARY = Ignore(
     )
     for pattern in patterns.split()
 )
+_TEMPORARY = re.compile("|".join(map(fnmatch.translate, _TEMPORARY_NAMES)))
 
 
 @dataclass(frozen=True)
@@ -65,9 +68,9 @@ class Rule:
     """Whether ``path`` is a mounted file that needs a rebuild anyway, because the build installs from it."""
     hook: Hook | None = field(default=None, compare=False)
 
-    def matches(self, path: Path) -> bool:
+    def matches(self, path: Path | str) -> bool:
         """Return whether the rule matches a path, which must be inside the watched path."""
-        return self._matches_name(path) and (not self.needs_objects or has_objects(path))
+        return self._matches_name(str(path)) and (not self.needs_objects or has_objects(Path(path)))
 
     def concerns(self, path: Path) -> bool:
         """Return whether a change to ``path`` could affect the files that this rule watches.
@@ -75,35 +78,38 @@ class Rule:
         ``path`` need not be inside the rule's directory.
         """
         if path.is_relative_to(self.path):
-            return self._matches_name(path) or (not self.skips(path) and os.path.isdir(path))  # noqa: PTH112 - never raises
+            return self._matches_name(str(path)) or (not self.skips(str(path)) and os.path.isdir(path))  # noqa: PTH112 - never raises
         return self.path.is_relative_to(path)
 
-    def _matches_name(self, path: Path) -> bool:
+    def _matches_name(self, path: str) -> bool:
         if self._excludes(path, Ignore.excludes):
             return False
-        name = path.name if path == self.path else path.relative_to(self.path).as_posix()
-        return not self.include or _patterns(self.include).excludes(name)
+        return not self.include or _patterns(self.include).excludes(_relative(path, self.path) or self.path.name)
 
-    def skips(self, directory: Path) -> bool:
+    def skips(self, directory: str) -> bool:
         """Return whether a directory can be skipped because the rule matches nothing in it."""
-        is_flat = self.action == RELOAD and bool(self.ignore) and directory != self.path
+        is_flat = self.action == RELOAD and bool(self.ignore) and directory != str(self.path)
         return is_flat or self._excludes(directory, Ignore.prunes)
 
-    def _excludes(self, path: Path, test: Callable[[Ignore, str], bool]) -> bool:
-        if any(map(path.is_relative_to, self.mounted)):
+    def _excludes(self, path: str, test: Callable[[Ignore, str], bool]) -> bool:
+        if self.mounted and any(f"{path}/".startswith(f"{mount}/") for mount in self.mounted):
             return True
-        if path == self.path:
+        if not (name := _relative(path, self.path)):
             return False
-        name = path.relative_to(self.path).as_posix()
-        if _TEMPORARY.excludes(name) or test(_patterns(self.ignore), name):
+        if any(map(_TEMPORARY.match, name.split("/"))) or (self.ignore and test(_patterns(self.ignore), name)):
             return True
-        return bool(self.context and test(_patterns(self.dockerignore), path.relative_to(self.context).as_posix()))
+        return bool(self.context and test(_patterns(self.dockerignore), _relative(path, self.context)))
 
     def target_of(self, path: Path, is_directory: bool) -> str:
         """Map a host path to its container path. For a single file, a trailing slash makes the target a directory."""
         if path == self.path and not is_directory and self.target.endswith("/"):
             return posixpath.normpath(posixpath.join(self.target, path.name))
         return posixpath.normpath(posixpath.join(self.target, path.relative_to(self.path).as_posix()))
+
+
+def _relative(path: str, directory: Path) -> str:
+    """Return the part of a path below ``directory``. This runs for every file, and pathlib is ten times slower."""
+    return path.removeprefix(str(directory)).lstrip("/")
 
 
 @cache

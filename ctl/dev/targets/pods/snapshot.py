@@ -13,7 +13,8 @@ from pathlib import Path
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.console.thread_output import redirect_thread_stdout
-from knarr.ctl.projects.compose.build import run_build
+from knarr.ctl.projects.build.request import Build
+from knarr.ctl.projects.build.run import run_build
 from knarr.ctl.projects.watch.overlay import Entries, archive, parents_of
 
 
@@ -39,7 +40,7 @@ def build_snapshot(context: Context, base: str, user: str, entries: Entries, tag
                 paths = _arguments(f"{number}.tar", f"{root}/")
                 lines.append(f"ADD {owner}{paths}")
         Path(scratch, "Dockerfile").write_text("\n".join(lines))
-        run_build(context, [scratch, f"--tag={tag}", "--quiet"])
+        run_build(context, Build(scratch, tags=(tag,), keeps_context=False, quiet=True))
 
 
 def _arguments(*paths: str) -> str:

@@ -12,7 +12,8 @@ import pytest
 from knarr.cri_runtime.build.context.remote import download, is_repository, is_url, resolve_subdirectory
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.projects.build.commands import _open_context
+from knarr.ctl.projects.build.request import Build
+from knarr.ctl.projects.build.sources import open_source
 
 
 @pytest.mark.parametrize(
@@ -66,7 +67,7 @@ def site() -> Iterator[str]:
 def test_a_url_may_be_a_dockerfile(site: str, path: str) -> None:
     start = pb.BuildStart()
     with ExitStack() as opened:
-        assert list(_open_context(f"{site}/{path}", None, start, opened)) == []
+        assert list(open_source(Build(f"{site}/{path}"), start, opened)) == []
     assert start.dockerfile == b"FROM x"
 
 

@@ -6,13 +6,16 @@ import tempfile
 from collections import deque
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from io import BytesIO
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from knarr.cri_runtime.build import context_cache, fingerprint
 from knarr.cri_runtime.build.context_cache import CachedContext, ContextCache
+from knarr.cri_runtime.build.context_changes import ContextChanges
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.execute import Builder
 from knarr.cri_runtime.build.request import BuildRequest
@@ -227,9 +230,9 @@ async def test_an_interrupted_update_and_a_reboot_discard_the_files(
     entries = [file("a", b"a")]
     with closing(contexts.acquire("key")) as context:
         await update(context, entries)
-        with pytest.raises(KeyboardInterrupt), context.updating(b"", 0, changed=[]):
-            (context.files / "partial").touch()
-            raise KeyboardInterrupt
+        (context.files / "partial").touch()
+        with pytest.raises(KeyboardInterrupt):
+            context.update(ContextChanges(BytesIO(bytes(1024)), [], b"", 0), Mock(side_effect=KeyboardInterrupt))
         context.share()
         with pytest.raises(BuildError, match="is not available"):
             contexts.open(context.name)

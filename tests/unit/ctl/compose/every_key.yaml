@@ -11,6 +11,8 @@ services:
       target: last
       network: none
       no_cache: true
+      no_cache_filter: [last]
+      shm_size: 1g
       pull: true
       ssh: [default]
       extra_hosts: [a=10.0.0.1]

@@ -10,6 +10,7 @@ import tarfile
 from collections import defaultdict
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -62,7 +63,7 @@ class Recorder(Client):
         return io.BytesIO()
 
 
-def requests_of(project, scratch):
+def requests_of(project):
     engine = Recorder()
     steps = up.Up(engine, project)
     steps.create_resources()
@@ -78,7 +79,8 @@ def requests_of(project, scratch):
         except CtlError as err:
             engine.sent.append(str(err))
         if "build" in service:
-            engine.sent.append(build._build_args(project, name, service, scratch))
+            with patch.object(build, "read_agent", lambda name: (name, "socket")):
+                engine.sent.append(build.request_of(project, name, service, build.Build()))
         for kind in ("post_start", "pre_stop"):
             run_hooks(engine, type("Container", (), {"id": kind, "name": kind}), service, kind)
     return engine.sent
@@ -112,13 +114,13 @@ def keys_without_effect(project, table, result_of):
 
 
 @pytest.mark.slow
-def test_every_key_that_up_lists_changes_its_requests(every_key, tmp_path, monkeypatch):
+def test_every_key_that_up_lists_changes_its_requests(every_key, monkeypatch):
     monkeypatch.setattr(
         "knarr.ctl.projects.engine.containers.execute", lambda engine, *request: engine.sent.append(request)
     )
     linked = type("Container", (), {"name": "db-1"})
     monkeypatch.setattr(up.Up, "_containers", lambda steps, name: [linked])
-    unused = keys_without_effect(every_key, supported_keys.UP, lambda project: requests_of(project, tmp_path))
+    unused = keys_without_effect(every_key, supported_keys.UP, requests_of)
     assert unused == READ_WHILE_RUNNING.keys()
     for key, module in READ_WHILE_RUNNING.items():
         assert f'"{key.rpartition(".")[2]}"' in Path(module.__file__).read_text()

@@ -21,7 +21,7 @@ from knarr.ctl.dev.targets.pods.report import Reporter
 from knarr.ctl.dev.targets.pods.templates import Version, prepare
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.build_order import in_build_order, sharing_build, with_dependents
-from knarr.ctl.projects.watch.files import Index
+from knarr.ctl.projects.watch.index import Index
 from knarr.ctl.projects.watch.rules import reload_rules
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.core_v1_pb2 import Pod

@@ -17,8 +17,9 @@ from knarr.ctl.projects.build.base_images import _download
 from knarr.ctl.projects.build.named_contexts import is_image
 from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.progress import warn
-from knarr.ctl.projects.watch.files import EVERYTHING, Index
+from knarr.ctl.projects.watch.files import EVERYTHING
 from knarr.ctl.projects.watch.images import Images
+from knarr.ctl.projects.watch.index import Index
 from knarr.ctl.projects.watch.rules import Rule
 
 COMPOSE = "services: {web: {image: web}}"

@@ -18,7 +18,7 @@ from knarr.ctl.dev.targets.pods.report import REVISION, Reporter
 from knarr.ctl.dev.targets.pods.templates import prepare
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.watch import images
-from knarr.ctl.projects.watch.files import Change, Stamp
+from knarr.ctl.projects.watch.index import Change, Stamp
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.rules import Rule
 from knarr.protos.k8s.batch_v1_pb2 import Job

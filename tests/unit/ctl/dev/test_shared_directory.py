@@ -25,7 +25,8 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.projects import fingerprints
 from knarr.ctl.projects.watch import polling, shared
-from knarr.ctl.projects.watch.files import Index, Watcher
+from knarr.ctl.projects.watch.files import Watcher
+from knarr.ctl.projects.watch.index import Index
 from knarr.ctl.projects.watch.polling import Poller
 from knarr.ctl.projects.watch.rules import FILES_WITH_OBJECTS, Rule, reload_rules
 from knarr.ctl.testkit.keeper import Keeper

@@ -17,8 +17,9 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.loader import Options, load
 from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch import builder, loop
-from knarr.ctl.projects.watch.files import EVERYTHING, Index, Watcher
+from knarr.ctl.projects.watch.files import EVERYTHING, Watcher
 from knarr.ctl.projects.watch.images import Image
+from knarr.ctl.projects.watch.index import Index
 from knarr.ctl.projects.watch.overlay import Overlay, archive, plan_sync, removal_commands
 from knarr.ctl.projects.watch.rules import Rule, reload_rules, rules_of
 

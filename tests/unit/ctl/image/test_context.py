@@ -13,8 +13,10 @@ from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.context.packing import tar_directory
 from knarr.ctl.lib.console.progress import Transfer
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.build.commands import _build_arg, _build_args
 from knarr.ctl.projects.build.context import read_dockerfile, read_ignore
+from knarr.ctl.projects.build.flags import read_build_args
+from knarr.ctl.projects.build.request import Build
+from knarr.ctl.projects.build.run import to_start
 from knarr.linux.trees import remove_tree
 
 
@@ -85,9 +87,11 @@ def test_hard_links_are_sent_once(tmp_path: Path) -> None:
 
 def test_build_arguments_may_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FROM_ENV", "1")
-    assert (_build_arg("A=b=c"), _build_arg("FROM_ENV")) == (("A", "b=c"), ("FROM_ENV", "1"))
-    with pytest.raises(CtlError, match="UNSET=VALUE"):
-        _build_arg("UNSET")
+    assert read_build_args(["A=b=c", "FROM_ENV", "UNSET", "EMPTY="]) == {"A": "b=c", "FROM_ENV": "1", "EMPTY": ""}
+
+
+def _build_args(texts):
+    return to_start(Build(build_args=read_build_args(texts))).build_args
 
 
 def test_proxies_in_dockers_config_become_build_arguments(

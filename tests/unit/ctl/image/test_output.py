@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.build.commands import read_agent, read_secret
+from knarr.ctl.projects.build.flags import read_agent, read_secret
 from knarr.ctl.projects.build.output import Output, parse_output, write_layout, write_stream
 from knarr.protos.knarr.images_pb2 import Chunk
 

@@ -12,7 +12,9 @@ from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.context.packing import tar_directory
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.projects.build.commands import _open_context
+from knarr.ctl.projects.build.request import Build
+from knarr.ctl.projects.build.sources import open_source
+from knarr.ctl.projects.build.upload import _change_requests
 
 
 @pytest.fixture
@@ -41,7 +43,8 @@ def context(tmp_path, monkeypatch):
 def sent_names(context, steps):
     (context / "Dockerfile").write_text(f"FROM base\n{steps}\n")
     start = pb.BuildStart(build_args={"SOURCE": "data"})
-    archive = b"".join(_open_context(str(context), None, start, ExitStack()))
+    directory = open_source(Build(str(context)), start, ExitStack())
+    archive = b"".join(request.context for request in _change_requests(directory, io.BytesIO()))
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         return tar.getnames()
 

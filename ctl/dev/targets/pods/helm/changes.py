@@ -15,7 +15,7 @@ from knarr.ctl.client.objects.charts import Release
 from knarr.ctl.dev.project.charts import sources_of
 from knarr.ctl.dev.project.documents import key_of
 from knarr.ctl.dev.targets.pods.objects.rules import with_encoded_data
-from knarr.ctl.projects.watch.files import Index
+from knarr.ctl.projects.watch.index import Index
 from knarr.ctl.projects.watch.rules import reload_rules
 
 

@@ -29,7 +29,7 @@ from knarr.ctl.dev.targets.pods.helm.rendered import to_yaml
 from knarr.ctl.dev.targets.pods.skaffold.processes import Processes
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.progress import warn
-from knarr.ctl.projects.watch.files import Change
+from knarr.ctl.projects.watch.index import Change
 
 CLOCK_REALTIME_COARSE = 5
 """The ID of the clock that Linux uses for file timestamps. It lags slightly behind CLOCK_REALTIME."""

@@ -37,8 +37,8 @@ from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.build.inputs import Inputs, read_inputs
 from knarr.ctl.projects.progress import report_output, report_progress
 from knarr.ctl.projects.watch.extension import Extension
-from knarr.ctl.projects.watch.files import Change
 from knarr.ctl.projects.watch.images import inspect_image
+from knarr.ctl.projects.watch.index import Change
 from knarr.ctl.projects.watch.loop import Loop
 from knarr.ctl.projects.watch.rules import Rule
 
