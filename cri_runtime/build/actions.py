@@ -20,11 +20,11 @@ from knarr.cri_runtime.build.copy import Origin
 from knarr.cri_runtime.build.diff import changes_of
 from knarr.cri_runtime.build.errors import BuildError, StepFailed, docker_warning
 from knarr.cri_runtime.build.files import Files
-from knarr.cri_runtime.build.fingerprint import fingerprint, fingerprint_of
+from knarr.cri_runtime.build.fingerprint import Fingerprint, Fingerprinter, fingerprint, fingerprint_of
 from knarr.cri_runtime.build.items import Items, entries_of
 from knarr.cri_runtime.build.meter import Count, metered
 from knarr.cri_runtime.build.mounts import MountSource, RunMount
-from knarr.cri_runtime.build.new_layer import new_layer
+from knarr.cri_runtime.build.new_layer import Entries, NewLayer, new_layer
 from knarr.cri_runtime.build.request import BuildRequest, BuildServices
 from knarr.cri_runtime.build.runner import RunError, RunResult
 from knarr.cri_runtime.build.ssh_agent import forward_agent
@@ -142,19 +142,33 @@ class ActionExecutor:
         If ``linked`` is true (``COPY --link``), the cache key does not depend on the layers below.
         """
         chain = chain_ids(diff_ids)
-        files_digest, file_digests = await self._fingerprint(
-            step, source_key, partial(fingerprint, items, _FILE_DIGESTS_MAX)
-        )
-        key = self._key("files", () if linked else chain, files_digest)
-        files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
-        record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
-        if record is None:
-            async with new_layer(self._store, diff_ids, self._epoch) as layer:
-                await metered(
-                    partial(layer.write, entries_of(items, _warnings_of(step))), _progress_of(step, "copying files")
-                )
-            record = self._to_record(layer.written, diff_ids)
-            await in_thread(self._tools.cache.put, key, record)
+        below = () if linked else chain
+        entries = entries_of(items, _warnings_of(step))
+        compute: Callable[[Count], Fingerprint] = partial(fingerprint, items, _FILE_DIGESTS_MAX)
+        async with AsyncExitStack() as stack:
+
+            async def write(entries: Entries) -> NewLayer:
+                layer = await stack.enter_async_context(new_layer(self._store, diff_ids, self._epoch))
+                await metered(partial(layer.write, entries), _progress_of(step, "copying files"))
+                return layer
+
+            layer = None
+            # A step that has never run on these layers is hardly ever cached. So its files are hashed while they are
+            # copied, which saves reading them twice.
+            if not self._tools.cache.fingerprints.mark(self._key("step", below, step.text)):
+                fingerprinter = Fingerprinter(_FILE_DIGESTS_MAX)
+                layer = await write(fingerprinter.tee(entries))
+                compute = lambda count: fingerprinter.result()  # noqa: E731
+            files_digest, file_digests = await self._fingerprint(step, source_key, compute)
+            key = self._key("files", below, files_digest)
+            files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
+            if record := self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files}):
+                if layer:
+                    layer.discard()
+                return record
+            layer = layer or await write(entries)
+        record = self._to_record(layer.written, diff_ids)
+        await in_thread(self._tools.cache.put, key, record)
         return record
 
     async def _fingerprint(self, step: Step, source_key: str, compute: Callable[[Count], T]) -> T:

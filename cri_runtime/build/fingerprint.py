@@ -4,7 +4,7 @@ It covers their path, owner, mode, content and extended attributes, such as capa
 """
 
 import os
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 from contextlib import closing
 from hashlib import sha256
 from itertools import chain
@@ -13,29 +13,49 @@ from knarr.cri_runtime.build.items import Item, entries_of, unchanged_item
 from knarr.cri_runtime.build.meter import Count, uncounted
 from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.images.oci.digest import Digest, Hasher
+from knarr.trees.content import observed
+from knarr.trees.entry import Entry
 from knarr.trees.tree import Rel
 
+Fingerprint = tuple[Digest, dict[str, Digest]]
+"""The combined digest of some files, and the digests of the first few by path, which explain a cache miss."""
 
-def fingerprint(items: Iterable[Item], notes: int = 0, count: Count = uncounted) -> tuple[Digest, dict[str, Digest]]:
-    """Hash the content and metadata of the files, ignoring modification times. Does blocking I/O.
 
-    Return the combined digest, and a dict from path to digest for up to ``notes`` files.
-    """
-    hasher = Hasher()
-    noted: dict[str, Digest] = {}
-    with closing(entries_of(items)) as entries:
+class Fingerprinter:
+    """Computes the fingerprint of entries while they are read, with separate digests for up to ``notes`` files."""
+
+    def __init__(self, notes: int) -> None:
+        self._notes = notes
+        self._hasher = Hasher()
+        self._noted: dict[str, Digest] = {}
+
+    def tee(self, entries: Generator[Entry, None, None]) -> Generator[Entry, None, None]:
+        """Pass the entries on. The caller must read all their content."""
+        with closing(entries):
+            for entry in entries:
+                attributes = entry.type, entry.uid, entry.gid, entry.mode, entry.linkname, entry.device, entry.xattrs
+                state = sha256(ascii(attributes).encode())
+                entry.content = observed(entry.content, state.update)
+                yield entry
+                path = os.fsencode(entry.name)
+                self._hasher.update(path + b"\0" + state.digest())
+                if len(self._noted) < self._notes:
+                    self._noted[path.decode(errors="backslashreplace")] = Digest(f"sha256:{state.hexdigest()}")
+
+    def result(self) -> Fingerprint:
+        """Return the fingerprint of the entries that have been passed on."""
+        return self._hasher.digest(), self._noted
+
+
+def fingerprint(items: Iterable[Item], notes: int = 0, count: Count = uncounted) -> Fingerprint:
+    """Read files only to compute their fingerprint. Does blocking I/O."""
+    fingerprinter = Fingerprinter(notes)
+    with closing(fingerprinter.tee(entries_of(items))) as entries:
         for entry in entries:
-            attributes = entry.type, entry.uid, entry.gid, entry.mode, entry.linkname, entry.device, entry.xattrs
-            state = sha256(ascii(attributes).encode())
             count(0)  # an entry may have no content
             for chunk in entry.content:
-                state.update(chunk)
                 count(len(chunk))
-            path = os.fsencode(entry.name)
-            hasher.update(path + b"\0" + state.digest())
-            if len(noted) < notes:
-                noted[path.decode(errors="backslashreplace")] = Digest(f"sha256:{state.hexdigest()}")
-    return hasher.digest(), noted
+    return fingerprinter.result()
 
 
 def fingerprint_of(stack: Stack, place: Rel, count: Count = uncounted) -> Digest:

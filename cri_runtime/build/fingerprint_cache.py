@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from knarr.storage.files import SHARED_TEMP_PREFIX, make_directory, replace_file
 
-ENTRIES_MAX = 200
+ENTRIES_MAX = 400
 
 T = TypeVar("T")
 
@@ -36,6 +36,12 @@ class FingerprintCache:
         self.trim(ENTRIES_MAX - 1)
         replace_file(path, json.dumps(value), durable=False, shared=True)
         return value
+
+    def mark(self, key: str) -> bool:
+        """Store ``key`` without a value, and return whether it was stored already. Raises OSError."""
+        was_stored = (self._root / key).exists()
+        self.remember(key, lambda: None)
+        return was_stored
 
     def trim(self, keep: int) -> None:
         """Remove all but the ``keep`` most recently used fingerprints."""

@@ -46,6 +46,10 @@ class NewLayer:
             if first := next(entries, None):
                 self._write(chain([first], entries), count, donor)
 
+    def discard(self) -> None:
+        """Do not keep the layer that has been written. The next sweep removes its blob."""
+        self.written = None
+
     def _write(self, entries: Iterable[Entry], count: Count, donor: Path | None) -> None:
         if (epoch := self._epoch) is not None:
             entries = (replace(entry, mtime_ns=min(entry.mtime_ns, epoch * SECOND_NS)) for entry in entries)

@@ -2,7 +2,7 @@
 
 import errno
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 from knarr.installation import portable
@@ -30,6 +30,15 @@ class FileContent:
                 raise OSError(f"{self.name} became shorter while it was read")
             remaining -= len(chunk) or size
             yield chunk or bytes(size)
+
+
+def observed(
+    content: Iterable[bytes | memoryview], observe: Callable[[bytes | memoryview], None]
+) -> Iterator[bytes | memoryview]:
+    """Yield the pieces of a file's content, and also pass each one to ``observe``."""
+    for piece in content:
+        observe(piece)
+        yield piece
 
 
 def write_content(fd: int, entry: Entry) -> None:

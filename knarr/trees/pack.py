@@ -7,6 +7,7 @@ import struct
 import tarfile
 from collections.abc import Callable, Generator, Iterable, Iterator
 
+from knarr.trees.content import observed
 from knarr.trees.entry import CHUNK_BYTES, DIRECTORY, FILE, SECOND_NS, XATTR_PREFIX, Entry
 
 _BEFORE_CHECKSUM = struct.Struct("100s48s")
@@ -35,16 +36,10 @@ def pack(entries: Iterable[Entry], exact_times: bool = False) -> Generator[bytes
 
 def tee(entries: Iterable[Entry], write: Callable[[bytes | memoryview], None]) -> Iterator[Entry]:
     """Pass the entries on with their times in whole seconds, and meanwhile ``write`` them as an archive."""
-
-    def written(content: Iterable[bytes | memoryview]) -> Iterator[bytes | memoryview]:
-        for piece in content:
-            write(piece)
-            yield piece
-
     for entry in entries:
         entry.mtime_ns -= entry.mtime_ns % SECOND_NS
         write(encode_header(entry))
-        content = entry.content = written(entry.content)
+        content = entry.content = observed(entry.content, write)
         yield entry
         for _ in content:  # the caller need not read it
             pass

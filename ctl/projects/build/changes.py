@@ -9,7 +9,7 @@ such as FAT or sshfs, have no true change time. In both cases the line also has 
 import os
 import stat
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from hashlib import sha256
 from typing import IO, NamedTuple
 
@@ -18,6 +18,7 @@ from knarr.installation import portable
 from knarr.linux.constants import O_PATH
 from knarr.linux.mount import type_of
 from knarr.linux.paths import Held
+from knarr.trees.content import observed
 from knarr.trees.entry import HARD_LINK, SECOND_NS, Entry
 from knarr.trees.read import Reader
 from knarr.trees.tree import OPEN_FILE
@@ -155,12 +156,7 @@ class _Digest:
 
     def __init__(self, entry: Entry) -> None:
         self._state = sha256(ascii((entry.mode, entry.linkname, entry.xattrs)).encode())
-        self._content = entry.content = self._hashed(entry.content)
-
-    def _hashed(self, content: Iterable[bytes | memoryview]) -> Iterator[bytes | memoryview]:
-        for chunk in content:
-            self._state.update(chunk)
-            yield chunk
+        self._content = entry.content = observed(entry.content, self._state.update)
 
     def finish(self) -> str:
         """Read the rest of the content, and return the digest."""
