@@ -105,9 +105,16 @@ async def test_a_full_disk_in_the_compressing_thread_fails_the_step(build, store
 
 async def test_each_long_phase_reports_its_progress(build, monkeypatch):
     monkeypatch.setattr(meter, "INTERVAL_S", 0)
-    steps = (await build("FROM scratch\nADD a.tar /", {"a.tar": tarfile.TarInfo("empty").tobuf()})).steps
-    phases = dict.fromkeys(text for _, status, text in steps if status == "working")
-    assert list(phases) == ["unpacking the context", "unpacking the archive", "checking files", "copying files"]
+    for name, checks in (("first", []), ("changed", ["checking files"])):
+        steps = (await build("FROM scratch\nADD a.tar /", {"a.tar": tarfile.TarInfo(name).tobuf()})).steps
+        phases = dict.fromkeys(text for _, status, text in steps if status == "working")
+        assert list(phases) == ["unpacking the context", "unpacking the archive", *checks, "copying files"]
+
+
+async def test_files_that_were_hashed_while_they_were_copied_are_found_in_the_cache(build):
+    for source, status in (("a", "missed"), ("a", "cached"), ("./a", "cached")):
+        steps = (await build(f"FROM scratch\nCOPY {source} /", {"a": b"content"})).steps
+        assert status in {step[1] for step in steps}
 
 
 async def test_the_pull_of_a_base_image_reports_the_sum_of_its_layers(build, builder, monkeypatch):
