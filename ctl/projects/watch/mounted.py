@@ -83,7 +83,7 @@ def _source_mounts(project: Project) -> Iterator[Rule]:
 def _directory_sizes(rule: Rule) -> Iterator[int]:
     """Yield the number of entries in each directory that ``rule`` watches."""
     for parent, directories, files in os.walk(rule.path):
-        directories[:] = [name for name in directories if not rule.skips(Path(parent, name))]
+        directories[:] = [name for name in directories if not rule.skips(f"{parent}/{name}")]
         yield len(directories) + len(files)
 
 
