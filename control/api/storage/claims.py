@@ -168,7 +168,8 @@ def mismatch_reason(volume: core.PersistentVolume, claim: core.PersistentVolumeC
     """Return the reason why the claim cannot bind to the volume, or "" if it can."""
     spec = volume.spec
     requested = claim.spec
-    if volume.metadata.HasField("deletionTimestamp"):
+    # A binding that has begun must be completed, because the volume's deletion then waits for the claim.
+    if volume.metadata.HasField("deletionTimestamp") and not spec.claimRef.uid:
         return "it is being deleted"
     if spec.HasField("claimRef") and not belongs_to(volume, claim):
         return f"it belongs to claim {spec.claimRef.namespace}/{spec.claimRef.name}"

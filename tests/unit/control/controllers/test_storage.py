@@ -79,6 +79,13 @@ def test_a_pending_claim_reports_the_reason(wish: Any, storage_class: Any, phase
     assert (actions.volume, actions.phase, actions.reason) == (None, phase, reason)
 
 
+@pytest.mark.parametrize(("uid", "is_bound"), [("uid-c", True), ("", False), ("earlier", False)])
+def test_a_deleted_volume_is_bound_only_if_its_binding_has_begun(uid: str, is_bound: bool) -> None:
+    deleted = volume("v", claimRef={"namespace": "default", "name": "data", "uid": uid})
+    deleted.metadata.deletionTimestamp.seconds = 1
+    assert (plan(claim(), [deleted], ON_NODES).volume is deleted) is is_bound
+
+
 def test_a_claim_whose_volume_is_gone_is_lost() -> None:
     lost = claim(volumeName="gone")
     lost.metadata.annotations[claims.BOUND] = "yes"
