@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from knarr.ctl.client.fast_config import may_have_moved
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.sudo import with_sudo
 from knarr.ctl.local.state.layout import Layout
@@ -108,9 +109,6 @@ def _resolve_target(context: "GlobalFlags") -> "Target":
 
     source = source_of(context)
     warn_about_source(context)
-    owner = Layout(source.files[0].parent)
-    if source.files[0] in (owner.config, owner.kubeconfig):
-        check_not_moved(owner)
     try:
         target = target_in(source.files[0], source.config, source.name)
     except HttpApiRequired as err:
@@ -118,6 +116,11 @@ def _resolve_target(context: "GlobalFlags") -> "Target":
         if err.server != local.grpc:
             raise
         target = target_in(source.files[0], source.config, source.name, local.http)
+    file = source.files[0]
+    owner = Layout(file.parent)
+    access = target.tls or target.login
+    if access and file in (owner.config, owner.kubeconfig) and may_have_moved(str(file), str(access.ca)):
+        check_not_moved(owner)
     # A renewal invalidates the old refresh token, so it is attempted only if the new one can be saved.
     if target.login is not None and target.login.provider is not None and not any(map(is_pipe, source.files)):
         from functools import partial

@@ -54,17 +54,17 @@ def access_of(context: Context) -> Access | None:
         access = _read(_parse(read_file(path).decode().strip()))
     except _UNUSUAL:  # ``target()`` reports it
         return None
-    return None if access and _may_have_moved(os.fspath(path), access) else access
+    return None if access and may_have_moved(os.fspath(path), access.ca) else access
 
 
-def _may_have_moved(config: str, access: Access) -> bool:
-    """Whether ``config`` is in a state directory whose cluster is not running there, as is true of a copy."""
+def may_have_moved(config: str, ca: str) -> bool:
+    """Whether ``config`` is in a state directory whose cluster is stopped, or whose CA is not the config's ``ca``."""
     directory = os.path.normpath(f"{config}/..")
     if not os.access(f"{directory}/up.json", os.F_OK):
         return False
     run = RUN_DIR if directory == STATE_DIR else f"{directory}/run"
     is_started = any(os.access(f"{run}/{name}.pid", os.F_OK) for name in ("apiserver", "kubelet"))
-    return access.ca != f"{directory}/pki/ca.crt" or not is_started
+    return ca != f"{directory}/pki/ca.crt" or not is_started
 
 
 def _has_default_kubeconfig(path: str) -> bool:

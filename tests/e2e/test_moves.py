@@ -159,10 +159,10 @@ def test_a_copy_works_and_leaves_the_original_alone(user, release, nodes):
     if release:
         user.variables = {"PYTHONPATH": releases.unpack(release, user.home / "release")}
     user.fill(f"--nodes={nodes}")
-    user.variables = {}
-    if release:
-        assert "older than the installed knarr" in user.run("status").stderr
-        user.variables = {"PYTHONPATH": user.home / "release"}
+    installed = user.variables
+    user.variables = {"PYTHONPATH": user.home / "another-installation"}
+    assert "older than the installed knarr" in user.run("status").stderr
+    user.variables = installed
     user.ctl("down")
     assert "config" in mentions(original, original)
     before = change_times(original)

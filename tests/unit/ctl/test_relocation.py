@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from knarr.control.api.storage.claims import is_stored_in
+from knarr.control.kubelet.storage.provisioner import volume_for
 from knarr.cri_runtime.engine import arguments, own_socket
 from knarr.cri_runtime.pod import records
 from knarr.ctl.client.config import MovedCluster, render_config
@@ -24,6 +26,8 @@ from knarr.ctl.local.state.location import read_location
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings, write_settings
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 from knarr.storage.moved_paths import MovedPaths
 
 SETTINGS = Settings("node", "127.0.0.1")
@@ -199,3 +203,11 @@ def test_a_copy_that_shares_data_is_refused(original, tmp_path):
     original.volumes.symlink_to(tmp_path / "disk")
     with pytest.raises(LocalClusterError, match="shares lock, volumes with"):
         check_move(LocalCluster(copy_of(original, copy_function=os.link), SETTINGS))
+
+
+def test_a_provisioned_volume_is_found_although_its_object_has_the_old_path():
+    volume = volume_for(PersistentVolumeClaim(), StorageClass(), "node", Path("/old/kubelet/claims"))
+    assert is_stored_in(volume, Path("/new/kubelet/claims"))
+    assert not is_stored_in(volume, Path("/new/other/claims"))
+    volume.metadata.annotations.clear()
+    assert not is_stored_in(volume, Path("/new/kubelet/claims"))
