@@ -3,8 +3,9 @@
 import asyncio
 from functools import partial
 
+from sim.cluster.history import kind_of
 from sim.cluster.transport import metadata_of
-from sim.cluster.user import NAMESPACE
+from sim.cluster.user import NAMESPACE, STORAGE
 
 EXIT_S = 45
 """How long a component may take to exit after SIGTERM, not counting stalls."""
@@ -25,6 +26,8 @@ class Disturbances:
         self.end_at = 0.0
         """The time at which the last stall or lag ends."""
         plane.network.observers.append(self._on_write)
+        plane.history.observers.append(self._after_write)
+        world.crashes |= {component.process.name: self._crash for component in plane.components}
 
     def _lasting(self, *choices_s):
         seconds = self._random.choice(choices_s) * self._random.uniform(0.7, 1.3)
@@ -43,7 +46,7 @@ class Disturbances:
             chance = 0.25 if write.method == "Delete" else 0.08
         else:
             chance = 0.03 if write.method in ("Create", "Bind") else 0.005
-        for call in [call for call in self._plane.network.calls if call.method == "Watch" and call.kind == write.kind]:
+        for call in self._watches(write.kind):
             if happens("expired watch", chance):
                 self._world.note(f"{call} expires")
                 call.lag(self._lasting(0.1, 0.5, 3))
@@ -74,6 +77,32 @@ class Disturbances:
             if self._blows_left and self._world.faults.happens(kind, chance):
                 self._blows_left -= 1
                 process.after_steps(self._random.choice([1, 1, 2, 3, 5, 8]), partial(blow, process))
+
+    def _after_write(self, write):
+        """Perhaps let the writer crash, or let the user change the object while one watch lags."""
+        if write.call is None or write.kind == "Lease":
+            return
+        moment = f"{write.actor}'s {write.call.method} of a {write.kind}"
+        self._world.after_call(write.call.peer.name, moment, share=0.04)
+        if write.kind in (*self._user.kinds, "Pod", *STORAGE):
+            phase = getattr(getattr(write.obj, "status", None), "phase", "")
+            objects = [write.obj, *self._user.neighbors(write.obj)]
+            share = 0.3 if len(objects) > 1 else 0.06  # most of these races need two watches that disagree
+            if self._world.faults.is_aimed_at("change behind a watch", f"{moment} {phase}", share):
+                self._change_behind_watch(objects)
+
+    def _change_behind_watch(self, objects):
+        """Let the user change an object and its neighbors, while some components see one of their kinds late."""
+        kind = kind_of(self._random.choice(objects))
+        watches = self._watches(kind)
+        for watch in self._random.sample(watches, (len(watches) + 1) // 2):
+            # The lag begins either before or after the watch has shown the latest write.
+            lag = partial(watch.lag, self._lasting(1, 4, 8))
+            self._world.timeline.after(self._random.choice([0, 4]) * self._world.faults.latency(), lag)
+        self._loop.deliver(lambda: self._tasks.create_task(self._user.change_together(objects)))
+
+    def _watches(self, kind):
+        return [call for call in self._plane.network.calls if call.method == "Watch" and call.kind == kind]
 
     def _interfere(self, call):
         """Hold a request or its reply back while the user changes its object, or the owner of a new object."""

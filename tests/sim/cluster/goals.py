@@ -27,7 +27,9 @@ def _deleted(history, obj):
 
 
 def _is_protected(history, obj):
-    """Return whether an object is, or waits for, a claim that a pod uses."""
+    """Return whether an object is, or waits for, a claim that a pod uses or a volume that a claim uses."""
+    if kind_of(obj) == "PersistentVolume":
+        return history.current(obj.spec.claimRef.uid) is not None
     if kind_of(obj) == "PersistentVolumeClaim":
         pods = history.selected(obj.metadata.namespace, {})
         return any(pod.spec.nodeName and obj.metadata.name in placement.claim_names(pod) for pod in pods)
@@ -124,6 +126,9 @@ def _stateful_set(history, owner):
     namespace = owner.metadata.namespace
     yield from _membership(history, owner)
     yield from _replica_status(owner, pods)
+    waiting = [pod for pod in pods if is_active(pod) and pod.status.phase == "Pending"]
+    if owner.spec.volumeClaimTemplates and not all(all(placement.claims_of(history, pod)) for pod in waiting):
+        yield "has not created the claim of a pending pod"
     if any(map(meta.pod_is_finished, pods)) and all(meta.pod_is_ready(pod) for pod in pods if is_active(pod)):
         pods = [pod for pod in pods if is_active(pod)]
     names = {f"{owner.metadata.name}-{ordinal}" for ordinal in range(owner.spec.replicas)}

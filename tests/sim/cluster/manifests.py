@@ -114,7 +114,7 @@ class Manifests:
         spec = self._replicated(name)
         spec["podManagementPolicy"] = self._random.choice(["OrderedReady", "Parallel"])
         spec["revisionHistoryLimit"] = self._random.choice([0, 2])
-        if self._chance(0.5):
+        if self._chance(0.75):
             spec["volumeClaimTemplates"] = [{"metadata": {"name": "data"}, "spec": self._claim()}]
             policy = {when: self._random.choice(["Retain", "Delete"]) for when in ("whenDeleted", "whenScaled")}
             spec["persistentVolumeClaimRetentionPolicy"] = policy

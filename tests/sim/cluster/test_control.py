@@ -11,6 +11,7 @@ FAULTS = (
     *("slow request", "slow reply", "slow watch event", "failed call", "lost reply", "interference"),
     *("lagging watch", "broken watch", "expired watch", "stall", "crash", "SIGTERM", "partition", "clock jump"),
     *("slow store", "failed store call", "lost store reply", "lagging watch cache", "compaction", "absent node"),
+    *("crash after a call", "change behind a watch"),
 )
 ACTIONS = (
     *(f"user: {operation}" for operation in OPERATIONS),

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from sim.cluster.history import kind_of, name_of
 from sim.cluster.manifests import NAMES, POOL, TAINT, VERSION, Manifests, build
-from sim.cluster.placement import allocatable_cpu
+from sim.cluster.placement import allocatable_cpu, claims_of
 from sim.world.worker import WARM_UP_SEED
 
 from knarr.control.api import errors, meta
@@ -26,6 +26,7 @@ THEMES = [
 ]
 DERIVED = ["Pod", "ReplicaSet", "Job", "Endpoints", "EndpointSlice"]
 """The kinds whose objects the user also deletes if a controller has made them."""
+STORAGE = ["PersistentVolumeClaim", "PersistentVolume"]
 ADOPTERS = ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet"]
 """The kinds whose dependents the user turns into orphans."""
 OPERATIONS = {
@@ -121,6 +122,7 @@ class User:
             "Job": [suspend, {"spec": {"parallelism": choose([1, 2])}}, {"spec": {"ttlSecondsAfterFinished": None}}],
             "CronJob": [suspend],
             "Pod": [{"metadata": {"labels": labels}} for labels in ({"app": "other"}, {"app": "pool"}, {"sim": "no"})],
+            "PersistentVolume": [{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}],
             "Service": [{"spec": {"selector": {"sim": choose(["pod", "no"])}}}],
             "PodDisruptionBudget": [{"spec": {"minAvailable": choose([0, 1, 2])}}],
         }
@@ -197,6 +199,24 @@ class User:
             obj = self._history.current(owner.uid) or obj
         if kind_of(obj) in (*self.kinds, *DERIVED):
             await self.attempt(self._random.choice([self.replace, self.replace, self.delete, self.edit])(obj))
+
+    def neighbors(self, obj):
+        """Return the claims of a pod, or the pods that use a claim or belong to a workload."""
+        history = self._history
+        if kind_of(obj) == "Pod":
+            return list(filter(None, claims_of(history, obj)))
+        return history.owned("Pod", obj) or [pod for pod in history.all("Pod") if obj in claims_of(history, pod)]
+
+    async def change_together(self, objects):
+        """Change some objects in a random order. Half of the time, delete them all, perhaps after an edit."""
+        deletes_all = self._random.random() < 0.5
+        for obj in self._random.sample(objects, len(objects)):
+            if deletes_all or kind_of(obj) not in (*self.kinds, *DERIVED):
+                if kind_of(obj) in STORAGE and self._random.random() < 0.5:
+                    await self.attempt(self.edit(obj))
+                await self.attempt(self.delete(obj))
+            else:
+                await self.interfere(obj)
 
     async def suspend_cron_jobs(self):
         """Stop the only workloads that never come to rest."""

@@ -43,6 +43,7 @@ class Client:
             request.ended_at = world.now
         if request.has_succeeded:
             world.count(request.verb)
+            world.after_call("engine", f"the response to {request.verb}", share=0.04)
         world.note(f"< {request}: {request.status if request.has_result else 'no result'} {request.error}")
         return request
 

@@ -5,6 +5,7 @@ import socket
 from contextlib import suppress
 from typing import Any
 
+import grpc
 from sim.engine.history import History
 from sim.runtime.daemon import SimulatedRuntime
 from sim.world.calls import FAILURE_CHANCE, Unreliable
@@ -14,6 +15,7 @@ from sim.world.world import World
 from knarr.cri_runtime.engine import arguments, service
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.pod.engine_activation import ACTIVATION_DELAY_S
+from knarr.rpc.http2.call import Aborted
 
 CHANGES = (
     *("RunPodSandbox", "CreateContainer", "StartContainer", "StopContainer", "StopPodSandbox", "RemovePodSandbox"),
@@ -48,6 +50,7 @@ class Daemon:
         self._history = history
         self._runtime = runtime
         self._has_work = False
+        world.crashes["engine"] = lambda process: self._interrupt(process.kill)
         world.patch(service, "_drain_activations", lambda: setattr(self, "_has_work", False))
         world.patch(Attempts, "start", _recording_starts(Attempts.start, history))
 
@@ -147,13 +150,25 @@ def _recording_starts(start: Any, history: History) -> Any:
 class RuntimeCalls(Unreliable):
     """Injects the faults that calls over a Unix socket and without deadlines can have.
 
-    A call that changes something can fail. But a reply or a stream is lost only together with the whole connection.
+    A change or a request for a status can fail. But a reply or a stream is lost only with the whole connection.
     """
+
+    crash_share = 0.06
 
     def __init__(self, world: World, servicer: object, history: History, daemon: Daemon) -> None:
         super().__init__(world, servicer, self._describe_change, lambda method, request: method in CHANGES)
         self._history = history
         self._daemon = daemon
+        self._refused: set[str] = set()
+
+    async def ContainerStatus(self, request: Any, context: Any) -> Any:
+        """Fail at most once for each container."""
+        if request.container_id not in self._refused and self._world.faults.happens("failed status", 0.03):
+            self._refused.add(request.container_id)
+            self._history.active_at = self._world.now
+            self._world.note(f"ContainerStatus {request.container_id[:6]} fails")
+            raise Aborted(grpc.StatusCode.INTERNAL, "simulated fault: failed status")
+        return await self._serve("ContainerStatus", request, context)
 
     async def GetContainerEvents(self, request: Any, context: Any) -> None:
         """Subscribe without a delay, because the runtime begins the calls of a connection in order."""

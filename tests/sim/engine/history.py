@@ -64,6 +64,8 @@ class Run:
     exited_at: float = math.inf
     stop_signals: list[float] = field(default_factory=list)
     """The times at which the process got SIGTERM."""
+    stopped_at: float | None = None
+    """When the process first got SIGTERM or SIGKILL at a client's request."""
 
 
 @dataclass

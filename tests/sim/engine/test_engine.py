@@ -13,9 +13,9 @@ pytestmark = pytest.mark.quick
 COMMON_EVENTS = ("create", "start", "stop", "restart", "kill", "rm", "slow call", "slow thread", "client disconnects")
 FAULTS = (
     *("engine is killed", "engine is terminated", "engine stalls", "engine is idle", "clock jumps"),
-    *("failed call", "lost reply", "lagging stream"),
+    *("failed call", "lost reply", "lagging stream", "crash after a call"),
 )
-RARE_FAULTS = ("broken stream", "failed join")
+RARE_FAULTS = ("broken stream", "failed join", "failed status")
 
 
 def test_the_engine_keeps_its_invariants():

@@ -29,6 +29,10 @@ class Witness(Observer):
         container = self._container_of(process)
         world.check(not container.process, f"{container.key} runs twice at the same time")
         self._check_files(container, process)
+        if container.runs and (stopped_at := container.runs[-1].stopped_at):
+            starts = self._history.requests_for(container.key, "start", "restart")
+            is_requested = any(start.ended_at >= stopped_at for start in starts)
+            world.check(is_requested, f"{container.key} restarts by itself although a client has stopped it")
         container.runs.append(Run(process, world.now))
         self._log(container, "begins")
         if "short-lived" in container.features and len(container.runs) <= SHORT_RUNS:
@@ -58,6 +62,9 @@ class Witness(Observer):
             is_requested or (number == signal.SIGKILL and process.record.id in self._history.unconfirmed_starts),
             f"{container.key} got {name}, but nobody had asked for that, or its grace period was not over",
         )
+        if number != signal.SIGHUP and process.record.id not in self._history.unconfirmed_starts:
+            run.stopped_at = run.stopped_at or world.now
+        world.after_call("engine", name, share=0.25)
 
     def _allows(self, request: Request, run: Run, number: int) -> bool:
         if request.verb == "signal":

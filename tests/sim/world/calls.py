@@ -23,6 +23,9 @@ class Unreliable:
     ``may_fail`` gets the same arguments, and says whether the call can fail. Any call can be delayed.
     """
 
+    crash_share = 0.25
+    """The share of runs in which the client may crash after a particular method, if the trace shows that method."""
+
     def __init__(
         self,
         world: World,
@@ -42,13 +45,16 @@ class Unreliable:
         handler = getattr(self._servicer, method)
         chance = FAILURE_CHANCE if self._may_fail(method, request) else 0
         text = self._describe(method, request)
-        note = partial(self._note, context.connection._transport.peer.loop, text)
+        client = context.connection._transport.peer.loop
+        note = partial(self._note, client, text)
         try:
             await self._disturb("slow call", "failed call", chance)
             note("begins")
             if context.handler.response_streaming:
                 return await self._stream(handler, request, context, chance)
             response = await handler(request, context)
+            if text is not None:
+                self._world.after_call(client.name, method, self.crash_share)
             await self._disturb("slow reply", "lost reply", chance)
         except Aborted as err:
             note(f"fails with {err.code.name}: {err.text}")

@@ -7,6 +7,8 @@ CALM_SHARE = 0.25
 """The share of runs without any fault. Only there can no retry or restart hide a missing wake-up."""
 SLOW_SHARE = 0.2
 """The share of runs in which a particular kind of work is slow."""
+AIMED_MAX = 3
+"""How often each kind of aimed fault can happen in a run."""
 
 
 class Faults:
@@ -21,6 +23,7 @@ class Faults:
         self._counts = counts
         self._weights: dict[str, float] = {}
         self._slowness_s: dict[str, float] = {}
+        self._targets: dict[tuple[str, str], bool] = {}
         self._typical_s = rng.choice([0.0002, 0.001, 0.005])
         self.is_calm = rng.random() < CALM_SHARE
         self.have_ended = False
@@ -32,6 +35,21 @@ class Faults:
     def happens(self, kind: str, chance: float) -> bool:
         """Decide whether a fault happens now, and count it if so. ``chance`` is the average over many runs."""
         return not self.is_calm and self._draw(kind, chance)
+
+    def is_aimed_at(self, kind: str, moment: str, share: float) -> bool:
+        """Decide whether a fault hits a moment, such as the end of a particular call, and count it if so.
+
+        Each run chooses ``share`` of the moments by name, so a rare moment is hit about as often as a frequent one.
+        """
+        if self.is_calm or self.have_ended or self._counts[kind] >= AIMED_MAX:
+            return False
+        if (kind, moment) not in self._targets:
+            self._targets[kind, moment] = self._random.random() < share
+        if not self._targets[kind, moment] or self._random.random() < 0.3:
+            return False
+        self._targets[kind, moment] = self._random.random() < 0.3  # usually, let the next attempt get further
+        self._counts[kind] += 1
+        return True
 
     def latency(self) -> float:
         """Return the time that a short step takes on a healthy host, such as sending a packet."""

@@ -67,6 +67,7 @@ class Job(Future[Any]):
             self._outcome = self.set_exception, err
         finally:
             asyncio._set_running_loop(loop)
+        self._world.after_call(self._process.name, self._name, share=0.04)
 
     def _report(self) -> None:
         report, value = self._outcome

@@ -42,6 +42,8 @@ class World:
         self.network = Network(self.timeline, self.faults)
         self.processes: list[Process] = []
         self.running: Process | None = None
+        self.crashes: dict[str, Callable[[Process], object]] = {}
+        """The function that kills a process after a call, by the name of each process that may crash."""
         self.trace: list[str] = []
         self.failure = ""
         self.cleanups = ExitStack()
@@ -91,6 +93,25 @@ class World:
         finally:
             self.running = outer
             process.wake()
+
+    def after_call(self, name: str, call: str, share: float) -> None:
+        """Report that a call of the named process has taken effect. In ``share`` of the runs, the process may crash.
+
+        The crash comes either before the process learns the result, or within its next few steps.
+        """
+        if name not in self.crashes or not self.faults.is_aimed_at("crash after a call", call, share):
+            return
+        process = next(process for process in reversed(self.processes) if process.name == name)
+
+        def crash() -> None:
+            if process.is_alive and not self.faults.have_ended:
+                self.note(f"{name} crashes after {call}")
+                self.crashes[name](process)
+
+        if steps := self.random.choice([0, 0, 0, 0, 2, 4]):
+            process.after_steps(steps, crash)
+        else:
+            self.timeline.after(0, crash)
 
     def patch(self, owner: object, name: str, value: object) -> None:
         """Replace an attribute until the run ends."""

@@ -35,8 +35,24 @@ def eventual(node):
         config_map = node.history.get("ConfigMap", CONFIG_MAP, run.pod.metadata.namespace)
         if config_map and _is_stale(run, f"/{CONFIG_MAP}", config_map.data["value"]):
             yield f"{run} has an old version of its ConfigMap"
-    volumes = [Path(volume.spec.persistentVolumeSource.local.path) for volume in node.history.all("PersistentVolume")]
-    yield from (f"{path} is missing" for path in volumes if path.is_relative_to(node.root) and not path.exists())
+    yield from _claim_directories(node)
+
+
+def _claim_directories(node):
+    """A provisioned volume keeps its directory if it is in use or retained. No directory is left without a volume."""
+    created = {write.obj.metadata.name for write in node.history.writes_of_kind("PersistentVolume")}
+    for volume in node.history.all("PersistentVolume"):
+        path = Path(volume.spec.persistentVolumeSource.local.path)
+        was_due = any(  # a change to Retain after the release may come too late
+            (past.status.phase, past.spec.persistentVolumeReclaimPolicy) == ("Released", "Delete")
+            for past in node.history.versions(volume.metadata.uid)
+        )
+        if path.is_relative_to(node.root) and not was_due and not path.exists():
+            yield f"{path} is missing"
+    wanted = {f"pvc-{claim.metadata.uid}" for claim in node.history.all("PersistentVolumeClaim")}
+    for path in sorted(node.root.glob("claims/*")):
+        if path.name not in created and path.stem not in wanted:
+            yield f"{path} has never had a volume"
 
 
 def _pods(node):
