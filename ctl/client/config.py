@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from knarr.ctl.client.fast_config import may_have_moved
+from knarr.ctl.lib.defaults import may_have_moved
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.sudo import with_sudo
 from knarr.ctl.local.state.layout import Layout

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from knarr.ctl.client.global_flags import DEFAULT_CONTEXT
-from knarr.ctl.lib.defaults import RUN_DIR, STATE_DIR
+from knarr.ctl.lib.defaults import may_have_moved
 from knarr.storage.user_files import read_file
 
 TYPE_CHECKING = False
@@ -55,16 +55,6 @@ def access_of(context: Context) -> Access | None:
     except _UNUSUAL:  # ``target()`` reports it
         return None
     return None if access and may_have_moved(os.fspath(path), access.ca) else access
-
-
-def may_have_moved(config: str, ca: str) -> bool:
-    """Whether ``config`` is in a state directory whose cluster is stopped, or whose CA is not the config's ``ca``."""
-    directory = os.path.normpath(f"{config}/..")
-    if not os.access(f"{directory}/up.json", os.F_OK):
-        return False
-    run = RUN_DIR if directory == STATE_DIR else f"{directory}/run"
-    is_started = any(os.access(f"{run}/{name}.pid", os.F_OK) for name in ("apiserver", "kubelet"))
-    return ca != f"{directory}/pki/ca.crt" or not is_started
 
 
 def _has_default_kubeconfig(path: str) -> bool:

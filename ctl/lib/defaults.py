@@ -42,3 +42,13 @@ def directories(user: int) -> tuple[str, str]:
 
 
 STATE_DIR, RUN_DIR = directories(rootless_user())
+
+
+def may_have_moved(config: str, ca: str) -> bool:
+    """Whether ``config`` is in a state directory whose cluster is stopped, or whose CA is not the config's ``ca``."""
+    directory = os.path.normpath(f"{config}/..")
+    if not os.access(f"{directory}/up.json", os.F_OK):
+        return False
+    run = RUN_DIR if directory == STATE_DIR else f"{directory}/run"
+    is_started = any(os.access(f"{run}/{name}.pid", os.F_OK) for name in ("apiserver", "kubelet"))
+    return ca != f"{directory}/pki/ca.crt" or not is_started

@@ -57,9 +57,8 @@ def _check_independent(cluster: LocalCluster, original: Place) -> None:
     if not running_pids(Path(original.run)):
         return
     theirs = read_settings(original.layout)
-    has_same_objects = bool(settings.store) and (theirs.store, theirs.store_prefix) == (
-        settings.store,
-        settings.store_prefix,
+    has_same_objects = (
+        settings.store and theirs.store == settings.store and theirs.store_prefix == settings.store_prefix
     )
     # Without root, a port conflict would not stop the start, and the copy's clients would reach the original.
     has_same_ports = layout.rootless.exists() and theirs.port_offset == settings.port_offset
