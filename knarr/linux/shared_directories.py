@@ -52,8 +52,8 @@ def find_shared(paths: Iterable[Path]) -> dict[Path, procfs.Mount]:
         return {}
     if not shared:
         return {}
-    mount_ids = {path: _mount_id(path.absolute()) for path in paths}
-    return {path: shared[number] for path, number in mount_ids.items() if number in shared}
+    mount_ids = ((path, _mount_id(path.absolute())) for path in paths)
+    return {path: shared[number] for path, number in mount_ids if number in shared}
 
 
 def shared_mount_of(path: Path) -> procfs.Mount | None:

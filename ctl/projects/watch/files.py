@@ -41,7 +41,7 @@ class Watcher:
     def __init__(self, notify: Callable[[set[Path] | CtlError], object]) -> None:
         self._notify = notify
         self._indexes: dict[Rule, Index] = {}
-        self._directories: set[Path] = set()
+        self._directories: set[str] = set()
         self._stop = threading.Event()
 
     def set_rules(self, rules: Sequence[Rule]) -> None:
@@ -73,27 +73,22 @@ class Watcher:
         """Restart the watcher thread if the set of directories has changed or a watch may have been lost."""
         directories = {directory for index in self._indexes.values() for directory in index.directories}
         for rule in self._indexes:
-            directories.add(next(parent for parent in (*rule.path.parents, EVERYTHING) if os.path.isdir(parent)))  # noqa: PTH112 - never raises
+            directories.add(next(str(parent) for parent in (*rule.path.parents, EVERYTHING) if os.path.isdir(parent)))  # noqa: PTH112 - never raises
         # A directory with an event of its own may have been replaced, which ends its watch.
-        if directories != self._directories or self._stop.is_set() or directories & {*reported} - {EVERYTHING}:
+        if directories != self._directories or self._stop.is_set() or directories & {*map(str, reported)} - {"/"}:
             previous, self._stop, self._directories = self._stop, threading.Event(), directories
             arguments = (directories, [*self._indexes.values()], self._stop, previous)
             threading.Thread(target=self._watch, args=arguments, daemon=True).start()
 
-    def _start_polling(self, directories: set[Path], indexes: Sequence[Index]) -> Poller:
-        def is_watched(path: Path) -> bool:
-            # Another thread may be updating the indexes. That is harmless, because this lookup is only a shortcut.
-            is_indexed = any(path in index for index in indexes)
-            return is_indexed or any(index.rule.concerns(path) for index in indexes)
-
-        shared = find_shared(directories)
-        poller = Poller(shared, is_watched)
+    def _start_polling(self, directories: set[str], indexes: Sequence[Index]) -> Poller:
+        shared = find_shared(map(Path, directories))
+        poller = Poller(shared, lambda path: any(index.rule.concerns(path) for index in indexes))
         if shared:
             note_polling(shared[min(shared)], poller.sweep_s)
         return poller
 
     def _watch(
-        self, directories: set[Path], indexes: Sequence[Index], stop: threading.Event, previous: threading.Event
+        self, directories: set[str], indexes: Sequence[Index], stop: threading.Event, previous: threading.Event
     ) -> None:
         poller = self._start_polling(directories, indexes)
         batches = watchfiles.watch(
@@ -128,5 +123,5 @@ class Watcher:
             previous.set()
 
 
-def _is_utf8(path: Path) -> bool:
-    return str(path) == os.fsencode(path).decode(errors="replace")
+def _is_utf8(path: str) -> bool:
+    return path == os.fsencode(path).decode(errors="replace")

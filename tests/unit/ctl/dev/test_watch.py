@@ -49,7 +49,7 @@ def test_without_rules_the_build_context_causes_rebuilds(tmp_path):
     assert {rule.action for rule in found} == {"rebuild"}
     watched = set().union(*(files_of(rule, tmp_path) for rule in found))
     assert watched == {"Dockerfile", ".dockerignore", "a.py", "README.md"}
-    assert Index(found[-1]).directories == {tmp_path}
+    assert Index(found[-1]).directories == {str(tmp_path)}
 
 
 def test_ignore_and_include_are_relative_to_the_path(tmp_path):
