@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import IO
 
 from knarr.cri_runtime.build.meter import Count, counted
+from knarr.cri_runtime.images.content.cleanup import clear
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.unpack import Limits, unpack
 from knarr.linux.trees import remove_tree
@@ -50,8 +51,7 @@ def apply_changes(root: Path, changes: ContextChanges, count: Count) -> list[str
     changes.archive.seek(0)
     archive = ChunkReader(counted(chunks_of(changes.archive), count))
     if changes.removed is None:
-        remove_tree(root)
-        root.mkdir(0o700)
+        clear(root)
         unpack_context(archive, root)
         return None
     with Tree(root) as tree:

@@ -6,8 +6,10 @@ file that once existed on the host can be reported as deleted. A directory that 
 polled for such hints.
 """
 
+import math
 import os
 import threading
+import time
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
@@ -26,6 +28,8 @@ BATCH_MS = 1000
 """The maximum time for which file events are collected into one batch."""
 EVENTS_MAX = 500
 """The batch size above which all files are rescanned, because the kernel may have dropped events."""
+FIRST_RESCAN_S = 0.0005
+"""The delay of the first rescan, for each directory. In a large project, the rescan would slow down the first build."""
 EVERYTHING = Path("/")
 
 
@@ -43,6 +47,7 @@ class Watcher:
         self._indexes: dict[Rule, Index] = {}
         self._directories: set[str] = set()
         self._stop = threading.Event()
+        self._has_started = False
 
     def set_rules(self, rules: Sequence[Rule]) -> None:
         """Replace the watch rules. No file changes are lost for rules that stay the same."""
@@ -76,8 +81,10 @@ class Watcher:
             directories.add(next(str(parent) for parent in (*rule.path.parents, EVERYTHING) if os.path.isdir(parent)))  # noqa: PTH112 - never raises
         # A directory with an event of its own may have been replaced, which ends its watch.
         if directories != self._directories or self._stop.is_set() or directories & {*map(str, reported)} - {"/"}:
+            delay_s = 0 if self._has_started else FIRST_RESCAN_S * len(directories)
+            self._has_started = True
             previous, self._stop, self._directories = self._stop, threading.Event(), directories
-            arguments = (directories, [*self._indexes.values()], self._stop, previous)
+            arguments = (directories, [*self._indexes.values()], self._stop, previous, time.monotonic() + delay_s)
             threading.Thread(target=self._watch, args=arguments, daemon=True).start()
 
     def _start_polling(self, directories: set[str], indexes: Sequence[Index]) -> Poller:
@@ -88,7 +95,12 @@ class Watcher:
         return poller
 
     def _watch(
-        self, directories: set[str], indexes: Sequence[Index], stop: threading.Event, previous: threading.Event
+        self,
+        directories: set[str],
+        indexes: Sequence[Index],
+        stop: threading.Event,
+        previous: threading.Event,
+        rescan_at: float,
     ) -> None:
         poller = self._start_polling(directories, indexes)
         batches = watchfiles.watch(
@@ -104,10 +116,11 @@ class Watcher:
             force_polling=None if os.environ.get("WATCHFILES_FORCE_POLLING") else False,
         )
         try:
-            for number, batch in enumerate(batches):
+            for batch in batches:
                 paths = {Path(name) for _, name in batch}
-                if number == 0:
-                    previous.set()
+                previous.set()
+                if time.monotonic() >= rescan_at:
+                    rescan_at = math.inf
                     paths.add(EVERYTHING)
                 if poller.is_due:
                     paths |= poller.poll()
