@@ -65,8 +65,8 @@ class Deletion:
         deadline = time.monotonic() + limit_s if limit_s else math.inf
         try:
             await wait_until_gone(client, target, uid, deadline)
-        except TimeoutError:
-            raise CtlError(f"timed out waiting for the deletion of {full_name(obj)}") from None
+        except TimeoutError as err:
+            raise CtlError(f"timed out waiting for the deletion of {full_name(obj)}: {err}") from None
 
 
 async def prune_objects(

@@ -151,5 +151,6 @@ async def _wait(client: Client, done: Sequence[tuple[Target, Any]], timeout_s: f
     for target, response in done:
         try:
             await wait_until_gone(client, target, response.metadata.uid, deadline)
-        except TimeoutError:
-            raise CtlError(f"timed out waiting for the deletion after {timeout_s:g} s; it continues") from None
+        except TimeoutError as err:
+            message = f"timed out waiting for the deletion after {timeout_s:g} s; it continues"
+            raise CtlError(f"{message} ({format_name(target.kind, target.name)}: {err})") from None

@@ -15,6 +15,7 @@ from knarr.control.client import Client, errors
 from knarr.control.commands.messages import format_name
 from knarr.ctl.client.command import all_namespaces, cluster_command
 from knarr.ctl.client.context import Context
+from knarr.ctl.client.objects.deletion import deletion_obstacle
 from knarr.ctl.client.objects.targets import Selection, Target, find_targets, selection
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
@@ -24,54 +25,66 @@ from knarr.ctl.verbs.read.readiness import find_condition, is_stale, wait_until_
 FOREVER_S = 7 * 24 * 3600.0
 POLL_S = 0.2
 _JSONPATH_GOAL = re.compile(r"(\{.*?\}|[^{=](?:[^=]|==)*)(?:=(.*))?", re.DOTALL)
+MISSING = "it does not exist"
 
-Goal = Callable[[Any | None], bool]
-"""A predicate for ``ctl wait``. It receives the object, or None if the object does not exist."""
+Goal = Callable[[Any | None], str]
+"""A function that returns why a wait must continue, or an empty string if it is over.
+
+It receives the object, or None if the object does not exist.
+"""
 
 
 def parse_goal(text: str) -> Goal:
     """Parse ``condition=Ready[=False]``, ``jsonpath={.a}[=value]``, ``create`` or ``delete``. Raises CtlError."""
     form, _, rest = text.partition("=")
     if text.lower() == "delete":
-        return lambda obj: obj is None
+        return lambda obj: "" if obj is None else deletion_obstacle(obj)
     if text.lower() == "create":
-        return lambda obj: obj is not None
+        return lambda obj: MISSING if obj is None else ""
     if form == "condition" and rest:
         name, _, status = rest.partition("=")
-        return lambda obj: obj is not None and _condition(to_json(obj), name, status or "true")
+        return lambda obj: MISSING if obj is None else _check_condition(to_json(obj), name, status or "true")
     if form == "jsonpath" and (match := _JSONPATH_GOAL.fullmatch(rest)):
         path = match[1]
         value = None if match[2] is None else match[2].strip("'\"")
         if value == "":
             raise CtlError("jsonpath wait has to have a value after equal sign, like jsonpath={.status.replicas}=3")
         jsonpath.find(path, {})  # reports a syntax error now, instead of a timeout later
-        return lambda obj: obj is not None and _field(to_json(obj), path, value)
+        return lambda obj: MISSING if obj is None else _check_field(to_json(obj), path, value)
     raise CtlError(
         f'unrecognized condition: "{text}"; '
         f"use condition=NAME[=VALUE], jsonpath={{PATH}}[=VALUE], ready, create or delete"
     )
 
 
-def _condition(document: dict[str, Any], name: str, value: str) -> bool:
+def _check_condition(document: dict[str, Any], name: str, value: str) -> str:
     condition = find_condition(document, name)
-    if condition is None or is_stale(document, condition):
-        return False
-    return str(condition.get("status")).lower() == value.lower()
+    if condition is None:
+        return f"it has no condition {name}"
+    if is_stale(document, condition):
+        return f"its condition {name} was set before the last change to the object"
+    if str(condition.get("status")).lower() == value.lower():
+        return ""
+    details = ": ".join(str(condition[key]) for key in ("reason", "message") if condition.get(key))
+    return f"its condition {name} is {condition.get('status')}" + (f" ({details})" if details else "")
 
 
-def _field(document: dict[str, Any], path: str, value: str | None) -> bool:
-    """Return whether a JSONPath field equals ``value``, or merely exists if ``value`` is None. Raises CtlError."""
+def _check_field(document: dict[str, Any], path: str, value: str | None) -> str:
+    """Check that a JSONPath field equals ``value``, or merely exists if ``value`` is None. Raises CtlError."""
     try:
         matches = jsonpath.find(path, document)
     except jsonpath.JSONPathError:  # a list is still too short
-        return False
+        matches = []
     if len(matches) > 1:
         raise CtlError("given jsonpath expression matches more than one value")
     if not matches or value is None:
-        return bool(matches)
+        return "" if matches else f"{path} is not set"
     if isinstance(matches[0], dict | list):
         raise CtlError("jsonpath leads to a nested object or list which is not supported")
-    return jsonpath.show(matches[0]).strip() == value.strip()
+    actual = jsonpath.show(matches[0]).strip()
+    if actual == value.strip():
+        return ""
+    return f"{path} has another value" if document["kind"] == "Secret" else f'{path} is "{actual}"'
 
 
 @cluster_command(in_loop=True)
@@ -113,7 +126,7 @@ async def wait(
     deadline = time.monotonic() + (FOREVER_S if seconds < 0 else seconds)
     while not (targets := await find_targets(context, client, words, **which)) and "create" in forms:
         if time.monotonic() >= deadline:
-            raise CtlError("timed out waiting for the condition")
+            raise CtlError("timed out waiting for the condition: no matching resources found")
         await asyncio.sleep(POLL_S)
     if not targets and "delete" not in forms:
         raise CtlError("no matching resources found")
@@ -129,11 +142,19 @@ async def wait(
 
 
 async def _wait(client: Client, target: Target, goal: Goal, deadline: float, once: bool, is_last: bool) -> None:
+    obstacle = "the server has not responded"
+
+    def is_met(obj: Any) -> bool:
+        nonlocal obstacle
+        obstacle = goal(obj)
+        return not obstacle
+
     try:
         async with asyncio.timeout(None if once else max(deadline - time.monotonic(), 1.0)):
-            await until(client, target.kind, target.name, target.namespace, goal, once)
+            await until(client, target.kind, target.name, target.namespace, is_met, once)
     except TimeoutError:
-        raise CtlError(f"timed out waiting for the condition on {target.kind.plural}/{target.name}") from None
+        name = f"{target.kind.plural}/{target.name}"
+        raise CtlError(f"timed out waiting for the condition on {name}: {obstacle}") from None
     if is_last:
         cli.echo(_met(target))
 
@@ -142,12 +163,14 @@ def _met(target: Target) -> str:
     return f"{format_name(target.kind, target.name)} condition met"
 
 
-async def until(client: Client, kind: Kind, name: str, namespace: str, goal: Goal, once: bool = False) -> None:
-    """Wait until the object satisfies ``goal``. With ``once``, raise TimeoutError instead of waiting."""
+async def until(
+    client: Client, kind: Kind, name: str, namespace: str, is_met: Callable[[Any | None], bool], once: bool = False
+) -> None:
+    """Wait until the object satisfies ``is_met``. With ``once``, raise TimeoutError instead of waiting."""
     fields = f"metadata.name={name}"
     while True:
         page = await client.list(kind.message, namespace or None, field_selector=fields)
-        if goal(page.items[0] if page.items else None):
+        if is_met(page.items[0] if page.items else None):
             return
         if once:
             raise TimeoutError
@@ -157,7 +180,7 @@ async def until(client: Client, kind: Kind, name: str, namespace: str, goal: Goa
         try:
             async with aclosing(watch) as events:
                 async for event in events:
-                    if event.type != "BOOKMARK" and goal(None if event.type == "DELETED" else event.object):
+                    if event.type != "BOOKMARK" and is_met(None if event.type == "DELETED" else event.object):
                         return
         except errors.Expired:
             continue

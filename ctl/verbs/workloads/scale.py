@@ -91,5 +91,5 @@ async def _wait(client: Client, target: Target, replicas: int, timeout_s: float)
         if scale.status.replicas == scale.spec.replicas or scale.spec.replicas != replicas:
             return
         if time.monotonic() > deadline:
-            raise CtlError("timed out waiting for the condition")
+            raise CtlError(f"timed out waiting for the condition: the number of replicas is {scale.status.replicas}")
         time.sleep(POLL_S)  # noqa: ASYNC251 - there is no event loop
