@@ -1,9 +1,11 @@
 """Writes the reference of ctl's commands and of the public Python API from the code. ``make docs`` runs it."""
 
+import ast
 import inspect
 import pkgutil
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -58,6 +60,9 @@ def python_page() -> str:
     for module_name, names in PUBLIC.items():
         module = pkgutil.resolve_name(module_name)
         parts.append(f"## {module_name}")
+        if module.__name__ != module_name:  # the name is only an attribute, which an import statement cannot follow
+            package, _, alias = module_name.rpartition(".")
+            parts.append(f"Import this module with `from {package} import {alias}`.")
         for name in names or _public_names(module, only_errors=module_name.endswith(".errors")):
             parts += _object_sections(name, getattr(module, name))
     return "\n\n".join(filter(None, parts)) + "\n"
@@ -76,36 +81,54 @@ def _object_sections(name: str, value: Any) -> Iterator[str]:
     yield f"### {name}"
     if not inspect.isclass(value):
         yield _signature(name, value)
-        yield _docstring(value)
+        yield _to_markdown(value.__doc__)
         return
     own = [base for base in value.__mro__ if base.__module__.partition(".")[0] == "knarr"]
+    if issubclass(value, Exception):  # the errors' base class has its own section
+        own = [value]
     members = {key: member for base in reversed(own) for key, member in vars(base).items()}
     if inspect.isfunction(constructor := members.get("__init__")):
-        yield _signature(name, constructor)
-    yield _docstring(value)
+        yield _signature(name, constructor, is_method=True)
+    yield _to_markdown(value.__doc__)
+    for base in reversed(own):
+        for key, text in _attributes(base):
+            yield f"#### {name}.{key}"
+            yield _to_markdown(text)
     for key, member in members.items():
         function = getattr(member, "fget", None) or getattr(member, "func", None) or getattr(member, "__func__", member)
         if not key.startswith("_") and inspect.isfunction(function):
             yield f"#### {name}.{key}"
-            yield "" if inspect.isdatadescriptor(member) or hasattr(member, "func") else _signature(key, function)
-            yield _docstring(function)
+            if not inspect.isdatadescriptor(member) and not hasattr(member, "func"):
+                yield _signature(key, function, is_method=not isinstance(member, staticmethod))
+            yield _to_markdown(function.__doc__)
 
 
-def _signature(name: str, function: Any) -> str:
+def _attributes(cls: type) -> Iterator[tuple[str, str]]:
+    """Yield the name and the docstring of each public attribute that has one. Only the source has these docstrings."""
+    body = ast.parse(inspect.getsource(cls)).body[0].body
+    constructor = next((node.body for node in body if getattr(node, "name", "") == "__init__"), [])
+    for statements in (*pairwise(body), *pairwise(constructor)):
+        match statements:
+            case ast.Assign(targets=[target]) | ast.AnnAssign(target=target), ast.Expr(ast.Constant(str(text))):
+                name = ast.unparse(target).removeprefix("self.")
+                if not name.startswith("_"):
+                    yield name, text
+
+
+def _signature(name: str, function: Any, is_method: bool = False) -> str:
     """The signature without annotations, whose text differs between Python versions."""
-    parameters = [
-        parameter.replace(annotation=parameter.empty)
-        for parameter in inspect.signature(function).parameters.values()
-        if parameter.name not in ("self", "cls")
-    ]
+    declared = inspect.signature(function).parameters.values()
+    parameters = [parameter.replace(annotation=parameter.empty) for parameter in declared]
+    if is_method:
+        del parameters[0]
     text = re.sub(r"<[^>]*>+", "...", str(inspect.Signature(parameters)))
     prefix = "async " if inspect.iscoroutinefunction(function) else ""
     return f"```python\n{prefix}{name}{text}\n```"
 
 
-def _docstring(value: Any) -> str:
-    """Convert an object's docstring to Markdown, turning Sphinx roles into code and ``Args:`` into a list."""
-    text = re.sub(r":\w+:`", "`", inspect.cleandoc(value.__doc__ or "")).replace("``", "`")
+def _to_markdown(docstring: str | None) -> str:
+    """Convert a docstring to Markdown, turning Sphinx roles into code and ``Args:`` into a list."""
+    text = re.sub(r":\w+:`", "`", inspect.cleandoc(docstring or "")).replace("``", "`")
     text = re.sub(r"(?m)^Args:\n((?:    .*\n?)+)", lambda args: re.sub(r"(?m)^    (\w+):", r"- `\1`:", args[1]), text)
     return re.sub(r"(?m)^Returns:\n +", "Returns: ", text).replace("::\n", ":\n")
 

@@ -49,6 +49,7 @@ class Client(Objects, Subresources, Insight):
         blocking: if true, calls block the thread and need no event loop (see ``knarr.rpc.blocking_client``).
             A blocking client starts faster, but does not support exec, attach or port_forward.
 
+    A parameter named ``cls`` takes the protobuf class of a kind, such as ``knarr.protos.k8s.core_v1_pb2.Pod``.
     Methods raise ``knarr.control.api.errors.ApiError``, such as Unavailable if the server cannot be reached.
     """
 
@@ -69,6 +70,7 @@ class Client(Objects, Subresources, Insight):
         servers = split_servers(server)
         self.server = login.server if login else ",".join(servers)
         self.is_http = login is not None
+        """Whether the client uses Kubernetes' HTTP API instead of knarr's gRPC API."""
         self._warn = warn
         self._timeout_s = timeout_s
         self._field_manager = field_manager

@@ -65,6 +65,7 @@ class Informer(Generic[T]):
         self._logged_failure = ""
         """The failure that was last logged. Repetitions of it are logged at debug level."""
         self.resource_version = ""
+        """The resource version that the cache has reached, or an empty string if the objects must be listed first."""
 
     def add_handler(self, handler: Handler) -> None:
         """Call ``handler`` once for every cached object, and then for every future change."""

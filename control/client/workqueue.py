@@ -36,6 +36,7 @@ class WorkQueue:
         self._available = asyncio.Event()
         self._pace = KeyRateLimiter()
         self.adds = 0
+        """The number of times that a key was queued."""
         self.retries = 0
         """The number of times that a key was requeued after a failure."""
 

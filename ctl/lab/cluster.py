@@ -75,7 +75,9 @@ class Cluster:
             raise CtlError(portable.needs_linux("knarr.Cluster"))
         if machines and kubernetes:
             raise CtlError("'kubernetes' is for a cluster on one host: omit it, or omit 'machines'")
-        self._kubernetes_dir, self.kubernetes_version = resolve_programs(kubernetes)
+        self._kubernetes_dir, version = resolve_programs(kubernetes)
+        self.kubernetes_version = version
+        """The upstream Kubernetes version, or an empty string for knarr's control plane."""
         self.node_specs = [node_specs] if isinstance(node_specs, str) else list(node_specs)
         if machines and node_specs:
             raise CtlError("'node_specs' is for the nodes of one host: omit it, or omit 'machines'")
@@ -87,6 +89,7 @@ class Cluster:
         if machines and nodes > 1:
             raise CtlError("each machine has one node: specify either 'nodes' or 'machines'")
         self.state_dir = state_dir or Path(tempfile.mkdtemp(prefix="knarr-", dir=_temporary_parent()))
+        """The directory that holds the cluster's files."""
         self._is_temporary = state_dir is None
         self._lab: Lab | None = None
         if machines:
@@ -95,6 +98,7 @@ class Cluster:
             self._lab = lab.Lab(self.state_dir)
         self.layout = Layout(self.state_dir / "a" / "state" if machines else self.state_dir)
         self.port_offset = 0
+        """The number that is added to the cluster's default ports, as with ``ctl up --port-offset``."""
 
     def __enter__(self) -> Self:
         """Start the cluster. If that fails, remove it and raise CtlError."""

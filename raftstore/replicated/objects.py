@@ -19,6 +19,7 @@ class Replicated:
     """A replicated value that is read and written as a whole."""
 
     DEFAULT_VALUE: ClassVar[Any] = None
+    """The value before the first write, if the constructor got no ``default``."""
 
     def __init__(self, name: str, default: object = _UNSET) -> None:
         """Refer to the replicated value ``name``. Reads return ``default`` until something is written."""
