@@ -43,11 +43,12 @@ async def tunnel(
     tls: ssl.SSLContext | None = None,
     headers: Iterable[tuple[str, str]] | None = None,
     certified: str | None = None,
+    credentials: Iterable[tuple[str, str]] = (),
 ) -> web.StreamResponse:
     """Send ``request`` to ``url``, then copy bytes both ways until either side closes.
 
     ``headers`` replace those of the request, except for the upgrade itself. ``certified`` is the name in the upstream
-    server's certificate, if it differs from that in ``url``.
+    server's certificate, if it differs from that in ``url``. ``credentials`` are headers that authenticate the proxy.
 
     Raises Unreachable.
     """
@@ -69,7 +70,7 @@ async def tunnel(
         ]
         path = (target.path or "/") + (f"?{target.query}" if target.query else "")
         lines = [f"{request.method} {path} HTTP/1.1", f"Host: {target.netloc}"]
-        lines += [f"{name}: {value}" for name, value in (*upgrade, *sent)]
+        lines += [f"{name}: {value}" for name, value in (*upgrade, *sent, *credentials)]
         send_nowait(writer, ("\r\n".join(lines) + "\r\n\r\n").encode("utf-8", "surrogateescape"))
         client = hijack(request)
     except BaseException:

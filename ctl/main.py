@@ -92,6 +92,7 @@ SECTIONS = {
     "Test": {
         "kind": ("knarr.ctl.admin.kind.commands:kind", "Create and delete named clusters, with kind's commands"),
         "test-cluster": ("knarr.ctl.testkit.command:test_cluster", "Run a test suite with a temporary cluster"),
+        "test-fault": ("knarr.ctl.testkit.faults.command:test_fault", "Run an operator, and make its writes fail"),
         "envtest": ("knarr.ctl.envtest.command:envtest", "Print a directory of executables for Go's envtest"),
         "pytest-path": ("knarr.ctl.testkit.other_environment:pytest_path", "Print a directory with pytest's fixtures"),
     },

@@ -11,8 +11,11 @@ pytest loads this module in every run, so the test kit is imported only when a f
 from __future__ import annotations
 
 import os
+import signal
 import sys
+import threading
 from importlib.machinery import ModuleSpec, PathFinder
+from traceback import walk_stack
 from typing import TYPE_CHECKING
 
 import pytest
@@ -21,6 +24,7 @@ import knarr as api
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator, Sequence
+    from types import FrameType
     from typing import Any
 
     from knarr.ctl.testkit.keeper import Keeper
@@ -33,6 +37,7 @@ __all__ = [
     "pytest_addoption",
     "pytest_configure",
     "pytest_configure_node",
+    "pytest_runtest_call",
     "pytest_runtest_makereport",
     "pytest_terminal_summary",
     "pytest_unconfigure",
@@ -182,14 +187,60 @@ def knarr_env(knarr: api.Namespace) -> Iterator[api.Namespace]:
 
 
 @pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+    """Interrupt a test as soon as a program of ``knarr.start`` exits, and fail it if a fault was never injected."""
+    cluster = _session_of(item)
+    if cluster is None:
+        yield
+        return
+    from knarr.ctl.testkit.programs import EXIT_SIGNAL
+
+    def check(is_finished: bool) -> None:
+        try:
+            for namespace in cluster.namespaces:
+                namespace._programs.check_exits()
+                # A namespace that several tests share may get its faults in a later test.
+                if is_finished and namespace is getattr(item, "funcargs", {}).get("knarr"):
+                    namespace._programs.check_faults()
+        except api.CtlError as err:
+            raise pytest.fail.Exception(str(err), pytrace=False) from None
+
+    def interrupt(_: int, frame: FrameType | None) -> None:
+        # An exception in pytest's own code, before or after the test, could skip the cleanup of other plugins.
+        if any(caller.f_code is item.runtest.__code__ for caller, _ in walk_stack(frame)):
+            check(is_finished=False)
+
+    is_main_thread = threading.current_thread() is threading.main_thread()
+    can_interrupt = is_main_thread and signal.getsignal(EXIT_SIGNAL) == signal.SIG_DFL
+    if can_interrupt:
+        signal.signal(EXIT_SIGNAL, interrupt)
+    outcome = yield
+    if can_interrupt:
+        signal.signal(EXIT_SIGNAL, signal.SIG_DFL)
+    if outcome.excinfo is None:
+        try:
+            check(is_finished=True)
+        except pytest.fail.Exception as failure:
+            outcome.force_exception(failure)
+
+
+def _session_of(item: pytest.Item) -> api.TemporaryCluster | None:
+    """Return the session's cluster, if it is running and the test uses it."""
+    return item.config.stash.get(_SESSION, None) if "knarr_session" in getattr(item, "fixturenames", ()) else None
+
+
+@pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the state of the test's namespaces to the report of a failure, and keep its clusters if that is requested."""
     report = (yield).get_result()
+    cluster = _session_of(item)
+    if cluster and not report.passed:
+        for namespace in cluster.namespaces:
+            namespace._programs.has_verdict = True
     if not report.failed:
         return
     fixtures = getattr(item, "fixturenames", ())
     stash = item.config.stash
-    cluster = stash.get(_SESSION, None) if "knarr_session" in fixtures else None
     if cluster and report.when != "teardown":
         for namespace in cluster.namespaces:
             section = (f"knarr: namespace {namespace.namespace}", namespace.diagnose())

@@ -7,7 +7,7 @@ import subprocess
 import time
 import warnings
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Self
 
@@ -22,6 +22,7 @@ from knarr.ctl.testkit.options import Options, resolve_options
 from knarr.ctl.testkit.portability import recorded_leniencies
 from knarr.ctl.testkit.remedies import export_command
 from knarr.ctl.testkit.rest import TIMEOUT_S, RestClient
+from knarr.ctl.testkit.teardown import delete_namespace, tear_down
 from knarr.installation import installed, portable
 
 WITHOUT_CONTAINERS = (
@@ -70,7 +71,9 @@ class TemporaryCluster:
         self.kubernetes_version = options.kubernetes_version
         """The upstream Kubernetes version, such as ``"1.33.2"``, or an empty string for knarr's control plane."""
         self.nodes = options.nodes
+        """The number of nodes."""
         self.containers = options.containers
+        """Whether pods run containers."""
         self._node_specs = options.node_specs
         self._snapshot = options.snapshot
         self._kept: set[str] = set()  # the names of namespaces
@@ -199,14 +202,22 @@ class TemporaryCluster:
             self._wait_for_defaults(api, name)
         namespace = Namespace(self, name)
         self.namespaces.append(namespace)
+        programs = namespace._programs
+        problems = []
         try:
             yield namespace
+            if not programs.has_verdict:
+                programs.check_faults()
         finally:
             self.namespaces.remove(namespace)
-            namespace.close()
-            leniencies = recorded_leniencies(api, self._reported, name)
-            if name not in self._kept:
-                self._delete_namespace(api, name)
+            with closing(namespace):
+                leniencies = recorded_leniencies(api, self._reported, name)
+                if programs and name not in self._kept:
+                    problems = tear_down(api, name, namespace._applied, programs, namespace.timeout)
+                elif name not in self._kept:
+                    delete_namespace(api, name)
+        if not programs.has_verdict:
+            programs.check_end(problems)
         for message in leniencies:
             warnings.warn(message, PortabilityWarning, stacklevel=3)
 
@@ -219,14 +230,3 @@ class TemporaryCluster:
                 if time.monotonic() > deadline:
                     raise CtlError(f"kube-controller-manager has not created {path} in the namespace {name}")
                 time.sleep(POLL_S)
-
-    @staticmethod
-    def _delete_namespace(api: RestClient, name: str) -> None:
-        """Delete a namespace, and also its Ingresses, Services and pods, to free host names and ports quickly."""
-        if api.request("GET", f"/api/v1/namespaces/{name}") is None:
-            return
-        with suppress(CtlError):  # a test's webhook may deny this; the objects are then removed with the cluster
-            api.request("DELETE", f"/api/v1/namespaces/{name}")
-            api.request("DELETE", f"/apis/networking.k8s.io/v1/namespaces/{name}/ingresses")
-            api.request("DELETE", f"/api/v1/namespaces/{name}/services")
-            api.request("DELETE", f"/api/v1/namespaces/{name}/pods?gracePeriodSeconds=1")

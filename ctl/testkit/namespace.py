@@ -12,7 +12,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
@@ -23,7 +23,9 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from knarr.ctl.testkit import report
 from knarr.ctl.testkit.environment import apply_variables
+from knarr.ctl.testkit.last_seen import describe_last_seen
 from knarr.ctl.testkit.portability import printed_leniencies
+from knarr.ctl.testkit.programs import Program, Programs
 from knarr.ctl.testkit.pull_policy import apply_arguments
 from knarr.installation import installed
 from knarr.processes.child import Child
@@ -35,6 +37,8 @@ Manifest = str | os.PathLike[str] | Mapping[str, Any]
 POLL_S = 0.1
 CHART = "--chart"
 """An internal pseudo-flag that marks a path as a Helm chart rather than a manifest."""
+ALREADY_EXISTS = "Error from server (AlreadyExists)"
+"""What ``ctl apply`` prints if another client creates an object between the command's read and its write."""
 RUNTIME_COMMANDS = ("image", "container", "compose", "cri")
 
 
@@ -70,18 +74,22 @@ class Namespace:
         """How many seconds the methods wait by default."""
         self._others: dict[str, Namespace] = {}
         self._cleanup = ExitStack()
+        self._programs = Programs()
+        self._applied: list[dict[str, Any]] = []
 
     def __repr__(self) -> str:
         return f"<Namespace {self.namespace}>"
 
     def close(self) -> None:
-        """Stop forwarding the ports of :meth:`url`. This is done for you when the namespace is deleted."""
+        """Stop what :meth:`url` and :meth:`start` have started. This is done for you when the namespace is deleted."""
         self._cleanup.close()
 
     def in_namespace(self, name: str) -> "Namespace":
         """Return a ``Namespace`` object for another namespace, without creating or deleting that namespace."""
         if name != self.namespace and name not in self._others:
             self._others[name] = other = Namespace(self._cluster, name)
+            other._programs = self._programs
+            other._applied = self._applied
             self._cleanup.callback(other.close)
         return self._others.get(name, self)
 
@@ -164,6 +172,7 @@ class Namespace:
                 objects += self._apply(flags, stdin)
         if not inputs:
             raise CtlError("there is nothing to apply: specify a path or a dict")
+        self._applied.extend(map(_reference, objects))
         for obj in objects:
             self.in_namespace(obj["metadata"].get("namespace") or self.namespace)
         if wait and objects:
@@ -172,7 +181,16 @@ class Namespace:
 
     def _apply(self, flags: Sequence[str], stdin: str | None) -> list[dict[str, Any]]:
         __tracebackhide__ = True
-        result = json.loads(self.ctl("apply", *flags, "--output=json", stdin=stdin))
+        words = ["apply", *flags, "--output=json"]
+        try:
+            output = self.ctl(*words, stdin=stdin)
+        except CtlError as err:
+            if ALREADY_EXISTS not in str(err):
+                raise
+            # A parallel test has created the same object, such as a CRD. One retry is enough, because ctl continues
+            # after an error, so the other shared objects exist by now too.
+            output = self.ctl(*words, stdin=stdin)
+        result = json.loads(output)
         return list(result["items"]) if result["kind"] == "List" else [result]
 
     def _install(
@@ -225,6 +243,35 @@ class Namespace:
         if wait:
             self._wait([target, "--for=delete"], timeout)
 
+    def start(
+        self,
+        *command: str | os.PathLike[str],
+        fault: str | None = None,
+        env: Mapping[str, str] | None = None,
+        cwd: str | os.PathLike[str] = ".",
+    ) -> Program:
+        """Run a program, such as an operator, in the background with a ``KUBECONFIG`` for this namespace.
+
+        The test fails if the program exits. After the test, the program keeps running until this namespace and all
+        custom objects from :meth:`apply` have been deleted.
+
+        Args:
+            command: the program and its arguments.
+            fault: what happens to the first attempt of each write. ``"refuse"`` responds with status 500. ``"lose"``
+                applies the write and drops the response. ``"crash"`` applies it, and kills and restarts the program.
+            env: additional environment variables.
+            cwd: the program's working directory.
+
+        Returns:
+            An object with the program's ``output``, the list of its ``faults`` so far, and a ``stop()`` method.
+        """
+        __tracebackhide__ = True
+        scratch = Path(tempfile.mkdtemp(prefix="program-", dir=self.kubeconfig.parent))
+        program = Program([*map(os.fspath, command)], fault, {**self._environment(), **(env or {})}, Path(cwd), scratch)
+        self._cleanup.callback(program.stop)
+        self._programs.append(program)
+        return program
+
     # -- observing -------------------------------------------------------------------------------------------------
 
     def get(self, target: str, *, selector: str = "") -> Any:
@@ -245,8 +292,8 @@ class Namespace:
         Args:
             target: the object. With a function, it may also be a type, as in :meth:`get`.
             until: ``"ready"``, ``"create"``, ``"delete"``, ``"condition=NAME"``, ``"jsonpath={PATH}=VALUE"``, a list
-                of these, or a function that gets the object and returns whether the wait is over. A KeyError in it
-                counts as False, so it may read a status that is not set yet.
+                of these, or a function that gets the object and returns whether the wait is over. A KeyError,
+                IndexError or StopIteration counts as False, so it may read a field or an item that is still missing.
             timeout: how many seconds to wait.
         """
         __tracebackhide__ = True
@@ -256,20 +303,22 @@ class Namespace:
             return None if "delete" in goals else self.get(target)
         seconds = self._seconds(timeout)
         deadline = time.monotonic() + seconds
-        if "/" in target:
-            self._wait([target, "--for=create"], timeout)
         while True:
-            obj = self.get(target)
+            obj = self._find(target) if "/" in target else self.get(target)
             missing = ""
             try:
-                if until(obj):
+                if obj is not None and until(obj):
                     return obj
-            except KeyError as err:
-                missing = f" (KeyError: {err})"
+            except (KeyError, IndexError, StopIteration) as err:
+                missing = f" ({err!r})"
             if time.monotonic() >= deadline:
-                state = [item.get("status") for item in obj] if isinstance(obj, list) else obj.get("status")
-                raise CtlError(f"timed out after {seconds:g}s waiting for {target}{missing}; its status: {state}")
+                raise CtlError(f"timed out after {seconds:g}s waiting for {target}{missing}; {describe_last_seen(obj)}")
             time.sleep(POLL_S)
+
+    def _find(self, target: str) -> Any:
+        """Return an object, or None if it does not exist."""
+        __tracebackhide__ = True
+        return json.loads(self.ctl("get", target, "--ignore-not-found", "--output=json") or "null")
 
     def _wait(self, words: Sequence[str], timeout: float | None, stdin: str | None = None) -> None:
         __tracebackhide__ = True
@@ -345,28 +394,34 @@ class Namespace:
             raise CtlError(f"this cluster runs no containers, so it cannot provide {what}: use one with containers")
 
     def diagnose(self) -> str:
-        """Return what a failed test's report shows: ``ctl why``, the events, and the last log lines of the pods."""
-        return "\n\n".join(
-            report.diagnose(item.run, item.namespace, self._cluster.containers)
+        """Return what a failed test's report shows: ``ctl why``, events, the logs of pods and programs, and faults."""
+        no_programs = Programs()  # the report is also needed after a program has exited
+        sections = [
+            report.diagnose(partial(item._run, no_programs), item.namespace, self._cluster.containers)
             for item in (self, *self._others.values())
-        )
+        ]
+        return "\n\n".join([*sections, *self._programs.describe()])
 
     # -- other clients ---------------------------------------------------------------------------------------------
 
     def run(self, *words: str, stdin: str | None = None) -> "subprocess.CompletedProcess[str]":
         """Run ``ctl words...`` in this namespace and return the finished process, even if it failed."""
+        __tracebackhide__ = True
+        return self._run(self._programs, *words, stdin=stdin)
+
+    def _run(self, watched: Programs, *words: str, stdin: str | None = None) -> "subprocess.CompletedProcess[str]":
+        __tracebackhide__ = True
         if words and words[0] in RUNTIME_COMMANDS:
             self._require_containers(f"'ctl {words[0]}'")
-        result = subprocess.run(
+        result = watched.run_beside(
             [installed.python, "-P", "-m", "knarr.ctl", f"--config={self.kubeconfig}", *words],
             env=self._environment(),
-            input=stdin or "",
-            capture_output=True,
+            stdin=stdin or "",
             encoding="utf-8",
             errors="replace",
         )
         for message in printed_leniencies(result.stderr):
-            warnings.warn(message, PortabilityWarning, stacklevel=2)
+            warnings.warn(message, PortabilityWarning, stacklevel=3)
         return result
 
     def ctl(self, *words: str, stdin: str | None = None) -> str:

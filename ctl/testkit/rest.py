@@ -27,7 +27,8 @@ class RestClient:
         try:
             with closing(HTTPSConnection(self._address, timeout=TIMEOUT_S, context=self._tls)) as connection:
                 data = None if body is None else json.dumps(body)
-                connection.request(method, path, data, {"Content-Type": "application/json"})
+                content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+                connection.request(method, path, data, {"Content-Type": content_type})
                 response = connection.getresponse()
                 content = response.read()
         except OSError as err:

@@ -1,6 +1,8 @@
 """An operator that maintains a CronJob for each CronTab. Run it with the config that ``ctl up`` wrote:
 
 eval "$(ctl env)"; python crontabs.py "$KNARR_STATE_DIR/config"
+
+It serves all namespaces, unless you name one in a second argument.
 """
 
 import asyncio
@@ -10,7 +12,7 @@ from typing import Any
 
 from knarr.control.api import kinds, meta
 from knarr.control.api.codec import to_json
-from knarr.control.client import Client, Informer, WorkQueue
+from knarr.control.client import Client, Informer, WorkQueue, errors
 from knarr.protos.k8s.batch_v1_pb2 import CronJob
 
 
@@ -35,20 +37,29 @@ async def sync(client: Client, tab: Any) -> None:
     print(f"{namespace}/{name} runs at {to_json(tab)['spec']['cronSpec']}", flush=True)
 
 
-async def main(config: Path) -> None:
-    """Watch the CronTabs until the process is stopped."""
-    async with Client.from_config(config) as client, asyncio.TaskGroup() as tasks:
+async def main(config: str, namespace: str | None = None) -> None:
+    """Watch the CronTabs and their CronJobs until the process is stopped."""
+    async with Client.from_config(Path(config)) as client, asyncio.TaskGroup() as tasks:
         await client.learn("crontabs")
-        tabs: Informer[Any] = Informer(client, kinds.by_name("crontabs").message)
+        tabs: Informer[Any] = Informer(client, kinds.by_name("crontabs").message, namespace)
         changed = WorkQueue()
-        tabs.add_handler(lambda old, new: changed.add(meta.key(old if new is None else new)))
-        tasks.create_task(tabs.run())
+        # A CronJob has the same key as its CronTab, so a CronJob that is changed or deleted gets restored.
+        for informer in (tabs, Informer(client, CronJob, namespace)):
+            informer.add_handler(lambda old, new: changed.add(meta.key(old if new is None else new)))
+            tasks.create_task(informer.run())
+            await informer.synced()
         while True:
             key = await changed.get()
-            if (tab := tabs.get(key)) is not None:
-                await sync(client, tab)
+            try:
+                tab = tabs.get(key)
+                if tab is not None and not tab.metadata.HasField("deletionTimestamp"):
+                    await sync(client, tab)
+                changed.forget(key)
+            except errors.ApiError as err:
+                print(f"{key} will be retried: {err}", flush=True)
+                changed.add_rate_limited(key)
             changed.done(key)
 
 
 if __name__ == "__main__":
-    asyncio.run(main(Path(sys.argv[1])))
+    asyncio.run(main(*sys.argv[1:]))

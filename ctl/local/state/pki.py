@@ -221,6 +221,12 @@ def issue_user(directory: Path, name: str, user: str, group: str) -> None:
     _issue(directory, Identity(name, user, group), _ensure_ca(directory, now), now)
 
 
+def issue_loopback(directory: Path, name: str) -> None:
+    """Issue a certificate for a server on 127.0.0.1, creating a CA if the directory has none. Raises OSError."""
+    now = datetime.now(UTC)
+    _issue(directory, Identity(name, name, server=True, hosts=("127.0.0.1",)), _ensure_ca(directory, now), now)
+
+
 def create_self_signed(directory: Path, name: str) -> None:
     """Write a self-signed certificate and its key. Raises OSError."""
     _create_ca(directory, datetime.now(UTC), name)
