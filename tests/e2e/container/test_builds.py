@@ -2,6 +2,7 @@
 
 import base64
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -63,6 +64,25 @@ def test_ctrl_c_leaves_the_store_as_it_was(node: Any, tmp_path: Path, moment: st
     until(lambda: node.traces() == [])  # neither pod nor mount; the client does not wait for that
     assert (node.ctl("image", "ls", "-q", "--no-trunc"), node.ctl("image", "inspect", "kept")) == before
     until(lambda: not any((node.base / "root/images/ingest").iterdir()))
+
+
+def test_a_rebuild_sees_a_removal_and_an_edit_that_keeps_the_size_and_time(node, tmp_path):
+    text = "FROM busybox\nCOPY . /in\nRUN echo has $(busybox cat /in/?) only\n"
+    context = write(tmp_path / "c", text, a="A", b="B", c="C")
+    os.utime(tmp_path / "c/a", (1, 1))
+    assert "has ABC only" in node.ctl("image", "build", context)
+    write(tmp_path / "c", text, a="X")
+    os.utime(tmp_path / "c/a", (1, 1))
+    (tmp_path / "c/b").unlink()
+    assert "has XC only" in node.ctl("image", "build", context)
+
+
+def test_one_stage_runs_again_with_another_size_of_shared_memory(node, tmp_path):
+    text = "FROM busybox AS a\nRUN echo a >/a\nFROM a AS b\nRUN busybox grep /dev/shm /proc/mounts\n"
+    context = write(tmp_path / "c", text)
+    node.ctl("image", "build", context)
+    output = node.ctl("image", "build", "--no-cache-filter=other,b", "--shm-size=3m", context)
+    assert output.count("Using cache") == 1 and "size=3072k" in output
 
 
 def test_two_builds_of_one_tag_at_once(node: Any, tmp_path: Path) -> None:
