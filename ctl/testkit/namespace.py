@@ -12,6 +12,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
+from copy import deepcopy
 from functools import cached_property, partial
 from itertools import groupby
 from pathlib import Path
@@ -172,7 +173,7 @@ class Namespace:
                 objects += self._apply(flags, stdin)
         if not inputs:
             raise CtlError("there is nothing to apply: specify a path or a dict")
-        self._applied.extend(map(_reference, objects))
+        self._applied.extend(deepcopy(objects))  # the test may change the returned objects
         for obj in objects:
             self.in_namespace(obj["metadata"].get("namespace") or self.namespace)
         if wait and objects:

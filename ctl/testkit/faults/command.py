@@ -15,7 +15,7 @@ from knarr.ctl.testkit.faults.writes import Write
 from knarr.processes.child import ChildGroup
 
 POLL_S = 0.05
-BYPASSING_VARIABLES = ("KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT", "KNARR_STATE_DIR")
+BYPASSING_VARIABLES = ("KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT")
 """The variables that a client may prefer to $KUBECONFIG."""
 
 
@@ -56,8 +56,8 @@ class _Runner:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, self._stopping.set)
         async with FaultProxy(login, target.act_as, self._mode, self._on_fault).serving(target.namespace) as kubeconfig:
-            if original := os.environ.get("KUBECONFIG"):
-                command = [_replace_value(word, original, str(kubeconfig)) for word in command]
+            if original := context.config or os.environ.get("KUBECONFIG"):
+                command = [_replace_value(word, str(original), str(kubeconfig)) for word in command]
             env = {name: value for name, value in os.environ.items() if name not in BYPASSING_VARIABLES}
             env["KUBECONFIG"] = str(kubeconfig)
             code = None

@@ -103,7 +103,8 @@ class FaultProxy:
     async def _forward(self, request: web.BaseRequest, url: URL, headers: list[tuple[str, str]]) -> web.StreamResponse:
         crashes_before = self._crashes
         body = await request.content.read()
-        write = None if request.query.get("dryRun") else identify(request.method, request.path, body)
+        is_spared = request.query.get("dryRun") or (self._mode == "lose" and _is_kopf_finalizer_patch(request, body))
+        write = None if is_spared else identify(request.method, request.path, body)
         if write:
             self._attempts.record(write)
         if self._mode == "refuse" and self._inject(write):
@@ -128,6 +129,11 @@ class FaultProxy:
             self._crashes += 1
         self._on_fault(write)
         return True
+
+
+def _is_kopf_finalizer_patch(request: web.BaseRequest, body: bytes) -> bool:
+    """Return whether kopf is changing finalizers. If that response is lost, kopf 1.45 stalls before any handler."""
+    return request.headers.get("User-Agent", "").startswith("kopf/") and b'"/metadata/finalizers' in body
 
 
 def _forwarded(headers: Mapping[str, str]) -> list[tuple[str, str]]:
