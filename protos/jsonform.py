@@ -160,7 +160,7 @@ def _message_encoding(words: Sequence[str]) -> str:
 
 def form(message: DescriptorProto, field: FieldDescriptorProto, words: Sequence[str]) -> Form:
     """Work out how a field appears in JSON, given the markers (``words``) in its comment."""
-    kind = _kind(message, field)
+    kind = shape_of(message, field)
     settings = dict(_parse_marker(word, kind) for word in words)
     changes: dict[str, str] = {}
     for name in (name for name in WORDS[kind] if name in settings):
@@ -171,7 +171,8 @@ def form(message: DescriptorProto, field: FieldDescriptorProto, words: Sequence[
     return replace(_default_form(message, field, kind), **changes)
 
 
-def _kind(message: DescriptorProto, field: FieldDescriptorProto) -> str:
+def shape_of(message: DescriptorProto, field: FieldDescriptorProto) -> str:
+    """Return the key of WORDS that applies to the field: scalar, message, map or list."""
     if field.label == FieldDescriptorProto.LABEL_REPEATED:
         maps = {nested.name for nested in message.nested_type if nested.options.map_entry}
         return "map" if field.type_name.rpartition(".")[2] in maps else "list"

@@ -27,6 +27,7 @@ from knarr.control.kubelet.probing import redirects
 from knarr.control.kubelet.probing.http import Http
 from knarr.control.kubelet.probing.loopback import from_node
 from knarr.control.relay import http_error
+from knarr.installation.release import KUBERNETES_MINOR
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.intstr_pb2 import IntOrString
@@ -276,7 +277,8 @@ def http_headers(action: core.HTTPGetAction, purpose: str) -> dict[str, str]:
     values: dict[str, list[str]] = {}
     for header in action.httpHeaders:
         values.setdefault(header.name.title(), []).append(header.value)
-    return {"User-Agent": f"kube-{purpose}/1.36"} | {name: ", ".join(all_) for name, all_ in values.items()}
+    defaults = {"User-Agent": f"kube-{purpose}/{KUBERNETES_MINOR}"}
+    return defaults | {name: ", ".join(all_) for name, all_ in values.items()}
 
 
 def port_number(spec: core.Container, port: IntOrString) -> int:

@@ -24,6 +24,7 @@ from knarr.ctl.client.helm.program import INSTALL_HINT, HelmError, helm_version,
 from knarr.ctl.lib.console.text_files import read_text, warn_about
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.handed_files import require_small_chart, require_small_file
+from knarr.installation.release import KUBERNETES_MINOR
 from knarr.rpc.blocking_client import run_blocking
 
 CHART_FILE = "Chart.yaml"
@@ -32,7 +33,7 @@ DELETE_POLICY = "helm.sh/hook-delete-policy"
 INSTALL_EVENTS = {"pre-install", "post-install"}
 UPGRADE_EVENTS = {"pre-upgrade", "post-upgrade"}
 NO_CLUSTER = Path(os.devnull)
-OFFLINE_VERSION = "1.36.0"
+OFFLINE_VERSION = f"{KUBERNETES_MINOR}.0"
 """The Kubernetes version to assume when rendering without a cluster. Some helm builds would default to 1.20."""
 ESTABLISHED_S = 30
 # helm exits with 1 for every error, so only its text tells them apart.
