@@ -12,6 +12,7 @@ from support.waiting import until
 
 from knarr.control.apiserver.admission import plugins
 from knarr.control.envtest import flags, unimplemented
+from knarr.installation.release import KUBERNETES_MINOR
 from knarr.linux.architecture import architecture
 
 pytestmark = pytest.mark.quick
@@ -133,20 +134,22 @@ def check_resize(api: ControlPlane) -> None:
 @pytest.mark.parametrize(
     ("line", "code", "output"),
     [
-        ("--arch=amd64 use 1.36 -p path", 0, "{path}"),
-        ("use --bin-dir bin --verify=false -p=path 1.36.x!", 0, "{path}"),
-        ("-ip env use --use-env ~1.36.0", 0, "export KUBEBUILDER_ASSETS='{path}'\n"),
-        ("use", 0, "Version: 1.36.0\nOS/Arch: linux/{arch}\nPath: {path}\n"),
-        ("list -i", 0, "(installed)  v1.36.0  linux/{arch}\n"),
+        ("--arch=amd64 use {minor} -p path", 0, "{path}"),
+        ("use --bin-dir bin --verify=false -p=path {minor}.x!", 0, "{path}"),
+        ("-ip env use --use-env ~{minor}.0", 0, "export KUBEBUILDER_ASSETS='{path}'\n"),
+        ("use", 0, "Version: {minor}.0\nOS/Arch: linux/{arch}\nPath: {path}\n"),
+        ("list -i", 0, "(installed)  v{minor}.0  linux/{arch}\n"),
         ("list 1.20", 0, ""),
         ("cleanup 1.20", 0, ""),
-        ("use v1.36", 1, ""),
+        ("use v{minor}", 1, ""),
         ("use -p x", 2, ""),
     ],
 )
 def test_setup_envtest(line: str, code: int, output: str, assets: Path) -> None:
-    result = subprocess.run([assets / "setup-envtest", *line.split()], capture_output=True, text=True, check=False)
-    assert (result.returncode, result.stdout) == (code, output.format(path=assets, arch=architecture()))
+    words = line.format(minor=KUBERNETES_MINOR).split()
+    expected = output.format(path=assets, arch=architecture(), minor=KUBERNETES_MINOR)
+    result = subprocess.run([assets / "setup-envtest", *words], capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stdout) == (code, expected)
     assert bool(result.stderr) == bool(code)
 
 

@@ -10,6 +10,7 @@ from knarr.control.api import errors, meta
 from knarr.control.kubelet.cri.runtime import RuntimeCallError
 from knarr.control.kubelet.node.machine import read_machine
 from knarr.control.kubelet.node.nodestatus import RUNTIME_GRACE_S, Identity, NodeReporter
+from knarr.installation.release import KUBERNETES_MINOR
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.coordination_v1_pb2 import Lease
@@ -121,7 +122,11 @@ class OlderServer(OneNode):
 async def test_a_node_follows_the_version_of_its_server_and_repeats_no_status(tmp_path: Path) -> None:
     api: Any = OlderServer()
     reporter: Any = NodeReporter(api, FakeRuntime(), Identity("n", "192.0.2.1"), read_machine(tmp_path))
-    for release, expected in (("v1.33.5+k3s1", "v1.33.5"), ("v1.34.0", "v1.34.0"), ("v1.99.1", "v1.36.0")):
+    for release, expected in (
+        ("v1.33.5+k3s1", "v1.33.5"),
+        ("v1.34.0", "v1.34.0"),
+        ("v1.99.1", f"v{KUBERNETES_MINOR}.0"),
+    ):
         api.release = release
         await reporter._report()
         writes = api.writes

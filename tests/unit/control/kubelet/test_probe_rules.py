@@ -13,6 +13,7 @@ from knarr.control.kubelet.cri.runtime import RuntimeCallError
 from knarr.control.kubelet.decisions.cri_mounts import subpath_of
 from knarr.control.kubelet.decisions.env import ConfigError, expand, probe_command
 from knarr.control.kubelet.probing.probes import Prober, http_headers
+from knarr.installation.release import KUBERNETES_MINOR
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -47,7 +48,7 @@ def test_a_sub_path_needs_a_value_for_each_variable(environment: dict[str, str])
 def test_headers_are_case_insensitive_and_may_repeat() -> None:
     given = [{"name": "user-agent", "value": "mine"}, {"name": "X-A", "value": "1"}, {"name": "x-a", "value": "2"}]
     assert http_headers(core.HTTPGetAction(httpHeaders=given), "probe") == {"User-Agent": "mine", "X-A": "1, 2"}
-    assert http_headers(core.HTTPGetAction(), "lifecycle") == {"User-Agent": "kube-lifecycle/1.36"}
+    assert http_headers(core.HTTPGetAction(), "lifecycle") == {"User-Agent": f"kube-lifecycle/{KUBERNETES_MINOR}"}
 
 
 @pytest.mark.parametrize("delay_s", [0, 3600], ids=["at once", "the delay is over since the container is old"])
