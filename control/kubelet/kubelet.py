@@ -55,6 +55,8 @@ class Kubelet:
         reporter.pressures = lambda: self.housekeeper.pressures
         if services.device_plugins is not None:
             reporter.devices = services.device_plugins.counts
+        if services.mounter is not None:
+            reporter.on_registered = services.mounter.plugins.publish_soon
         manifest_path = Path(settings.static_pods) if settings.static_pods else None
         self.statics = StaticPods(services.client, manifest_path, node, self._start_static)
         self.components = ComponentPods(services.client, services.node, components, self.pods.list)

@@ -6,6 +6,7 @@
 import asyncio
 import contextlib
 import shutil
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +23,7 @@ from knarr.protos.csi import registration_pb2 as registration
 from knarr.protos.csi.csi_pb2_grpc import NodeServicer, add_NodeServicer_to_server
 from knarr.protos.csi.registration_pb2_grpc import RegistrationServicer, add_RegistrationServicer_to_server
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.storage_v1_pb2 import StorageClass, VolumeAttachment
+from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, StorageClass, VolumeAttachment
 
 NAME = "hostpath.test"
 ZONE = "test/zone"
@@ -157,3 +158,20 @@ class Sidecars:
             pending = meta.copy_of(claim)
             meta.set_condition(pending.status.conditions, "FileSystemResizePending", "True")
             await self.client.update_status(pending)
+
+
+async def serve(state_dir: Path, data: Path) -> None:
+    """Run the driver and its sidecars in a cluster until the CSIDriver is deleted. Then print the kubelet's calls."""
+    driver = HostPath(data, state_dir / "kubelet/plugins_registry/hostpath.sock")
+    await driver.start()
+    async with Client.from_config(state_dir / "kubeconfig") as client, asyncio.TaskGroup() as tasks:
+        sidecars = tasks.create_task(Sidecars(client, data).run())
+        while (await client.list(CSIDriver)).items:  # noqa: ASYNC110
+            await asyncio.sleep(0.5)
+        sidecars.cancel()
+    await driver.server.stop(None)
+    print(*driver.calls())
+
+
+if __name__ == "__main__":
+    asyncio.run(serve(*map(Path, sys.argv[1:])))

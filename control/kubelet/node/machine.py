@@ -30,6 +30,7 @@ class Machine:
     """The page size and the number of reserved bytes for each huge page size."""
     simulated: frozenset[str] = frozenset()
     """The resources ("cpu" or "memory") whose capacity is simulated with ``--capacity``."""
+    swap_bytes: int = 0
 
 
 def read_machine(storage: Path) -> Machine:
@@ -46,6 +47,7 @@ def read_machine(storage: Path) -> Machine:
         os_image=_os_image(),
         architecture=architecture(),
         hugepages=read_hugepages(),
+        swap_bytes=procfs.meminfo().get("SwapTotal", 0),
     )
 
 

@@ -42,6 +42,8 @@ log = logging.getLogger(__name__)
 
 DECLARED_FEATURES = ("InPlacePodLevelResourcesVerticalScaling", "RestartAllContainersOnContainerExits")
 """The features that this node lists in ``status.declaredFeatures``. The API requires the list to be sorted."""
+CONTROLLER_ATTACHES = "volumes.kubernetes.io/controller-managed-attach-detach"
+"""The node annotation without which kube-controller-manager attaches no volumes to the node."""
 
 MINOR = int(KUBERNETES_MINOR.removeprefix("1."))
 VERSION = f"v{KUBERNETES_MINOR}.0{VERSION_SUFFIX}"
@@ -100,6 +102,7 @@ class RuntimeHealth:
     version: str = ""
     problem: str = ""
     handlers: tuple[cri.RuntimeHandler, ...] = ()
+    features: cri.RuntimeFeatures | None = None
 
 
 def kubelet_version(server_version: str) -> str:
@@ -166,11 +169,17 @@ def node_status(
     info.kubeletVersion = identity.version
     info.kubeProxyVersion = ""
     info.operatingSystem = "linux"
+    if machine.swap_bytes:
+        info.swap.capacity = machine.swap_bytes
+    if runtime.features is not None:
+        status.features.supplementalGroupsPolicy = runtime.features.supplemental_groups_policy
     for handler in runtime.handlers:
         features = status.runtimeHandlers.add(name=handler.name).features
         features.userNamespaces = handler.features.user_namespaces
         features.recursiveReadOnlyMounts = handler.features.recursive_read_only_mounts
     status.declaredFeatures.extend(DECLARED_FEATURES)
+    # Programs such as node-problem-detector and network plugins add conditions of their own.
+    status.conditions.extend(condition for condition in old.conditions if condition.type not in (*PRESSURES, "Ready"))
     for condition in _conditions(pressures, runtime):
         _stamp(condition, old, now)
         status.conditions.append(condition)
@@ -249,7 +258,8 @@ def health_of(version: cri.VersionResponse, status: cri.StatusResponse) -> Runti
     failing = [c for c in status.status.conditions if not c.status and c.type in ("RuntimeReady", "NetworkReady")]
     problem = "; ".join(f"{c.type}=false reason:{c.reason} message:{c.message}" for c in failing)
     name = f"{version.runtime_name}://{version.runtime_version.removeprefix('v')}"
-    return RuntimeHealth(name, problem, tuple(status.runtime_handlers))
+    features = status.features if status.HasField("features") else None
+    return RuntimeHealth(name, problem, tuple(status.runtime_handlers), features)
 
 
 def _set_pod_cidr(node: core.Node, pod_cidr: str) -> None:
@@ -282,6 +292,8 @@ class NodeReporter:
         """A callback that returns the node's active pressure conditions."""
         self.devices: Callable[[], Mapping[str, tuple[int, int]]] = dict
         """A callback that returns the total and healthy device counts for each device plugin resource."""
+        self.on_registered: Callable[[], None] = lambda: None
+        """A callback for each registration. The node registers again after an error, or if its Node was deleted."""
         self.node: core.Node | None = None
         self._reported_at = 0.0
         self._last_report: tuple[str | None, core.NodeStatus] = None, core.NodeStatus()
@@ -327,7 +339,11 @@ class NodeReporter:
         """Write the node's status if it differs from the stored status, or if a periodic update is due."""
         if self.client.is_http:  # each time, since the control plane may have been upgraded
             self.identity = replace(self.identity, version=kubelet_version((await self.client.version()).version))
-        self.node = await (self._read() if self.node is not None else self._register())
+        if self.node is None:
+            self.node = await self._register()
+            self.on_registered()
+        else:
+            self.node = await self._read()
         await self._update_runtime_cidr(self.node.spec.podCIDR)
         await self._list_images()
         now = self.now()
@@ -380,6 +396,7 @@ class NodeReporter:
         annotations = {MACHINE: self.identity.machine_ip, RELEASE: self.identity.release, TUNNEL: self.identity.tunnel}
         node.metadata.annotations.update({name: text for name, text in annotations.items() if text})
         node.metadata.annotations[RESTRICTED] = "true"
+        node.metadata.annotations[CONTROLLER_ATTACHES] = "true"
         _set_pod_cidr(node, self.identity.pod_cidr)
         now = self.now()
         health = await self._health()

@@ -6,9 +6,10 @@ import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
-from support import releases
+from support import csi_driver, releases
 from support.machines import Machine, Machines
 from support.programs import require, system_program
 from support.waiting import until
@@ -26,6 +27,35 @@ pytestmark = [pytest.mark.needs(*NEEDS), pytest.mark.timeout(400)]
 NODE = ("--as=system:node:a", "--as-group=system:nodes")
 PROXY = ("--as=system:kube-proxy",)
 ADDONS = ("--as=knarr:addons",)
+
+CSI_USER = """
+{apiVersion: storage.k8s.io/v1, kind: CSIDriver, metadata: {name: hostpath.test}, spec: {}}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: csi}
+provisioner: hostpath.test
+volumeBindingMode: WaitForFirstConsumer
+allowVolumeExpansion: true
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: csi}
+spec: {storageClassName: csi, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: csi}
+spec:
+  nodeSelector: {test/zone: z1}
+  terminationGracePeriodSeconds: 1
+  volumes: [{name: data, persistentVolumeClaim: {claimName: csi}}]
+  containers:
+  - name: main
+    image: "web.invalid/busybox:host"
+    command: [busybox, sleep, "1000"]
+    volumeMounts: [{name: data, mountPath: /data}]
+"""
 
 
 @pytest.fixture(scope="module")
@@ -148,6 +178,29 @@ def test_a_field_that_nodes_lack_becomes_an_event(plane, tmp_path) -> None:
     service = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "sctp"}, "spec": spec}
     plane.ctl("create", manifest(tmp_path, service))
     until(lambda: "SCTP is not supported" in plane.ctl("get", "events"), "the event")
+
+
+def test_a_csi_volume_is_attached_mounted_expanded_and_detached(plane, tmp_path) -> None:
+    plane.ctl("wait", "--for=create", "csinode/a")  # even without a driver
+    (path := tmp_path / "csi.yaml").write_text(CSI_USER)
+    plane.ctl("apply", "-f", str(path))
+    driver = plane.start(sys.executable, "-P", csi_driver.__file__, str(plane.state_dir), str(tmp_path))
+    plane.ctl("wait", "--for=condition=Ready", "pod/csi", "--timeout=2m")
+    plane.ctl("exec", "csi", "--", "busybox", "touch", "/data/cargo")
+    assert list(tmp_path.glob("vol-*/cargo"))
+
+    def is_expanded() -> bool:
+        plane.ctl("annotate", "--overwrite", "pod/csi", f"sync={uuid4()}")  # saves waiting for the periodic sync
+        return plane.ctl("get", "pvc/csi", "-o=jsonpath={.status.capacity.storage}") == "2Mi"
+
+    plane.ctl("patch", "pvc/csi", "-p", '{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}')
+    until(is_expanded)
+    plane.ctl("delete", "pod/csi")
+    until(lambda: "hostpath.test^" not in plane.ctl("get", "node/a", "-o=json"), "the node to release the volume")
+    until(lambda: not plane.ctl("get", "volumeattachments", "-o=name"), "the volume to be detached")
+    plane.ctl("delete", "--ignore-not-found", "-f", str(path))
+    assert "registered stage publish expand unpublish unstage" in driver.communicate(timeout=60)[0]
+    until(lambda: csi_driver.NAME not in plane.ctl("get", "node/a", "csinode/a", "-o=json"), "the driver to be gone")
 
 
 def test_renewed_certificates_are_served_without_a_restart(plane) -> None:

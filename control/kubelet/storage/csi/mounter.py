@@ -22,9 +22,10 @@ from knarr.control.api.formats import quantity
 from knarr.control.api.storage.attachments import attachment_name, needs_attachment
 from knarr.control.client import Client, errors
 from knarr.control.kubelet.decisions.env import ConfigError
+from knarr.control.kubelet.storage.csi.csinode import Driver
 from knarr.control.kubelet.storage.csi.inuse import VolumesInUseReporter
 from knarr.control.kubelet.storage.csi.ownership import applies_fs_group, group_of, set_volume_ownership
-from knarr.control.kubelet.storage.csi.plugins import Driver, Plugins
+from knarr.control.kubelet.storage.csi.plugins import Plugins
 from knarr.control.kubelet.storage.csi.requests import (
     VolumeSpec,
     capability,
@@ -258,7 +259,7 @@ class Mounter:
         while True:
             try:
                 attachment = await self._client.get(VolumeAttachment, name)
-            except errors.NotFound:
+            except (errors.NotFound, errors.Forbidden):  # the node authorizer denies access until the object exists
                 attachment = VolumeAttachment()
             if attachment.status.attached:
                 return dict(attachment.status.attachmentMetadata)

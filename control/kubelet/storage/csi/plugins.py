@@ -8,22 +8,19 @@ import logging
 import math
 import os
 import time
-from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import grpc
 
-from knarr.control.api import meta
+from knarr.concurrency.tasks import race
 from knarr.control.client import Client, errors
 from knarr.control.kubelet.decisions.hostpaths import relocate
+from knarr.control.kubelet.storage.csi.csinode import Driver, publish_drivers
 from knarr.protos.csi import csi_pb2 as csi
 from knarr.protos.csi import registration_pb2 as registration
 from knarr.protos.csi.csi_pb2_grpc import NodeStub
 from knarr.protos.csi.registration_pb2_grpc import RegistrationStub
-from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.storage_v1_pb2 import CSINode, CSINodeDriver
 from knarr.rpc.serving import open_channel
 
 log = logging.getLogger(__name__)
@@ -37,23 +34,6 @@ POLL_S = 1.0
 TIMEOUT_S = 10.0
 WIPE_DELAY_S = 30.0
 """The seconds for which a DRA driver may be absent, for example during an update, before its devices are deleted."""
-
-
-@dataclass(frozen=True)
-class Driver:
-    """A registered storage driver."""
-
-    name: str
-    endpoint: str
-    node_id: str
-    stages: bool
-    """Whether the driver supports NodeStageVolume."""
-    grows: bool = False
-    """Whether the file system of an expanded volume must also be expanded on the node."""
-    sets_group: bool = False
-    """Whether the driver applies the pod's fsGroup itself."""
-    volumes_max: int = 0
-    topology: dict[str, str] = field(default_factory=dict)
 
 
 class Plugins:
@@ -72,6 +52,11 @@ class Plugins:
 
         The name is empty for an unsupported plugin type.
         """
+        self._must_publish = asyncio.Event()
+
+    def publish_soon(self) -> None:
+        """Request that the storage drivers be published, even if there are none."""
+        self._must_publish.set()
 
     async def run(self) -> None:
         """Register and forget drivers until canceled."""
@@ -84,7 +69,7 @@ class Plugins:
                 watcher.watch(*directories)
                 # A directory that has appeared meanwhile is not watched yet, so its sockets would cause no event.
                 is_settled = await self._reconcile() and directories == self._directories()
-                await (watcher.changed() if is_settled else asyncio.sleep(POLL_S))
+                await (race(watcher.changed(), self._must_publish.wait()) if is_settled else asyncio.sleep(POLL_S))
 
     def _directories(self) -> set[Path]:
         return {self._registry_dir, *(Path(directory) for directory, _, _ in os.walk(self._registry_dir))}
@@ -104,13 +89,15 @@ class Plugins:
         sockets = self._sockets()
         # A plugin that restarts creates its socket at the same path, so the inodes are compared.
         for path in [path for path, (inode, _) in self._known.items() if sockets.get(path) != inode]:
-            await self._forget(path)
+            self._forget(path)
         for path, inode in sockets.items():
             if path not in self._known:
                 await self._register(path, inode)
         if time.monotonic() >= self._wipe_at:
             await self._delete_stale_slices()
-        return sockets.keys() == self._known.keys() and self._wipe_at == math.inf
+        if self._must_publish.is_set():
+            await self._publish()
+        return sockets.keys() == self._known.keys() and self._wipe_at == math.inf and not self._must_publish.is_set()
 
     async def _delete_stale_slices(self) -> None:
         """Delete the ResourceSlices of drivers that are gone, so that no pod is scheduled to their devices."""
@@ -149,7 +136,7 @@ class Plugins:
                     return
                 driver = await describe(info.name, self._endpoint(info, path))
                 self.drivers[info.name] = driver
-                await self._update_csi_node()
+                self.publish_soon()
                 self._known[path] = inode, info.name
                 await stub.NotifyRegistrationStatus(
                     registration.RegistrationStatus(plugin_registered=True), timeout=TIMEOUT_S
@@ -157,8 +144,6 @@ class Plugins:
                 log.info("storage driver registered", extra={"driver": info.name, "node": driver.node_id})
             except grpc.aio.AioRpcError as err:  # it may still be starting
                 log.info("a plugin is not responding", extra={"socket": str(path), "cause": err.details()})
-            except errors.ApiError as err:
-                log.info("cannot write CSINode", extra={"node": self._node, "cause": err.message})
 
     async def _register_devices(
         self, stub: RegistrationStub, info: registration.PluginInfo, path: Path, inode: int
@@ -174,7 +159,7 @@ class Plugins:
         self._known[path] = inode, f"{DEVICE_PLUGIN} {info.name}"
         await stub.NotifyRegistrationStatus(status, timeout=TIMEOUT_S)
 
-    async def _forget(self, path: Path) -> None:
+    def _forget(self, path: Path) -> None:
         _, name = self._known.pop(path)
         driver = name.removeprefix(f"{DEVICE_PLUGIN} ")
         if driver != name and self.device_drivers.pop(driver, None) is not None:
@@ -182,39 +167,15 @@ class Plugins:
             self._wipe_at = time.monotonic() + WIPE_DELAY_S
         if self.drivers.pop(name, None) is not None:
             log.info("storage driver is gone", extra={"driver": name})
-            try:
-                await self._update_csi_node()
-            except errors.ApiError as err:  # the next change writes it again
-                log.info("cannot write CSINode", extra={"node": self._node, "cause": err.message})
+            self.publish_soon()
 
-    async def _update_csi_node(self) -> None:
-        """Write the drivers to this node's CSINode, and their topology to the node's labels."""
-        node = await self._client.get(core.Node, self._node)
-        if labels := {key: value for driver in self.drivers.values() for key, value in driver.topology.items()}:
-            body = {"metadata": {"labels": labels}}
-            await self._client.patch(core.Node, self._node, body, patch_type="strategic")
-        desired = csi_node(node, self.drivers.values())
+    async def _publish(self) -> None:
+        self._must_publish.clear()
         try:
-            existing = await self._client.get(CSINode, self._node)
-        except errors.NotFound:
-            await self._client.create(desired)
-            return
-        changed: CSINode = meta.copy_of(existing)
-        changed.spec.CopyFrom(desired.spec)
-        if changed != existing:
-            await self._client.update(changed)
-
-
-def csi_node(node: core.Node, drivers: Iterable[Driver]) -> CSINode:
-    """The CSINode object that lists the drivers of a node."""
-    result = CSINode(metadata={"name": node.metadata.name})
-    result.metadata.ownerReferences.add(apiVersion="v1", kind="Node", name=node.metadata.name, uid=node.metadata.uid)
-    for driver in drivers:
-        entry = CSINodeDriver(name=driver.name, nodeID=driver.node_id, topologyKeys=sorted(driver.topology))
-        if driver.volumes_max:
-            entry.allocatable.count = driver.volumes_max
-        result.spec.drivers.append(entry)
-    return result
+            await publish_drivers(self._client, self._node, list(self.drivers.values()))
+        except errors.ApiError as err:
+            log.info("cannot write CSINode, will retry", extra={"node": self._node, "cause": err.message})
+            self.publish_soon()
 
 
 async def describe(name: str, endpoint: str) -> Driver:

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import json
+from dataclasses import replace
 from typing import Any
 
 import aiohttp
@@ -215,6 +216,23 @@ def test_node_status() -> None:
     ready = down.conditions[3]
     assert (ready.status, ready.message, ready.lastTransitionTime.seconds) == ("False", "runtime is down", 1020)
     assert down.conditions[0].lastTransitionTime.seconds == 1000
+
+
+def test_node_status_keeps_the_conditions_of_other_programs() -> None:
+    old = core.NodeStatus(conditions=[{"type": "Ready", "status": "Unknown"}, {"type": "KernelDeadlock"}])
+    status = node_status(old, Identity("n1", ""), MACHINE, (), RuntimeHealth(), 1000)
+    types = [condition.type for condition in status.conditions]
+    assert types == ["KernelDeadlock", "MemoryPressure", "DiskPressure", "PIDPressure", "Ready"]
+    assert status.conditions[0] == old.conditions[1]
+
+
+def test_node_status_has_swap_and_runtime_features_only_if_there_are_any() -> None:
+    health = health_of(cri.VersionResponse(), cri.StatusResponse())
+    status = node_status(core.NodeStatus(), Identity("n1", ""), MACHINE, (), health, 1000)
+    assert not status.HasField("features") and not status.nodeInfo.HasField("swap")
+    health = health_of(cri.VersionResponse(), cri.StatusResponse(features={"supplemental_groups_policy": True}))
+    status = node_status(status, Identity("n1", ""), replace(MACHINE, swap_bytes=4096), (), health, 1000)
+    assert status.features.supplementalGroupsPolicy and status.nodeInfo.swap.capacity == 4096
 
 
 def test_runtime_health() -> None:
