@@ -67,6 +67,7 @@ from knarr.ctl.local.state.resolution import resolve_settings
 from knarr.ctl.local.state.settings import flags
 from knarr.ctl.local.state.settings_file import write_settings
 from knarr.ctl.local.upstream import choice
+from knarr.ctl.local.upstream.binaries import untested_warning
 from knarr.ctl.local.upstream.feature_gates import gate_warnings
 from knarr.linux.port_holder import is_free
 from knarr.linux.privileges import NO_CONTAINERS
@@ -202,6 +203,8 @@ def _start_upstream(cluster: LocalCluster) -> bool:
     is stopped again.
     """
     layout = cluster.layout
+    if warning := untested_warning(cluster.settings.kubernetes_version):
+        cli.echo(f"warning: {warning}", err=True)
     for warning in gate_warnings(cluster.settings.feature_gates):
         cli.echo(f"warning: {warning}", err=True)
     if cluster.settings.store and not find(apiserver(cluster), layout):

@@ -7,13 +7,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from knarr.ctl.lib.errors import CtlError
+from knarr.installation.release import KUBERNETES_MINOR
 from knarr.linux.architecture import architecture
 from knarr.linux.constants import ST_NOEXEC
 
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 DIRECTORY_FORM = "a directory that has kube-apiserver, kube-controller-manager and kube-scheduler"
 OLDEST = (1, 31)
-NEWEST = (1, 36)
+NEWEST_TESTED = (1, int(KUBERNETES_MINOR.removeprefix("1.")))
+NEWEST = (1, NEWEST_TESTED[1] + 3)
+"""Kubernetes' version skew policy allows a control plane to be three minor versions newer than its nodes."""
 VERSION_TIMEOUT_S = 30
 
 _ELF_MACHINES = {3: "386", 21: "ppc64le", 22: "s390x", 40: "arm", 62: "amd64", 183: "arm64", 243: "riscv64"}
@@ -47,10 +50,21 @@ class Binaries(NamedTuple):
 
 
 def require_supported(major: int, minor: int, origin: str = "") -> None:
-    """Raise CtlError unless knarr's nodes work with this version."""
+    """Raise CtlError unless knarr's nodes may be used with this version."""
     if not OLDEST <= (major, minor) <= NEWEST:
         supported = "{}.{} to {}.{}".format(*OLDEST, *NEWEST)
         raise CtlError(f"Kubernetes {major}.{minor}{origin} is not supported: choose a version from {supported}")
+
+
+def untested_warning(version: str) -> str:
+    """Return a warning if a version such as ``1.33.2`` is newer than knarr's nodes, and otherwise ""."""
+    parsed = Version.parse(version)
+    if parsed is None or parsed[:2] <= NEWEST_TESTED:
+        return ""
+    return (
+        f"Kubernetes {version} is untested with knarr, whose nodes and ctl implement {KUBERNETES_MINOR}: "
+        "use kubectl for newer fields, and expect the nodes to ignore them"
+    )
 
 
 def check_directory(directory: Path) -> Binaries:

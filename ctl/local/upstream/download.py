@@ -28,13 +28,14 @@ from knarr.ctl.lib.directories import user_cache
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.upstream.binaries import (
     DIRECTORY_FORM,
-    NEWEST,
+    NEWEST_TESTED,
     OLDEST,
     PROGRAMS,
     Binaries,
     Version,
     check_directory,
     require_supported,
+    untested_warning,
 )
 from knarr.installation import portable
 from knarr.linux.architecture import architecture
@@ -83,17 +84,19 @@ def resolve_programs(kubernetes: str | os.PathLike[str] | None) -> tuple[str, st
     if not isinstance(kubernetes, str | os.PathLike):
         raise CtlError(f'kubernetes must be a string such as "1.33", or a path, not {kubernetes!r}')
     directory, version = resolve_binaries(os.fspath(kubernetes))
+    if warning := untested_warning(str(version)):
+        print(f"warning: {warning}", file=sys.stderr)
     return str(directory), str(version)
 
 
 def nearest_version(requested: Version | None) -> str:
-    """Return the supported minor version closest to ``requested``, preferring versions that are already cached.
+    """Return the tested minor version closest to ``requested``, preferring versions that are already cached.
 
-    If ``requested`` is None, aim for the newest supported version.
+    If ``requested`` is None, aim for the newest tested version.
     """
-    target = NEWEST[1] if requested is None else requested.minor
-    numbers = sorted(range(OLDEST[1], NEWEST[1] + 1), key=lambda number: abs(number - target))
-    minors = [f"{NEWEST[0]}.{number}" for number in numbers]
+    target = NEWEST_TESTED[1] if requested is None else requested.minor
+    numbers = sorted(range(OLDEST[1], NEWEST_TESTED[1] + 1), key=lambda number: abs(number - target))
+    minors = [f"{OLDEST[0]}.{number}" for number in numbers]
     return next((minor for minor in minors if _newest_cached(_cache(), minor)), minors[0])
 
 

@@ -13,9 +13,10 @@ import pytest
 from support.reservations import free_port
 
 from knarr import TemporaryCluster
+from knarr.control.kubelet.node.nodestatus import MINOR
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.upstream.binaries import PROGRAMS
-from knarr.ctl.local.upstream.download import MIRROR_VARIABLE, programs_to_download, resolve_binaries
+from knarr.ctl.local.upstream.download import MIRROR_VARIABLE, programs_to_download, resolve_binaries, resolve_programs
 from knarr.ctl.testkit.snapshots.metadata import Snapshot, write_metadata
 from knarr.linux.architecture import architecture
 
@@ -97,6 +98,15 @@ def test_a_wrong_program_is_named(directory, content, cause) -> None:
         resolve_binaries(str(directory))
 
 
+@pytest.mark.parametrize("skew", [0, 1, 3])
+def test_a_release_that_is_newer_than_the_kubelet_is_accepted_with_a_warning(directory, capsys, skew) -> None:
+    version = f"1.{MINOR + skew}.2"
+    for name in PROGRAMS:
+        (directory / name).write_bytes(program(f"v{version}"))
+    assert resolve_programs(directory) == (str(directory), version)
+    assert (f"Kubernetes {version} is untested" in capsys.readouterr().err) == (skew > 0)
+
+
 def test_a_missing_or_unusable_program_has_a_remedy(directory) -> None:
     with pytest.raises(CtlError, match=f"did you mean {directory}"):
         resolve_binaries(str(directory.parent))
@@ -108,9 +118,9 @@ def test_a_missing_or_unusable_program_has_a_remedy(directory) -> None:
         resolve_binaries(str(directory))
 
 
-@pytest.mark.parametrize("value", ["1.30", "v1.37.0", "2.33", "latest", "1.33.x", "1", ""])
+@pytest.mark.parametrize("value", ["1.30", f"v1.{MINOR + 4}.0", "2.33", "latest", "1.33.x", "1", ""])
 def test_a_bad_value_causes_no_request(mirror, value) -> None:
-    with pytest.raises(CtlError, match=r"from 1\.31 to 1\.36|takes a version such as"):
+    with pytest.raises(CtlError, match=rf"from 1\.31 to 1\.{MINOR + 3}|takes a version such as"):
         resolve_binaries(value)
     assert not mirror.requests
 

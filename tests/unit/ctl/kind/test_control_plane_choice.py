@@ -5,8 +5,8 @@ import pytest
 from knarr.ctl.admin.kind.control_plane import KUBERNETES_VARIABLE, choose_control_plane
 from knarr.ctl.admin.kind.translate import Plan
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.upstream.binaries import PROGRAMS
-from knarr.ctl.local.upstream.download import MIRROR_VARIABLE
+from knarr.ctl.local.upstream.binaries import NEWEST_TESTED, PROGRAMS
+from knarr.ctl.local.upstream.download import MIRROR_VARIABLE, nearest_version
 from knarr.linux.architecture import architecture
 
 
@@ -58,6 +58,13 @@ def test_a_supported_version_is_never_replaced(cache):
     cache("1.35.0")
     with pytest.raises(CtlError, match=r"cannot download .*v1\.33\.1"):
         choose("1.33.1")
+
+
+def test_an_untested_version_is_used_only_on_request(cache):
+    version = f"1.{NEWEST_TESTED[1] + 1}.0"
+    flag = cache(version)
+    assert choose(version) == ([flag], [])  # 'ctl up' prints the warning
+    assert nearest_version(None) == f"1.{NEWEST_TESTED[1]}"
 
 
 def test_only_another_version_loses_the_gates_that_it_does_not_know(cache):
