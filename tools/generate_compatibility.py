@@ -10,6 +10,7 @@ from functools import cache
 from pathlib import Path
 
 from knarr.containers.leniencies import UNREPORTED, Leniency
+from knarr.control.api.groups import newer_release
 from knarr.control.api.kinds import SERVED
 from knarr.control.api.networking import ingress_annotations
 from knarr.control.api.support.check import classify_fields
@@ -22,6 +23,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.main import ROOT
 from knarr.ctl.projects.compose import supported_keys as compose
 from knarr.ctl.projects.compose.project import RESOURCES
+from knarr.installation.release import KUBERNETES_MINOR
 
 PAGE = Path(__file__).parents[1] / "docs/reference/compatibility.md"
 WIDTH = 120
@@ -126,10 +128,10 @@ def kubernetes_fields() -> Iterator[str]:
         messages, and differences that are unrelated to the changed field. The known differences and their reasons are
         listed in `tests/contract/envtest/known_differences.yaml`.
     """)
-    yield paragraph("""
-        knarr knows all the fields of Kubernetes 1.36, but does not implement those in the table below. An entry applies
-        wherever the same field appears, so the entries for pods also cover pod templates and init containers. `kubectl
-        explain` and `ctl explain` show the same notes.
+    yield paragraph(f"""
+        knarr knows all the fields of Kubernetes {KUBERNETES_MINOR}, but does not implement those in the table below. An
+        entry applies wherever the same field appears, so the entries for pods also cover pod templates and init
+        containers. `kubectl explain` and `ctl explain` show the same notes.
     """)
     yield paragraph("""
         If you set an unsupported field, `kubectl` and `ctl` print a warning, and the object gets an `UnsupportedField`
@@ -142,9 +144,9 @@ def kubernetes_fields() -> Iterator[str]:
         silently stores fields and annotations that are meant for other programs, such as the `parameters` for a CSI
         driver.
     """)
-    yield paragraph("""
-        knarr does not serve kinds that are still alpha or beta in Kubernetes. It also rejects a TokenRequest that is
-        bound to anything other than a Pod.
+    yield paragraph(f"""
+        knarr does not serve kinds that are alpha or beta in Kubernetes {KUBERNETES_MINOR}, except for the metrics
+        API. {_newer_release()} knarr rejects a TokenRequest that is bound to anything other than a Pod.
     """)
     yield "### Supported with a difference"
     yield "The following fields work, but not exactly as in Kubernetes. They cause no warning."
@@ -192,6 +194,17 @@ def _controllers() -> Iterator[str]:
         Some messages, annotations and other details differ too, and do not count as a different outcome.
         `tests/contract/envtest/known_differences.yaml` lists them all.
     """)
+
+
+def _newer_release() -> str:
+    """Describe the stable kinds of the next release of Kubernetes, if any are known."""
+    kinds = [f"{' and '.join(names)} in `{version}`" for version, names in newer_release.KINDS.items()]
+    if not kinds:
+        return ""
+    return (
+        f"It also lacks the new fields of {newer_release.RELEASE}, and the kinds that became stable in that release: "
+        f"{', '.join(kinds)}. Most of these are available with [`--kubernetes`](../test/kubernetes.md)."
+    )
 
 
 def _pods() -> Iterator[str]:

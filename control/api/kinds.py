@@ -9,6 +9,7 @@ from typing import Any
 
 from knarr.control.api.groups import SERVED
 from knarr.control.api.groups.addons import missing_crd_hint
+from knarr.control.api.groups.newer import newer_kind_hint, newer_type_hint
 from knarr.control.api.kind import ANSWERED, Kind, MessageLike, message_class
 from knarr.control.api.kind import MEASURED as _MEASURED
 from knarr.control.api.kind import STORED as _STORED
@@ -154,8 +155,8 @@ class Kinds:
         kind = self._names().get(text.lower())
         if kind is None and self._ask(text):
             kind = self._names().get(text.lower())
-        if kind is None and (install := missing_crd_hint(text)):
-            raise UnknownKind(f"there is no resource type {text!r}: {install}")
+        if kind is None and (advice := missing_type_hint(text)):
+            raise UnknownKind(f"there is no resource type {text!r}: {advice}")
         if kind is None:
             close = self.similar(text)
             hint = f", did you mean {close}?" if close else "; `ctl api-resources` lists all"
@@ -225,6 +226,8 @@ class Kinds:
         is_installed = any(version.startswith(f"{group}/") and name.lower() == kind.lower() for version, name in types)
         if not is_installed and (install := missing_crd_hint(f"{kind}.{group}")):
             return f"there is no kind {kind!r} in {api_version!r}: {install}"
+        if advice := newer_type_hint(api_version, kind):
+            return f"there is no kind {kind!r} in {api_version!r}: {advice}"
         if same_kind := sorted(version for version, name in types if name == kind):
             return f"there is no {kind} in {api_version!r}: use apiVersion {' or '.join(same_kind)}"
         if "." in group and not any(version.startswith(f"{group}/") for version, _ in types):
@@ -235,6 +238,11 @@ class Kinds:
         close = closest(kind.lower(), names)
         hint = f", did you mean {names[close]}?" if close else "; `ctl api-resources` lists all"
         return f"there is no kind {kind!r} in {api_version!r}{hint}"
+
+
+def missing_type_hint(name: str) -> str:
+    """Explain how to get a well-known resource type that the server lacks. Return "" for any other name."""
+    return missing_crd_hint(name) or newer_kind_hint(name)
 
 
 def closest(text: str, names: Iterable[str]) -> str:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Callable
+from functools import reduce
 from typing import TYPE_CHECKING, Any
 
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.message import Message
 
 from knarr.concurrency.cpu_budget import check_budget
+from knarr.control.api.groups.newer import NEWER_FIELD, is_newer_field
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import EVERYWHERE, UnknownKind, by_class, closest, message_type, type_name
 from knarr.control.api.serialization.encode import FOLDED, SCHEMA, encode
@@ -182,7 +184,7 @@ class _Decoder:
         entry = fields.members.get(key)
         if entry is None:
             if len(self.unknown) < ERRORS_MAX and (key not in TYPE or not type_name(target)):
-                self.unknown.append((_join(path, key), _unknown_field_error(key, fields)))
+                self.unknown.append((_join(path, key), _unknown_field_error(target, key, fields)))
         elif value is not None:
             for inlined in entry[0]:
                 target = getattr(target, inlined)
@@ -316,10 +318,19 @@ _SCALARS: dict[str, Any] = {
 }
 
 
-def _unknown_field_error(key: str, fields: Fields) -> str:
+def _unknown_field_error(target: Message, key: str, fields: Fields) -> str:
+    inlined = [reduce(getattr, path, target) for path, _ in fields.members.values() if path]
+    if any(is_newer_field(message.DESCRIPTOR.full_name, key) for message in (target, *inlined)):
+        return f"{UNKNOWN}: {NEWER_FIELD}"
     same = [name for name in fields.members if name.lower() == key.lower()]
     close = same[0] if same else closest(key[:100], fields.members)
     return f"{UNKNOWN}, did you mean {close}?" if close else UNKNOWN
+
+
+def describe_unknown_field(path: str, message: str) -> str:
+    """Word the decoder's message as Kubernetes does, but keep the hint for a field of a newer release."""
+    text = f'{UNKNOWN} "{path}"'
+    return f"{text}: {NEWER_FIELD}" if message.endswith(NEWER_FIELD) else text
 
 
 def _join(path: str, key: str) -> str:

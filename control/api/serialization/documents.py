@@ -8,7 +8,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from knarr.control.api.kind import MessageLike
-from knarr.control.api.serialization.decode import from_json
+from knarr.control.api.serialization.decode import describe_unknown_field, from_json
 from knarr.control.api.serialization.encode import to_json
 from knarr.control.api.serialization.errors import DecodeError
 from knarr.control.api.serialization.parsing import typed_in
@@ -90,19 +90,21 @@ def parse_manifests(
     documents = [item for data in documents for item in _flatten(data)]
     manifests = []
     errors = []
+    warnings = []
     typed = typed_in(text)
     for number, data in enumerate(documents, 1):
         unknown: list[tuple[str, str]] | None = None if ambiguous is None else []
         try:
             obj = from_json(data, unknown=unknown, typed=partial(typed, number - 1))
             manifests.append(Manifest(obj, data, tuple(path for path, _ in unknown or ())))
+            warnings += [describe_unknown_field(path, message) for path, message in unknown or ()]
         except DecodeError as err:
             prefix = [f"document {number}"] if len(documents) > 1 else []
             errors += [(": ".join(filter(None, (*prefix, path))), message) for path, message in err.errors]
     if errors:
         raise DecodeError(errors)
     if ambiguous is not None:
-        ambiguous += [f'unknown field "{path}"' for manifest in manifests for path in manifest.unknown]
+        ambiguous += warnings
     return manifests
 
 

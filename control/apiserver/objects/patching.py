@@ -12,6 +12,7 @@ from knarr.control.api.errors import BadRequest, Cause, Details, Invalid, TooLar
 from knarr.control.api.kind import Kind
 from knarr.control.api.meta import ApiObject, ObjectT
 from knarr.control.api.patching import patch
+from knarr.control.api.serialization.decode import describe_unknown_field
 from knarr.control.api.serialization.scalars import JSON
 from knarr.control.apiserver.objects.type_errors import conversion_error_message, kind_of, type_error_message
 from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta
@@ -108,8 +109,7 @@ def strict_error(kind: Kind, unknown: Unknown, duplicates: Sequence[str] = ()) -
 def unknown_field_messages(unknown: Sequence[tuple[str, str]]) -> list[str]:
     """Return a message such as ``unknown field "spec.replicsa"`` for each unknown field."""
     # Kubernetes formats map keys as ".key", not "[key]".
-    paths = (re.sub(r"\[([^\[\]\d][^\[\]]*)\]", r".\1", path) for path, _ in unknown)
-    return [f'unknown field "{path}"' for path in paths]
+    return [describe_unknown_field(re.sub(r"\[([^\[\]\d][^\[\]]*)\]", r".\1", path), text) for path, text in unknown]
 
 
 def strict_message(unknown: Unknown, duplicates: Sequence[str] = ()) -> str:

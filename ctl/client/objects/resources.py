@@ -6,9 +6,8 @@ This module is pure (it does no I/O).
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from knarr.control.api.groups.addons import missing_crd_hint
 from knarr.control.api.kind import Kind
-from knarr.control.api.kinds import UnknownKind, by_message, by_name, in_category
+from knarr.control.api.kinds import UnknownKind, by_message, by_name, in_category, missing_type_hint
 from knarr.control.commands.messages import format_name
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing.parser import FILES
@@ -43,7 +42,7 @@ def parse_requests(arguments: Sequence[str]) -> list[Request]:
     try:
         kinds = [kind for word in arguments[0].split(",") for kind in _kinds(word)]
     except CtlError as err:
-        has_hint = isinstance(err, MisspelledType) or any(map(missing_crd_hint, arguments[0].split(",")))
+        has_hint = isinstance(err, MisspelledType) or any(map(missing_type_hint, arguments[0].split(",")))
         hint = "" if arguments[1:] or has_hint else _single_word_hint(arguments[0])
         raise CtlError(f"{err}{hint}") from err
     return [Request(kind, tuple(arguments[1:])) for kind in dict.fromkeys(kinds)]
@@ -81,8 +80,8 @@ def resolve_kind(word: str) -> Kind:
         return by_name(word)
     except UnknownKind as err:
         text = f'the server doesn\'t have a resource type "{word}"'
-        if install := missing_crd_hint(word):
-            raise CtlError(f"{text}: {install}") from err
+        if advice := missing_type_hint(word):
+            raise CtlError(f"{text}: {advice}") from err
         from knarr.ctl.lib.parsing.docker_hints import TYPES
 
         if hint := TYPES.get(word.lower().removesuffix("s")):

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from knarr.control.api.cluster import default_objects
 from knarr.control.api.codec import DecodeError, from_json, to_json
 from knarr.control.api.groups import SERVED
+from knarr.control.api.groups.newer import newer_type_hint
 from knarr.control.api.meta import ApiObject
 from knarr.control.api.networking.ingress import LEGACY_CLASS
 from knarr.control.api.serialization.documents import Document
@@ -262,6 +263,8 @@ def _describe_api(need: ApiNeed) -> str:
 
 
 def _api_remedy(need: ApiNeed) -> str:
+    if advice := newer_type_hint(need.api_version, need.referrer.kind):
+        return advice
     versions = list(need.other_versions)
     if not is_custom(need.api_version):
         versions = sorted(version for version, kind in _BUILT_IN if kind == need.referrer.kind)

@@ -6,8 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from shutil import get_terminal_size
 
-from knarr.control.api.groups.addons import missing_crd_hint
-from knarr.control.api.kinds import KNOWN, UnknownKind
+from knarr.control.api.kinds import KNOWN, UnknownKind, missing_type_hint
 from knarr.control.client import Client, errors
 from knarr.control.commands.listing import page_size
 from knarr.control.commands.output import json_text
@@ -166,7 +165,7 @@ async def _resolve_target(context: Context, client: Client, words: Sequence[str]
     try:
         kind = parse_requests(words)[0].kind
     except (CtlError, UnknownKind):
-        if verb or missing_crd_hint(words[0]):
+        if verb or missing_type_hint(words[0]):
             raise
         route = await _find_gateway_object(client, words[0], namespace)
         return reference(context, [route] if route else ["pod", words[0]])  # the pod may have been deleted

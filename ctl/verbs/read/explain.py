@@ -3,6 +3,7 @@
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 
+from knarr.control.api.groups.newer import NEWER_FIELD, is_newer_field
 from knarr.control.api.kinds import by_message, message_type
 from knarr.control.api.openapi import Schema, name_of, schemas_of
 from knarr.ctl.client.context import Context
@@ -40,11 +41,13 @@ def explain(
     definitions = schemas_of([kind])
     schema = definitions[name_of(kind)]
     for at, step in enumerate(steps):
-        properties = _inner(schema, definitions).get("properties", {})
+        holder = _inner(schema, definitions)
+        properties = holder.get("properties", {})
         if step not in properties:
             known = ", ".join(sorted(properties)) or "no fields"
             parent = ".".join([word, *steps[:at]])
-            raise CtlError(f'field "{step}" does not exist in {parent}; it has: {known}')
+            hint = NEWER_FIELD if is_newer_field(_message_of(holder, definitions), step) else f"it has: {known}"
+            raise CtlError(f'field "{step}" does not exist in {parent}; {hint}')
         schema = properties[step]
     if kind.group:
         cli.echo(f"GROUP:      {kind.group}")
@@ -68,6 +71,12 @@ def _reference(schema: Schema) -> str:
     """Return the name in a schema's ``$ref``, or an empty string."""
     reference: str = (schema.get("allOf") or [schema])[0].get("$ref", "")
     return reference.rpartition("/")[2]
+
+
+def _message_of(schema: Schema, definitions: Definitions) -> str:
+    """Return the full name of the protobuf message that a schema describes, or an empty string."""
+    name = next((name for name in definitions if definitions[name] is schema), "")
+    return name.replace("io.k8s.", "k8s.io.", 1)
 
 
 def _inner(schema: Schema, definitions: Definitions) -> Schema:

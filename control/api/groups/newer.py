@@ -1,0 +1,43 @@
+"""Explain that a kind or field belongs to a newer release of Kubernetes than the one that knarr implements.
+
+This module is pure (it does no I/O).
+"""
+
+from knarr.control.api.groups import metrics
+from knarr.control.api.groups.newer_release import BASE, FIELDS, KINDS, RELEASE
+
+_IS_NEW = f"is new in Kubernetes {RELEASE}, and knarr implements {BASE}"
+_CLUSTER = f"a cluster that was created with --kubernetes {RELEASE}"
+NEWER_FIELD = f"it {_IS_NEW}. Use kubectl on {_CLUSTER}"
+"""The hint for a newer field. It names kubectl, because ctl cannot send such a field to any server."""
+
+
+def is_newer_field(message: str, field: str) -> bool:
+    """Whether the newer release adds a JSON field to the protobuf message with this full name."""
+    return field in FIELDS.get(message, ())
+
+
+def newer_kind_hint(name: str) -> str:
+    """Return advice if ``name`` is a newer resource type, written as ``TYPE[[.VERSION].GROUP]``, and otherwise ""."""
+    word, _, qualifier = name.lower().partition(".")
+    for api_version, kinds in KINDS.items():
+        group, _, version = api_version.rpartition("/")
+        if group == metrics.GROUP.name:  # knarr serves this group itself, with either control plane
+            if qualifier == f"{version}.{group}":
+                return f"{api_version} {_IS_NEW}. Use {group}/{metrics.GROUP.version}, even with --kubernetes"
+        elif qualifier in ("", group, f"{version}.{group}"):
+            for kind in kinds:
+                if word in _spellings(kind.lower()):
+                    return f"the stable version of {kind} {_IS_NEW}. Use {_CLUSTER}"
+    return ""
+
+
+def newer_type_hint(api_version: str, kind: str) -> str:
+    """Return advice if a manifest's apiVersion and kind are those of a newer kind, and otherwise ""."""
+    group, _, version = api_version.rpartition("/")
+    return newer_kind_hint(f"{kind}.{version}.{group}")
+
+
+def _spellings(singular: str) -> tuple[str, ...]:
+    """Return a kind's singular and its possible plurals, which the table does not record."""
+    return singular, f"{singular}s", f"{singular}es", f"{singular.removesuffix('y')}ies"
