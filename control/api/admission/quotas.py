@@ -51,6 +51,18 @@ def usage_of(obj: ApiObject) -> Usage:
     return [((scopes, name), value) for name, value in _object_usage(obj, KNOWN)]
 
 
+def expiring_usage_of(pod: core.Pod) -> Iterator[tuple[tuple[int, Scopes, str], int]]:
+    """Yield the usage of a deleted pod as ``((Unix time at which it stops counting, scopes, resource name), amount)``.
+
+    The usage expires so that a pod that is stuck on a lost node can be replaced. Like Kubernetes, this adds the grace
+    period to the deletionTimestamp, which already includes it once. ``count/pods`` never expires.
+    """
+    if meta.is_deleting(pod):
+        expiry_s = pod.metadata.deletionTimestamp.seconds + pod.metadata.deletionGracePeriodSeconds
+        scopes = _scopes(pod)
+        yield from (((expiry_s, scopes, name), value) for name, value in _pod_usage(pod))
+
+
 def usage_by_count(kind: Kind, count: int) -> Usage:
     """Return the quota usage of ``count`` objects, for a kind where only the number of objects is limited."""
     return [((("", frozenset()), name), count) for name in _counts(kind)]

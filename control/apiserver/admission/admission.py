@@ -4,6 +4,8 @@
 object as it will be stored. A hook rejects a request by raising an ApiError.
 """
 
+import time
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import Any
@@ -39,6 +41,7 @@ QUOTAS = by_name("resourcequotas")
 INGRESS_CLASSES = by_name("ingressclasses")
 RUNTIMES = by_name("runtimeclasses")
 NODES = by_name("nodes")
+PODS = by_name("pods")
 DEFAULT_CLASSES = {
     "PersistentVolumeClaim": (CLASSES, claims.DEFAULT_CLASS, "storageClassName"),
     "Ingress": (INGRESS_CLASSES, ingress.DEFAULT_CLASS, "ingressClassName"),
@@ -213,7 +216,7 @@ def check_quotas(
 
 
 def quota_usage(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
-    """Yield the resource usage of the objects that may count against ``quota``."""
+    """Yield the resource usage of the objects that may count against ``quota``. Expired usage is subtracted."""
     for kind in feed.kinds.stored():
         if kind.namespaced and quotas.applies_to(quota, kind):
             cache = feed.cache(kind)
@@ -222,6 +225,15 @@ def quota_usage(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
                 yield from cache.tally(quotas.usage_of, prefix).items()
             else:
                 yield from quotas.usage_by_count(kind, cache.count(prefix))
+    now_s = time.time()
+    for (expiry_s, scopes, name), value in expiring_usage(quota, feed).items():
+        if expiry_s <= now_s:
+            yield (scopes, name), -value
+
+
+def expiring_usage(quota: ResourceQuota, feed: Feed) -> Counter[tuple[int, quotas.Scopes, str]]:
+    """Return the total usage of the deleted pods in the namespace of ``quota``."""
+    return feed.cache(PODS).tally(quotas.expiring_usage_of, prefix_of(PODS, quota.metadata.namespace))
 
 
 def _in_namespace(kind: Kind, namespace: str, feed: Feed) -> Iterator[Any]:

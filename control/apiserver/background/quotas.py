@@ -2,10 +2,11 @@
 
 import asyncio
 import logging
+import time
 
 from knarr.control.api import errors, meta
 from knarr.control.api.admission import quotas
-from knarr.control.apiserver.admission.admission import QUOTAS, quota_usage
+from knarr.control.apiserver.admission.admission import QUOTAS, expiring_usage, quota_usage
 from knarr.control.apiserver.objects.registry import Registry
 from knarr.protos.k8s.core_v1_pb2 import ResourceQuota
 
@@ -23,13 +24,17 @@ async def run_quota_counting(registry: Registry) -> None:
     await feed.ready.wait()
     while True:
         seen = feed.revision
+        started_s = time.time()
         all_quotas = [item.obj for item in feed.cache(QUOTAS).items(QUOTAS.registry_prefix)]
         for quota in all_quotas:
             await _count(registry, quota)
             await asyncio.sleep(0)
         if all_quotas:
             await asyncio.sleep(PAUSE_S * len(all_quotas))
-            await feed.reach(seen + 1, RESYNC_S)
+            # No write announces that the usage of a stuck pod has expired.
+            expiries = (expiry_s for quota in all_quotas for expiry_s, _, _ in expiring_usage(quota, feed))
+            delays = [expiry_s - time.time() for expiry_s in expiries if expiry_s > started_s]
+            await feed.reach(seen + 1, min([RESYNC_S, *delays]))
         else:
             await feed.cache(QUOTAS).changed()
 

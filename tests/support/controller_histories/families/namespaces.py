@@ -12,7 +12,9 @@ def quota(history: History) -> list[Move]:
         requests = {"cpu": history.one_of("250m", "0.5"), "memory": history.one_of("100M", "256Mi")}
         size = {"resources": history.some_of(0.75, requests=requests, limits={"cpu": "1", "memory": "0.5Gi"})}
         first = {"name": "first", "image": "v1"} | size | history.some_of(0.5, restartPolicy="Always")
-        history.add_pod(container=size, **history.some_of(0.3, activeDeadlineSeconds=9000, initContainers=[first]))
+        spec = history.some_of(0.3, activeDeadlineSeconds=9000, initContainers=[first])
+        # The usage of a lingering pod must not expire, because Kubernetes notices that only every five minutes.
+        history.add_pod(container=size, terminationGracePeriodSeconds=9000, **spec)
 
     amounts = {"pods": "3", "requests.cpu": "2", "limits.memory": "2Gi", "memory": "1G"}
     counts = {

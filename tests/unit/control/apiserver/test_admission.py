@@ -80,6 +80,25 @@ async def test_a_quota_is_enforced_under_concurrent_creates_and_reports_usage(cl
     await wait_for_usage("3")
 
 
+async def test_a_stuck_pod_stops_counting_against_a_quota_after_its_grace_period(client: Client) -> None:
+    hard = {"pods": "2", "requests.cpu": "2", "count/pods": "9"}
+    metadata = {"name": "few", "namespace": "default"}
+    containers = [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "1"}}}]
+    await client.create(from_json({"metadata": metadata, "spec": {"hard": hard}}, core.ResourceQuota))
+    for name, grace_s in (("stopping", 3600), ("stuck", 1)):
+        await client.create(pod(name, nodeName="lost", containers=containers, terminationGracePeriodSeconds=grace_s))
+        await client.delete(core.Pod, name, "default")
+
+    async with asyncio.timeout(30), aclosing(client.watch(core.ResourceQuota, "default")) as events:
+        async for event in events:
+            if to_json(event.object)["status"].get("used") == {"pods": "1", "requests.cpu": "1", "count/pods": "2"}:
+                break
+    await client.create(pod("replacement", containers=containers))
+    await client.delete(core.Pod, "stuck", "default", grace_period_seconds=0)
+    with pytest.raises(errors.Forbidden, match=r"used: pods=2,requests\.cpu=2"):
+        await client.create(pod("surplus", containers=containers))
+
+
 async def test_a_quota_is_enforced_on_updates(client: Client) -> None:
     hard = {"requests.cpu": "300m", "services.loadbalancers": "0"}
     metadata = {"name": "small", "namespace": "default"}
