@@ -87,7 +87,7 @@ class Kind:
         custom: the attributes that only custom kinds have, None for built-in kinds.
         source: STORED, MEASURED or ANSWERED.
         stored_as: the apiVersion in which its objects are stored, if different. The stored kind has the same name, and
-            all its functions apply; this kind's own validations run first.
+            its functions apply, except for ``cells``. This kind's own validations run first.
         to_stored, from_stored: ``(obj)`` returns an object in the other version.
         stored_as_json: whether Kubernetes stores its objects as JSON instead of protobuf.
         expires: whether the store deletes its objects after a time, as it does with events.

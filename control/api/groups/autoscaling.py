@@ -30,5 +30,6 @@ KINDS = (
         stored_as="autoscaling/v2",
         to_stored="knarr.control.api.versions.autoscaling:to_stored",
         from_stored="knarr.control.api.versions.autoscaling:from_stored",
+        cells="knarr.control.api.printers.policy:autoscaler_v1_cells",
     ),
 )

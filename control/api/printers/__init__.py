@@ -25,6 +25,5 @@ def printer_of(kind: Kind) -> Printer:
 @cache
 def _built_in(kind: Kind) -> Printer:
     if kind.stored_as:
-        stored = stored_kind(kind)
-        return Printer(stored.columns, load(stored.cells), load(kind.to_stored))
+        return Printer(stored_kind(kind).columns, load(kind.cells), load(kind.to_stored))
     return Printer(kind.columns, load(kind.cells))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from knarr.control.api.meta import copy_of
 from knarr.control.api.printers.common import NONE, UNKNOWN, UNSET, int_or_string
 
 if TYPE_CHECKING:
@@ -45,6 +46,26 @@ def autoscaler_cells(scaler: HorizontalPodAutoscaler, now_s: float) -> dict[str,
     target = scaler.spec.scaleTargetRef
     min_replicas = str(scaler.spec.minReplicas) if scaler.spec.HasField("minReplicas") else UNSET
     return {"REFERENCE": f"{target.kind}/{target.name}", "TARGETS": _targets(scaler), "MINPODS": min_replicas}
+
+
+def autoscaler_v1_cells(scaler: HorizontalPodAutoscaler, now_s: float) -> dict[str, str]:
+    """Compute the columns for an autoscaler that was converted from autoscaling/v1.
+
+    The conversion puts the CPU target last, but keeps the order of the current metrics. Move the target back to the
+    first visible position at which every metric lines up with its current value.
+    """
+    metrics = [*scaler.spec.metrics]
+    orders = ([*metrics[:at], metrics[-1], *metrics[at:-1]] for at in range(TARGETS_MAX))
+    if len(metrics) > 1 and metrics[-1].resource.name == "cpu":
+        scaler = copy_of(scaler)
+        fitting = (order for order in orders if all(map(_is_measured_by, order, scaler.status.currentMetrics)))
+        del scaler.spec.metrics[:]
+        scaler.spec.metrics.extend(next(fitting, metrics))
+    return autoscaler_cells(scaler, now_s)
+
+
+def _is_measured_by(spec: MetricSpec, current: MetricStatus) -> bool:
+    return not current.type or (spec.type, spec.resource.name) == (current.type, current.resource.name)
 
 
 def _targets(scaler: HorizontalPodAutoscaler) -> str:

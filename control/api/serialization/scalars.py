@@ -7,6 +7,7 @@ ValueError. Source: the custom marshallers of apimachinery.
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -165,6 +166,8 @@ def _normalize_numbers(value: JSON) -> JSON:
         return {str(key): _normalize_numbers(item) for key, item in value.items()}
     if isinstance(value, list):
         return [_normalize_numbers(item) for item in value]
+    if isinstance(value, int) and abs(value) > sys.float_info.max:  # knarr 0.6 stored these, but Go cannot parse them
+        return sys.float_info.max if value > 0 else -sys.float_info.max
     return int(value) if isinstance(value, float) and value.is_integer() and abs(value) < 2**63 else value
 
 

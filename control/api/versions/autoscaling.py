@@ -7,12 +7,14 @@ kubernetes, apis/autoscaling/v1/conversion.go.
 from __future__ import annotations
 
 import json
-from collections.abc import MutableMapping
+from collections.abc import Iterator, MutableMapping
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.serialization.decode import DecodeError, from_json
 from knarr.control.api.serialization.encode import encode
-from knarr.control.api.serialization.scalars import JSON
+from knarr.control.api.serialization.fields import fields_of
+from knarr.control.api.serialization.parsing import parse_json
+from knarr.control.api.serialization.scalars import JSON, describe
 from knarr.protos.k8s import autoscaling_v1_pb2 as v1
 from knarr.protos.k8s import autoscaling_v2_pb2 as v2
 
@@ -25,47 +27,64 @@ METRICS, CURRENT, CONDITIONS, BEHAVIOR = (
 )
 SPEC, STATUS = ("minReplicas", "maxReplicas"), ("observedGeneration", "currentReplicas", "desiredReplicas")
 """The integer fields of the spec and the status that are the same in autoscaling/v1 and v2."""
+MEMBERS = {
+    "target": {
+        "object": "target metricName targetValue! selector averageValue",
+        "pods": "metricName targetAverageValue! selector",
+        "resource": "name targetAverageUtilization targetAverageValue",
+        "containerResource": "name targetAverageUtilization targetAverageValue container",
+        "external": "metricName metricSelector targetValue targetAverageValue",
+    },
+    "current": {
+        "object": "target metricName currentValue! selector averageValue",
+        "pods": "metricName currentAverageValue! selector",
+        "resource": "name currentAverageUtilization currentAverageValue!",
+        "containerResource": "name currentAverageUtilization currentAverageValue! container",
+        "external": "metricName metricSelector currentValue! currentAverageValue",
+    },
+}
+"""The fields of each metric source in an annotation. A quantity that is marked with "!" is "0" if it is unset."""
 
 
 def to_stored(scaler: v1.HorizontalPodAutoscaler) -> v2.HorizontalPodAutoscaler:
     """Convert to autoscaling/v2. Raises DecodeError for a malformed annotation."""
     new = v2.HorizontalPodAutoscaler(metadata=scaler.metadata)
     _copy(scaler, new)
-    annotated = {name: _pop(new.metadata.annotations, name) for name in (METRICS, CURRENT, CONDITIONS, BEHAVIOR)}
-    new.spec.metrics.extend(_read(_nest(metric, "target"), v2.MetricSpec) for metric in annotated[METRICS] or ())
-    new.status.currentMetrics.extend(
-        _read(_nest(metric, "current"), v2.MetricStatus) for metric in annotated[CURRENT] or ()
-    )
-    conditions = annotated[CONDITIONS] or ()
-    new.status.conditions.extend(_read(condition, v2.HorizontalPodAutoscalerCondition) for condition in conditions)
-    if annotated[BEHAVIOR]:
-        new.spec.behavior.CopyFrom(_read(annotated[BEHAVIOR], v2.HorizontalPodAutoscalerBehavior))
+    annotations = new.metadata.annotations
+    for metric in _pop(annotations, METRICS, list):
+        new.spec.metrics.append(_read_target(metric))
+    for metric in _pop(annotations, CURRENT, list):
+        new.status.currentMetrics.append(_read(_nest(metric, "current"), v2.MetricStatus))
+    for condition in _pop(annotations, CONDITIONS, list):
+        new.status.conditions.append(_read(condition, v2.HorizontalPodAutoscalerCondition))
+    behavior = _read(_with_json_names(_pop(annotations, BEHAVIOR, dict)), v2.HorizontalPodAutoscalerBehavior)
+    if behavior.ListFields():
+        new.spec.behavior.CopyFrom(behavior)
     if scaler.spec.HasField("targetCPUUtilizationPercentage"):
         target = {"type": "Utilization", "averageUtilization": scaler.spec.targetCPUUtilizationPercentage}
         new.spec.metrics.add(type="Resource", resource={"name": "cpu", "target": target})
-    if scaler.status.HasField("currentCPUUtilizationPercentage"):
+    if scaler.status.HasField("currentCPUUtilizationPercentage") and not new.status.currentMetrics:
         current = {"averageUtilization": scaler.status.currentCPUUtilizationPercentage}
         new.status.currentMetrics.add(type="Resource", resource={"name": "cpu", "current": current})
     return new
 
 
 def from_stored(scaler: v2.HorizontalPodAutoscaler) -> v1.HorizontalPodAutoscaler:
-    """Convert to autoscaling/v1."""
+    """Convert to autoscaling/v1. This must never fail, because one such object would break every list."""
     new = v1.HorizontalPodAutoscaler(metadata=scaler.metadata)
     _copy(scaler, new)
     metrics = [*scaler.spec.metrics]
-    current = [*scaler.status.currentMetrics]
-    if cpu := next((metric for metric in metrics if _is_cpu_utilization(metric.resource, "target")), None):
+    if cpu := next((metric for metric in metrics if _is_cpu_utilization(metric, "target")), None):
         metrics.remove(cpu)
         new.spec.targetCPUUtilizationPercentage = cpu.resource.target.averageUtilization
-    if used := next((metric for metric in current if _is_cpu_utilization(metric.resource, "current")), None):
-        current.remove(used)
-        new.status.currentCPUUtilizationPercentage = used.resource.current.averageUtilization
+    for used in scaler.status.currentMetrics:
+        if _is_cpu_utilization(used, "current"):
+            new.status.currentCPUUtilizationPercentage = used.resource.current.averageUtilization
     annotated = {
         METRICS: [_flatten(encode(metric), "target") for metric in metrics],
-        CURRENT: [_flatten(encode(metric), "current") for metric in current],
+        CURRENT: [_flatten(encode(metric), "current") for metric in scaler.status.currentMetrics],
         CONDITIONS: [encode(condition) for condition in scaler.status.conditions],
-        BEHAVIOR: encode(scaler.spec.behavior) if scaler.spec.HasField("behavior") else None,
+        BEHAVIOR: _with_go_names(scaler.spec.behavior) if scaler.spec.HasField("behavior") else None,
     }
     for name, value in annotated.items():
         if value:
@@ -92,22 +111,26 @@ def _copy(
         new.status.lastScaleTime.CopyFrom(old.status.lastScaleTime)
 
 
-def _is_cpu_utilization(resource: v2.ResourceMetricSource | v2.ResourceMetricStatus, part: str) -> bool:
-    return bool(resource.name == "cpu" and getattr(resource, part).HasField("averageUtilization"))
+def _is_cpu_utilization(metric: v2.MetricSpec | v2.MetricStatus, part: str) -> bool:
+    is_cpu = metric.type == "Resource" and metric.resource.name == "cpu"
+    return is_cpu and bool(getattr(metric.resource, part).HasField("averageUtilization"))
 
 
 # -- annotations -------------------------------------------------------------------------------------------------
 
 
-def _pop(annotations: MutableMapping[str, str], name: str) -> Any:
-    """Remove an annotation and return its parsed JSON, or None if it is missing. Invalid JSON raises DecodeError."""
+def _pop(annotations: MutableMapping[str, str], name: str, expected: type) -> Any:
+    """Remove an annotation and return its list or dict, which is empty if it is missing. Raises DecodeError."""
     if name not in annotations:
-        return None
-    text = annotations.pop(name)
+        return expected()
+    path = f"metadata.annotations[{name}]"
     try:
-        return json.loads(text)
-    except ValueError as err:
-        raise DecodeError([(f"metadata.annotations[{name}]", f"must be JSON: {err}")]) from err
+        value = parse_json(annotations.pop(name), duplicates=[]) or expected()
+    except DecodeError as err:
+        raise DecodeError([(path, str(err))]) from err
+    if not isinstance(value, expected):
+        raise DecodeError([(path, f"expected {describe(expected())}, got {describe(value)}")])
+    return value
 
 
 def _read(data: JSON, message: type[MessageT]) -> MessageT:
@@ -115,52 +138,84 @@ def _read(data: JSON, message: type[MessageT]) -> MessageT:
     return result
 
 
-def _member_paths(kind: str, part: str) -> dict[str, tuple[str, ...]]:
-    """Map a metric's field names in the v1 annotation to their paths in v2. ``part`` is "target" or "current"."""
+def _with_go_names(message: Any) -> JSON:
+    """Encode a scaling behavior as Kubernetes does, with capitalized names and with null for unset fields."""
+    data = encode(message)
+    result = {}
+    for field in fields_of(message.DESCRIPTOR).ordered:
+        value = data.get(field.json)
+        if isinstance(value, dict):
+            value = _with_go_names(getattr(message, field.name))
+        elif isinstance(value, list):
+            value = [_with_go_names(item) for item in getattr(message, field.name)]
+        result[field.json[0].upper() + field.json[1:]] = value
+    return result
+
+
+def _with_json_names(data: JSON) -> JSON:
+    """Start every field name with a lowercase letter. Kubernetes reads a scaling behavior in either spelling."""
+    if isinstance(data, dict):
+        return {_lower_first(name): _with_json_names(value) for name, value in data.items()}
+    return [_with_json_names(item) for item in data] if isinstance(data, list) else data
+
+
+def _lower_first(name: str) -> str:
+    return name[:1].lower() + name[1:]
+
+
+def _members(source: str, part: str) -> Iterator[tuple[str, tuple[str, ...], str | None]]:
+    """Yield each field of a metric source as (name in v1, path in v2, default). ``part`` is "target" or "current"."""
     paths = {
-        "name": ("name",),
-        "container": ("container",),
+        "target": ("describedObject",),
         "metricName": ("metric", "name"),
-        "metricSelector" if kind == "external" else "selector": ("metric", "selector"),
+        "metricSelector" if source == "external" else "selector": ("metric", "selector"),
         f"{part}Value": (part, "value"),
         f"{part}AverageUtilization": (part, "averageUtilization"),
-        "averageValue" if kind == "object" else f"{part}AverageValue": (part, "averageValue"),
+        "averageValue" if source == "object" else f"{part}AverageValue": (part, "averageValue"),
     }
-    return {**paths, "target": ("describedObject",)} if kind == "object" else paths
+    for member in MEMBERS[part][source].split():
+        name = member.removesuffix("!")
+        yield name, paths.get(name, (name,)), "0" if member.endswith("!") else None
 
 
-def _kind_of(metric: Any) -> str:
-    """Return the name of the field that holds a metric's details, such as ``containerResource``.
+def _read_target(data: JSON) -> v2.MetricSpec:
+    """Decode a metric of the spec, and derive the type of its target, which v1 does not record."""
+    metric = _read(_nest(data, "target"), v2.MetricSpec)
+    source: Any = _lower_first(metric.type)
+    if source not in MEMBERS["target"] or not metric.HasField(source):
+        raise DecodeError([("metadata.annotations", f"a metric needs a type, and a member of that name: {data}")])
+    target = getattr(metric, source).target
+    types = {"averageUtilization": "Utilization", "averageValue": "AverageValue", "value": "Value"}
+    target.type = next((type_ for name, type_ in types.items() if target.HasField(name)), "")
+    if source == "object" and target.HasField("averageValue") and target.value.string == "0":
+        target.ClearField("value")  # v1 cannot omit this field, and zero would be invalid
+    return metric
 
-    Raises DecodeError if that field is missing.
+
+def _nest(metric: JSON, part: str) -> JSON:
+    """Convert a metric to its autoscaling/v2 form. Values of the wrong type are left for the decoder to report."""
+    if not isinstance(metric, dict):
+        return metric
+    result = dict(metric)
+    for source in MEMBERS[part]:
+        if isinstance(metric.get(source), dict):
+            nested = result[source] = {}
+            for name, (*outer, last), default in _members(source, part):
+                inner = nested.setdefault(outer[0], {}) if outer else nested
+                inner[last] = metric[source].get(name, default)
+    return result
+
+
+def _flatten(metric: JSON, part: str) -> JSON:
+    """Convert a metric to its annotation form.
+
+    A current metric is not validated, so its sources need not match its type. An unavailable metric has neither.
     """
-    type_ = str(metric.get("type", "")) if isinstance(metric, dict) else ""
-    kind = type_[:1].lower() + type_[1:]
-    if not kind or not isinstance(metric.get(kind), dict):
-        raise DecodeError([("metadata.annotations", f"a metric needs a type, and a member of that name: {metric}")])
-    return kind
-
-
-def _nest(metric: Any, part: str) -> JSON:
-    """Convert a metric to its autoscaling/v2 form."""
-    kind = _kind_of(metric)
-    result: dict[str, Any] = {part: {}}
-    for name, (*outer, last) in _member_paths(kind, part).items():
-        if name in metric[kind]:
-            inner = result.setdefault(outer[0], {}) if outer else result
-            inner[last] = metric[kind][name]
-    if part == "target":
-        types = {"averageUtilization": "Utilization", "averageValue": "AverageValue", "value": "Value"}
-        result[part]["type"] = next((type_ for name, type_ in types.items() if name in result[part]), "")
-    return {"type": metric["type"], kind: result}
-
-
-def _flatten(metric: dict[str, Any], part: str) -> JSON:
-    """Convert a metric to its annotation form."""
-    kind = _kind_of(metric)
-    result = {}
-    for name, (*outer, last) in _member_paths(kind, part).items():
-        inner = metric[kind].get(outer[0], {}) if outer else metric[kind]
-        if last in inner:
-            result[name] = inner[last]
-    return {"type": metric["type"], kind: result}
+    result = dict(metric)
+    for source in metric.keys() & MEMBERS[part].keys():
+        flat = result[source] = {}
+        for name, (*outer, last), default in _members(source, part):
+            inner = metric[source][outer[0]] if outer else metric[source]
+            if (value := inner.get(last, default)) is not None:
+                flat[name] = value
+    return result

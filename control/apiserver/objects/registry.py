@@ -73,13 +73,17 @@ class Registry(Writer):
             keeps_metadata = only_status or not required_version(desired)
             if subresource == "status" and not kind.custom and keeps_metadata:
                 # Without a resourceVersion, that metadata may be out of date: keep the stored values.
-                strategy.copy_metadata(new.metadata, old.metadata)
+                return self._with_old_metadata(kind, new, old)
             return new
 
         name, namespace = desired.metadata.name, desired.metadata.namespace
         options = WriteOptions(subresource, user, dry_run, needs_version=needs_version)
         updated: ObjectT = await self.change(kind, namespace, name, replace_object, options)
         return updated
+
+    def _with_old_metadata(self, kind: Kind, new: ApiObject, old: ApiObject) -> Any:
+        strategy.copy_metadata(new.metadata, old.metadata)
+        return new
 
     async def update_scale(self, kind: Kind, desired: Scale, user: User = LOCAL, dry_run: bool = False) -> Scale:
         """Set the replicas of a workload. Raises NotFound, Conflict, Invalid."""

@@ -75,4 +75,4 @@ def _find(content: JSON, path: str) -> JSON:
 
 def _number(content: JSON, path: str) -> int:
     value = _find(content, path)
-    return value if isinstance(value, int) and abs(value) < 2**31 else 0
+    return value if type(value) is int and abs(value) < 2**31 else 0

@@ -19,6 +19,8 @@ from knarr.control.api.serialization.scalars import JSON
 
 STEP = re.compile(r"\[((?:[^\]]|\](?![.\[]|$))*)\]|([^.\[]+)")
 """Matches one field name or bracketed index in a path such as ``spec.ports[0].name``."""
+HUGE_NUMBER = re.compile(rb" [\[-]*\d{309}")
+"""Matches an integer that may exceed the largest float. Go's clients cannot parse a response that contains one."""
 TYPES = {"double": "float64", "bytes": "[]uint8"}
 TIME = "2006-01-02T15:04:05Z07:00"
 MICRO_TIME = "2006-01-02T15:04:05.000000Z07:00"
@@ -71,8 +73,10 @@ def syntax_error_message(data: bytes) -> str:
 def check_json(data: JSON) -> None:
     """Raise BadRequest for data that JSON cannot express. One such object would break every list of its kind."""
     try:
-        json.dumps(data, allow_nan=False, ensure_ascii=False).encode()
-    except (ValueError, TypeError) as err:
+        text = json.dumps(data, allow_nan=False, ensure_ascii=False).encode()
+        if HUGE_NUMBER.search(text):  # the match may be inside a string
+            json.loads(text, parse_int=lambda digits: float(int(digits)))
+    except (ValueError, TypeError, OverflowError) as err:
         raise BadRequest(f"the object has a value that JSON cannot express: {err}") from err
 
 

@@ -125,6 +125,12 @@ class VersionedRegistry(Registry):
         options = replace(options, version=kind.api_version)
         return to_served_version(kind, await super().change(stored_kind(kind), namespace, name, change_stored, options))
 
+    def _with_old_metadata(self, kind: Kind, new: ApiObject, old: ApiObject) -> Any:
+        if kind.stored_as:  # in this version, annotations may hold parts of the new status
+            new = _to_stored(kind, new)
+            old = _to_stored(kind, old)
+        return to_served_version(kind, super()._with_old_metadata(kind, new, old))
+
     async def delete(
         self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL
     ) -> tuple[Any, bool]:

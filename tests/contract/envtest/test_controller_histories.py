@@ -1,19 +1,26 @@
 """After each step of a generated history, knarr's controllers leave the same objects as kube-controller-manager.
 
+Everything that either side has written must also be readable in each version and encoding that knarr serves.
+
 To select the histories of the long test and see its summary, run:
 
     KNARR_TEST_SEEDS=500:600 pytest -s -m long -k many_histories tests/contract/envtest
 """
 
+import json
 import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import pytest
+from support.controller_histories.api import HERD
 from support.controller_histories.comparison import Comparison, summarize
 from support.controller_histories.families import FAMILIES, family_of
 from support.controller_histories.mirror import Mirror
 from support.controller_histories.planes import both_planes
+from support.readable import check_readable
+
+from knarr.control.api.codec import from_json
 
 pytestmark = pytest.mark.needs("kube-apiserver")
 
@@ -33,6 +40,11 @@ def check(mirrors: Sequence[Mirror], seeds: Iterable[int]) -> None:
     results = Comparison(*mirrors).run(seeds)
     print(*(attempts[0] for attempts in results if attempts[0].unlisted), summarize(results), sep="\n\n")
     assert not [attempts[-1].seed for attempts in results if attempts[-1].unlisted]
+    written = [json.loads(line)["object"] for mirror in mirrors for line in mirror.written]
+    for obj in written:
+        if obj["kind"] != HERD["kind"]:
+            check_readable(from_json(obj))
+    print(f"{len(written)} versions of objects were written.")
 
 
 @pytest.mark.timeout(900)

@@ -94,11 +94,16 @@ def upgraded(assets: Path, tmp_path: Path) -> Iterator[ControlPlane]:
         for path, obj in OBJECTS.items():
             until(lambda path=path: old.request("GET", path.rpartition("/")[0])[0] == 200, path)
             assert apply(old, path, obj)[0] == 201, path
+        assert old.request("PATCH", f"{SCALER}/status", {"status": {"currentMetrics": [{}]}}, MERGE)[0] == 200
+        huge = OBJECTS[BOAT] | {"metadata": {"name": "huge"}, "log": {"wind": 10**400}}
+        old.call("POST", BOAT.removesuffix("/old"), huge)
         with ControlPlane(assets, f"--etcd-servers={old.store}") as new:
             yield new
 
 
 def test_objects_of_a_release_stay_usable(upgraded: ControlPlane) -> None:
+    assert len(upgraded.call("GET", "/apis/autoscaling/v1/horizontalpodautoscalers")["items"]) == 1
+    assert upgraded.call("GET", BOAT.replace("old", "huge"))["log"] == {"wind": sys.float_info.max}
     for path, obj in OBJECTS.items():
         assert upgraded.request("POST", path.rpartition("/")[0], obj)[0] == 422, path
         stored = upgraded.call("GET", path)

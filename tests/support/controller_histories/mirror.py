@@ -35,6 +35,8 @@ class Mirror:
         """The messages of each history's NotPortable events."""
         self.active: set[str] = set()
         """The histories that are being played."""
+        self.written: list[bytes] = []
+        """The JSON of every watch event so far."""
         self._objects: defaultdict[str, dict[tuple[str, str], Json]] = defaultdict(dict)
         self._cluster_info: dict[str, str] = {}
         self._lock = threading.Lock()
@@ -70,7 +72,9 @@ class Mirror:
     def _follow(self, plural: str, response: HTTPResponse) -> None:
         try:
             with suppress(OSError, HTTPException):
-                for event in map(json.loads, response):
+                for line in response:
+                    event = json.loads(line)
+                    self.written.append(line)
                     self._record(plural, event["object"], exists=event["type"] != "DELETED")
         finally:
             self._ended.append(plural)

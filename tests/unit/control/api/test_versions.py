@@ -1,13 +1,17 @@
 """Kinds that are stored in another version: conversion is lossless in both directions."""
 
 import json
+from random import Random
 from typing import Any
 
 import pytest
+from support.random_objects import random_autoscaler, random_json
+from support.readable import check_readable
 
 from knarr.control.api.codec import DecodeError, from_json, to_json
 from knarr.control.api.kind import load
-from knarr.control.api.kinds import VERSIONS, by_kind, stored_kind
+from knarr.control.api.kinds import KINDS, VERSIONS, by_kind, stored_kind
+from knarr.control.api.printers import printer_of
 
 ALPHA = "autoscaling.alpha.kubernetes.io/"
 TARGET = {"kind": "Deployment", "name": "web", "apiVersion": "apps/v1"}
@@ -37,6 +41,27 @@ def test_versions_have_a_stored_kind() -> None:
         )
         assert set(kind.subresources) == set(storage_kind.subresources)
         assert kind.to_stored and kind.from_stored and kind.description
+
+
+@pytest.mark.parametrize("count", [5, pytest.param(200, marks=pytest.mark.long)])
+def test_generated_objects_of_every_kind_are_readable(count: int) -> None:
+    for kind in KINDS:
+        for random in map(Random, range(count)):
+            is_autoscaler = kind.kind == "HorizontalPodAutoscaler"  # its columns rely on a valid spec
+            data = random_autoscaler(random) if is_autoscaler else random_json(kind.message, random)
+            check_readable(from_json(data, kind.message))
+
+
+@pytest.mark.parametrize("names", [("cpu", "memory"), ("memory", "cpu"), ("memory", "storage", "cpu")])
+@pytest.mark.parametrize("unavailable", ["", "cpu", "memory"])
+def test_both_versions_of_an_autoscaler_have_the_same_columns(names: tuple[str, ...], unavailable: str) -> None:
+    old, new = (by_kind(f"autoscaling/{version}", "HorizontalPodAutoscaler") for version in ("v1", "v2"))
+    scaler = new.message()
+    for percent, name in enumerate(names):
+        scaler.spec.metrics.add(**metric("Resource", {"averageUtilization": 50}, name=name))
+        current = {"type": "Resource", "resource": {"name": name, "current": {"averageUtilization": percent}}}
+        scaler.status.currentMetrics.add(**({} if name == unavailable else current))
+    assert printer_of(old).cells(load(old.from_stored)(scaler), 0) == printer_of(new).cells(scaler, 0)
 
 
 def test_an_event_keeps_all_its_fields() -> None:
@@ -77,6 +102,7 @@ def test_a_v1_autoscaler_keeps_v2_fields_in_annotations() -> None:
     value = {"type": "Value", "value": "5"}
     selector = {"matchLabels": {"a": "b"}}
     average = {"type": "AverageValue", "averageValue": "1k"}
+    used = {"averageUtilization": 4, "averageValue": "8m"}
     metrics = [
         metric("ContainerResource", {"type": "Utilization", "averageUtilization": 70}, name="cpu", container="c"),
         metric("Pods", average, metric={"name": "hits", "selector": selector}),
@@ -98,7 +124,7 @@ def test_a_v1_autoscaler_keeps_v2_fields_in_annotations() -> None:
         "status": {
             "currentReplicas": 2,
             "desiredReplicas": 2,
-            "currentMetrics": [{"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 4}}}],
+            "currentMetrics": [{"type": "Resource", "resource": {"name": "cpu", "current": used}}, {"type": ""}],
             "conditions": [{"type": "AbleToScale", "status": "True", "lastTransitionTime": None}],
         },
     }
@@ -119,7 +145,9 @@ def test_conversion_annotations_on_the_stored_version_are_ignored() -> None:
     assert "annotations" not in from_storage("autoscaling/v1", scaler)["metadata"]
 
 
-@pytest.mark.parametrize("text", ["{", "[1]", '[{"type": "Pods"}]', '[{"type": "Pods", "pods": {"metricName": 1}}]'])
+@pytest.mark.parametrize(
+    "text", ["{", "5", "[1]", '[{"type": "Pods"}]', '[{"type": "Pods", "pods": {"metricName": 1}}]']
+)
 def test_a_malformed_conversion_annotation_is_rejected(text: str) -> None:
     metadata = {"name": "web", "annotations": {f"{ALPHA}metrics": text}}
     with pytest.raises(DecodeError):
