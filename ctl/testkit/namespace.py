@@ -268,7 +268,8 @@ class Namespace:
         """
         __tracebackhide__ = True
         scratch = Path(tempfile.mkdtemp(prefix="program-", dir=self.kubeconfig.parent))
-        program = Program([*map(os.fspath, command)], fault, {**self._environment(), **(env or {})}, Path(cwd), scratch)
+        words = [os.fspath(word) for word in command]
+        program = Program(words, fault, {**self._environment(), **(env or {})}, Path(cwd), scratch)
         self._cleanup.callback(program.stop)
         self._programs.append(program)
         return program

@@ -87,7 +87,7 @@ def test_the_example(cluster, fault):
 @pytest.mark.long
 @pytest.mark.needs("kube-controller-manager")
 @pytest.mark.parametrize("fault", FAULTS)
-def test_the_replica_set_controller_of_kubernetes_passes(tmp_path, monkeypatch, fault):
+def test_the_replica_set_controller_of_kubernetes_passes(tmp_path, fault):
     """It is written in Go, watches and writes in protobuf, and names its pods with generateName."""
     labels = {"app": "web"}
     template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "web", "image": "web:1"}]}}
@@ -95,9 +95,9 @@ def test_the_replica_set_controller_of_kubernetes_passes(tmp_path, monkeypatch, 
     path = "/apis/apps/v1/namespaces/default/replicasets"
     log = tmp_path / "log"
     with ControlPlane(write_assets(tmp_path / "assets")) as api, log.open("w") as output:
-        monkeypatch.setenv("KUBECONFIG", config := str(api.write_kubeconfig()))
+        config = api.write_kubeconfig()
         api.call("POST", path, {"metadata": {"name": "web"}, "spec": spec})
-        argv = [sys.executable, "-m", "knarr.ctl", "test-fault", "--context=test", fault]
+        argv = [sys.executable, "-m", "knarr.ctl", "test-fault", f"--kubeconfig={config}", fault]
         argv += ["--", "kube-controller-manager"]
         argv += [f"--kubeconfig={config}", "--controllers=replicaset", "--leader-elect=false", "--secure-port=0"]
         with subprocess.Popen(argv, stderr=output) as process:
