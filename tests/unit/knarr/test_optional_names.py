@@ -50,7 +50,8 @@ POSIX = {
 }
 EVERY_LINUX = {
     "fcntl": "LOCK_EX LOCK_NB LOCK_SH LOCK_UN flock",
-    "os": "chroot getxattr initgroups listxattr major makedev minor sched_getaffinity sendfile setgroups setxattr",
+    "os": """chroot getxattr initgroups listxattr major makedev minor removexattr sched_getaffinity sendfile setgroups
+        setxattr""",
     "select": "EPOLLERR EPOLLET EPOLLHUP EPOLLIN EPOLLOUT epoll",
     "signal": "SIGIO",
     "socket": "MSG_DONTWAIT inet_aton",
