@@ -119,14 +119,10 @@ def kubernetes_fields() -> Iterator[str]:
     """Yield the sections on unsupported Kubernetes fields and other differences from Kubernetes."""
     yield "## Kubernetes fields"
     yield paragraph("""
-        The API server of knarr 0.2, as started by `ctl envtest`, was compared with kube-apiserver 1.36.2 on 11,776
-        generated requests. Each request changed one field or option. The servers agreed on whether to accept 99.9% of
-        the requests, and returned the same response for 96%.
-    """)
-    yield paragraph("""
-        The comparison with kube-apiserver ignores the order of validation errors, Go structs that are printed in
-        messages, and differences that are unrelated to the changed field. The known differences and their reasons are
-        listed in `tests/contract/envtest/known_differences.yaml`.
+        The API server of `ctl envtest` is [compared with kube-apiserver](conformance.md) on generated requests, each of
+        which changes one field or option. The comparison ignores the order of validation errors, Go structs that are
+        printed in messages, and differences that are unrelated to the changed field. The known differences and their
+        reasons are listed in `tests/contract/envtest/known_differences.yaml`.
     """)
     yield paragraph(f"""
         knarr knows all the fields of Kubernetes {KUBERNETES_MINOR}, but does not implement those in the table below. An
@@ -162,15 +158,11 @@ def kubernetes_fields() -> Iterator[str]:
 def _controllers() -> Iterator[str]:
     yield "## Controllers"
     yield paragraph("""
-        A development version of knarr 0.6 was compared with kube-controller-manager 1.34 on 92 newly generated
-        sequences of changes, called histories. The outcome was the same for 91 of them.
-        The other one showed a difference from the list below.
-    """)
-    yield paragraph("""
-        A history has twelve random steps, such as scaling a workload or failing a pod. Each side has its own API
-        server, and the kubelets are simulated. After each step, the test compares the objects, apart from events and
-        from random values such as names and times. `make test-long K=test_many_histories` runs the comparison. That
-        test tries a history up to three times if the outcomes differ, but the figures above include no retries.
+        `make test-long K=test_many_histories` [compares knarr with kube-controller-manager](conformance.md) on
+        generated histories. A history has twelve random steps, such as scaling a workload or failing a pod. Each side
+        has its own API server, and the kubelets are simulated. After each step, the test compares the objects, apart
+        from events and from random values such as names and times. If the outcomes differ, it tries a history up to
+        three times.
     """)
     yield paragraph("""
         The histories cover every controller that both sides have, except the cleaner of certificate requests, which
@@ -210,14 +202,7 @@ def _newer_release() -> str:
 def _pods() -> Iterator[str]:
     yield "## Pods"
     yield paragraph("""
-        A development version of knarr 0.6 was compared with Kubernetes' kubelet 1.34.3 on 100 newly generated pods. The
-        outcome was the same for 98 of them, without retries. For the other two, Kubernetes' own result varied between
-        runs. The host had two cores and a load average of about seven.
-    """)
-    yield paragraph("""
-        With knarr 0.2, all 34 pods of 29 public charts, from Bitnami and the Prometheus community, had the same outcome
-        in at least one of several runs. A script that reports its environment replaced their programs. `make test-long
-        K=test_many_pods` runs the comparison.
+        `make test-long K=test_many_pods` [compares knarr with Kubernetes' kubelet](conformance.md).
     """)
     yield paragraph("""
         The test runs each pod on both knarr's and Kubernetes' kubelet, using knarr's runtime and API server. It
