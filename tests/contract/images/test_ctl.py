@@ -121,10 +121,7 @@ async def test_additional_contexts(runtime: Any, kubia: Path, tmp_path: Path) ->
         (["build", "DIR/node_modules"], "cannot read the Dockerfile DIR/node_modules/Dockerfile: No such file"),
         (["build", "-f", "DIR/nosuch", "DIR"], "cannot read the Dockerfile DIR/nosuch"),
         (["build", "-t", "Bad", "DIR"], 'invalid image name "Bad": the repository must be lowercase'),
-        (
-            ["build", "--build-arg", "NO_SUCH_VARIABLE", "DIR"],
-            "--build-arg NO_SUCH_VARIABLE: NO_SUCH_VARIABLE is not set",
-        ),
+        (["build", "--shm-size", "much", "DIR"], 'invalid argument "much" for "--shm-size"'),
         (["from-host", "no-such-program", "-t", "x"], 'no program "no-such-program" in '),
         (["pull", "127.0.0.1:1/x"], "127.0.0.1:1/x:latest: registry 127.0.0.1:1 does not respond (connection refused)"),
         (["pull", "REGISTRY/x"], "REGISTRY/x:latest: not found in registry REGISTRY (MANIFEST_UNKNOWN"),
