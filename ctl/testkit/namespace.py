@@ -324,7 +324,7 @@ class Namespace:
 
     def _wait(self, words: Sequence[str], timeout: float | None, stdin: str | None = None) -> None:
         __tracebackhide__ = True
-        result = self.run("wait", *words, f"--timeout={self._seconds(timeout):f}s", stdin=stdin)
+        result = self.run("wait", "--explain", *words, f"--timeout={self._seconds(timeout):f}s", stdin=stdin)
         if result.returncode:
             raise CtlError(result.stderr.strip().removeprefix("error: "))
 

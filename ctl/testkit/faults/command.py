@@ -25,13 +25,16 @@ def test_fault(
     fault: str = cli.argument(type=cli.choice(*MODES), metavar="refuse|lose|crash"),
     words: Sequence[str] = cli.argument(nargs=-1, metavar="-- COMMAND [ARG...]"),
 ) -> int:
-    """Run an operator, and make the first attempt of each write fail: 'ctl test-fault lose -- ./manager'.
+    """Run an operator, and make the first attempt of each write fail.
 
     'refuse' responds with status 500 without applying the write. 'lose' applies it and drops the response. 'crash'
     applies it, and then kills and restarts the command. Each fault is printed on stderr.
 
     The command gets a KUBECONFIG that leads to the selected cluster through a proxy. Stop it with SIGTERM or Ctrl-C.
     If the command fails before that, its exit code is returned. Otherwise, it is an error if no fault was injected.
+
+    \b
+        ctl test-fault lose -- ./manager
     """
     if not words:
         raise CtlError(f"specify the command to run, as in 'ctl test-fault {fault} -- ./manager'")

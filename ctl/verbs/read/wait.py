@@ -108,6 +108,7 @@ async def wait(
         metavar="DURATION",
         help="Maximum time to wait. Use 0 to check only once, or a negative value to wait for a week.",
     ),
+    explain: bool = cli.option("--explain", help="After a timeout, also print the last state of the object."),
     **which: Unpack[Selection],
 ) -> None:
     """Wait for a condition on objects: 'ctl wait pod/x --for=condition=Ready'.
@@ -126,7 +127,7 @@ async def wait(
     deadline = time.monotonic() + (FOREVER_S if seconds < 0 else seconds)
     while not (targets := await find_targets(context, client, words, **which)) and "create" in forms:
         if time.monotonic() >= deadline:
-            raise CtlError("timed out waiting for the condition: no matching resources found")
+            raise CtlError("timed out waiting for the condition" + (": no matching resources found" if explain else ""))
         await asyncio.sleep(POLL_S)
     if not targets and "delete" not in forms:
         raise CtlError("no matching resources found")
@@ -138,10 +139,12 @@ async def wait(
             continue
         async with TaskGroup() as tasks:
             for target in targets:
-                tasks.create_task(_wait(client, target, goal, deadline, seconds == 0, index == len(goals) - 1))
+                tasks.create_task(_wait(client, target, goal, deadline, seconds == 0, index == len(goals) - 1, explain))
 
 
-async def _wait(client: Client, target: Target, goal: Goal, deadline: float, once: bool, is_last: bool) -> None:
+async def _wait(
+    client: Client, target: Target, goal: Goal, deadline: float, once: bool, is_last: bool, explain: bool
+) -> None:
     obstacle = "the server has not responded"
 
     def is_met(obj: Any) -> bool:
@@ -153,8 +156,8 @@ async def _wait(client: Client, target: Target, goal: Goal, deadline: float, onc
         async with asyncio.timeout(None if once else max(deadline - time.monotonic(), 1.0)):
             await until(client, target.kind, target.name, target.namespace, is_met, once)
     except TimeoutError:
-        name = f"{target.kind.plural}/{target.name}"
-        raise CtlError(f"timed out waiting for the condition on {name}: {obstacle}") from None
+        message = f"timed out waiting for the condition on {target.kind.plural}/{target.name}"  # as in kubectl
+        raise CtlError(f"{message}: {obstacle}" if explain else message) from None
     if is_last:
         cli.echo(_met(target))
 
