@@ -5,11 +5,12 @@ VENV := .venv
 BIN := $(VENV)/bin
 PACKAGES := knarr protos raftstore control cri_runtime proxy ctl
 PROTOS := $(wildcard protos/*/*.proto)
+PIP_INSTALL := $(BIN)/pip install --disable-pip-version-check --constraint constraints.txt
 
 # If this variable is set, every process that make starts compiles its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long release-check lint bench judges docs screenshot protos clean
+.PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long release-check lint bench judges docs screenshot protos constraints clean
 
 help:
 	@echo 'make demo        install everything and run the demo, on simulated nodes if this host cannot run containers'
@@ -27,6 +28,7 @@ help:
 	@echo 'make docs        regenerate the reference pages, and build the manual as a site in build/site'
 	@echo 'make screenshot  regenerate the picture of the web UI in the README; needs chromium'
 	@echo 'make protos      regenerate the Python code of the .proto files'
+	@echo 'make constraints pin the dependencies that these targets install to their newest versions'
 	@echo 'make clean       remove the virtual environment and all generated files'
 
 demo: $(VENV)/knarr
@@ -103,6 +105,11 @@ bench: $(VENV)/tests
 protos: $(VENV)/knarr
 	$(BIN)/python -m knarr.protos.generate
 
+# This needs only uv, because the old pins may conflict with a changed pyproject.toml.
+constraints: | $(BIN)/pip
+	@$(PIP_INSTALL) --quiet uv
+	@$(BIN)/python tools/refresh_constraints.py
+
 clean:
 	rm -rf $(VENV) .cache build dist *.egg-info
 	find $(PACKAGES) -name '*_pb2*.py*' -delete
@@ -118,18 +125,19 @@ $(BIN)/pip:
 	install one and run make PYTHON=/path/to/python3.11" % sys.version.split()[0])'
 	@echo 'Creating a virtual environment in $(VENV)'
 	@tools/create_venv.sh $(PYTHON) $(VENV)
-	-@$(BIN)/pip install --quiet --disable-pip-version-check 'pip>=25.1'  # the scripts of older ones load slowly
+	@$(PIP_INSTALL) --quiet pip
 
 # pip installs $(1), with one line of output per step. The target is touched only if pip succeeds.
-install = rm -f $@; { $(BIN)/pip install --disable-pip-version-check --editable $(1) && touch $@; } | sed -un \
+install = rm -f $@; { $(PIP_INSTALL) --build-constraint tools/build-constraints.txt --editable $(1) && touch $@; } | sed -un \
 	-e 's/^  Installing build dependencies: started/  fetching the tools for the build/p' \
 	-e 's/^Collecting \([A-Za-z0-9_.-]*\).*/  fetching \1/p' \
 	-e 's/^  Building editable for knarr.*started/  generating the code of the .proto files/p' \
 	-e 's/^Installing collected packages.*/  unpacking and compiling the packages/p'; test -e $@
 
 # The environment with knarr in it, editable; reinstalled when its inputs change.
-$(VENV)/knarr: pyproject.toml tools/build_py.py protos/generate.py $(PROTOS) | $(BIN)/pip
+$(VENV)/knarr: pyproject.toml constraints.txt tools/build-constraints.txt tools/build_py.py protos/generate.py $(PROTOS) | $(BIN)/pip
 	@echo 'Installing knarr and its dependencies in $(VENV), which takes about a minute'
+	@$(PIP_INSTALL) --quiet pip  # an existing environment may have a pip without --build-constraint
 	@$(call install,.)
 
 $(VENV)/tests: $(VENV)/knarr
