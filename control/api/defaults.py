@@ -61,14 +61,14 @@ def set_defaults(obj: ApiObject, kind: Kind | None = None) -> None:
 
 
 def _set_if_empty(message: Message, **values: str | int) -> None:
-    """Set each field that is absent or empty."""
+    """Set each field named in ``values`` to the given default, if the field is unset, zero or empty."""
     for name, value in values.items():
         if not getattr(message, name):
             setattr(message, name, value)
 
 
 def _set_if_absent(message: Message, **values: str | int) -> None:
-    """Set each field that is absent. An explicit zero is kept."""
+    """Set each field named in ``values`` to the given default, if the field is unset. An explicit zero is kept."""
     for name, value in values.items():
         if not message.HasField(name):
             setattr(message, name, value)

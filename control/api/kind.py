@@ -181,12 +181,12 @@ class Kind:
 
     @property
     def resource(self) -> str:
-        """The name used in errors: ``pods``, ``deployments.apps``."""
+        """The resource name that error messages use, such as ``pods`` or ``deployments.apps``."""
         return f"{self.plural}.{self.group}" if self.group else self.plural
 
     @property
     def registry_prefix(self) -> str:
-        """The key prefix of every object of the kind, ending in a slash."""
+        """The prefix of the etcd keys under which this kind's objects are stored. It ends in a slash."""
         return f"/registry/{self.storage_path or self.plural}/"
 
 

@@ -120,7 +120,7 @@ class Kinds:
         return (*KINDS, *(kinds[0] for kinds in self._defined.values()))
 
     def served(self) -> tuple[Kind, ...]:
-        """All kinds, in each version."""
+        """Return all built-in and custom kinds, with one entry for each API version."""
         return (*SERVED, *(kind for kinds in self._defined.values() for kind in kinds))
 
     # -- lookups -------------------------------------------------------------------------------------------------

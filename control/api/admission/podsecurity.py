@@ -68,7 +68,7 @@ def standard_of(labels: Mapping[str, str], mode: str) -> Standard:
 
 
 def validate_labels(new: Mapping[str, str], old: Mapping[str, str], errors: FieldErrors) -> None:
-    """Report invalid levels and versions, unless the namespace already had them."""
+    """Report Pod Security labels with an invalid level or version, unless the label is unchanged from ``old``."""
     for mode in MODES:
         level = LABEL + mode
         version = f"{LABEL}{mode}-version"

@@ -69,7 +69,7 @@ def usage_by_count(kind: Kind, count: int) -> Usage:
 
 
 def used(quota: core.ResourceQuota, usage: Usage) -> Amounts:
-    """How much of the quota is used. Pass the usage of all objects in the namespace."""
+    """Return the amount used of each resource in a quota. ``usage`` must cover all objects in the namespace."""
     total: Counter[str] = Counter(dict.fromkeys(quota.spec.hard, 0))
     for (scopes, name), value in usage:
         if name in total and _covers(quota, scopes):
@@ -137,7 +137,7 @@ def _object_usage(obj: Any, kinds: Kinds) -> Iterator[tuple[str, int]]:
 
 
 def _count_devices(requests: Iterable[DeviceRequest]) -> Counter[str]:
-    """The maximum number of devices that the requests of a ResourceClaim can be allocated, by quota entry."""
+    """Return the most devices that a ResourceClaim's requests could get, keyed by quota resource name."""
     total: Counter[str] = Counter()
     for request in requests:
         largest: Counter[str] = Counter()

@@ -1,6 +1,6 @@
-"""The built-in kinds, a module per API group. To add a kind, declare it in the module of its group.
+"""The built-in kinds, with one module per API group. To add a kind, declare it in the module of its group.
 
-Most kinds are stored. The server computes ``MEASURED`` and ``ANSWERED`` kinds for each request.
+Most kinds are stored. Metrics (``MEASURED``) and reviews (``ANSWERED``) are computed for each request instead.
 """
 
 from knarr.control.api.groups import (

@@ -24,7 +24,7 @@ class Columns:
     kind: Kind
     wide: bool = False
     with_namespace: bool = False
-    """Whether the first column has the namespace."""
+    """Whether the table starts with a NAMESPACE column."""
     show_kind: bool = False
     """Whether names are prefixed with the resource type."""
     label_columns: Sequence[str] = ()

@@ -65,7 +65,7 @@ class Printer:
 
 
 def _reader(declared: str) -> Callable[[Any, float], str]:
-    """The function that reads a column's cell from an object."""
+    """Return a function that reads a cell from an object, given a declaration such as ``status.podIP or <none>``."""
     path, _, if_empty = declared.partition(" or ")
     outer, _, of_items = path.removeprefix("len(").removesuffix(")").partition("[].")
     get = attrgetter(outer)

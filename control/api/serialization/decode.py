@@ -328,7 +328,7 @@ def _unknown_field_error(target: Message, key: str, fields: Fields) -> str:
 
 
 def describe_unknown_field(path: str, message: str) -> str:
-    """Word the decoder's message as Kubernetes does, but keep the hint for a field of a newer release."""
+    """Return Kubernetes' ``unknown field "PATH"`` message, with a hint if only a newer Kubernetes has the field."""
     text = f'{UNKNOWN} "{path}"'
     return f"{text}: {NEWER_FIELD}" if message.endswith(NEWER_FIELD) else text
 

@@ -28,7 +28,7 @@ CREATED_HOST_PATHS = ("", "DirectoryOrCreate", "FileOrCreate")
 PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 BOUND = "pv.kubernetes.io/bind-completed"
 BOUND_BY_CONTROLLER = "pv.kubernetes.io/bound-by-controller"
-"""The annotation of a claim or volume whose counterpart was chosen by the cluster, and not by the user."""
+"""The annotation that marks a claim or volume as bound by the cluster, instead of pre-bound by the user."""
 
 READ_WRITE_ONCE_POD = "ReadWriteOncePod"
 """The access mode of a claim that only one pod may use at a time."""
@@ -109,7 +109,7 @@ def selected_node(claim: core.PersistentVolumeClaim) -> str:
 
 
 def is_stored_in(volume: core.PersistentVolume, directory: PurePath) -> bool:
-    """Whether a provisioned volume's data is in a kubelet's ``directory`` of claims, under the volume's name.
+    """Whether a volume from knarr's built-in provisioner keeps its data in ``directory/<volume name>``.
 
     Only the end of the path is compared, because the path is immutable, whereas the state directory can move.
     """
@@ -231,7 +231,7 @@ def reserved_for(volume: core.PersistentVolume, claim: core.PersistentVolumeClai
 
 
 def size(amounts: Mapping[str, Quantity]) -> int:
-    """The bytes of storage in a list of resources."""
+    """Return the ``storage`` quantity of a resource list in bytes, or 0 if it is missing."""
     return quantity.ceil_value(amounts["storage"].string) if "storage" in amounts else 0
 
 

@@ -43,7 +43,7 @@ MEMBERS = {
         "external": "metricName metricSelector currentValue! currentAverageValue",
     },
 }
-"""The fields of each metric source in an annotation. A quantity that is marked with "!" is "0" if it is unset."""
+"""The fields of each metric source in a v1 annotation. A trailing "!" marks a quantity that defaults to "0"."""
 
 
 def to_stored(scaler: v1.HorizontalPodAutoscaler) -> v2.HorizontalPodAutoscaler:
@@ -70,7 +70,7 @@ def to_stored(scaler: v1.HorizontalPodAutoscaler) -> v2.HorizontalPodAutoscaler:
 
 
 def from_stored(scaler: v2.HorizontalPodAutoscaler) -> v1.HorizontalPodAutoscaler:
-    """Convert to autoscaling/v1. This must never fail, because one such object would break every list."""
+    """Convert to autoscaling/v1. This must never fail, because one unconvertible object would break every list."""
     new = v1.HorizontalPodAutoscaler(metadata=scaler.metadata)
     _copy(scaler, new)
     metrics = [*scaler.spec.metrics]
@@ -120,7 +120,7 @@ def _is_cpu_utilization(metric: v2.MetricSpec | v2.MetricStatus, part: str) -> b
 
 
 def _pop(annotations: MutableMapping[str, str], name: str, expected: type) -> Any:
-    """Remove an annotation and return its list or dict, which is empty if it is missing. Raises DecodeError."""
+    """Remove an annotation and return its parsed JSON, or an empty ``expected`` if it is absent. Raises DecodeError."""
     if name not in annotations:
         return expected()
     path = f"metadata.annotations[{name}]"
@@ -207,9 +207,10 @@ def _nest(metric: JSON, part: str) -> JSON:
 
 
 def _flatten(metric: JSON, part: str) -> JSON:
-    """Convert a metric to its annotation form.
+    """Convert an autoscaling/v2 metric to the form that is used in the annotations of autoscaling/v1.
 
-    A current metric is not validated, so its sources need not match its type. An unavailable metric has neither.
+    A metric in the status is not validated, so its sources need not match its type. An unavailable metric has no type
+    and no source.
     """
     result = dict(metric)
     for source in metric.keys() & MEMBERS[part].keys():
