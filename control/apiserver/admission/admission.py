@@ -144,7 +144,7 @@ def _priority(request: Request, feed: Feed) -> None:
 
 
 def _runtime_class(request: Request, feed: Feed) -> None:
-    """Give a pod the overhead of its RuntimeClass, and keep it on nodes that have the runtime."""
+    """Copy the overhead and the scheduling constraints of a new pod's RuntimeClass to the pod."""
     if request.kind.native != "Pod" or request.verb != "create" or request.obj is None:
         return
     spec = request.obj.spec
@@ -232,7 +232,7 @@ def quota_usage(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
 
 
 def expiring_usage(quota: ResourceQuota, feed: Feed) -> Counter[tuple[int, quotas.Scopes, str]]:
-    """Return the total usage of the deleted pods in the namespace of ``quota``."""
+    """Return the usage of the terminating pods in a quota's namespace, by (expiry time, scopes, resource name)."""
     return feed.cache(PODS).tally(quotas.expiring_usage_of, prefix_of(PODS, quota.metadata.namespace))
 
 

@@ -85,7 +85,7 @@ def _set_times(new: CertificateSigningRequest, old: CertificateSigningRequest) -
 
 
 def _is_authorized(verb: str, request: Request, feed: Feed) -> bool:
-    """Whether the user is authorized for the signer, or for all signers of its domain."""
+    """Whether the user has the permission ``verb`` on the CSR's signer, or on all signers in the signer's domain."""
     signer = request.old.spec.signerName if request.old is not None else ""
     names = (signer, f"{signer.partition('/')[0]}/*")
     group = request.kind.group

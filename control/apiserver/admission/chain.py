@@ -43,7 +43,7 @@ Step = Callable[[Any], None]
 
 
 class Steps(NamedTuple):
-    """The server's changes to an object before mutating admission (``receive``) and after (``prepare``)."""
+    """The functions that edit an object. ``receive`` runs before mutating admission, and ``prepare`` after it."""
 
     receive: Sequence[Step]
     prepare: Sequence[Step]
@@ -129,9 +129,9 @@ class AdmissionChain:
         admission.run_hooks(hooks, self.enabled, replace(request, name=name, obj=obj), self._feed)
 
     def check(self, request: Request) -> list[Finding]:
-        """Collect the warnings about a valid object, and check the rules of its namespace. Raises ApiError.
+        """Collect the warnings about a valid object, and enforce LimitRanges and Pod Security. Raises ApiError.
 
-        Returns the unsupported settings that the request adds.
+        Return the settings that the request adds and that knarr does not support.
         """
         check_size(request.obj)
         request.check_old_size()

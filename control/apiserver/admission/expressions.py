@@ -22,7 +22,7 @@ Decisions = dict[tuple[AuthorizationCheck, str], Decision]
 
 
 class _DecisionNeeded(Exception):
-    """An expression needs an authorization check that is not cached yet. The arguments are the check and its verb."""
+    """Raised when a CEL expression needs an uncached authorization decision. ``args`` holds the check and its verb."""
 
 
 class Expressions:

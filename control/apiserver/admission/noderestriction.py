@@ -37,7 +37,7 @@ OWN_LABELS = frozenset(
     }
 )
 OWN_DOMAINS = (".kubelet.kubernetes.io", ".node.kubernetes.io")
-"""The labels under kubernetes.io and k8s.io that a node may set on itself."""
+"""The subdomains of kubernetes.io in which a node may set any label on itself, in addition to ``OWN_LABELS``."""
 RESIZE_STATUS = ("capacity", "conditions", "allocatedResources", "allocatedResourceStatuses")
 """The fields of a claim's status that a node writes when it has enlarged the volume."""
 

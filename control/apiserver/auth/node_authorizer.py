@@ -39,7 +39,7 @@ EVERY_NODE = (
     rule("create", "resource.k8s.io", "resourceslices"),
     rule("create", "storage.k8s.io", "csinodes"),
 )
-"""The permissions of every node. Nodes read nodes and services through the role ``knarr:proxy``."""
+"""The RBAC rules that apply to every node. Read access to Nodes and Services comes from the role ``knarr:proxy``."""
 
 LISTS = ("list", "watch")
 CHANGES = ("get", "update", "patch", "delete")
@@ -128,7 +128,7 @@ def _is_on_node(node: str, request: Attributes, feed: Feed) -> bool:
 
 
 def _selects(node: str, request: Attributes, field: str = "spec.nodeName") -> bool:
-    """Whether the request's field selector matches only objects of the node."""
+    """Whether the request's field selector requires ``field`` to equal the node's name."""
     return required_value(request.field_selector, field) == node
 
 

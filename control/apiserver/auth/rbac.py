@@ -25,7 +25,7 @@ KINDS = (ROLES, CLUSTER_ROLES, BINDINGS, CLUSTER_BINDINGS)
 Binding = rbac.RoleBinding | rbac.ClusterRoleBinding
 ACCOUNT = "system:serviceaccount:{0.namespace}:{0.name}"
 COMPARISON_IN_LOOP = 20_000
-"""The highest ``comparison_cost`` for which rules are compared in the event loop."""
+"""The ``comparison_cost`` above which RBAC rules are compared in a thread, to avoid blocking the event loop."""
 
 
 def rules_for(user: User, namespace: str, feed: Feed) -> Iterator[rbac.PolicyRule]:

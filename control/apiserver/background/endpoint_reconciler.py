@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 
 PREFIX = b"/registry/masterleases/"
 TTL_S, ROUND_S = 15, 5.0
-"""How long a dead server's key remains, and how often each server checks for others, in seconds."""
+"""The lifetime of an API server's etcd lease, and the interval between checks for other servers, in seconds."""
 STORE_TIMEOUT_S = 10.0
 """If the store does not respond for this many seconds, all watches are closed.
 
@@ -42,7 +42,7 @@ Otherwise clients could not tell that their watches are stale. On a slow host, a
 """
 WRITE_TRIES = 5
 LEAVE_S = 2.0
-"""How long a stopping server tries to remove itself, in seconds."""
+"""How long a stopping API server tries to remove its address from the endpoints, in seconds."""
 ENDPOINTS = by_name("endpoints")
 SLICES = by_name("endpointslices")
 NAME, NAMESPACE = "kubernetes", "default"
@@ -77,7 +77,7 @@ def endpoints_of(servers: Iterable[Address]) -> tuple[Endpoints, dict[str, Endpo
 
 
 class EndpointReconciler:
-    """Registers this apiserver in the endpoints. ``address`` is None if pods cannot reach it."""
+    """Lists this server as an endpoint of the ``kubernetes`` Service. ``address`` is None if pods cannot reach it."""
 
     def __init__(self, etcd: Client, registry: Registry, address: Address | None) -> None:
         self._etcd = etcd
@@ -109,7 +109,7 @@ class EndpointReconciler:
         await self._reconcile()
 
     async def _reconcile(self) -> None:
-        """Renew this server's key, and write the endpoints if they are out of date."""
+        """Renew the lease on this server's address in the store, and update the endpoints if they are out of date."""
         if self._address is not None and not self._is_leaving:
             await self._renew(self._address)
         await self._write()

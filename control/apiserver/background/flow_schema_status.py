@@ -12,7 +12,7 @@ log = logging.getLogger(__name__)
 
 
 async def run_flow_status(registry: Registry, fairness: Fairness) -> None:
-    """Keep the conditions up to date until canceled."""
+    """Keep the Dangling condition of every FlowSchema up to date until canceled."""
     schemas = registry.feed.cache(SCHEMAS)
     levels = registry.feed.cache(LEVELS)
     while True:

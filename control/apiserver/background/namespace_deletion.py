@@ -43,7 +43,7 @@ class RemainingContent:
     finalizers: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
     unknown: str = ""
-    """The error if an extension API server could not be queried for its objects in the namespace."""
+    """The error from asking an extension API server for its objects in the namespace, or "" if there was none."""
 
     def add(self, kind: Kind, obj: ApiObject) -> None:
         """Count one object."""
@@ -145,7 +145,7 @@ async def _delete(registry: Registry, namespace: Namespace, kind: Kind, remainin
 
 
 async def _still_exists(registry: Registry, namespace: Namespace) -> bool:
-    """Return whether the namespace is still stored, which proves that objects listed earlier belong to it.
+    """Return whether the namespace still exists with the same UID, so that the objects listed earlier belong to it.
 
     Another API server may have finished the cleanup, and a user may have created a namespace of the same name.
     """

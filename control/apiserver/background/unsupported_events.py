@@ -33,7 +33,7 @@ WORKLOADS = {
 
 
 async def run_unsupported_events(registry: Registry) -> None:
-    """Record the events until canceled."""
+    """Record an event for each object that has gained unsupported settings. Runs until canceled."""
     while True:
         obj, findings = await registry.unsupported.get()
         try:

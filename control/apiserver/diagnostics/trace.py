@@ -69,7 +69,7 @@ async def _calls(registry: Registry, pod: Pod, response: pb.TraceResponse) -> Se
 
 
 def _first_connection(events: Iterable[Any]) -> Iterator[pb.Span]:
-    """The first connection that a proxy has made to the pod."""
+    """Yield a trace span for each event that reports a proxy's first connection to the pod."""
     for event in events:
         if event.reason == FIRST_CONNECTION:
             begin = text(event.eventTime.seconds + event.eventTime.nanos / 1e9)

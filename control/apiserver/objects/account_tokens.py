@@ -115,7 +115,7 @@ def token_for_secret(registry: Registry, account: core.ServiceAccount, secret: c
 def _check_node(
     registry: Registry, user: User, account: core.ServiceAccount, pod: core.Pod | None, request: TokenRequest
 ) -> None:
-    """Raise Forbidden unless a pod of the node needs the token, or a role lets the node request the audience."""
+    """Raise Forbidden unless the pod runs on the requesting node, and the pod or RBAC permits each token audience."""
     metadata = account.metadata
     if pod is None or pod.spec.nodeName != user.node or is_mirror(pod):
         raise errors.forbidden(ACCOUNTS, metadata.name, "a node may only request tokens for pods that run on it")

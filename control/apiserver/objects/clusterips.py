@@ -68,7 +68,7 @@ def _address(service: Service, text: str) -> IPAddress:
 
 
 def companions(new: Service | None, old: Service | None, feed: Feed) -> tuple[Companion, ...]:
-    """The objects to write and delete together with a service, so that its IPAddresses match its cluster IPs."""
+    """Return the extra writes and deletions that keep a Service's IPAddress objects in line with its cluster IPs."""
     cache = feed.cache(ADDRESSES)
     desired = {obj.metadata.name: obj for obj in addresses_of(new)}
     companions = []

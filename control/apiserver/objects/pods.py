@@ -187,7 +187,7 @@ def _with_disruption_target(old: core.Pod) -> core.Pod:
 
 
 async def _spend_budget(registry: Registry, pod: core.Pod, dry_run: bool) -> None:
-    """Take one disruption from the budget that covers ``pod``, if there is one."""
+    """Decrement ``disruptionsAllowed`` in the pod's PodDisruptionBudget, if the eviction counts against a budget."""
     budgets = (await registry.list(select(BUDGETS, pod.metadata.namespace, "", ""))).items
     covering = [budget for budget in budgets if selectors.covers(budget, pod.metadata.labels)]
     if len(covering) > 1:

@@ -411,7 +411,7 @@ class Reader:
 
 
 def _filter_matching(selection: Selection, *, items: Sequence[Stored]) -> list[Stored]:
-    """Return the selected items. They are a keyword argument so that ``compute`` does not measure them first."""
+    """Return the items that match ``selection``. ``items`` is keyword-only so that ``compute`` skips its size check."""
     matching = []
     for item in items:
         check_budget()

@@ -37,7 +37,7 @@ Claim = str | tuple[str, int]
 
 
 def claims_of(service: Service | None) -> set[Claim]:
-    """The addresses and ports of a service."""
+    """Return the cluster IPs and node ports that a Service occupies."""
     if service is None:
         return set()
     spec = service.spec
@@ -80,7 +80,7 @@ class Allocator:
 
     @property
     def first(self) -> str:
-        """The first address, which belongs to the ``kubernetes`` service."""
+        """The first address of the service CIDR, which is reserved for the ``kubernetes`` Service."""
         return str(self.network[1])
 
     def allocate(self, service: Service, others: Container[Claim], old: Service | None = None) -> None:

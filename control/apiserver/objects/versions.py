@@ -112,7 +112,7 @@ class VersionedRegistry(Registry):
     async def change(
         self, kind: Kind, namespace: str, name: str, change: Callable[[Any], Any], options: WriteOptions
     ) -> Any:
-        """Replace the object by ``change(old)``, in the version of ``kind``."""
+        """Replace an object with ``change(old)``. ``change`` takes and returns the API version of ``kind``."""
 
         def change_stored(stored: ApiObject) -> ApiObject:
             old = to_served_version(kind, stored)

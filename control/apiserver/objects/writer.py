@@ -111,7 +111,7 @@ class Writer(Reader):
         self.auditor = audit.Auditor()
         self.write_pacer = WritePacer()
         self.leave: Callable[[], Awaitable[None]] = _no_endpoints
-        """Removes this server from the endpoints of the service ``kubernetes``."""
+        """A callback that removes this server from the endpoints of the ``kubernetes`` Service."""
         self.metrics: Callable[[], Awaitable[str]] = _no_metrics
         """Returns the metrics in the Prometheus text format."""
         self.unsupported: asyncio.Queue[tuple[Any, list[Finding]]] = asyncio.Queue(UNSUPPORTED_QUEUE_MAX)
@@ -131,7 +131,10 @@ class Writer(Reader):
     async def create(
         self, obj: ObjectT, namespace: str = "", user: User = LOCAL, dry_run: bool = False, is_checked: bool = False
     ) -> ObjectT:
-        """Store a new object, or evaluate a review. Raises AlreadyExists, Invalid, NotFound (namespace), Forbidden."""
+        """Store a new object, or evaluate a review object such as a TokenReview.
+
+        Raises AlreadyExists, Invalid or Forbidden, or NotFound if the namespace does not exist.
+        """
         return await self._create_with(obj, namespace, WriteOptions("", user, dry_run, is_checked=is_checked))
 
     async def _create_with(self, obj: ObjectT, namespace: str, options: WriteOptions) -> ObjectT:

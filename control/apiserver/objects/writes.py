@@ -169,7 +169,7 @@ class Update:
 
 
 class UpdatePart(Update):
-    """An update through a subresource, such as ``status``. The writer changes and owns only that part."""
+    """An update through a subresource, such as ``status``. The client changes and owns only that subresource."""
 
     def steps(self) -> Steps:
         """Return the steps to run when no webhooks or policies are configured."""

@@ -43,7 +43,7 @@ ENGINE_URL = "http://engine/v1.45"
 ENGINE_TIMEOUT_S = 30.0
 LOG_LINES, NEW_LOG_LINES = 500, 5000
 VERDICT_S = 30
-"""The longest time for which the verdict on a container is reused while its status text stays the same."""
+"""The maximum number of seconds for which a container's health is cached while its status text is unchanged."""
 BODY_BYTES_MAX = 16 << 20
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 
@@ -111,7 +111,7 @@ class Host:
         return web.json_response({"items": items})
 
     async def _with_verdicts(self, containers: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        """Summarize and judge containers. The browser polls, so only those whose status has changed are inspected."""
+        """Return each container's summary and health. The health is cached by status, because the browser polls."""
         judged = {}
         items = []
         for container in containers:

@@ -49,7 +49,7 @@ STORED = b"/registry/.page/"
 STORE_S = 2.0
 """The timeout, in seconds, for reading or writing the UI sessions in the store."""
 NAMES = frozenset(["127.0.0.1", "localhost"])
-"""The host names that requests may use."""
+"""The host names that the web UI accepts in the Host header of a request."""
 
 TYPES = {
     ".html": "text/html",
@@ -250,7 +250,7 @@ def _token(request: "web.Request") -> str:
 
 
 def _owner(request: "web.Request") -> int | None:
-    """The local user who sent a request."""
+    """Return the UID of the local Linux user who sent a request, or None if it is unknown."""
     if request.transport is None:
         return None
     client, server = (request.transport.get_extra_info(name) for name in ("peername", "sockname"))

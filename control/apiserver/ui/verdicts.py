@@ -32,7 +32,7 @@ from knarr.protos.k8s.meta_v1_pb2 import PartialObjectMetadata
 
 
 def answer(body: bytes, now: float) -> dict[str, Any]:
-    """Return the response to a request, with one verdict for each subject. Raises BadRequest."""
+    """Return the response to ``POST /ui/verdicts``, with the health of each object in ``body``. Raises BadRequest."""
     try:
         request: Any = parse_json(body)
         moment = request.get("time") or now
@@ -42,7 +42,7 @@ def answer(body: bytes, now: float) -> dict[str, Any]:
 
 
 def to_verdict(health: Health) -> dict[str, Any]:
-    """Return the JSON form of an object's health. The field ``health`` is empty if its status says nothing about it."""
+    """Convert an object's health to JSON. The ``health`` field is empty if the object's status reports no health."""
     is_silent = health.state is State.UNKNOWN and health.reason in ("", NO_STATUS)
     return {
         "health": "" if is_silent else health.state.value,
@@ -82,7 +82,7 @@ def _judge(subject: dict[str, Any], now: float) -> Health:
 
 
 def _judge_without_schema(document: dict[str, Any], now: float) -> Health:
-    """Judge a custom resource. Its CRD is unknown to this process if ``ctl ui`` serves the UI."""
+    """Return a custom resource's health without using its CRD, which is unknown here if ``ctl ui`` serves the UI."""
     obj = from_json({"metadata": document["metadata"]}, PartialObjectMetadata, unknown=[])
     if meta.is_deleting(obj):
         return judge_object(obj, now)
