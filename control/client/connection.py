@@ -48,7 +48,7 @@ class Connection:
 
     @property
     def stub(self) -> Any:
-        """The stub for a new call."""
+        """Return the gRPC stub to use for the next call."""
         return self._failover if self._more or len(self._stubs) > 1 else self._stubs[0]()
 
     async def aclose(self) -> None:

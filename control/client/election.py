@@ -34,7 +34,7 @@ LEASE_S = 15
 RENEW_DEADLINE_S = 10.0
 RETRY_S = 2.0
 RENEW_AT = 0.5
-"""The fraction of the deadline after which a leader renews its lease. Renewals dominate the load of an idle cluster."""
+"""The lease renewal interval as a fraction of ``renew_deadline_s``. Renewals dominate the load of an idle cluster."""
 QUICK = 0.05
 """The fraction of the renewal period below which a lease renewal counts as fast.
 
@@ -90,7 +90,7 @@ class LeaderElector:
         """The lease as this candidate last wrote it, or None if it must be read from the server first."""
         self.is_leader = False
         self._step = progress.Step("leader election", follows_calls=False)
-        """Advances with each attempt to acquire or renew the lease, whether or not the server responds."""
+        """A progress marker that advances whenever a lease update is tried, even if the server does not respond."""
 
     def check(self) -> None:
         """Raise Unavailable unless the lease was renewed recently. The leader's client calls it before each request."""

@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 QUEUE_MAX = 2000
 CACHE_MAX = 4096
 ATTEMPTS = 12
-"""How often an event is sent while the API server is unavailable, as in Kubernetes."""
+"""The maximum number of attempts to send an event while the API server is unavailable, as in Kubernetes."""
 RETRIES = Backoff(0.2, 2.0)
 TEMPORARY = (errors.Unavailable, errors.Timeout, errors.TooManyRequests)
 NORMAL = "Normal"
@@ -79,7 +79,7 @@ class EventRecorder:
         self.dropped = 0
 
     def named(self, component: str) -> "EventRecorder":
-        """A recorder for another component of this process. It uses the same queue."""
+        """Return a recorder that shares this recorder's queue, but reports ``component`` as the source of events."""
         other = copy.copy(self)
         other._component = component
         return other
@@ -118,7 +118,7 @@ class EventRecorder:
                 await race(self._send_queue(attempts=1), asyncio.sleep(1.0))
 
     async def _send_queue(self, attempts: int) -> None:
-        """Send the events in order. Each stays in the queue meanwhile, so that a cancellation does not lose it."""
+        """Send the queued events in order. An event stays queued while it is sent, so cancellation cannot lose it."""
         failures = 0
         while self._queue:
             recorded = self._queue[0]

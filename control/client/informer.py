@@ -26,7 +26,7 @@ PAGE = 500
 """The page size for the informer's initial list request."""
 
 BACKOFF = Backoff(0.1, 5.0)
-"""The delays after failures."""
+"""The delays before a failed list or watch request is retried."""
 
 
 class Informer(Generic[T]):

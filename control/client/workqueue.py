@@ -81,7 +81,7 @@ class WorkQueue:
         return self._failures.get(key, 0)
 
     def forget(self, key: str) -> None:
-        """Reset the delay of ``key``."""
+        """Reset the failure count of ``key``, so that its next retry has the shortest delay."""
         self._failures.pop(key, None)
 
     async def get(self) -> str:

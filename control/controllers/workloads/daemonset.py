@@ -67,7 +67,10 @@ class DaemonSetController(RevisionedOwner):
             self.queue.add_after(key, actions.requeue_after_s)
 
     def _report_reused_generation(self, owner: apps.DaemonSet, revision_hash: str, claim: Claim) -> None:
-        """Warn if Kubernetes would not update a pod. Only an adoption or a new spec can bring that about."""
+        """Warn about an outdated pod that Kubernetes would not replace.
+
+        Such a pod can appear only when pods are adopted or the DaemonSet's spec changes.
+        """
         if not claim.adopt and owner.status.observedGeneration == owner.metadata.generation:
             return
         names = [pod.metadata.name for pod in claim.owned if has_reused_generation(owner, revision_hash, pod)]

@@ -167,7 +167,7 @@ def _assess_node(example: core.Pod, node: core.Node) -> DaemonNode:
 
 
 def node_of(pod: core.Pod) -> str:
-    """The node that the pod runs on, or is to run on."""
+    """Return the name of the pod's node. For an unscheduled pod, the name is taken from its node affinity."""
     if pod.spec.nodeName:
         return pod.spec.nodeName
     affinity = pod.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution
@@ -176,7 +176,7 @@ def node_of(pod: core.Pod) -> str:
 
 
 def pod_for(owner: apps.DaemonSet, mark: str, node: str) -> core.Pod:
-    """Build the DaemonSet's pod for a node. Node affinity makes the scheduler place the pod there."""
+    """Build the DaemonSet's pod for a node, pinned there by node affinity. ``mark`` is the revision hash."""
     pod = pod_from(owner, owner.spec.template)
     pod.metadata.labels[HASH_LABEL] = mark
     if generation := owner.metadata.annotations.get(GENERATION_ANNOTATION):

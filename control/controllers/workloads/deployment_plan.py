@@ -42,10 +42,10 @@ DEFAULT_LIMIT = IntOrString(type=1, strVal="25%")
 
 @dataclass(frozen=True)
 class Actions:
-    """The next actions for one Deployment.
+    """The planned changes for one Deployment.
 
-    ``scale`` holds (ReplicaSet, desired replicas); ``revise`` is the newest ReplicaSet with the changes to write.
-    ``revision`` is 0 while the current template has no ReplicaSet.
+    ``scale`` holds (ReplicaSet, desired replicas) pairs. ``revise`` is an updated copy of the current template's
+    ReplicaSet that must be written. ``revision`` is 0 while the current template has no ReplicaSet.
     """
 
     create: apps.ReplicaSet | None = None
@@ -158,7 +158,7 @@ def _annotations(deployment: apps.Deployment, revision: int) -> dict[str, str]:
 
 
 def size_annotations(deployment: apps.Deployment) -> dict[str, str]:
-    """The annotations that a ReplicaSet gets whenever it is scaled."""
+    """Return the desired-replicas and max-replicas annotations, which are set whenever a ReplicaSet is scaled."""
     desired, surge, _ = bounds(deployment)
     return {DESIRED: str(desired), MAX_REPLICAS: str(desired + surge)}
 

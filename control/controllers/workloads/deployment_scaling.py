@@ -9,7 +9,7 @@ from knarr.control.api.formats.selectors import number
 from knarr.protos.k8s import apps_v1_pb2 as apps
 
 MAX_REPLICAS = "deployment.kubernetes.io/max-replicas"
-"""The sum of a Deployment's replicas and maxSurge at the time when a ReplicaSet was last scaled."""
+"""The ReplicaSet annotation that records its Deployment's ``replicas + maxSurge`` when it was last scaled."""
 
 
 def proportional_sizes(active: Sequence[apps.ReplicaSet], size: int) -> list[int]:

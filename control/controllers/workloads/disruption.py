@@ -23,14 +23,14 @@ log = logging.getLogger(__name__)
 DELETION_S = 120
 """The seconds for which an evicted pod counts as disrupted while its deletion has not been observed."""
 RETRY_S = 10
-"""The seconds after which a replica count that could not be read is requested again."""
+"""The seconds to wait before retrying if the replica count of a pod's controller could not be read."""
 
 UNMANAGED = "Pods without a controller are not counted: to cover them set spec.minAvailable to a number."
 
 
 @dataclass(frozen=True)
 class Scale:
-    """How many pods the controller with this ``uid`` should have."""
+    """The UID and the desired replica count of a pod's controller."""
 
     uid: str
     replicas: int
@@ -152,7 +152,7 @@ class DisruptionController(Controller):
         return by_pod
 
     async def _scale_of(self, pod: core.Pod, reference: OwnerReference) -> Scale:
-        """Return the scale of a pod's controller. For the ReplicaSet of a Deployment, use that of the Deployment."""
+        """Return the desired replicas of a pod's controller, or of the Deployment if one owns the pod's ReplicaSet."""
         namespace = pod.metadata.namespace
         owner = self._cached(namespace, reference)
         parent = meta.controller_of(owner) if isinstance(owner, apps.ReplicaSet) else None

@@ -48,7 +48,7 @@ class Expectations:
         return [key for key, entry in self._pending.items() if uid in entry.deletions]
 
     def is_satisfied(self, key: str, now: float) -> bool:
-        """Whether nothing is outstanding, so that the cache can be trusted."""
+        """Whether all expected creations and deletions were seen or have timed out, so the cache can be trusted."""
         entry = self._pending.get(key)
         return entry is None or (not entry.creations and not entry.deletions) or now - entry.since > TIMEOUT_S
 

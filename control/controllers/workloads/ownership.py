@@ -35,7 +35,7 @@ class Claim(NamedTuple):
 
 
 def claim(owner: Owner, pods: Iterable[core.Pod]) -> Claim:
-    """Classify the pods of the owner's namespace. Pods of another controller are never touched."""
+    """Decide which pods ``owner`` keeps, adopts and releases. Pods of another controller are ignored."""
     selector = selector_of(owner)
     owned: list[core.Pod] = []
     adopt: list[core.Pod] = []

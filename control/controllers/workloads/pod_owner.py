@@ -25,9 +25,9 @@ log = logging.getLogger(__name__)
 
 @asynccontextmanager
 async def followed_by(report: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
-    """Report an owner's status after the block, even if a write in the block fails.
+    """Call ``report`` after the ``with`` block to write a workload's status, even if the block raises an error.
 
-    Unlike ``finally``, this does nothing after a cancellation, which means that this process no longer leads.
+    Unlike ``finally``, this skips the call after a cancellation, because this process is then no longer the leader.
     """
     try:
         yield
@@ -143,7 +143,7 @@ class PodOwner(Controller):
             self._orphan_changed(new)
 
     def owner_keys(self, obj: ApiObject) -> list[str]:
-        """The key of the owner that controls ``obj``, if this controller manages that owner."""
+        """Return a list with the key of the workload that controls ``obj``, or [] if it is not managed here."""
         controller = meta.controller_of(obj)
         if controller is None or controller.kind != self.kind.DESCRIPTOR.name:
             return []

@@ -61,7 +61,7 @@ class PodChecker:
         return available_in(pod, self.min_ready_s, self.now)
 
     def is_available(self, pod: core.Pod | None) -> bool:
-        """Whether there is a pod that has been ready for long enough, has not finished and is not being deleted."""
+        """Whether ``pod`` exists, has been ready for ``minReadySeconds``, and is neither finished nor terminating."""
         wait_s = self.wait_s(pod) if pod is not None and is_active(pod) else None
         return wait_s is not None and wait_s <= 0
 

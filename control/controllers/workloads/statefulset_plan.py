@@ -96,7 +96,7 @@ def reconcile(
 
 
 def _before_conflict(missing: Sequence[int], occupied: set[int], start: int) -> list[int]:
-    """Return the ordinals to create although pods of another owner, or of none, have the ``occupied`` ones.
+    """Return the ordinals to create when pods that the StatefulSet does not own use the ``occupied`` ordinals.
 
     Kubernetes goes through the ordinals in batches of 1, 2, 4 and so on, and stops after a batch in which a creation
     fails. The occupied ordinals come last, so that their failure is reported without holding up the others.
@@ -218,7 +218,10 @@ class Members:
         return all(self.checker.is_available(pod) for pod in staying if self.checker.is_current(pod))
 
     def _renew_highest(self) -> list[core.Pod]:
-        """Return the highest outdated pod if all pods above it are available. This applies without maxUnavailable."""
+        """Return the outdated pod with the highest ordinal, if all pods with higher ordinals are available.
+
+        This rule is used if the StatefulSet has no maxUnavailable.
+        """
         for ordinal in reversed(self.desired):
             pod = self.pods.get(ordinal)
             if pod is not None and self._is_outdated(ordinal, pod) and not meta.is_deleting(pod):
