@@ -118,7 +118,7 @@ def _without_repeats(issues: Sequence[Issue]) -> list[Issue]:
 
 
 def attach_log(response: pb.WhyResponse, log: Sequence[str]) -> None:
-    """Add the last lines of a log, and its error, to an explanation."""
+    """Add a log's last lines, and the line that best explains the failure, to a ``ctl why`` response."""
     if lines := tail(log):
         response.log_lines[:] = lines
         response.last_line = lines[-1].strip()

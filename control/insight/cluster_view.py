@@ -91,7 +91,7 @@ class ClusterView:
         self.now = now
         self._kinds = kinds
         self._custom = {resource: versions[0] for resource, versions in kinds.defined().items()}
-        """The custom kinds when the view was created. A CRD may be deleted while an explanation runs."""
+        """A snapshot of the custom kinds, which is needed because a CRD may be deleted during an explanation."""
         self.allows = allows
         self.questions: dict[NodeQuery, None] = {}
         self.responses: dict[NodeQuery, Any] = {}

@@ -1,4 +1,4 @@
-"""Explains a custom resource, or another object without an explanation of its own, from its status and events.
+"""Explains an object from its status and events, for custom resources and other kinds without dedicated checks.
 
 This module is pure (it does no I/O).
 """
@@ -35,7 +35,7 @@ PHRASES = {
 
 
 def why_reported(obj: Any, cluster: ClusterView) -> pb.WhyResponse:
-    """Explain what an object's controller reports about it. A status that cannot be judged is only quoted."""
+    """Explain an object from its status and events. If they do not reveal its health, just quote the status."""
     health = health_of(obj, cluster)
     events = cluster.events(obj)
     warnings = [event for event in events if event.type == "Warning"][-3:]

@@ -45,7 +45,7 @@ def object_arg(obj: "ApiObject") -> str:
 
 
 def type_and_name(api_version: str, kind: str, name: str) -> str:
-    """Return ``TYPE/NAME``. A third party's type includes its group, because several groups may have that kind."""
+    """Return ``kind/name``, or ``kind.group/name`` for a third-party kind, whose name may exist in several groups."""
     group = api_version.rpartition("/")[0]
     is_standard = "." not in group or group.endswith(".k8s.io")
     return f"{kind.lower()}/{name}" if is_standard else f"{kind.lower()}.{group}/{name}"

@@ -53,7 +53,7 @@ def find_error(log: Sequence[str]) -> Quote:
 
 
 def _search(log: Sequence[str]) -> Quote:
-    """Return the line of the highest rank since the program last worked normally."""
+    """Search a log backwards for the line that best explains a failure, stopping where the program ran normally."""
     best = Quote()
     messages = 0
     ordinary = 0
@@ -73,7 +73,7 @@ def _search(log: Sequence[str]) -> Quote:
 
 
 def _is_better(rank: Rank, later: Quote) -> bool:
-    """Return whether a line of this rank explains more than a later message does."""
+    """Return whether a line of the given rank explains a failure better than ``later``, the best line so far."""
     if later.rank is Rank.DETAIL:
         return rank > Rank.DETAIL or not later.text
     return rank > max(later.rank, Rank.PLAIN)

@@ -22,7 +22,7 @@ class Rank(IntEnum):
     """A message of low severity, or an entry of an access log."""
     PLAIN = 2
     CONSEQUENCE = 3
-    """A message that the program gives up, without the reason."""
+    """A message that says that the program is giving up, but does not say why."""
     COMPLAINT = 4
     """A message that sounds like a failure, but that a healthy program may print too."""
     ERROR = 5
@@ -39,7 +39,7 @@ _LEVEL = re.compile(
 )
 _LETTERS = {"d": "debug", "i": "info", "n": "notice", "w": "warn", "e": "error", "c": "crit", "f": "fatal"}
 _NUMBERS = {"10": "trace", "20": "debug", "30": "info", "40": "warn", "50": "error", "60": "fatal"}
-"""The levels of the Node.js libraries pino and Bunyan."""
+"""Maps the numeric log levels of the Node.js libraries pino and Bunyan to their names."""
 
 _EXCEPTION = re.compile(
     r"(?:^|: |\] |\" )(?:[\w$]+[.\\])*(?:[A-Z]\w*)?(?:Error|Exception)(?: \[\w+])?(?::|$)"

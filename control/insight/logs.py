@@ -37,7 +37,7 @@ def crash_log(pod: core.Pod, container: str, cluster: ClusterView, previous: boo
 
 
 def recent_lines(log: Sequence[str]) -> list[str]:
-    """Return the error in a log and its last few lines, without low-severity messages."""
+    """Return the last few lines of a log, preceded by its error if that is earlier. Low-severity lines are omitted."""
     lines = log[-LINES_SHOWN:]
     error = find_error(log)
     if error.is_error and error.position < len(log) - LINES_SHOWN:
@@ -81,7 +81,7 @@ def check_log(checks: Checklist, pod: core.Pod, container: str, cluster: Cluster
 
 
 def _missing_role(pod: core.Pod, log: Sequence[str], cluster: ClusterView) -> Finding | None:
-    """The permission that the pod's service account lacks, if the log contains a Forbidden error of the API server."""
+    """Report the permission that a pod's service account lacks, if the log has a Forbidden error from the API."""
     name = pod.spec.serviceAccountName or "default"
     account = f"{pod.metadata.namespace}:{name}"
     for line in reversed(log):

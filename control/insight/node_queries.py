@@ -29,7 +29,7 @@ class Kubelets(Protocol):
 
     @property
     def call(self) -> "NodeCall":
-        """``await call(node, rpc, request)`` returns the response of one node. Raises ApiError."""
+        """A function that calls one node's kubelet, as in ``await call(node, rpc, request)``. It raises ApiError."""
 
     async def callers(self, nodes: Sequence[Node], request: node_pb2.CallersRequest) -> list[node_pb2.CallersResponse]:
         """Call the Callers RPC on several nodes, and return the responses that arrive in time."""

@@ -24,7 +24,7 @@ REPLICATED_KINDS = ("Deployment", "ReplicaSet", "ReplicationController", "Statef
 
 
 def health_of(obj: Any, cluster: ClusterView) -> Health:
-    """Judge an object of any kind, without asking a node."""
+    """Return the health of an object of any kind, using only API objects and no data from the kubelets."""
     check_budget(3)
     kind = builtin_kind(obj)
     if kind == "Pod":

@@ -56,7 +56,7 @@ def overview(
 
 
 def _custom_kinds(cluster: ClusterView) -> list[Kind]:
-    """Return the custom kinds, except those of the Gateway API that have their own explanation or no status."""
+    """Return the custom kinds, except for Gateway API kinds that are checked separately or have no status."""
     known = (*PLURALS, gateway_api.CLASSES, gateway_api.GRANTS)
     return [kind for kind in cluster.custom_kinds() if kind.resource not in known]
 
@@ -121,7 +121,7 @@ def _skip(response: pb.WhyResponse, text: str) -> None:
 
 
 def _add_other_namespaces(response: pb.WhyResponse, namespace: str, cluster: ClusterView) -> None:
-    """Mention the objects in other namespaces whose status shows a problem. No node is asked about them."""
+    """Add a note about objects in other namespaces whose status shows a problem, without querying any kubelet."""
     if cluster.visible("pods") is None:
         _skip(response, "Other namespaces were not checked, because you may not list pods in all of them.")
         return

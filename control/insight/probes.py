@@ -113,7 +113,7 @@ def repeated_liveness(pod: core.Pod, name: str, cluster: ClusterView) -> Finding
 
 
 def is_misconfigured(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> bool:
-    """Whether a probe fails in a way that a slow start does not explain."""
+    """Whether a probe fails because of a mistake, such as a wrong port, rather than because of a slow start."""
     probe = _examine(pod, name, kind, cluster)
     has_other_port = probe.port and cluster.sockets(pod) and port_problem(pod, probe.port, "TCP", cluster)
     checks = (_wrong_target, _wrong_scheme, _rejected, _missing_program)

@@ -22,7 +22,7 @@ from knarr.protos.knarr import insight_pb2 as pb
 WAITING = "knarr.dev/waiting"
 """The annotation that says why ``ctl dev`` is holding an object back, such as "waiting for db to be healthy"."""
 APPLY_S = 3
-"""How long a client may take to create objects that belong together."""
+"""The seconds after an object's creation in which related objects, such as a Service's pods, may still be missing."""
 
 
 def report(
@@ -39,7 +39,7 @@ def report(
 
 
 def is_new(obj: ApiObject, cluster: ClusterView, limit_s: float = REACTION_S) -> bool:
-    """Whether an object was created only a moment ago."""
+    """Whether an object was created less than ``limit_s`` seconds ago."""
     return bool(abs(cluster.now - obj.metadata.creationTimestamp.seconds) < limit_s)
 
 

@@ -16,7 +16,7 @@ STEP = REAL_KIND_COMMAND, "run this in a new shell, and then run your script the
 
 
 def why_ignored(node: core.Node, cluster: ClusterView) -> pb.WhyResponse | None:
-    """Explain which kind features a node has ignored, or return None if nothing was ignored."""
+    """Explain which settings work in the kind tool but were ignored on this node, or return None if there are none."""
     texts = _differences(node)
     for name in ("coredns", "kube-proxy") if CONTROL_PLANE in node.metadata.labels else ():
         if _is_edited(cluster.peek("configmaps", f"{NAMESPACE}/{name}")):

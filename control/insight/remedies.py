@@ -119,7 +119,7 @@ def logs(pod: core.Pod, container: str, purpose: str, previous: bool = False) ->
 
 
 def relieve_pressure(is_disk: bool) -> list[Step]:
-    """Suggest commands for a node that is short of disk space, or else of memory or process IDs."""
+    """Suggest commands for a node that is short of disk space (if ``is_disk``), or of memory or process IDs."""
     if is_disk:
         return [
             ("ctl container system df", "on the node's host, show what is using disk space"),

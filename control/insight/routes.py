@@ -46,7 +46,7 @@ ROUTES_MAX = 10
 """The maximum number of routes of a Gateway to check."""
 
 Check = Issue | pb.Reason
-"""The result of a check: a problem, or a fact."""
+"""The result of one check, which is either a problem (``Issue``) or a line of information (``Reason``)."""
 
 
 def why_route(route: ApiObject, cluster: ClusterView) -> pb.WhyResponse:

@@ -43,7 +43,7 @@ EXAMINED_MAX = 6
 """The maximum number of pods of a service that are checked."""
 CLIENTS_MAX = 10
 REFUSALS_S = 600
-"""How long a refused connection is reported, in seconds."""
+"""The age in seconds up to which an event about a refused connection is included in a Service's explanation."""
 SIMILARITY = 0.85
 """The minimum similarity (0 to 1) at which a pod's labels are suggested as a correction for a selector."""
 
@@ -253,7 +253,7 @@ def _explain_alias(service: core.Service, cluster: ClusterView) -> pb.WhyRespons
 
 
 def recent_connections(service: core.Service, cluster: ClusterView) -> Iterator[pb.Reason]:
-    """The clients that have connected to a service recently, and those that the proxies have refused."""
+    """Describe the clients that recently connected to a Service, and the clients that a proxy refused."""
     callers = cluster.callers(service)
     events = cluster.events(service)
     recent = [event for event in events if cluster.now - event.lastTimestamp.seconds < REFUSALS_S]

@@ -17,7 +17,7 @@ OUT_OF_MEMORY = "OOMKilled"
 
 
 def judge_container(state: "ContainerState", restarts: int = 0, uptime_s: float = 0) -> Health:
-    """Judge a container from the ``State`` and ``RestartCount`` that the Engine API reports for it."""
+    """Return a container's health, given the ``State`` and ``RestartCount`` that the Docker Engine API reports."""
     status = state["Status"]
     if status == "running":
         return _judge_running(state, restarts, uptime_s)

@@ -19,7 +19,7 @@ OUTDATED = "Outdated"
 ERROR_FIELDS = ("errorMessage", "failureMessage", "failureReason", "error")
 MESSAGE_FIELDS = ("message", *ERROR_FIELDS, "reason")
 NAME_MAX = 100
-"""How many characters of a name are searched for known words."""
+"""The maximum number of characters of a name in a status that are searched for words such as "failed"."""
 
 # These patterns match the lowercase words that ``_words`` returns.
 STATE_FIELD = re.compile(r"(?!desired|target|last|previous).*\b(phase|state|status|health)$")
@@ -39,7 +39,7 @@ GOOD_PHASES = ("running", "active", "bound", "complete", "completed", "deployed"
 
 
 def judge_custom(status: object, generation: int) -> Health:
-    """Judge a custom resource from its ``status``, as decoded from JSON, and its ``metadata.generation``."""
+    """Return a custom resource's health, given its ``status`` as JSON data and its ``metadata.generation``."""
     if not status:
         return Health(State.UNKNOWN, NO_STATUS)
     if not isinstance(status, dict):
@@ -138,7 +138,7 @@ def _is_failure(words: str) -> bool:
 
 
 def _mentions_failure(words: str) -> bool:
-    """Whether a name has a word for a failure that is not negated, as it is in "no errors"."""
+    """Whether ``words`` contains a word that indicates failure. A negated word, as in "no errors", does not count."""
     before_negation = NEGATION.split(words)[0]
     return bool(FAILURE.search(before_negation))
 

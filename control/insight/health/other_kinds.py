@@ -1,4 +1,4 @@
-"""Judges the objects that have no pods, such as nodes and claims. This module is pure (it does no I/O)."""
+"""Determines the health of kinds without pods, such as Nodes and PVCs. This module is pure (it does no I/O)."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 
 def judge_object(obj: Any, now: float) -> Health:
-    """Judge an object by its own status. Most built-in kinds follow the same conventions as custom resources."""
+    """Return an object's health from its status. Most built-in kinds follow the conventions of custom resources."""
     if is_stopping(obj, now):
         return Health(State.TERMINATING)
     if meta.is_deleting(obj):

@@ -13,14 +13,14 @@ START_S = 60
 """The time allowed for a pod's containers to start. It also caps the time allowed for readiness probe attempts."""
 
 RESTARTED = "Restarted"
-"""The reason if a container runs again after one early crash, and nothing shows yet that it has recovered."""
+"""The ``Health.reason`` for a container that was restarted after one early crash, and may not have recovered."""
 
 
 def judge_pod(pod: core.Pod, now: float, node: core.Node | None = None, backed_off_at: float | None = None) -> Health:
-    """Judge a pod at the time ``now``.
+    """Return a pod's health at the time ``now``.
 
     ``node`` is the pod's node, and ``backed_off_at`` is the time of the pod's last BackOff event, or 0 if it has none.
-    Omit them if they are unknown.
+    Omit these two arguments if they are unknown.
     """
     if is_stopping(pod, now):
         return Health(State.TERMINATING)
@@ -46,7 +46,7 @@ def judge_pod(pod: core.Pod, now: float, node: core.Node | None = None, backed_o
 def judge_pod_container(
     pod: core.Pod, status: core.ContainerStatus, now: float, backed_off_at: float | None = None
 ) -> Health:
-    """Judge one container of a pod. ``judge_pod`` describes the arguments."""
+    """Return the health of one container of a pod. See ``judge_pod`` for the arguments."""
     name = status.name
     spec = _spec_of(pod, name)
     failure = waiting.start_failure(status.state.waiting)
@@ -85,7 +85,10 @@ def has_probe(spec: core.Container) -> bool:
 
 
 def is_stopping(obj: meta.ApiObject, now: float) -> bool:
-    """Whether an object is being deleted, and is not overdue. A pod's deletionTimestamp includes its grace period."""
+    """Whether an object is terminating, and is less than ``REACTION_S`` seconds past its deletionTimestamp.
+
+    A pod's deletionTimestamp already includes its grace period.
+    """
     return meta.is_deleting(obj) and now - obj.metadata.deletionTimestamp.seconds < REACTION_S
 
 
@@ -128,7 +131,7 @@ def _judge_unscheduled(pod: core.Pod, now: float) -> Health:
 
 
 def _judge_unready(pod: core.Pod, containers: list[Health], now: float) -> Health:
-    """Judge a scheduled pod that is not ready, although none of its containers is failing."""
+    """Return the health of a scheduled pod that is not ready, although none of its containers is failing."""
     names = {spec.name for spec in pod.spec.containers}
     if names and names <= {health.part for health in containers if health.state is State.COMPLETED}:
         return Health(State.TERMINATING, "Completed", "its containers have completed")  # but not yet its sidecars

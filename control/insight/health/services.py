@@ -13,9 +13,9 @@ BUILT_IN = {"default/kubernetes": "the API server", "kube-system/kube-dns": PROX
 
 
 def judge_service(service: core.Service, ready_endpoints: int, pods: JudgedPods, awaits_pods: bool = False) -> Health:
-    """Judge a Service, which works as long as one of its endpoints is ready.
+    """Return a Service's health. A Service is healthy as long as one of its endpoints is ready.
 
-    ``pods`` are the pods that it selects. ``awaits_pods`` says that there is a normal reason for missing pods.
+    ``pods`` are the selected pods. ``awaits_pods`` is true if pods are missing for a normal reason, such as a startup.
     """
     if service.spec.type == "ExternalName":
         return Health(State.READY, message="external name")

@@ -11,7 +11,7 @@ class State(StrEnum):
     UNREACHABLE = "unreachable"
     """The pod's node is not ready, so the pod's status may be outdated."""
     PENDING = "pending"
-    """Nothing runs until something else changes, as when no node has room for a pod."""
+    """The object cannot run until something else changes, for example because no node has room for a pod."""
     UNKNOWN = "unknown"
     """The status shows neither success nor failure."""
     STARTING = "starting"
@@ -32,11 +32,11 @@ class Health(NamedTuple):
 
     state: State
     reason: str = ""
-    """A word that programs can compare, such as ``ImagePullBackOff``."""
+    """A machine-readable reason for the state, such as ``ImagePullBackOff``."""
     message: str = ""
     """Details for the user, which are often quoted from the status."""
     part: str = ""
-    """The name of the pod's container, or of the workload's pod or Job, that is responsible for the state."""
+    """The name of the container, pod or Job that causes the object's state, if any."""
 
     @property
     def is_problem(self) -> bool:
@@ -55,8 +55,8 @@ class Health(NamedTuple):
 
 
 CRASHED = "Crashed"
-"""The reason if a container is down after a failure, and will not be restarted."""
+"""The ``Health.reason`` for a container that has failed and will not be restarted."""
 CRASH_LOOP = "CrashLoop"
-"""The reason if a container is down until its next restart, or is running between repeated crashes."""
+"""The ``Health.reason`` for a container that is waiting to be restarted, or is running between repeated crashes."""
 NOT_READY = "NotReady"
-"""The reason if a container runs, but does not pass its probe or health check."""
+"""The ``Health.reason`` for a running container that does not pass its probe or health check."""

@@ -10,9 +10,9 @@ from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core
 
 FAILED_CREATE = "FailedCreate"
-"""The reason if the API server rejects a workload's pods, or a CronJob's Jobs."""
+"""The ``Health.reason`` for a workload whose pods, or a CronJob whose Jobs, are rejected by the API server."""
 MISSING_PODS = "MissingPods"
-"""The reason if a workload has too few ready pods, and none of its pods explains that."""
+"""The ``Health.reason`` for a workload that has too few ready pods, when no existing pod explains the shortfall."""
 SUSPENDED = "Suspended"
 
 JudgedPods = Sequence[tuple[core.Pod, Health]]
@@ -47,7 +47,7 @@ def judge_workload(owner: Any, pods: JudgedPods | None = None, awaited: str = ""
 
 
 def judge_job(job: batch.Job, pods: JudgedPods = (), awaited: str = "", rejection: str = "") -> Health:
-    """Judge a Job, which counts as ready while it runs without failures. ``judge_workload`` describes the arguments."""
+    """Return a Job's health. A Job that runs without failures is ready. See ``judge_workload`` for the arguments."""
     if meta.condition_is(job.status.conditions, "Complete"):
         return Health(State.COMPLETED)
     if rejection:
@@ -62,7 +62,7 @@ def judge_job(job: batch.Job, pods: JudgedPods = (), awaited: str = "", rejectio
 
 
 def judge_cronjob(cronjob: batch.CronJob, jobs: Sequence[tuple[batch.Job, Health]], rejection: str = "") -> Health:
-    """Judge a CronJob by its newest Job, and by the last one that has finished."""
+    """Return a CronJob's health, based on its newest Job and on its newest finished Job."""
     if cronjob.spec.suspend:
         return Health(State.STOPPED, SUSPENDED)
     newest_first = sorted(jobs, key=lambda pair: -pair[0].metadata.creationTimestamp.seconds)
@@ -93,7 +93,7 @@ def has_finished(job: batch.Job) -> bool:
 
 
 def least_healthy(pods: JudgedPods) -> tuple[core.Pod, Health]:
-    """Return the pod that best shows a failure. Among equally bad pods, that is the newest unfinished one."""
+    """Return the pod that best shows a workload's failure, with its health. Unfinished and newer pods are preferred."""
 
     def rank(pair: tuple[core.Pod, Health]) -> tuple[bool, bool, int, int]:
         pod, health = pair
