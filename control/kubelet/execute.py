@@ -131,7 +131,10 @@ class Executor:
         await self.services.runtime.call("RunPodSandbox", request)
 
     def _create_directories(self, logs: Path) -> None:
-        """Create the pod's directory first, because a restarted kubelet uses it to find what it must clean up."""
+        """Create the pod's directory, and then its log directory.
+
+        The order matters, because a restarted kubelet uses the pod directories to find what it must clean up.
+        """
         self._pod_dir().mkdir(parents=True, exist_ok=True)
         logs.mkdir(parents=True, exist_ok=True)
 
@@ -312,8 +315,7 @@ class Executor:
         return target.id
 
     async def _stop(self, action: StopContainer) -> None:
-        """Run the preStop hook, wait for the containers that stop first, and stop the container, all within the grace
-        period."""
+        """Stop a container within its grace period, after its preStop hook and the containers in ``action.after``."""
         self.subject.event("Normal", "Killing", action.reason, action.name)
         grace_s = action.grace_s
         spec = self.subject.spec(action.name)
@@ -331,7 +333,7 @@ class Executor:
         stopped.set()
 
     def note_exits(self, runtime: PodRuntime) -> None:
-        """Wake the sidecars that wait for a container which has exited, even if the call to stop it has failed."""
+        """Mark exited containers as stopped, even if StopContainer failed, so that waiting sidecars can stop too."""
         for container in runtime.containers:
             if container.over and container.id in self._stopped:
                 self._stopped[container.id].set()

@@ -1,7 +1,7 @@
-"""The kubelet: one ``PodWorker`` for each pod that the API binds to this node or that the runtime still has.
+"""The kubelet, which runs a ``PodWorker`` for each pod that is bound to this node or still exists in the runtime.
 
-Crash-only: all its state can be read back from the API and the runtime. On start it lists both and converges; running
-pods are not disturbed.
+The kubelet can safely crash at any time, because all its state can be read back from the API and the runtime. At
+startup it lists the pods in both and reconciles them, without disturbing running pods.
 """
 
 import logging
@@ -163,7 +163,7 @@ class Kubelet:
         return resize_refusal(pod, self._others(pod), node_allocatable(self.reporter.identity, self.reporter.machine))
 
     def _others(self, pod: core.Pod) -> list[core.Pod]:
-        """The other pods that the node has to run."""
+        """Return the node's pods other than ``pod``, excluding pods that have finished or were rejected."""
         workers = (worker for uid, worker in self.workers.items() if uid != pod.metadata.uid)
         live = (worker for worker in workers if not worker.is_over and not worker.is_refused)
         return [worker.subject.pod for worker in live if worker.subject.pod is not None]

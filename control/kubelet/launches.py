@@ -1,7 +1,7 @@
-"""Keeps the start of a container and the stop of its sandbox apart. This module is pure (it does no I/O).
+"""Prevents a race between starting a container and stopping its sandbox. This module is pure (it does no I/O).
 
 Stopping a sandbox kills its containers without a grace period, so the planner stops the running containers first. But
-the planner sees an observation of the runtime, which may lack a container that was being started at the time.
+the planner works from a snapshot of the runtime, which may miss a container that was being started at the time.
 """
 
 from collections.abc import Iterable, Iterator
@@ -17,7 +17,7 @@ class Launches:
     def __init__(self) -> None:
         self._begun = 0
         self.finished = 0
-        """The number of calls that have finished."""
+        """The number of StartContainer calls that have finished, whether or not they succeeded."""
         self._closed: set[str] = set()
 
     def is_open(self, sandbox_id: str) -> bool:
@@ -26,7 +26,7 @@ class Launches:
 
     @contextmanager
     def track(self) -> Iterator[None]:
-        """Record that the block starts a container."""
+        """Count the ``with`` block as a StartContainer call in progress."""
         self._begun += 1
         try:
             yield
@@ -34,10 +34,10 @@ class Launches:
             self.finished += 1
 
     def close(self, sandbox_ids: Iterable[str], observed: int) -> bool:
-        """Forbid further starts in the sandboxes, and return whether they may be stopped now.
+        """Forbid new container starts in the sandboxes, and return whether the sandboxes may be stopped now.
 
-        ``observed`` is the value that ``finished`` had before the runtime was observed. Any other call may have started
-        a container that the observation lacks.
+        ``observed`` is the value of ``finished`` from just before the runtime's state was read. A call that had not
+        finished by then may have started a container that the caller does not know about.
         """
         self._closed.update(sandbox_ids)
         return self._begun == observed

@@ -1,8 +1,8 @@
-"""The volumes of one pod, from before its sandbox starts until its last container has exited.
+"""Manages the volumes of one pod, from before its sandbox starts until its last container has exited.
 
-A volume is set up when a container first needs it, so one that no container uses never is. Each volume succeeds or
-fails on its own, and a failure is a ``FailedMount`` event. Once a volume is set up it stays so: if its ConfigMap is
-deleted, it keeps its files, containers still restart, and the pod's other volumes are still updated.
+A volume is set up when a container first needs it, so unused volumes are skipped. Each volume succeeds or fails on its
+own, and a failure is reported as a ``FailedMount`` event. A volume stays usable once it is set up. If its ConfigMap is
+deleted, the volume keeps its files, containers can still restart, and the pod's other volumes are still updated.
 
 Volumes are updated every minute, before a container starts, and when the pod's metadata or resources change.
 """

@@ -44,7 +44,7 @@ class Services:
     mounter: Mounter | None = None
     """The mounter for CSI volumes."""
     devices: Devices | None = None
-    """Prepares devices through DRA drivers."""
+    """The manager that prepares pods' devices through Dynamic Resource Allocation (DRA) drivers."""
     device_plugins: DevicePlugins | None = None
     cpu_weights: CpuWeights | None = None
     """The manager of the pods' CPU weights, or None if systemd manages the pods' cgroups."""
@@ -54,7 +54,7 @@ class Services:
     """The path of an optional Docker config.json with registry credentials for all pods."""
 
     def node_now(self) -> Node:
-        """The node with its current resolver settings. Raises OSError."""
+        """Return the node's settings, with an up-to-date DNS configuration. Raises OSError."""
         return replace(self.node, dns=self.read_dns()) if self.read_dns else self.node
 
 

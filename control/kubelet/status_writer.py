@@ -15,7 +15,10 @@ RETRY_S = 1.0
 
 
 class StatusWriter:
-    """Passes each new version of the pod to ``store_pod``, and calls ``wake`` when a failed write can be repeated."""
+    """Writes one pod's status to the API server.
+
+    It passes each new version of the pod to ``store_pod``, and calls ``wake`` when a failed write can be retried.
+    """
 
     def __init__(self, subject: PodState, store_pod: Callable[[core.Pod], None], wake: Callable[[], None]) -> None:
         self.subject = subject
@@ -25,7 +28,7 @@ class StatusWriter:
         self._reported_backoffs: set[tuple[str, str, int]] = set()
 
     async def write(self, pod: core.Pod, status: core.PodStatus) -> bool:
-        """Write the status if it has changed. Return False if a later attempt is needed, and can succeed."""
+        """Write the pod's status if it has changed. Return False after a conflict or another temporary failure."""
         self._record_backoff(pod, status)
         if status == pod.status or self._last_report == (pod.metadata.resourceVersion, status):
             return True

@@ -29,7 +29,7 @@ class Tokens:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._held: dict[TokenKey, tuple[str, float, float]] = {}
-        """Each token with the time of its request, and the time at which to renew it."""
+        """The cached tokens, each as (token, time of the request, time at which to renew the token)."""
         self._lock = asyncio.Lock()  # containers are prepared in parallel
 
     async def of(self, pod: core.Pod) -> dict[TokenKey, str]:

@@ -77,7 +77,10 @@ REPLACEMENT_S = 1.0
 RESIZE_CONDITIONS = ("PodResizePending", "PodResizeInProgress")
 FORCED_GRACE_S = 1
 FINAL_REPORT_S = 180.0
-"""How long the removal of a deleted pod waits for its status to be stored. A full disk needs the removal first."""
+"""The maximum number of seconds to delay a deleted pod's cleanup while its final status cannot be stored.
+
+The wait is limited because, on a full disk, the status cannot be stored until the cleanup has freed space.
+"""
 
 
 class PodWorker:
@@ -281,7 +284,7 @@ class PodWorker:
         return self._earliest([*retry_times, *([] if plan.wake_at is None else [plan.wake_at])], now)
 
     def _may_wait(self, pod: core.Pod) -> bool:
-        """Return whether a removal may wait for another attempt to store the status. An eviction is too urgent."""
+        """Whether a deleted pod's cleanup may wait for a retry of its status update. An eviction is too urgent."""
         if not meta.is_deleting(pod) or (self._eviction is not None and not self.is_refused):
             return False
         now = asyncio.get_running_loop().time()

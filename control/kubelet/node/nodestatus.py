@@ -293,7 +293,7 @@ class NodeReporter:
         self.devices: Callable[[], Mapping[str, tuple[int, int]]] = dict
         """A callback that returns the total and healthy device counts for each device plugin resource."""
         self.on_registered: Callable[[], None] = lambda: None
-        """A callback for each registration. The node registers again after an error, or if its Node was deleted."""
+        """A callback that runs whenever the node registers, including after an error or the deletion of its Node."""
         self.node: core.Node | None = None
         self._reported_at = 0.0
         self._last_report: tuple[str | None, core.NodeStatus] = None, core.NodeStatus()
@@ -310,7 +310,7 @@ class NodeReporter:
         self._changed.set()
 
     async def run(self) -> None:
-        """Report until canceled."""
+        """Register the node, and keep its status and Lease up to date until canceled."""
         async with TaskGroup() as tasks:
             tasks.create_task(self._report_status(), name="node-status")
             tasks.create_task(self._renew_lease(), name="node-lease")

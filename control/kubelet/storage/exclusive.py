@@ -1,8 +1,8 @@
-"""Enforces ReadWriteOncePod: only one pod of the node may hold such a volume at a time.
+"""Enforces ReadWriteOncePod, which lets only one pod on the node use a volume at a time.
 
 The scheduler does the same for the cluster, but it does not see pods that set ``nodeName``, and it forgets a pod that
-is force-deleted while its containers still run. A pod holds a volume by an empty file in its directory, which a
-restarted kubelet finds again.
+is force-deleted while its containers still run. Each reservation is recorded as an empty file in the pod's directory,
+so that it survives a restart of the kubelet.
 """
 
 import shutil

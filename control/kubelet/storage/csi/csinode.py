@@ -59,7 +59,7 @@ async def _update_node(client: Client, node: core.Node, drivers: Sequence[Driver
 
 
 async def _update_csi_node(client: Client, stored: CSINode, desired: CSINode) -> None:
-    """Remove the outdated entries, and then add the new ones. The API does not allow an entry to change in one step."""
+    """Update a CSINode by removing outdated drivers and then adding new ones, because driver entries are immutable."""
     unchanged = [entry for entry in desired.spec.drivers if entry in stored.spec.drivers]
     for entries in (unchanged, list(desired.spec.drivers)):
         if len(entries) != len(stored.spec.drivers):

@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 
 RETRY_S = 1.0
 RECHECK_S = 10.0
-"""How often the status is checked, because a delayed write or a new registration of the node can replace it."""
+"""The seconds between checks of ``volumesInUse``, which a delayed write or a node re-registration can overwrite."""
 
 
 class VolumesInUseReporter:
@@ -36,7 +36,7 @@ class VolumesInUseReporter:
         self._changed.set()
 
     async def report(self) -> None:
-        """Write the status now, and keep checking it afterwards. Raises ApiError."""
+        """Write the node's ``volumesInUse`` now, and have the background task recheck it. Raises ApiError."""
         self._changed.set()
         await self._write()
 

@@ -1,7 +1,7 @@
-"""The CSI mounter: calls storage drivers to mount and unmount the volumes of pods.
+"""The CSI mounter, which calls storage drivers to mount and unmount the volumes of pods.
 
-Crash-only: a record next to each mount identifies the volume, and is written before the driver is called, so a
-restarted kubelet unmounts what its predecessor mounted.
+Before a driver is called, a file that identifies the volume is written next to the mount point. After a crash, the
+restarted kubelet uses these files to unmount the volumes that were mounted earlier.
 """
 
 import asyncio

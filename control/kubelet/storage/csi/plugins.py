@@ -33,7 +33,7 @@ POLL_S = 1.0
 """The interval between scans of the plugin registration directory, in seconds."""
 TIMEOUT_S = 10.0
 WIPE_DELAY_S = 30.0
-"""The seconds for which a DRA driver may be absent, for example during an update, before its devices are deleted."""
+"""The seconds for which a DRA driver may be absent, as during an update, before its ResourceSlices are deleted."""
 
 
 class Plugins:
@@ -55,7 +55,7 @@ class Plugins:
         self._must_publish = asyncio.Event()
 
     def publish_soon(self) -> None:
-        """Request that the storage drivers be published, even if there are none."""
+        """Schedule an update of the CSI drivers listed in the CSINode and the Node, even if there are no drivers."""
         self._must_publish.set()
 
     async def run(self) -> None:
@@ -119,7 +119,7 @@ class Plugins:
             self._wipe_at = time.monotonic() + WIPE_DELAY_S
 
     def _endpoint(self, info: registration.PluginInfo, path: Path) -> str:
-        """The socket of the driver that has registered at ``path``."""
+        """Return the path of a driver's gRPC socket, which defaults to its registration socket ``path``."""
         return str(relocate(info.endpoint, self._registry_dir.parent) if info.endpoint else path)
 
     async def _register(self, path: Path, inode: int) -> None:
