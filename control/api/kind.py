@@ -79,7 +79,7 @@ class Custom(Protocol):
 class Kind:
     """One served kind, identified by group, version, kind and plural.
 
-    Functions are ``module:function``, or empty if the kind has none:
+    An attribute that refers to a function is a ``module:function`` string, or "" if the kind has no such function.
 
     Attributes:
         package: the package of its protobuf messages.
@@ -103,10 +103,10 @@ class Kind:
         on_update: ``(new, old)`` does so for an update, after the old status was restored.
         on_status: ``(new, old, now)`` does so for a status update.
         completion: ``async (registry, obj)`` sets the fields of a new object that depend on objects of other kinds,
-            and returns what it relied on, a ``Basis``. For an ANSWERED kind it fills in the result.
+            and returns the preconditions for the write (a ``Basis``). For an ANSWERED kind it fills in the result.
         settlement: ``async (registry, new, old)`` allocates what depends on other objects of the kind, such as an
             address. Those objects do not change until ``new`` is stored. ``old`` is None for a new object, ``new`` for
-            a deleted one. Returns the companions: objects to write or delete in the same transaction.
+            a deleted one. Returns the other objects to write or delete in the same transaction.
         contested: ``(obj)`` returns the part that ``settlement`` allocates. ``settlement`` is not called while that
             part is unchanged, nor for a new object where it is "".
         warnings: ``(new, is_new)`` yields warnings about a valid object that is probably a mistake.

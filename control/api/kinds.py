@@ -74,13 +74,13 @@ class UnknownKind(LookupError):
 
 
 class Kinds:
-    """The built-in kinds, and the custom kinds that were defined here.
+    """A registry of the built-in kinds, and of the custom kinds that were added with ``define``.
 
     A built-in kind takes precedence over a custom kind with the same name.
 
     Attributes:
         ask: called with an unknown name before UnknownKind is raised. It may look up the kind and ``define`` it.
-        age: a number that changes with the table, so that callers know when values derived from it are outdated.
+        age: a number that changes whenever the registered kinds change, so that callers can invalidate their caches.
     """
 
     def __init__(self) -> None:

@@ -19,7 +19,7 @@ JudgedPods = Sequence[tuple[core.Pod, Health]]
 
 
 def judge_workload(owner: Any, pods: JudgedPods | None = None, awaited: str = "", rejection: str = "") -> Health:
-    """Judge a Deployment, ReplicaSet, ReplicationController, StatefulSet or DaemonSet.
+    """Return the health of a Deployment, ReplicaSet, ReplicationController, StatefulSet or DaemonSet.
 
     Args:
         owner: the workload.
