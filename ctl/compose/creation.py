@@ -109,7 +109,7 @@ class Creation:
         return project
 
     def prepare(self, session: Session, project: Project) -> None:
-        """Pull and build the images, and remove or report the orphans."""
+        """Pull and build the images, and remove or report orphaned containers."""
         for name, service in project.services.items():
             container_body(project, name, service, [])  # refuses unsupported keys before the slow steps begin
         self.ensure_images(session, project)

@@ -94,7 +94,7 @@ class Session:
         self._run_on = self._flags.pop("run_on", None)
         self._follows_dev = False
         self.pods: PodProject | None = None
-        """The project on pods, or None if the command is for the engine. ``locate`` and ``existing`` set it."""
+        """The project's pods, or None if the command acts on the engine. Set by ``locate`` and ``existing``."""
         self._warn = cache(lambda text: report_progress(f"Warning: {text}"))
         self._cleanup = ExitStack()
         ansi = self._flags.pop("ansi", None)
@@ -105,7 +105,7 @@ class Session:
         self.set_progress(self._flags.pop("progress", None))
 
     def set_progress(self, mode: str | None) -> None:
-        """Apply a value of ``--progress`` until the session is closed. None changes nothing."""
+        """Apply a ``--progress`` mode until the session is closed. Do nothing if ``mode`` is None."""
         if mode not in (None, "auto", "tty", "plain", "quiet"):
             self._warn(f"--progress {mode} has no effect in ctl: use 'docker compose' for it")
         elif mode:
@@ -124,7 +124,7 @@ class Session:
 
     @property
     def build_flags(self) -> Build:
-        """The settings with which a build shows its progress in the way that the user has asked for."""
+        """The build settings that select the kind of progress output that the user asked for."""
         return Build(quiet=self.is_quiet, style=None if self._progress in ("auto", "quiet") else self._progress)
 
     @cached_property
@@ -143,7 +143,7 @@ class Session:
         return project
 
     def follow_dev(self) -> None:
-        """Let ``project`` take the name under which ``ctl dev -n NAMESPACE`` runs the project on the engine.
+        """Make ``project()`` use the name that ``ctl dev -n NAMESPACE`` gave the project on the engine.
 
         Commands that stop or delete services do not call this, so they act on that copy only if ``-p`` selects it.
         """
@@ -156,7 +156,7 @@ class Session:
 
     @cached_property
     def _listing(self) -> Listing | None:
-        """What ``ctl dev`` has deployed in the local cluster, or None if the cluster cannot be asked."""
+        """The objects that ``ctl dev`` has deployed in the local cluster, or None if the cluster is unavailable."""
         if not self._may_use_pods or not os.path.exists(self.context.layout.config):  # noqa: PTH110 - Path may raise
             return None
         from knarr.ctl.compose.pods.listing import list_deployed
@@ -178,7 +178,7 @@ class Session:
         return containers
 
     def use_answers(self) -> None:
-        """Let ``project`` fall back on the variables for which ``ctl dev`` has asked the user."""
+        """Make ``project()`` use the values that the user entered in ``ctl dev`` as defaults for variables."""
         if self._listing and self._listing.objects:
             from knarr.ctl.compose.pods.lookup import answered_variables
 
@@ -187,7 +187,7 @@ class Session:
             self._flags["defaults"] = answered_variables(self._listing, [start, *start.parents])
 
     def locate(self, project: Project | None) -> PodProject | None:
-        """Set and return ``pods``. If ``project`` is None, the project is found by the name in ``-p``."""
+        """Look for the project on pods, and set and return ``self.pods``. Without ``project``, search by ``-p``."""
         name = project.name if project else self._flags["project_name"]
         directory = project.directory.resolve() if project else None
         if self._listing and self._listing.objects:
@@ -203,7 +203,7 @@ class Session:
         return self.pods
 
     def _require_no_record(self, name: str, directory: Path | None) -> None:
-        """Raise CtlError if the project is in the cluster, which cannot be asked now."""
+        """Raise CtlError if the project is recorded as deployed on pods. Used when the cluster is unavailable."""
         if find_record(self.context.layout.state_dir, name, directory):
             fail(
                 f"'ctl dev' has deployed the project {name} on pods, but the local cluster is stopped or not selected: "
@@ -212,7 +212,7 @@ class Session:
             )
 
     def _warn_about_other_name(self, name: str, directory: Path) -> None:
-        """Warn if ``ctl dev`` runs this directory on the engine under another name, as it does in other namespaces."""
+        """Warn if ``ctl dev`` runs this directory on the engine under a different name, as it does with ``-n``."""
         names = running_projects(self.client, directory)
         if names and name not in names:
             self._warn(
@@ -221,7 +221,7 @@ class Session:
             )
 
     def require_engine(self, advice: str) -> None:
-        """Raise CtlError if the project is on pods. In ``advice``, ``{dev}`` stands for the ``ctl dev`` command."""
+        """Raise CtlError if the project is on pods. ``{dev}`` in ``advice`` becomes the ``ctl dev`` command."""
         if self.pods:
             self.pods.refuse(advice.format(dev=self.pods.copy.dev_command))
 
@@ -259,7 +259,7 @@ class Session:
         return project, [c for c in containers if not c.is_one_off and (not project or c.service in project.services)]
 
     def running(self, service: str, index: int) -> tuple[Project | None, Container]:
-        """Return the project, and a service's running replica ``index``, or the first if it is 0. Raises CtlError."""
+        """Return the project and a service's running replica number ``index`` (0 for the first). Raises CtlError."""
         self.follow_dev()
         project, containers = self.replicas([service])
         for container in containers:

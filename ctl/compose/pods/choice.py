@@ -21,7 +21,7 @@ from knarr.protos.k8s.batch_v1_pb2 import Job
 
 
 class Copy(NamedTuple):
-    """A Compose project in one namespace. If it is not deployed, only its volumes are left."""
+    """One instance of a Compose project in a Kubernetes namespace. If it is not deployed, only its volumes remain."""
 
     name: str
     namespace: str
@@ -35,28 +35,28 @@ class Copy(NamedTuple):
 
     @property
     def full_name(self) -> str:
-        """The value of ``-p`` that selects this copy, even if the project exists in several namespaces."""
+        """The ``-p`` value that selects the project in this namespace, even if it also exists in others."""
         return f"{self.name}-{self.namespace}"
 
     @property
     def dev_command(self) -> str:
-        """The command that deploys this copy."""
+        """The ``ctl dev`` command that deploys the project to this namespace."""
         return suggest("ctl dev" if self.namespace == "default" else f"ctl dev -n {self.namespace}")
 
     def has_name(self, name: str) -> bool:
-        """Return whether a Compose project name selects this copy."""
+        """Return whether the Compose project name ``name`` refers to this instance of the project."""
         return object_name(name) in (self.name, object_name(self.full_name))
 
 
 class Choice(NamedTuple):
-    """The copy on pods that a command acts on, or None for the engine, with a warning for the user."""
+    """Where a command acts, and any warning about that choice. ``copy`` is None if it acts on the engine."""
 
     copy: Copy | None
     warning: str = ""
 
 
 def group_copies(objects: Iterable[Any]) -> list[Copy]:
-    """Return the Compose projects among the Deployments, Jobs and claims that ``ctl dev`` has created."""
+    """Group the Deployments, Jobs and volume claims of ``ctl dev`` by Compose project and namespace."""
     groups: dict[str, list[Any]] = {}
     for obj in objects:
         if not is_deleting(obj):
@@ -95,10 +95,10 @@ def _is_converted(workload: Deployment | Job) -> bool:
 def find_copy(
     copies: Sequence[Copy], name: str, origins: Sequence[Origin], identities: Identities, is_by_name: bool
 ) -> Choice:
-    """Find the copy of the project ``name`` on pods. Raises CtlError if it is unclear which copy is meant.
+    """Find the instance of the project ``name`` that is on pods. Raises CtlError if the choice is ambiguous.
 
-    ``origins`` has the directories in which ``ctl dev`` may have run, nearest first, each with the current namespace.
-    With ``is_by_name``, the project may have been deployed from any directory.
+    ``origins`` lists the directories in which ``ctl dev`` may have run, nearest first, each with the current namespace.
+    If ``is_by_name`` is set, the project may have been deployed from any directory.
     """
     namespace = origins[0].namespace
     warning = ""
@@ -134,7 +134,7 @@ def find_copy(
 
 
 def _choose_namespace(copies: Sequence[Copy], current: str) -> Copy:
-    """Prefer a deployed copy, and then the current namespace."""
+    """Choose among a project's instances, preferring one that is deployed, and then one in the current namespace."""
     copies = [copy for copy in copies if copy.is_deployed] or copies
     copies = [copy for copy in copies if copy.namespace == current] or copies
     if len(copies) > 1:
@@ -144,7 +144,7 @@ def _choose_namespace(copies: Sequence[Copy], current: str) -> Copy:
 
 
 def choose_place(copy: Copy, is_on_engine: bool) -> Choice:
-    """Choose between a copy on pods and the engine. ``is_on_engine`` says that it has containers or volumes there."""
+    """Choose pods or the engine. ``is_on_engine`` is whether the project has containers or volumes on the engine."""
     if not is_on_engine:
         return Choice(copy)
     if copy.is_deployed:

@@ -12,7 +12,7 @@ from knarr.protos.k8s.core_v1_pb2 import ContainerStatus, Pod
 
 
 class PodContainer(Container):
-    """The container of a service's pod. Host ports below ``lowest_port`` are shifted, as they are without root."""
+    """A pod presented as a Compose container. Without root, host ports below ``lowest_port`` are shifted upward."""
 
     def __init__(self, pod: Pod, labels: dict[str, str], lowest_port: int = 0) -> None:
         spec = pod.spec.containers[0]

@@ -1,6 +1,6 @@
-"""Finds a project that ``ctl dev`` runs on the engine under another name than the one in its Compose files.
+"""Finds a project that ``ctl dev`` runs on the engine under a name that differs from its Compose name.
 
-The engine has no namespaces, so ``ctl dev -n staging`` calls the project shop "shop-staging".
+The engine has no namespaces, so ``ctl dev -n staging`` renames the project "shop" to "shop-staging".
 """
 
 from pathlib import Path
@@ -17,13 +17,13 @@ def exists_on_engine(client: Client, name: str) -> bool:
 
 
 def running_projects(client: Client, directory: Path) -> dict[str, str]:
-    """Map the names under which ``ctl dev`` runs a project directory to the IDs of those projects."""
+    """Map each Compose project name under which ``ctl dev`` runs ``directory`` to its ``ctl dev`` project ID."""
     found = client.list_containers(filters={"label": [PROJECT_LABEL, f"{labels.DIRECTORY}={directory}"]})
     return {container["Labels"][labels.PROJECT]: container["Labels"][PROJECT_LABEL] for container in found}
 
 
 def name_with_namespace(client: Client, name: str, directory: Path) -> str:
-    """Return the name of the project's only copy on the engine if it ends with a namespace, or else an empty string."""
+    """Return ``NAME-NAMESPACE`` if the project runs on the engine only under such a name, or else an empty string."""
     running = running_projects(client, directory)
     if len(running) != 1 or exists_on_engine(client, name):
         return ""

@@ -28,7 +28,10 @@ class Listing(NamedTuple):
 
 
 def list_deployed(context: Context, cleanup: ExitStack) -> Listing | None:
-    """Ask the local cluster, or return None if it is stopped or not selected. ``cleanup`` closes the client."""
+    """List the objects of ``ctl dev``, or return None if the local cluster is stopped or not selected.
+
+    The returned API client stays open until ``cleanup`` is closed.
+    """
     try:
         if context.server or not context.is_own_cluster():
             return None

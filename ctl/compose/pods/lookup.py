@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 def find_on_pods(
     context: Context, listing: Listing, name: str, directory: Path | None, is_forced: bool, warn: Callable[[str], None]
 ) -> PodProject | None:
-    """Return the project on pods, or None if the command is for the engine. Raises CtlError.
+    """Look for a project on pods. Return None if the command should act on the engine. Raises CtlError.
 
-    ``directory`` is None if the user has only named the project. ``is_forced`` stands for ``--run-on pods``.
+    ``directory`` is None if the user gave only a project name. ``is_forced`` is True with ``--run-on pods``.
     """
     copies = group_copies(listing.objects)
     start = directory or Path.cwd()
@@ -65,7 +65,7 @@ def all_on_pods(context: Context, listing: Listing) -> list[PodProject]:
 
 
 def answered_variables(listing: Listing, directories: Sequence[Path]) -> dict[str, str]:
-    """Return the variables that ``ctl dev`` has asked for, in the first of ``directories`` that it has deployed."""
+    """Return the variables that the user entered in ``ctl dev``, for the first deployed one of ``directories``."""
     deployed = {copy.mark.directory for copy in group_copies(listing.objects)}
     directory = next((path for path in directories if path in deployed), None)
     if not directory:

@@ -21,7 +21,7 @@ REFERENCES = {
     "ConfigMap": ("configMap", "name"),
     "Secret": ("secret", "secretName"),
 }
-"""For each kind of object, the field of a pod's volume and the key in that field that has the object's name."""
+"""Maps each kind that a pod can mount to the path of the object's name in a volume, such as ``configMap.name``."""
 IDLE_DIRECTORY = "/.knarr-run"
 
 
@@ -37,7 +37,7 @@ def objects_of(service: str, documents: Sequence[Document]) -> list[Document]:
 
 
 def storage_of(workload: Document) -> dict[str, tuple[str, str]]:
-    """Map a workload's mount paths to the named volume, host path or tmpfs that is there, and to its subpath."""
+    """Map a workload's mount paths to (source, subpath), where the source is a named volume, host path or tmpfs."""
     spec = workload["spec"]["template"]["spec"]
     volumes = {volume["name"]: volume for volume in spec.get("volumes", ())}
     storage = {}
@@ -132,8 +132,8 @@ def make_idle(pod: Document, program: bytes) -> Document:
 def one_off_policies(name: str, service: str, specs: Iterable[Document], isolated: Collection[str]) -> list[Document]:
     """Return the NetworkPolicies that give the pod ``name`` the same access as the replicas of ``service``.
 
-    ``specs`` has the policies of the project's services, as ``security.network_policy`` returns them. Only the
-    services in ``isolated`` have a policy in the cluster. A first policy for any other would cut that service off.
+    ``specs`` holds each service's result of ``security.network_policy``. Only the services in ``isolated`` have a
+    policy in the cluster. No policy is added for another service, because that would block its other traffic.
     """
     pod = {"podSelector": {"matchLabels": {"app": name}}}
     added = []

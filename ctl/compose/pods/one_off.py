@@ -88,7 +88,7 @@ def run_once(
 
 
 def _with_current_image(pods: PodProject, project: Project, name: str, service: Service) -> Service:
-    """Return the service with an image that has the code that ``ctl dev`` runs."""
+    """Return the service with its image settings changed so that it runs the same code as under ``ctl dev``."""
     if "build" in service:
         # Synced files are only in the running containers, so the image must be built again.
         return {**service, "pull_policy": "build"} if has_sync_rules(project, name) else service
@@ -120,7 +120,7 @@ def _prepare_objects(pods: PodProject, project: Project, name: str, pod_name: st
 
 
 def _create(pods: PodProject, documents: Sequence[Document], cleanup: ExitStack) -> None:
-    """Create objects in reverse order, and let ``cleanup`` delete them."""
+    """Create the objects in reverse order, and register their deletion with ``cleanup``."""
     assign_namespaces(documents, pods.copy.namespace, None)
     for document in reversed(documents):
         created = run_blocking(pods.client.create(pods.objects.to_manifest(document, None).obj))

@@ -44,7 +44,7 @@ class PodProject:
         self.client = client
         self.copy = copy
         self.is_unambiguous = is_unambiguous
-        """Whether the user cannot have meant a copy on the engine or in another namespace."""
+        """Whether the user must mean these pods, and not the same project on the engine or in another namespace."""
 
     @cached_property
     def objects(self) -> Objects:
@@ -54,7 +54,7 @@ class PodProject:
         return Objects(self.client, self.copy.mark.project, self.copy.origin)
 
     def refuse(self, advice: str) -> NoReturn:
-        """Raise CtlError for a command that does not work on pods. ``advice`` names the command that does."""
+        """Raise CtlError because a command does not work on pods. ``advice`` tells the user what to run instead."""
         copy = self.copy
         subject = "has deployed the project" if copy.is_deployed else "has kept the volumes of the project"
         place = f", from {copy.mark.directory}" if copy.mark.origin and copy.mark.directory != Path.cwd() else ""
@@ -78,7 +78,7 @@ class PodProject:
         return [pod for pod in self.find_all(Pod) if workload_name(pod) == object_name(service)]
 
     def containers(self, services: Collection[str] = ()) -> list[PodContainer]:
-        """Return the project's containers. ``services`` has the spelling of the names in the Compose file."""
+        """Return the project's containers. ``services`` lists the service names as spelled in the Compose file."""
         return self.to_containers(self.find_all(Pod), services)
 
     def to_containers(self, pods: Sequence[Pod], services: Collection[str]) -> list[PodContainer]:
@@ -135,7 +135,7 @@ class PodProject:
         return f"see '{why_command(target, self.copy.namespace, self.context)}'"
 
     def down(self, project: Project | None, names: Sequence[str], deletes_data: bool, removes_orphans: bool) -> None:
-        """Do what ``ctl dev --down`` does, unless the user has asked for more or for less than that."""
+        """Delete the project like ``ctl dev --down``. Raises CtlError if that differs from what was requested."""
         from knarr.ctl.dev.targets import down
 
         dev = self.copy.dev_command
@@ -151,7 +151,7 @@ class PodProject:
         down.take_down(self.context, self.objects, self.copy.origin, Selection(), deletes_data, PODS)
 
     def _defines_all_data(self, project: Project) -> bool:
-        """Return whether Compose, given the same files, would delete all the data that ``ctl dev --down`` can."""
+        """Return whether ``compose down --volumes`` with these files would cover all the project's stored data."""
         claims = removable_claims(project, map(to_json, self.workloads().values()))
         data = filter(has_data, run_blocking(self.objects.own_objects()))
         return all(isinstance(obj, PersistentVolumeClaim) and obj.metadata.name in claims for obj in data)

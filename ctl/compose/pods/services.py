@@ -37,9 +37,9 @@ START_S = 120.0
 
 
 def convert(pods: PodProject, project: Project, name: str, notes: str | None = "") -> list[Document]:
-    """Return the objects of one service, beginning with its workload. Raises CtlError.
+    """Convert one service to Kubernetes objects, with its workload first. Raises CtlError.
 
-    The service's conversion warnings are printed if they begin with ``notes``. None prints no warnings.
+    Only the conversion warnings that start with ``notes`` are printed. If ``notes`` is None, none are printed.
     """
     conversion = LocalConversion(project)
     for note in conversion.notes:
@@ -53,7 +53,7 @@ def convert(pods: PodProject, project: Project, name: str, notes: str | None = "
 
 
 def new_deployment(pods: PodProject) -> ComposeDeployment:
-    """Return the object that adapts manifests to this host. It needs no pods, because it holds no workload back."""
+    """Return a helper that adapts manifests to this host. It never delays a workload, so it is given no pods."""
     return ComposeDeployment(pods.context, pods.client, lambda _: [], pods.copy.mark.project)
 
 
@@ -69,7 +69,7 @@ def create_missing(pods: PodProject, documents: Sequence[Document]) -> None:
 
 
 def require_same_data(name: str, desired: Document, live: Document, dev_command: str) -> None:
-    """Raise CtlError if a deployed service has other volumes than the Compose files give it.
+    """Raise CtlError if a deployed service's volumes differ from those in the Compose files.
 
     Compose would replace the service. Without this check, tests that are meant for a scratch database would run against
     the development database.
@@ -158,7 +158,10 @@ def wait_for_dependencies(pods: PodProject, project: Project, name: str, timeout
 
 
 def wait_for(pods: PodProject, name: str, condition: str, timeout_s: float) -> None:
-    """Wait until a service meets a condition. A task may take any time to complete once it runs. Raises CtlError."""
+    """Wait until a service meets a ``depends_on`` condition. Raises CtlError.
+
+    If the condition is successful completion, the timeout does not apply while the service is running.
+    """
     deadline = time.monotonic() + timeout_s
     goal = GOALS.get(condition, "to start")
     is_announced = False
