@@ -224,7 +224,7 @@ def _run(context: Context, flags: Flags) -> None:
 
 
 def _run_action(context: Context, flags: Flags, interview: Interview, objects: Objects) -> None:
-    """Run ``--exec``, ``--reset`` or ``--down``, or else the edit loop."""
+    """Run ``--exec``, ``--reset`` or ``--down``. Without these flags, deploy the project and watch its files."""
     selection = interview.selection
     origin = objects.origin
     if flags.exec_service is not None:

@@ -14,7 +14,7 @@ ERROR_LINES = 3
 LONG_BUILD_S = 2
 """How long a build must run before its progress replaces the service's URLs."""
 _BUILD_PREFIX = re.compile(r'(?<=^error: )(service "[^"]*": )?(/[^:]*/(?=[^/:]+:\d)|/\S*/)?')
-"""Matches the service and the Dockerfile's directory, which would push the cause of a build error out of sight."""
+"""Matches the service name and directory that start a build error. They are removed to make room for the cause."""
 
 
 def summary_lines(statuses: Sequence[ServiceStatus], columns: int, lines: int) -> list[str]:

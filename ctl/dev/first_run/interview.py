@@ -91,7 +91,7 @@ class Interview:
         """The stored choices, plus any newly chosen flags that are not yet known to work."""
         self._asked: set[str] = set()
         self._broken: list[set[str]] = []
-        """The paths of each set of files that could not be loaded. A menu does not offer such a set again."""
+        """The sets of files that failed to load, and that are therefore left out of later menus."""
         self._may_copy_examples = True
         self._enter_directory()
 

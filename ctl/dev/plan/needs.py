@@ -64,7 +64,7 @@ class Found(NamedTuple):
     is_supplied: bool = False
     """Whether ``ctl dev`` created the object for this project, and may therefore add keys to it."""
     other_versions: tuple[str, ...] = ()
-    """For an API, the apiVersions that the cluster serves instead of the needed one."""
+    """If the dependency is an API, the versions that the cluster serves instead of the required version."""
 
 
 @dataclass(frozen=True)
@@ -89,14 +89,14 @@ class DataNeed(Need):
 
     @property
     def takes_values(self) -> bool:
-        """Whether ``ctl dev`` may ask for the missing values. It never asks for the content of files."""
+        """Whether ``ctl dev`` may prompt for the missing values. It never does so if they are mounted as files."""
         may_write = self.exists is None or self.exists.is_supplied
         return may_write and not self.is_mounted and not self.foreign_referrer
 
 
 @dataclass(frozen=True)
 class PathNeed(Need):
-    """The path of a hostPath volume."""
+    """A missing dependency that is the host path of a hostPath volume."""
 
     is_created: bool = False
     """Whether the volume's type lets the kubelet create the path."""
@@ -312,7 +312,7 @@ def _provided_by(documents: Sequence[Document]) -> dict[Key, Found]:
 
 
 def _is_created_later(key: Key, plan: Plan, deployed: Sequence[Document]) -> bool:
-    """Whether the cluster, an operator, a Job or a hook probably creates an object."""
+    """Return whether the cluster, an operator, a Job or a hook will probably create the missing object ``key``."""
     if (key.kind, key.name) in (("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")):
         return True
     if not key.namespace:

@@ -1,7 +1,7 @@
-"""Decides what the cluster's PersistentVolumes mean for a project's claims.
+"""Checks whether a project's claims can bind to the PersistentVolumes that the user has created.
 
-A volume that the user created is paired with a claim by a class name, for which no StorageClass needs to exist. This
-module is pure (it does no I/O).
+Such a volume is paired with a claim by a class name, for which no StorageClass needs to exist. This module is pure (it
+does no I/O).
 """
 
 import re
@@ -18,7 +18,7 @@ from knarr.protos.k8s.core_v1_pb2 import PersistentVolume
 def with_pairings(
     needs: Iterable[Need], volumes: Sequence[PersistentVolume], documents: Sequence[Document]
 ) -> Iterator[Need]:
-    """Yield the needs, except for the storage classes of the user's own volumes.
+    """Filter the missing dependencies ``needs``, dropping storage classes that the user's own volumes provide.
 
     If other claims have taken all volumes of such a class, a ``VolumeNeed`` is yielded for it.
     """

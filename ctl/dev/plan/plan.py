@@ -96,7 +96,7 @@ def _warn_about_tokens(plan: Plan) -> Plan:
 
 
 def plan_for_pods(application: Application, request: Request) -> Plan:
-    """The plan for an application that has been loaded. Raises CtlError."""
+    """Return the plan for running an already loaded application on Kubernetes pods. Raises CtlError."""
     known: list[Document] = []
     unknown: list[Document] = []
     for document in application.documents:

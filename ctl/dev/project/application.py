@@ -217,7 +217,7 @@ def _load_pipeline(choice: Choice, selection: Selection, directory: Path, source
 
 
 def _require_helm_files(config: Config, releases: Sequence[Release], base: Release, sources: set[Path]) -> None:
-    """Raise UnansweredError if files in valuesFiles or setFiles are missing, as those that Git ignores often are."""
+    """Raise UnansweredError if a file in valuesFiles or setFiles is missing, which is common if Git ignores it."""
     listed = dict.fromkeys(file for release in releases for file in release.files() if file not in base.files())
     sources.update(listed)
     names = dict.fromkeys(os.path.relpath(module.file) for module in config.modules)
@@ -230,7 +230,7 @@ def _require_helm_files(config: Config, releases: Sequence[Release], base: Relea
 def _render(
     pipeline: Pipeline, base: Release, namespace: str | None, sources: set[Path], run_hooks: HookRunner | None
 ) -> Objects:
-    """The objects and releases of a Skaffold configuration."""
+    """Render the manifests and Helm releases of a Skaffold configuration, and run its render hooks."""
     config = pipeline.config
     for text in config.findings.warnings:
         warn(text)
@@ -330,7 +330,7 @@ def _convert(project: Project, sources: set[Path]) -> Application:
 
 
 def _embedded_files(project: Project, service: Service) -> Iterator[Path]:
-    """The files of a service that become ConfigMaps and Secrets."""
+    """Yield the host files that are copied into ConfigMaps and Secrets when a Compose service is converted."""
     for mount in service.get("volumes", ()):
         path = Path(mount.get("source", ""))
         if mount.get("read_only") and path.is_file() and path.is_relative_to(project.directory):

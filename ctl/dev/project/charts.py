@@ -47,7 +47,7 @@ CHART_SUBDIRECTORIES = ("templates", "charts", "crds", "files")
 
 
 class PreviewError(ChartError):
-    """The release in ``namespace`` cannot be rendered."""
+    """Raised when a Helm release cannot be rendered. ``namespace`` is the release's namespace."""
 
     def __init__(self, message: str, namespace: str) -> None:
         super().__init__(message)

@@ -87,7 +87,7 @@ class Selection:
         return replace(self, **fields)
 
     def arguments(self) -> list[str]:
-        """The arguments of ``ctl dev`` that make this selection."""
+        """Return the ``ctl dev`` command-line arguments that reproduce this selection."""
         arguments = list(self.services)
         for name in self.files:
             arguments += [flag_for_file(name), name]
@@ -111,7 +111,7 @@ class Choice:
     """A message that explains the choice to the user, or an empty string."""
     is_searched: bool = False
     extension: Option | None = None
-    """The option that also deploys the manifests in the usual places, which may run services such as a database."""
+    """A menu option that adds the manifests in the default locations, which may define a database, for example."""
 
     @property
     def files(self) -> list[str]:
@@ -258,7 +258,7 @@ def _prefer_own_code(usual: Choice, selection: Selection, directory: Path) -> Ch
 def _are_unrelated(images: Iterable[str], others: Sequence[Candidate], directory: Path) -> bool:
     """Return whether ``images`` seem unrelated to a project that has a Helm chart among the candidates ``others``.
 
-    They do if no name of a non-public image appears in a chart's values.yaml or in the name of a Dockerfile.
+    That is the case if none of the non-public images is mentioned in a chart's values.yaml or a Dockerfile's name.
     """
     charts = [item.paths[0] for item in others if item.format is Format.CHART]
     known = [str(peek_mapping(directory / chart / "values.yaml")) for chart in charts]

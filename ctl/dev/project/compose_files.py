@@ -183,7 +183,7 @@ class ComposeFiles:
         return trial
 
     def _needed_files(self, trial: _Trial) -> list[Path]:
-        """The missing env files of the services that are to run."""
+        """Return the env files that the selected services need but that do not exist."""
         needed = {name for names in trial.missing_files.values() for name in names if name}
         if trial.project and self.selection.services:
             requested = {object_name(name) for name in self.selection.services}

@@ -24,7 +24,7 @@ _VERSIONS = [f"v{major}{stage}" for major, stage in product("123", _STAGES)]
 
 
 def served_versions(group: str, kind: str) -> list[str]:
-    """The apiVersions in which a kind is known so far."""
+    """Return the apiVersions of a kind that are built in or have been discovered so far."""
     served = [item for item in KNOWN.served() if (item.group, item.kind) == (group, kind)]
     return [item.api_version for item in served]
 
@@ -74,7 +74,7 @@ def _explain_tokens(files: Sequence[str], error: str) -> Iterator[str]:
 
 @contextmanager
 def any_custom_kind() -> Iterator[None]:
-    """Assume that the cluster has the CRDs that the application does not define."""
+    """Treat every unknown custom kind as if the cluster had its CRD, for the duration of the block."""
     with _assuming(lambda group, _: "." in group and is_custom(f"{group}/")):
         yield
 

@@ -19,7 +19,7 @@ CHART = "knarr.dev/chart"
 UNKNOWN_KIND = "knarr.dev/unknown-kind"
 """The annotation that marks an object of an unknown kind."""
 SWITCH = "knarr.dev/switch"
-"""The annotation on an object from a rendered chart that names the Helm value with which to turn the object off."""
+"""The annotation that records which Helm value disables an object of a rendered chart."""
 OMITTED = "knarr.dev/omitted"
 """The annotation that marks an object to skip if the cluster does not serve its kind."""
 SETTINGS = ("ConfigMap", "Secret")
@@ -29,7 +29,7 @@ WEBHOOK_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration
 
 
 class Key(NamedTuple):
-    """The identity of an object."""
+    """Identifies a Kubernetes object by its kind, namespace and name."""
 
     kind: str
     namespace: str

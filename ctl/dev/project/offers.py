@@ -30,7 +30,7 @@ from knarr.ctl.projects.compose.project import Project
 
 NO_OWN_CODE = "No service would run the code of this directory, so your edits would have no effect."
 PREBUILT = "These files use prebuilt images, but 'ctl dev' can run your own code instead."
-"""Introduces the questions that resolve ``NO_OWN_CODE``."""
+"""The message shown before asking how to run the user's own code, when no service would run it."""
 NO_WORKLOAD = "There is no workload in"
 OPTIONS_MAX = 9
 _DEVELOPMENT = {"dev", "devel", "develop", "development", "local"}
@@ -300,7 +300,7 @@ def _build_options(
 
 
 def _other_builds(directory: Path, chosen: Collection[str]) -> list[Candidate]:
-    """Return the candidates that would run the project's code, except those that consist only of ``chosen`` files."""
+    """Return the other sets of files that would run the project's code, skipping sets of only ``chosen`` files."""
     return [
         item for item in find_candidates(directory) if not (item.doubt or item.flaw or set(item.files) <= set(chosen))
     ]

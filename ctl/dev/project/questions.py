@@ -60,7 +60,7 @@ class CreateFile(Question):
     path: Path
     example: Path | None
     command: str
-    """The shell command that does the same."""
+    """A shell command with which the user can create the file manually."""
     text: str = ""
 
 

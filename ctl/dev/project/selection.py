@@ -76,7 +76,7 @@ def providers(application: Application, documents: Sequence[Document]) -> set[st
 
 
 def selects(document: Document, workloads: Sequence[Document]) -> bool:
-    """Whether the document is a Service for the pods of one of the workloads."""
+    """Return whether ``document`` is a Service that selects the pods of any of ``workloads``."""
     selector = (value_at(document, "spec", "selector") or {}) if document["kind"] == "Service" else {}
     labels = (value_at(template_of(workload), "metadata", "labels") or {} for workload in workloads)
     return bool(selector) and any(selector.items() <= item.items() for item in labels)

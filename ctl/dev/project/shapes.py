@@ -16,7 +16,7 @@ _SPECS: dict[str, object] = {
     "StatefulSet": {"volumeClaimTemplates": [{"spec": {"storageClassName": str}}]},
     **{kind: {"rules": [{}]} for kind in ("Ingress", "HTTPRoute", "GRPCRoute")},
 }
-"""Planning recognizes these kinds by name, so their shapes also apply to custom resources of the same name."""
+"""The expected field types for each kind. Only the kind's name is compared, so custom resources can match too."""
 _WORDS: dict[type, str] = {str: "a string", dict: "a mapping", list: "a list"}
 
 

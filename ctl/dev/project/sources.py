@@ -80,7 +80,7 @@ def find_charts(directory: Path) -> list[str]:
 
 
 def read_documents(names: Sequence[str], release: Release, sources: set[Path]) -> Objects:
-    """The objects of manifests and charts, and the release of each chart. Raises CtlError."""
+    """Read manifests and render charts. Return their objects and a Helm release for each chart. Raises CtlError."""
     charts = [name for name in names if not isinstance(name, Kustomization) and is_chart(Path(name))]
     files = [file for name in names if name not in charts for file in _without_data(name, sources)]
     if not files and not charts:

@@ -54,7 +54,7 @@ def settle_files(
 
 
 def own_annotations(client: Client, project: str, key: Key, api_version: str) -> Document | None:
-    """The annotations of an object, if it exists and belongs to the project. Raises ApiError."""
+    """Return an object's annotations, or None if it is missing or not owned by the project. Raises ApiError."""
     try:
         kind = by_kind(api_version, key.kind)
         namespace = key.namespace if kind.namespaced else ""
@@ -110,7 +110,7 @@ def _explain_deletion_risk(
 
 
 def _api_versions(documents: Sequence[Document], default_namespace: str) -> dict[Key, str]:
-    """The apiVersion of each object that has a name."""
+    """Map the key of each named object in ``documents`` to its apiVersion."""
     keys = [(key_of(document), document["apiVersion"]) for document in documents]
     return {key._replace(namespace=key.namespace or default_namespace): version for key, version in keys if key.name}
 

@@ -30,11 +30,11 @@ from knarr.ctl.projects.progress import report_progress, warn
 
 _CHECK_TIMEOUT_S = 20
 _OUTDATED_LOCK = re.compile("is out of sync with|can't get a valid version|does not satisfy the constraint")
-"""Matches the errors of ``helm dependency build`` for a changed dependency, and for a local one with a new version."""
+"""Matches the errors of ``helm dependency build`` after a dependency or a local subchart's version has changed."""
 
 
 class DownloadError(ChartError):
-    """A chart's missing dependency cannot be downloaded."""
+    """Raised when a chart's missing dependency cannot be downloaded."""
 
 
 def local_subcharts(chart: Path) -> list[Path]:

@@ -22,12 +22,12 @@ _CERTAIN = re.compile(
     rf"#\{{{_NAME}\}}#|\$\{{\{{ *(?:secrets|vars|env)\.\w+ *\}}\}}|@@{_NAME}@@|%%{_UPPER}%%|<path:[^<>\s]+#[^<>\s]+>"
     rf"|(?<![\w.])__(?!FILE__|DIR__|LINE__){_UPPER}__(?!\w)|\b(?:CHANGE|REPLACE)[_-]?(?:ME|THIS|WITH)(?![A-Z])\w*"
 )
-"""The spellings that count anywhere."""
+"""Matches text that is treated as a placeholder wherever it appears, such as ``CHANGE_ME``."""
 _LIKELY = re.compile(
     rf"{_BRACES}|#\{{{_NAME}\}}|\(\({_NAME}\)\)|\[\[ ?{_NAME} ?\]\]|<%= *[^%]+%>|^__[A-Za-z]\w*[A-Z]\w*__$"
     rf"|(?<![\w%])(?:%{_UPPER}%|@{_UPPER}@)(?!\w)|(?<![?P])<[A-Za-z][\w -]+>(?!.*</)"
 )
-"""The spellings that count only in a plain value."""
+"""Matches text such as ``{{name}}`` that is treated as a placeholder only in simple values, and not in scripts."""
 _VARIABLE = re.compile(rf"(?<!\$)\$(?:\{{{_NAME}(?::?[-=?][^{{}}]*)?\}}|\((?=[\w.]*[A-Z]){_NAME}\))|^\$[A-Z]+_\w+$")
 _CREDENTIAL = re.compile(rf"""(?i:password|secret|token|key|authorization)["']? *[:=] *["']?(?:\w+ )?({_BRACES})""")
 _TEMPLATE_KEY = re.compile(r"(?i)format|template|pattern|legend|regex|query|expr|script|prompt|^ps1$")

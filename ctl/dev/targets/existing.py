@@ -135,7 +135,7 @@ def _newest_running_pod(pods: Sequence[Pod], name: str) -> Pod:
 
 
 def _synced_paths(selection: Selection, project: Project | None, name: str, container: str = "") -> list[SyncedPath]:
-    """The synced paths of a Compose service, or of a workload's container."""
+    """Return the host paths that are synced into a Compose service, or into one container of a workload."""
     directory = Path.cwd()
     try:
         with redirect_stderr(io.StringIO()), any_custom_kind():

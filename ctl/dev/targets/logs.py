@@ -26,7 +26,7 @@ class ServiceLogs(PrefixedLines):
         """The Kubernetes names of the services whose logs are shown. An empty set shows all services."""
         self.is_muted = False
         self._history: dict[str, deque[tuple[str, bytes]]] = defaultdict(lambda: deque(maxlen=HISTORY_LINES))
-        """The last lines of each service, each with the name of its source."""
+        """Each service's most recent log lines, as pairs of the container's display name and the line."""
         self._history_lock = threading.Lock()
 
     def write(self, name: str, lines: Sequence[bytes]) -> None:

@@ -51,7 +51,7 @@ class Identity(NamedTuple):
     generation: str = ""
     birth: str = ""
     fingerprints: str = ""
-    """Identifies a shared directory, whose inode number may change. See ``ctl/projects/fingerprints.py``."""
+    """Hashes that identify a directory on a VM share, where inodes may change (``ctl/projects/fingerprints.py``)."""
 
 
 class Origin(NamedTuple):

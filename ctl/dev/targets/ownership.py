@@ -50,7 +50,7 @@ class Mark(NamedTuple):
         return directory_of(self.origin)
 
     def has_identity(self, namespace: str) -> bool:
-        """Return whether the origin annotation is present and consistent with the project label in ``namespace``."""
+        """Return whether the source directory is recorded, and matches the project label for ``namespace``."""
         return bool(self.origin) and project_id(self.directory, namespace) == self.project
 
 
@@ -81,7 +81,7 @@ class Plan(NamedTuple):
 
 
 def decide(mark: Mark, origin: Origin, identities: Identities) -> Decision:
-    """Decide whether a resource with the ownership metadata ``mark`` belongs to the project at ``origin``."""
+    """Decide whether a resource with the ownership metadata ``mark`` belongs to the project in ``origin``."""
     has_label = mark.project == project_id(*origin)
     if not mark.has_identity(origin.namespace):
         if has_label:
@@ -163,10 +163,10 @@ def format_apart(origin: Origin, arguments: Sequence[str]) -> str:
 
 
 def may_be_same(recorded: Identity, current: Identity) -> bool:
-    """Return whether the identity that was saved in a mark and the current identity may describe the same directory.
+    """Return whether a directory's recorded metadata and its current metadata may describe the same directory.
 
-    They do not if their inode generations or birth times differ. Otherwise a common fingerprint is enough. So is an
-    equal birth time if both have fingerprints, or an equal inode number if the fingerprints do not conflict.
+    Different inode generations or birth times rule that out. Otherwise one of these is enough: a common fingerprint, an
+    equal birth time if both sides have fingerprints, or an equal inode number if the fingerprints do not conflict.
     """
     pairs = [(recorded.generation, current.generation), (recorded.birth, current.birth)]
     if any(one and other and one != other for one, other in pairs):
@@ -179,7 +179,7 @@ def may_be_same(recorded: Identity, current: Identity) -> bool:
 
 
 def is_outdated(recorded: Identity, current: Identity) -> bool:
-    """Return whether a mark must be renewed, because the directory has fingerprints and the mark has none of them."""
+    """Return whether ``recorded`` must be refreshed, because it lacks all of the directory's current fingerprints."""
     return bool(current.fingerprints) and not fingerprints.overlap(recorded.fingerprints, current.fingerprints)
 
 

@@ -31,7 +31,7 @@ While Kubernetes reports a pod as unready, the initial delay of the pod's probes
 STABLE_S = 5.0
 """How long a container must run after a restart to count as ready."""
 EXPOSED_S = 15.0
-"""How long to wait for a port that is only exposed. A database may need this long to create its files."""
+"""How long to wait for a port that is exposed but not published. A database may need this long to initialize."""
 CHECK_S = 2.0
 URL_TIMEOUT_S = 15.0
 
@@ -76,7 +76,7 @@ class ServiceStatus:
     reported: frozenset[str] = frozenset()
     """The problems printed since the service was last ready, with numbers removed to detect repeats."""
     brief: str = ""
-    """The cause of the last failure in one line, if ``error`` has a short form."""
+    """A one-line version of ``error``, or an empty string if there is none."""
 
     @property
     def url(self) -> str:

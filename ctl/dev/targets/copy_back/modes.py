@@ -1,13 +1,16 @@
-"""Decides the mode of a file on the host that a container's version replaces. This module is pure (it does no I/O)."""
+"""Chooses the permissions of a host file that is overwritten from a container.
+
+This module is pure (it does no I/O).
+"""
 
 import stat
 
 
 def merge_modes(host: int, before: int, after: int, umask: int) -> int:
-    """Apply a command's change of a mode, from ``before`` to ``after``, to the mode on the host.
+    """Return the host file's new mode, after a command changed its mode in the container from ``before`` to ``after``.
 
-    Other differences are ignored, because they come from the Dockerfile or from the container's umask. However, what is
-    private in the container always becomes private on the host.
+    Other differences are ignored, because they come from the Dockerfile or from the container's umask. However, a file
+    that is private in the container always becomes private on the host.
     """
     removed = before & ~after
     added = after & ~before & ~umask

@@ -49,7 +49,7 @@ class SyncedPath:
 
 
 def find_synced_paths(application: Application, service: str) -> list[SyncedPath]:
-    """The synced paths of a service. Raises CtlError for an invalid rule."""
+    """Return the host paths that are synced into a service's containers. Raises CtlError for an invalid rule."""
     all_rules = rules_of(application.project, lambda _: None)
     rules = [rule for rule in all_rules if rule.service == service]
     # A pattern selects the edits to send. What a command generates beside them is copied too.

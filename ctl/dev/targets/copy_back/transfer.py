@@ -38,7 +38,7 @@ SKIPPED_DIRECTORIES = (
 """Directories that are never copied to the host, such as installed packages and caches."""
 A_DIRECTORY = "directory"
 NOT_A_FILE = "not a file"
-"""These two take the place of a digest."""
+"""Placeholder digests for a directory, and for any other path that is not a regular file."""
 CANNOT_RUN_CODES = (126, 127)
 """The exit codes for a program that is not executable, or is missing."""
 
@@ -272,7 +272,7 @@ def _new_mode(file: _File, before: Version) -> int:
 
 
 def _change_mode(file: _File, before: Version) -> bool:
-    """Repeat the command's change of a mode on the host, and return whether that made a difference."""
+    """Apply a permission change made in the container to the host's file. Return whether that file changed."""
     mode = _new_mode(file, before)
     if mode == stat.S_IMODE(file.path.stat().st_mode):
         return False

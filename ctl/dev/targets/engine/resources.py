@@ -226,7 +226,7 @@ class Resources:
         return {container["Image"] for container in self.client.list_containers(all=True)}
 
     def anonymous_volume(self, use: Mapping[str, str]) -> str:
-        """Return the name of the project's volume with the labels in ``use``, or a new random name."""
+        """Return the name of the project's volume that has all the labels in ``use``, or else a new random name."""
         for volume in self._volumes():
             if use.items() <= volume["Labels"].items():
                 return str(volume["Name"])
@@ -296,7 +296,7 @@ class LabeledUp(Up):
         self.resource_labels = resources.labels
 
     def build_of(self, image: str) -> str:
-        """Return the pinned build of ``image``, or else ``image`` itself."""
+        """Return the unique tag of the latest local build of ``image``, or ``image`` itself if there is none."""
         pinned = self._pinned.get(full_name(image))
         return pinned.name if pinned else image
 

@@ -41,7 +41,7 @@ from knarr.rpc.blocking_client import run_blocking
 class _Step(threading.Thread):
     """A thread that runs a function, stores the result or exception, and then calls ``on_done``.
 
-    ``up`` is what the function uses to start a service. It is None if the function only pulls images.
+    ``up`` is the object with which the function starts a service, or None if the function only pulls images.
     """
 
     def __init__(self, work: Callable[[], object], on_done: Callable[[], object], up: LabeledUp | None = None) -> None:
@@ -70,7 +70,7 @@ class _Step(threading.Thread):
         return bool(self._up and self._up.in_pre_start)
 
     def settle(self) -> bool:
-        """Wait until the thread changes no container. Return False if it runs a hook instead, which may never end."""
+        """Wait for the thread's container changes. Return False early if it is in a hook, which may never finish."""
         while self._up and self.is_alive():
             if self.is_in_hook:
                 return False
@@ -78,7 +78,7 @@ class _Step(threading.Thread):
         return True
 
     def interrupt(self) -> None:
-        """Wait for the changes to containers, but stop a hook."""
+        """Wait for the thread's container changes to finish, but cancel the thread if it is running a hook."""
         if self._up and not self.settle():
             self._up.cancelled.set()
             self.join()
@@ -102,7 +102,7 @@ class Engine(Containers):
         self._steps: dict[str, _Step] = {}
         self._deployed: Plan | None = None
         self._held: Collection[str] = ()
-        """The services that wait for a build."""
+        """The services that cannot be deployed until an image build finishes."""
         self._notes: list[str] = []
 
     @property
@@ -396,6 +396,6 @@ def _abort(service: EngineService, problem: str) -> None:
 
 
 def _mounted_inodes(service: Service) -> dict[str, int]:
-    """The inodes of the single files that a service mounts from the host."""
+    """Return the inode number of each regular file that a service bind-mounts from the host."""
     paths = [mount.get("source", "") for mount in service.get("volumes", ()) if mount["type"] == "bind"]
     return {path: inode for path in paths if (inode := file_inode(path))}

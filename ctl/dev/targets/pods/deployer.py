@@ -57,7 +57,7 @@ class Deployer:
         self.applied: Progress | None = None
         """The manifests and workloads that were last applied, excluding Helm releases."""
         self.held: Collection[str] = ()
-        """The services that wait for a build."""
+        """The services that cannot be deployed until an image build finishes."""
         self.needs_check = False
         """Whether the next apply compares all objects with the cluster, even unchanged ones."""
 
@@ -141,7 +141,7 @@ class Deployer:
         run_blocking(self._applier.apply_postponed())
 
     def needs_apply(self) -> bool:
-        """Whether a Compose service has finished waiting, or a file that it mounts was replaced."""
+        """Return whether to reapply because a Compose service's wait has ended or its mounted file was replaced."""
         return self._compose.needs_apply(self._require_plan().application)
 
     def _require_plan(self) -> Plan:
@@ -204,13 +204,13 @@ async def admit(objects: Objects, plan: Plan, request: Request) -> None:
 
 
 def objects_of(application: Application, services: Collection[str]) -> list[Document]:
-    """The objects that need the image of one of ``services``."""
+    """Return the Kubernetes objects that use an image provided by any of ``services``."""
     if not services:
         return []
     return [item for item in application.documents if not providers(application, [item]).isdisjoint(services)]
 
 
 def _has_webhook(documents: Sequence[Document]) -> bool:
-    """Whether one of the manifests, as opposed to a chart, registers an admission webhook."""
+    """Return whether a plain manifest registers an admission webhook. Objects from Helm charts are ignored."""
     manifests = [document for document in documents if not chart_of(document)]
     return any(document["kind"] in WEBHOOK_KINDS for document in manifests)

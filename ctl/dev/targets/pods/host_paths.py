@@ -1,4 +1,4 @@
-"""Tells the user where a rootless cluster keeps the data of the hostPath volumes that it may not create."""
+"""Tells the user where a hostPath volume's data is stored if a rootless cluster cannot create the path itself."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -10,7 +10,7 @@ from knarr.ctl.projects.progress import report_progress
 
 
 class HostPathNotes:
-    """Prints one note for each of the project's paths, as soon as it has a substitute in ``directory``."""
+    """Prints a note for each hostPath that the cluster has replaced with a substitute under ``directory``."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -18,7 +18,7 @@ class HostPathNotes:
         self._reported: set[str] = set()
 
     def watch(self, documents: Iterable[Document]) -> None:
-        """Add the host paths of the workloads and PersistentVolumes in ``documents``."""
+        """Start tracking the host paths that the workloads and PersistentVolumes in ``documents`` use."""
         for document in documents:
             volumes = value_at(template_of(document), "spec", "volumes")
             for volume in volumes if isinstance(volumes, list) else [document.get("spec")]:
@@ -26,7 +26,7 @@ class HostPathNotes:
                     self._paths.add(str(path))
 
     def poll(self) -> None:
-        """Print the notes that have become due."""
+        """Print a note for each tracked host path whose substitute directory has appeared since the last call."""
         for path in sorted(self._paths - self._reported):
             if note := describe_substitute(Path(path), self._directory):
                 self._reported.add(path)

@@ -71,10 +71,10 @@ def running_ids(pod: Pod) -> dict[str, str]:
 
 
 def runs_of(pod: Pod) -> list[tuple[str, bool]]:
-    """The ID of each container, and whether it runs.
+    """Return (container ID, whether it is running) for each of a pod's containers.
 
-    Whole statuses cannot be compared, because Kubernetes' API server includes empty fields in some
-    encodings and omits them in others.
+    Whole statuses cannot be compared, because Kubernetes' API server includes empty fields in some encodings and omits
+    them in others.
     """
     statuses = pod.status.containerStatuses
     return [(status.containerID, status.state.HasField("running")) for status in statuses]

@@ -66,9 +66,9 @@ class PodService(ServiceStatus):
     restarts: dict[tuple[str, str], int] = field(default_factory=dict)
     """The restart count of each container at the last check, keyed by the pod's UID and the container's name."""
     was_ready: bool = False
-    """Whether the workload was called ready after its last reported crash."""
+    """Whether the workload has been reported as ready since its last reported crash."""
     stable_at: float = 0
-    """The time before which the workload is not called ready again, because it has crashed."""
+    """The earliest time at which the workload may be reported as ready again after a crash."""
 
     @property
     def key(self) -> Key:
@@ -207,9 +207,9 @@ class Reporter:
             report_progress(f"{workload.key} {outcome}")
 
     def _notice_crashes(self, service: PodService, pods: Sequence[Pod]) -> None:
-        """Report the crash of a workload that was called ready.
+        """Report a crash in a workload that was previously reported as ready.
 
-        The kubelet restarts a container at once after its first crash, so only the restart count may show that crash.
+        The kubelet restarts a container immediately after its first crash, so the restart count may be the only sign.
         """
         known = service.restarts
         service.restarts = {}
@@ -328,7 +328,7 @@ class Reporter:
                 service.next_check = 0
 
     def _diagnose_workload(self, service: PodService, has_pods: bool) -> None:
-        """Report why a workload lacks pods, which includes that another command has stopped or deleted it."""
+        """Report why a workload lacks pods, for example because another command has stopped or deleted it."""
         key = service.key
         workload = service.desired
         try:

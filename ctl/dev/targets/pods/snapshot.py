@@ -19,9 +19,9 @@ from knarr.ctl.projects.watch.overlay import Entries, archive, parents_of
 
 
 def build_snapshot(context: Context, base: str, user: str, entries: Entries, tag: str) -> None:
-    """Build ``tag`` from ``base`` and the files of ``entries``, which ``user`` will own.
+    """Build the image ``tag`` by adding the synced files in ``entries`` to the image ``base``.
 
-    Raises CtlError and OSError.
+    The files will be owned by ``user``. Raises CtlError and OSError.
     """
     sources_by_root: dict[str, dict[str, Path]] = defaultdict(dict)
     for target, entry in entries.items():

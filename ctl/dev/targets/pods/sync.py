@@ -34,10 +34,10 @@ class Syncer:
         self._present: dict[str, Entries] = {}
         """The synced files that each container has received, keyed by container ID."""
         self._last_copied: dict[str, set[str]] = {}
-        """The paths in the last archive that each container has unpacked."""
+        """The paths that the most recent sync copied into each container."""
 
     def find_replicas(self, workloads: Sequence[Workload], name: str) -> Iterator[Replica]:
-        """The containers of a service in the current pods."""
+        """Yield the containers that run the service ``name`` in the current pods of ``workloads``."""
         for workload in workloads:
             if workload.key.kind == "CronJob":  # it gets synced files through its image
                 continue

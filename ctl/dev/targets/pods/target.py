@@ -257,7 +257,7 @@ class PodTarget:
         return ports
 
     def _is_behind(self) -> bool:
-        """Whether the current plan is still to be applied."""
+        """Whether the current plan has not been applied to the cluster yet."""
         return self._deployer.plan is not self._plan or self._deployer.needs_check
 
     def _will_be_deployed(self, document: Document, images: Collection[str]) -> bool:
@@ -280,7 +280,7 @@ class PodTarget:
         return not problem
 
     def _update_references(self, name: str, overlay: Overlay) -> None:
-        """Build an image with the synced files for the pods of an operator or a CronJob."""
+        """If an operator or a CronJob uses a service's image, build and deploy an image with the synced files."""
         if any(name in services for services in self._plan.application.references.values()):
             _require_no_deletion(name, overlay)
             self._versions.update_synced_image(self._plan.project, name, overlay)

@@ -28,7 +28,7 @@ URL_CHECK_S = 0.3
 
 
 class Health(NamedTuple):
-    """The state of the application as a whole, which decides how long to wait for a URL."""
+    """The overall state of the application's workloads, used to decide how long to wait for a URL to work."""
 
     ready_pods: Sequence[Pod]
     has_ready: bool
@@ -100,7 +100,7 @@ class Urls:
         self._next_check = time.monotonic() + interval_s
 
     def _announce(self, key: Key, health: Health) -> None:
-        """Print the URLs of an object as soon as they work, or the reason why they do not."""
+        """Print an object's URLs once they work, or else explain why they do not work."""
         context = copy(self._context)
         context.namespace = key.namespace
         now = time.monotonic()
@@ -171,7 +171,7 @@ def _find_services(documents: Mapping[Key, Document], pods: Sequence[Pod]) -> li
 
 
 def _serves(document: Document, pods: Sequence[Pod]) -> bool:
-    """Whether the document is a Service for one of the pods."""
+    """Return whether ``document`` is a Service that selects any of ``pods``."""
     selector = value_at(document, "spec", "selector")
     if document["kind"] != "Service" or not selector:
         return False

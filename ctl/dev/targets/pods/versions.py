@@ -52,7 +52,7 @@ class Versions:
                 service.version = None
 
     def count_restart(self, name: str) -> None:
-        """Make the next version of a service replace its pods, even if it has the same image."""
+        """Record a restart, so that the next deployment replaces a service's pods even if its image is unchanged."""
         self._services[name].restarts += 1
 
     def update(self, project: Project, name: str, overlay: Overlay, is_synced: bool) -> None:
@@ -64,7 +64,7 @@ class Versions:
         service.snapshot = entries
 
     def update_synced_image(self, project: Project, name: str, overlay: Overlay) -> None:
-        """Give a service's version an image with its synced files, without replacing its pods.
+        """Build an image with a service's synced files for operators and CronJobs, without replacing running pods.
 
         Raises CtlError and OSError.
         """

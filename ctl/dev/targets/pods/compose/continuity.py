@@ -35,7 +35,7 @@ def unnamed_volumes(service: Service, workload: Document, image: Document) -> li
 
 
 def add_claim(workload: Document, path: str) -> Document:
-    """Mount a claim at ``path``, in place of the emptyDir if there is one. Returns the claim."""
+    """Mount a new PersistentVolumeClaim at ``path``, replacing any emptyDir there. Return the claim's manifest."""
     claim_name = unnamed_claim(workload, path)
     volume_name = _ensure_mount(workload, path, claim_name)
     pod = _pod_spec(workload)

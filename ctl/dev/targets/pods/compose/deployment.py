@@ -59,7 +59,7 @@ class ComposeDeployment:
     """
 
     def __init__(self, context: Context, client: Client, pods_of: Callable[[str], list[Pod]], project: str) -> None:
-        """``pods_of`` returns the pods that have a given template hash."""
+        """Store the arguments. ``pods_of`` is a function that returns the pods with a given template hash."""
         self._context = context
         self._client = client
         self._pods_of = pods_of
@@ -70,7 +70,7 @@ class ComposeDeployment:
         self._placed: Application | None = None
         self._taken: ports.Taken = {}
         self._unclaimed: set[str] = set()
-        """The workloads whose host ports another project may still take, because they have not been applied yet."""
+        """The workloads that have not been applied yet, so that another project may still take their host ports."""
         self._unbuilt: set[str] = set()
         self._remote_claims: set[str] = set()
         self._inodes: dict[str, int] = {}
@@ -110,7 +110,7 @@ class ComposeDeployment:
         self.adjust(application.project, documents, versions)
 
     def adjust(self, project: Project, documents: list[Document], versions: Mapping[str, Version]) -> None:
-        """Pin the pods and add their volumes. Unlike ``place``, this neither reads nor changes the cluster."""
+        """Pin the pods to a node and add their volumes. Unlike ``place``, this does not access the cluster."""
         self._inodes = {}
         self._volumes.add_to(documents, project, versions)
         for document in documents:

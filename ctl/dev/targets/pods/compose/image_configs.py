@@ -27,7 +27,7 @@ class ImageConfigs:
         return json.loads(response.config) if response else {}
 
     def pull(self, name: str) -> None:
-        """Start to pull an image, unless that was tried before."""
+        """Start pulling an image in the background, unless a pull of that image was already attempted."""
         if name in self._pulls:
             return
         thread = threading.Thread(target=lambda: run_blocking(self._pull(name)), daemon=True)

@@ -36,12 +36,12 @@ class ServiceVolumes:
         self._first_images: dict[str, Document] = {}
 
     def observe(self, name: str, annotations: Mapping[str, str]) -> None:
-        """Record a workload as deployed by knarr 0.2 if its pod annotations show that it was."""
+        """Remember the workload ``name`` if its pod annotations show that knarr 0.2 deployed it."""
         if FILL_VOLUMES not in annotations:
             self._old_revisions[name] = annotations.get(REVISION, "")
 
     def add_to(self, documents: list[Document], project: Project, versions: Mapping[str, Version]) -> None:
-        """Change the workloads in place, and add their claims. Raises CtlError."""
+        """Add claims for anonymous volumes to ``documents``, and mount them in the workloads. Raises CtlError."""
         workloads = {key_of(item).name: item for item in documents if template_of(item)}
         services = project.services
         built = {project.image_of(name) for name in services if "build" in services[name]}
@@ -92,7 +92,7 @@ class ServiceVolumes:
         return self._blocked
 
     def needs_apply(self) -> bool:
-        """Whether a workload is no longer blocked, or its image has appeared. Raises CtlError."""
+        """Return whether to reapply because a workload was unblocked or its image has arrived. Raises CtlError."""
         for name in self._blocked:
             image = self._missing.get(name, "")
             if not self._images.is_pulling(image):
@@ -104,7 +104,7 @@ class ServiceVolumes:
         return name in self._missing and bool(self._images.find(self._missing[name]))
 
     def _change(self, project: Project, name: str, workload: Document, image: Document) -> list[Document]:
-        """Change a workload in place, and return its new claims."""
+        """Modify a workload in place so that its anonymous volumes persist, and return the new claims."""
         service = project.services[name]
         paths = continuity.unnamed_volumes(service, workload, image)
         if replicas_of(service) > 1:

@@ -180,7 +180,7 @@ def _find_random(
 
 
 def _compare(document: Document, twin: Document, live: Document, inputs: str) -> Iterator[_Value]:
-    """The values in which two renderings of an object differ."""
+    """Yield the fields that differ between ``document`` and ``twin``, which are two renderings of one object."""
     twin_texts = dict(_texts(with_encoded_data(twin)))
     live_texts = dict(_texts(live))
     recorded_inputs = live_texts.get(("metadata", "annotations", INPUTS))

@@ -60,7 +60,7 @@ Names = Collection[tuple[str, str]]
 
 
 async def require_own(history: History, objects: Objects) -> None:
-    """Raise CtlError if the release exists, and the project has not installed it."""
+    """Raise CtlError if the Helm release exists but was not installed by this project."""
     if not history.revisions:
         return
     last = history.revisions[-1]

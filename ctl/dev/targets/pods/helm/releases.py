@@ -82,7 +82,7 @@ class _State:
     inputs: _Inputs | None = None
     """The inputs of the most recently requested deployment."""
     deployed: _Deployed | None = None
-    """The last successful deployment, or None if another attempt has started since then."""
+    """The last successful deployment, or None if another deployment of the release has started since then."""
     is_due: bool = False
     not_before: float = 0
     unbuilt: set[str] = field(default_factory=set)
@@ -291,7 +291,7 @@ class Releases:
         return all(run_blocking(self._objects.find(document)) is not None for document in old.documents)
 
     def _start(self, state: _State, inputs: _Inputs) -> str:
-        """Start helm for a release. Returns the error to report, if there is one."""
+        """Start Helm to deploy a release. Return an error message or an empty string."""
         request = replace(state.request, skipped={*state.request.skipped, *inputs.skipped})
         state.is_due = False
         state.deployed = None
@@ -339,7 +339,7 @@ class Releases:
 
 
 def _ordinary_objects(documents: Sequence[Document], skipped: Collection[Key]) -> list[Document]:
-    """The documents that are neither hooks nor ``skipped``."""
+    """Return ``documents`` without Helm hooks and without the objects in ``skipped``."""
     return [item for item in documents if not hook_events(item) and key_of(item) not in skipped]
 
 

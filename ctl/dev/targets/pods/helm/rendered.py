@@ -53,7 +53,7 @@ def render(release: Release, is_upgrade: bool) -> Record:
 
 
 def objects_of(record: Record) -> list[Document]:
-    """The objects and hooks of a revision."""
+    """Return the manifests of all objects and hooks in a Helm release record."""
     texts = [record.get("manifest", "")]
     texts += [hook["manifest"] for hook in record.get("hooks") or ()]
     documents = []

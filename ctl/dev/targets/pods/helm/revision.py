@@ -25,7 +25,7 @@ from knarr.ctl.projects.progress import warn
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
 ATTEMPT = "knarr.dev/attempt"
-"""The annotation that distinguishes a Helm hook's current pods from the pods of earlier attempts."""
+"""The annotation that distinguishes a Helm hook's current pods from those left by earlier runs of Helm."""
 
 Prepare = Callable[[Sequence[Document]], list[Workload]]
 """A function that inserts the built images and a revision hash into pod templates, and returns the workloads."""
@@ -40,7 +40,7 @@ class Request:
     """The release's 1-based position among the application's releases."""
     previews: Sequence[Document]
     skipped: Collection[Key]
-    """The objects that stay as they are, because they are not selected or have no image."""
+    """The objects to leave unchanged, because the user did not select them or their image is not built yet."""
     others: Collection[Key]
     """The objects that are defined by plain manifests or by other releases."""
     prepare: Prepare
@@ -68,7 +68,7 @@ class _Observed:
     lives: Mapping[Key, Any]
     """Maps the key of each deployed or newly rendered object to the live object, or to None if it is missing."""
     is_own: Callable[[Any], bool]
-    """Whether helm may change or create a live object."""
+    """A predicate that tests whether Helm may change or create an object in the cluster."""
 
 
 async def prepare_revision(client: Client, objects: Objects, request: Request) -> Revision:

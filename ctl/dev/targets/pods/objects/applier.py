@@ -45,14 +45,14 @@ RETRY_S = 1.0
 
 
 class _Applied(NamedTuple):
-    """An object that exists or may exist. ``document`` is None if its content is not known."""
+    """An object that was applied and may exist in the cluster. ``document`` is None if its content is unknown."""
 
     cls: type
     document: Document | None
 
 
 class _Pending(NamedTuple):
-    """A document to apply, and its live object or None."""
+    """A manifest to apply, with the existing object in the cluster, or None if there is no such object yet."""
 
     document: Document
     live: Any
@@ -153,7 +153,7 @@ class Applier:
             await self._objects.delete_if_owned(other, with_claims=False)
 
     async def _try_to_apply(self, document: Document) -> str:
-        """Apply a document, or postpone it and return the reason."""
+        """Apply a manifest and return "". If a webhook does not respond, schedule a retry and return the error."""
         live = await self._objects.find(document)
         try:
             await self._apply_one(document, live)

@@ -205,7 +205,7 @@ class Objects:
         return obj is not None and obj.metadata.labels.get(PROJECT) == self.project
 
     async def find(self, document: Document) -> Any:
-        """The live object of a document, or None."""
+        """Fetch the object that a manifest describes from the cluster, or return None if it does not exist."""
         with suppress(UnknownKind):
             kind = by_kind(document["apiVersion"], document["kind"])
             return await self.find_by_key(kind.message, key_of(document))
@@ -220,7 +220,7 @@ class Objects:
         return None
 
     def check_owner(self, document: Document, live: Any, is_converted: bool = False) -> None:
-        """Raise CtlError if the project must not change the ``live`` object of a document."""
+        """Raise CtlError if the project is not allowed to apply ``document`` to the existing object ``live``."""
         if live is None or self.owns(live):
             return
         labels = live.metadata.labels
@@ -230,7 +230,7 @@ class Objects:
             self.refuse(live)
 
     async def check_claims(self, document: Document, live: Any) -> None:
-        """Raise CtlError if a StatefulSet would use the claims that another project has left."""
+        """Raise CtlError if a StatefulSet would reuse volume claims that belong to another project."""
         if document["kind"] != "StatefulSet":
             return
         desired = from_json(document, unknown=[])
@@ -310,7 +310,7 @@ class Objects:
             fail(f"{key} is still being deleted: see '{suggest('ctl why')} {key.qualified}'")
 
     async def delete_if_owned(self, obj: ApiObject, with_claims: bool) -> None:
-        """Delete an object, or report why it is kept."""
+        """Delete an object if the project owns it and it need not be kept for its data. Print the outcome."""
         key = key_of_object(obj)
         if not self.owns(obj):
             report_progress(f"{key} kept: 'ctl dev' does not manage it")
@@ -324,7 +324,7 @@ class Objects:
             report_progress(f"{key} deleted")
 
     async def _may_unlock_other_data(self, obj: ApiObject) -> bool:
-        """Return whether a retained Secret shares its namespace with other owners' claims, which may need it."""
+        """Return whether a retained Secret may be needed by other owners' volume claims in the same namespace."""
         if not is_kept(obj) or key_of_object(obj).kind != "Secret":
             return False
         return not all(self.owns(claim) for claim in await self._claims(obj))

@@ -104,7 +104,7 @@ async def require_updatable(objects: Objects, document: Document, live: Any, kin
 async def _try_patch(
     objects: Objects, document: Document, last: Document | None, live: Any, is_overlooked: bool
 ) -> None:
-    """Patch an object if helm would miss a change, or else make a dry run. Raises ApiError."""
+    """Patch an object if Helm would miss the change. Otherwise only try the patch as a dry run. Raises ApiError."""
     key = key_of(document)
     patch = patch_between(last or last_applied(live), document, live)
     is_needed = is_overlooked and _helm_misses(patch.body, document, live)

@@ -25,7 +25,7 @@ class ProcessResult(NamedTuple):
 
 
 class _Reaper:
-    """A process of ``reaper.py``, which runs one command."""
+    """A helper process (``reaper.py``) that runs one command and cleans up the command's child processes."""
 
     def __init__(
         self, command: Sequence[str], directory: Path | None, environment: Mapping[str, str], stdin: str
@@ -58,7 +58,7 @@ class _Reaper:
         self.process.wait()
 
     def close(self) -> None:
-        """Stop the command, and close the pipe and the socket, which no thread may be reading any more."""
+        """Stop the command, and close its pipe and socket. No other thread may still be reading from them."""
         with self.process, self._socket:
             self.stop()
 
@@ -70,7 +70,7 @@ class Processes:
         self._lock = threading.Lock()
         self._is_closed = False
         self._running: set[_Reaper] = set()
-        """The commands whose output a thread is reading."""
+        """The commands that are still running. Each has a thread that reads its output."""
         self._finished: set[_Reaper] = set()
         """The commands that have finished, but may have left processes running in the background."""
 

@@ -24,7 +24,7 @@ from knarr.processes.child import Child, stop
 
 
 class _Descendants:
-    """The hook ``pid``, and all other descendants of this process that have not left its session with ``setsid``."""
+    """The hook's process ``pid``, and this process's other descendants, except those that have called ``setsid``."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
