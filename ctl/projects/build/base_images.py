@@ -1,4 +1,4 @@
-"""Copies a Dockerfile's base images from the other nodes of the cluster on which they were built."""
+"""Copies a Dockerfile's base images to this node if they were built on another node of the cluster."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""Finds the files of a build context that have changed since the node last received it.
+"""Finds the files of a build context that have changed since the context was last sent to the node.
 
-The node keeps a listing for ctl, with one line for each file. As in Git's index, a file counts as unchanged if its
-status is the same, including the inode and the change time, which programs cannot set. That is not enough in two cases.
-A file that has just changed can change again within the same tick of the file system's clock. And some file systems,
-such as FAT or sshfs, have no true change time. In both cases the line also has a digest, which the next build checks.
+The node stores a listing of the context for ctl, with one line per file. As in Git's index, a file counts as unchanged
+if its stat(2) data is the same, including the inode and the ctime, which programs cannot set. That is not enough in two
+cases. A file that has just changed can change again within the same tick of the file system's clock. And some file
+systems, such as FAT or sshfs, have no reliable ctime. In both cases the line also holds a digest of the content, which
+the next build checks.
 """
 
 import os
@@ -24,9 +25,9 @@ from knarr.trees.read import Reader
 from knarr.trees.tree import OPEN_FILE
 
 FORMAT = 1
-"""The version of the listing. It is a part of the kept context's name, so no release reads another version."""
+"""The file listing's format version. It is part of the cached context's name, so versions are never mixed."""
 SETTLED_NS = 2 * SECOND_NS
-"""How old a change time must be, so that any further change gets a later one. Some file systems keep whole seconds."""
+"""How old a ctime must be for any new write to change it. Some file systems store only whole seconds."""
 _RELIABLE_FILE_SYSTEMS = {
     0xEF53: "ext4",
     0x58465342: "xfs",
@@ -37,12 +38,12 @@ _RELIABLE_FILE_SYSTEMS = {
     0x01021994: "tmpfs",
     0x794C7630: "overlay",
 }
-"""The file systems that take change times from this host's clock, by their type in statfs(2)."""
+"""The file systems whose ctimes come from this host's clock, keyed by their type number in statfs(2)."""
 _BLOCK_BYTES = 4096
 
 
 class _Line(NamedTuple):
-    """A file in a listing. The digest is empty if every change of the file will alter its status."""
+    """One file in a build context's listing. ``digest`` is empty if stat(2) is enough to detect any change."""
 
     status: str
     digest: str
@@ -50,9 +51,9 @@ class _Line(NamedTuple):
 
 
 class Comparison:
-    """Compares a context with its ``previous`` listing, and writes the ``current`` one.
+    """Compares a build context with the file listing ``previous``, and writes a new listing to ``current``.
 
-    Both listings are sorted files, so that memory does not grow with the project.
+    Both listings are sorted files, so that memory use does not grow with the size of the project.
     """
 
     def __init__(self, files: ContextFiles, previous: IO[bytes], current: IO[bytes]) -> None:
@@ -62,11 +63,11 @@ class Comparison:
         self._current = current
         self._settled_before_ns = time.time_ns() - SETTLED_NS
         self._is_reliable: dict[int, bool] = {}
-        """Whether the file system on each device has true change times."""
+        """Maps each device number to whether its file system has reliable ctimes."""
         self._first_names: dict[tuple[int, int], str] = {}
-        """The first name of each file that has several, by device and inode."""
+        """The first path seen for each file with several hard links, keyed by device and inode."""
         self._replaced: set[str] = set()
-        """Those first names that are sent again, which breaks the hard links to them on the node."""
+        """The paths in ``_first_names`` that are uploaded again, which breaks their hard links on the node."""
         self.removed = bytearray()
         """The paths that are no longer in the context, each followed by a zero byte."""
         self.size_bytes = 0
@@ -89,7 +90,7 @@ class Comparison:
             self._upcoming = next(self._previous, None)
 
     def _take_previous(self, name: str) -> _Line | None:
-        """Return the previous line for ``name``, if there is one. The lines before it are those of removed files."""
+        """Advance the old listing to ``name``, and return its line or None. Record any skipped files as removed."""
         while (line := self._upcoming) and (line.name == name or line.name.split("/") < name.split("/")):
             self._upcoming = next(self._previous, None)
             if line.name == name:
@@ -120,7 +121,7 @@ class Comparison:
         return "".join(_Digest(entry).finish() for entry in self._files.read(Reader(CONTEXT_KEEPS), file))
 
     def _is_settled(self, file: ContextFile) -> bool:
-        """Whether any change from now on will alter the file's status."""
+        """Return whether any future change to the file is certain to show in its stat(2) data."""
         device = file.st.st_dev
         if device not in self._is_reliable:
             self._is_reliable[device] = portable.LINUX and _has_change_times(file)

@@ -58,9 +58,9 @@ def parse_output(text: str) -> Output:
 async def tags_for_build(
     images: "ImagesStub", outputs: Sequence[Output], tags: tuple[str, ...], platforms: str
 ) -> AsyncIterator[tuple[str, ...]]:
-    """Yield the tags with which to build, so that the outputs get all ``platforms``. Raises CtlError.
+    """Yield the tags to build with, so that ``outputs`` can export all ``platforms``. Raises CtlError.
 
-    An image's ID selects only one platform, so an image without ``tags`` may need a temporary one.
+    An image ID refers to only one platform, so a multi-platform build without ``tags`` may need a temporary tag.
     """
     kinds = {output.kind for output in outputs} if "," in platforms else set()
     if refused := kinds & {"local", "tar"}:

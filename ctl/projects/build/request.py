@@ -18,9 +18,9 @@ class Build:
     dockerfile: str | None = None
     """The path of the Dockerfile, "-" for stdin, or None for the one in the context."""
     dockerfile_inline: bytes = b""
-    """The content of the Dockerfile, which takes the place of the file."""
+    """The text of a Dockerfile to use instead of reading one from disk."""
     keeps_context: bool = True
-    """Whether the node keeps a directory's files for the next build."""
+    """Whether the node caches the context directory, so that the next build uploads only the changes."""
     contexts: Mapping[str, str] = field(default_factory=dict)
     """The directory, URL or image of each additional build context, by name."""
     tags: tuple[str, ...] = ()

@@ -77,7 +77,7 @@ async def build_image(images: "ImagesStub", cluster: "Context", build: Build) ->
 
 
 def to_start(build: Build) -> "BuildStart":
-    """Return the first message of a build. Docker's configured proxies and SOURCE_DATE_EPOCH are default arguments."""
+    """Return the gRPC message that starts a build. Docker's proxies and SOURCE_DATE_EPOCH are default build args."""
     epoch = os.environ.get(_EPOCH_ARG)
     return pb.BuildStart(
         build_args={**default_proxies(), **({_EPOCH_ARG: epoch} if epoch else {}), **build.build_args},

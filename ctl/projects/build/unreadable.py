@@ -1,7 +1,7 @@
-"""Decides whether a build can do without a file in its context that the user may not read.
+"""Decides whether a build can continue when the user has no permission to read a file in its context.
 
-Many projects keep their database in a directory of the context, which then belongs to the database's user. Docker
-builds them anyway, because BuildKit reads only the files that the Dockerfile uses.
+Many projects keep their database in a subdirectory of the context, which is then owned by the database's user. Docker
+can build such projects, because BuildKit reads only the files that the Dockerfile uses.
 """
 
 from __future__ import annotations

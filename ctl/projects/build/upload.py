@@ -1,4 +1,4 @@
-"""Sends a build and its files to the node. Of a directory, only the changes since its last build are sent."""
+"""Sends a build request and its files to the node. For a directory, only changes since the last build are sent."""
 
 import os
 import tempfile

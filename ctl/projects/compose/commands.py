@@ -22,7 +22,7 @@ _USE_SHELL = "to run it in a shell, write sh -c '...'"
 
 
 def split_command(value: object) -> object:
-    """Return the arguments in a string, with a warning if a part is dropped. Any other value is returned unchanged.
+    """Split a command string into arguments, with a warning if a part is dropped. Return other values unchanged.
 
     Raises ValueError. The messages do not repeat the command, because variables may have put secrets in it.
     """

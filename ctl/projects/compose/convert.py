@@ -104,7 +104,7 @@ class Conversion:
         return "".join(f"# {note}\n" for note in self.notes) + documents
 
     def _add_service(self, name: str, service: Service) -> None:
-        """Add the objects of a Compose service."""
+        """Convert one Compose service, and add the resulting Kubernetes objects to ``self.objects``."""
         omitted = self._unsupported("services", service)
         if is_declared_one_shot(service):
             omitted = [key for key in omitted if not key.startswith(("restart", "deploy.restart_policy"))]
@@ -131,7 +131,7 @@ class Conversion:
         return path.name != DOCKER_SOCKET
 
     def _may_copy(self, mount: Mount) -> bool:
-        """Whether a mounted file of the project may become a ConfigMap."""
+        """Return whether a bind-mounted project file may be copied into a ConfigMap."""
         return True
 
     def _add(self, api_version: str, kind: str, key: str, **fields: object) -> str:
@@ -151,7 +151,7 @@ class Conversion:
             self.notes.append(f"{name}: omitted: {', '.join(settings)}")
 
     def _filter_valid(self, name: str, what: str, values: Data, is_valid: Callable[[str], object]) -> Data:
-        """Return the entries whose keys a cluster accepts, and add a note for the others."""
+        """Return the items of ``values`` whose keys are valid in Kubernetes, and add a warning for each other key."""
         self.notes += [f"{name}: omitted: the {what} {key!r}" for key in values if not is_valid(key)]
         return {key: value for key, value in values.items() if is_valid(key)}
 
@@ -256,7 +256,7 @@ class Conversion:
         )
 
     def _volumes(self, name: str, service: Service) -> tuple[list[Document], list[Document]]:
-        """The volumes of the pod, and the mounts of its container."""
+        """Return the pod's ``volumes`` and the container's ``volumeMounts`` for a Compose service."""
         volumes: Document = {}
         mounts: list[Document] = []
 
@@ -453,7 +453,7 @@ def _non_empty(**fields: object) -> Document:
 
 
 def _memory_volume(size: int | str | None) -> Document:
-    """A volume in memory, with a limit if ``size`` is a positive number of bytes."""
+    """Return an in-memory emptyDir volume, limited to ``size`` bytes if ``size`` is positive."""
     return {"emptyDir": _non_empty(medium="Memory", sizeLimit=_resources({"memory": size}).get("memory"))}
 
 

@@ -91,7 +91,7 @@ def _closing_brace(text: str, start: int) -> int:
 
 
 def _value(expression: str, variables: Mapping[str, str], warn: Warn) -> str:
-    """Evaluate the expression between the braces."""
+    """Evaluate the text inside ``${...}``, such as ``NAME:-default``."""
     if not (match := _BRACED.fullmatch(expression)):
         raise ValueError("invalid interpolation format: write ${NAME} or ${NAME:-default}, and $$ for a dollar sign")
     name, colon, operator, word = match.groups()
@@ -134,7 +134,7 @@ def parse_env_file(text: str, variables: Mapping[str, str], warn: Warn) -> dict[
 
 
 def _skip(text: str, at: int) -> int:
-    """The position after whitespace and comments."""
+    """Skip any whitespace and comments from index ``at``, and return the index of the next character."""
     match = _SKIPPED.match(text, at)
     return match.end() if match else at
 

@@ -341,7 +341,7 @@ class Service(TypedDict, total=False):
 
 
 class PreStartHook(Service, total=False):
-    """A container that must succeed before its service starts. It can have the keys in ``schema.CONTAINER``."""
+    """A container that must exit successfully before its service starts. ``schema.CONTAINER`` lists its keys."""
 
     per_replica: bool
 
@@ -406,5 +406,5 @@ class Model(TypedDict):
 
 
 def model_of(services: dict[str, Service]) -> Model:
-    """A model with ``services`` and no resources."""
+    """Return a Compose model that contains ``services``, but no networks, volumes, secrets or configs."""
     return {"services": services, "networks": {}, "volumes": {}, "secrets": {}, "configs": {}}

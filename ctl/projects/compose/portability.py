@@ -1,6 +1,6 @@
-"""Finds combinations of keys that work with ctl, but that Docker Compose refuses.
+"""Finds combinations of keys that work with ctl, but that Docker Compose rejects.
 
-These are warnings, so that users learn of them before they share the file. ``project.check`` has the errors.
+They cause warnings, so that users notice them before sharing the file. Errors are raised by ``project.check``.
 
 This module is pure (it does no I/O).
 """

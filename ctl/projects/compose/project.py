@@ -45,7 +45,7 @@ class Project:
     """The variables available for interpolation, from the environment and the env files."""
     model: Model
     inactive: dict[str, Service]
-    """The services that are not selected. Their containers are not orphans."""
+    """The services that are defined but not selected. Their containers are not treated as orphans."""
 
     @property
     def services(self) -> dict[str, Service]:
@@ -95,7 +95,7 @@ class Project:
         return any(use and use["condition"] == "service_completed_successfully" for use in dependencies)
 
     def is_task(self, name: str) -> bool:
-        """Whether a service is meant to exit."""
+        """Return whether a service is expected to run to completion instead of running indefinitely."""
         return self.is_job(name) or is_declared_one_shot(self.services[name])
 
     def restarted_with(self, names: Collection[str]) -> list[str]:
@@ -109,7 +109,7 @@ class Project:
         return [pair for item in (service, *service.get("pre_start", ())) for pair in _references_of(item)]
 
     def used(self, kind: ResourceKind) -> dict[str, Resource]:
-        """The resources of a kind that the selected services use."""
+        """Return the networks, volumes, secrets or configs (depending on ``kind``) that the selected services use."""
         references = {reference for name in self.services for reference in self.references(name)}
         return {key: resource for key, resource in self.model[kind].items() if (kind, key) in references}
 
@@ -205,7 +205,7 @@ def is_declared_one_shot(service: Service) -> bool:
 
 
 def apply_defaults(model: Data, name: str) -> Model:
-    """Add the defaults to the merged files of the project ``name``, and check them. Raises CtlError."""
+    """Fill in default values in the merged Compose model of the project ``name``, and check it. Raises CtlError."""
     for kind in ("services", *RESOURCES):
         for key in model.setdefault(kind, {}):
             if not re.fullmatch(r"[a-zA-Z0-9._-]+", key):

@@ -58,12 +58,12 @@ def string(value: object) -> str | Warned:
 
 
 def string_or_number(value: object) -> str | Warned:
-    """Convert the value of a key for which Docker Compose accepts no booleans."""
+    """Convert a value to a string. Warn if it is a boolean, which Docker Compose rejects for this key."""
     return string(value) if isinstance(value, bool) else text(value)
 
 
 def string_or_flag(value: object) -> str | Warned:
-    """Convert the value of a key for which Docker Compose accepts no numbers."""
+    """Convert a value to a string. Warn if it is a number, which Docker Compose rejects for this key."""
     return text(value) if isinstance(value, bool) else string(value)
 
 
@@ -96,7 +96,7 @@ def count(value: object) -> int:
 
 
 def between(lowest: int, highest: int) -> Callable[[object], int]:
-    """Return a function that converts an integer in this range, which includes both ends."""
+    """Return a function that parses an integer and requires it to be between ``lowest`` and ``highest``, inclusive."""
 
     def convert(value: object) -> int:
         if not lowest <= (result := integer(value)) <= highest:
@@ -214,7 +214,7 @@ def exposed_port(value: object) -> str | Warned:
 
 
 def host_address(value: object) -> str | Warned:
-    """Check the address of the host on which a port is published."""
+    """Validate the host IP address of a published port."""
     from ipaddress import ip_address
 
     if value == "":

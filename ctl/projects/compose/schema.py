@@ -124,7 +124,7 @@ class Expander:
 
 
 def _advise_on_unknown(key: str, value: object, shape: Data) -> str:
-    """Say why ``key`` may be missing from ``shape``. Indentation is blamed only for what fits at another level."""
+    """Return a hint for an unknown key. Suggest checking the indentation only if the key would fit another level."""
     newer = "If it is a new Compose key, remove it or upgrade knarr"
     if matches := get_close_matches(key, shape, 1):
         return f"did you mean {matches[0]}? {newer}"

@@ -46,7 +46,7 @@ def distinct(value: object) -> object:
 
 
 def names(**settings: object) -> Callable[[object], object]:
-    """Return a function that converts a list of names to a mapping in which each name has these settings."""
+    """Return a function that converts a list of names to a dict that maps each name to ``settings``."""
 
     def expand(value: object) -> object:
         if not isinstance(value, list):

@@ -103,10 +103,10 @@ class Logs:
             time.sleep(RESTART_POLL_S)
 
     def _print(self, container: Container, name: str, tty: bool, query: Mapping[str, object]) -> object:
-        """Print a log until it ends, and return the value of ``since`` that continues it.
+        """Print a container's log until it ends, and return the ``since`` value at which to resume it.
 
-        That value comes from the last entry, because the next run may already have written more. A terminal's log has
-        no frames that separate timestamps from the program's text, so it continues at the current time.
+        That is the last entry's time, because a restarted container may already have written more. With a TTY,
+        timestamps cannot be separated from the program's text, so the log is resumed at the current time instead.
         """
         since = time.time() if query.get("tail") == 0 else query.get("since")
         request = query if tty else {**query, "timestamps": True}

@@ -246,7 +246,7 @@ class Up:
         return self.build_of(self._project.image_of(name))
 
     def build_of(self, image: str) -> str:
-        """Return the image to run where the Compose file says ``image``. A subclass may choose a certain build."""
+        """Return the image to run for the Compose file's ``image``. A subclass may substitute a specific build."""
         return image
 
     def _with_profile(self, option: str) -> str:
@@ -300,7 +300,7 @@ class Up:
         self._in_order(start_service)
 
     def run_pre_start(self, name: str, containers: Sequence[Container]) -> None:
-        """Run a service's ``pre_start`` hooks, before those of its ``containers`` start that are stopped.
+        """Run a service's ``pre_start`` hooks. Call this before starting its stopped ``containers``.
 
         A hook runs once, and only if no replica is running. With ``per_replica``, it runs for each stopped container.
         """

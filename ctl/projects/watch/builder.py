@@ -33,7 +33,7 @@ LOG_LINES = 400
 OUTPUT_LINES = 40
 """The number of output lines to show for a failed build when build output is otherwise hidden."""
 _STEP = re.compile(r"Step (\S+) : (.*)")
-"""Matches the line with which the output of a Dockerfile's instruction starts."""
+"""Matches the line of build output that announces a Dockerfile instruction, such as ``Step 2/5 : RUN make``."""
 
 
 @dataclass(frozen=True)
@@ -51,7 +51,7 @@ class Build:
     elapsed_s: int = 0
     """How long the running build has taken so far."""
     step: str = ""
-    """The instruction that the running build started last. Builders such as Jib have their last output line here."""
+    """The Dockerfile instruction that started most recently, or the last output line for builders such as Jib."""
 
 
 @dataclass
@@ -252,9 +252,9 @@ class Builder:
 
 
 def _conflict_keys(project: Project, name: str) -> set[str]:
-    """Return a build's repository and settings. Builds that share either must not run concurrently.
+    """Return a build's image repository and its settings. Two builds conflict if either value is the same.
 
-    They would overwrite each other's temporary tag, or repeat work that could be cached.
+    If they ran concurrently, they would overwrite each other's temporary tag, or repeat work that could be cached.
     """
     return {repository_of(project.image_of(name)), repr((project.services | project.inactive)[name]["build"])}
 

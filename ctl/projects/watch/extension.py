@@ -32,7 +32,7 @@ class Extension:
         return nullcontext()
 
     def poll(self) -> None:
-        """Called after each poll of the target."""
+        """Do periodic work. The edit loop calls this each time it has checked the state of the containers."""
 
     def urls(self) -> Mapping[str, Sequence[str]]:
         """Return additional URLs to display, keyed by workload name."""

@@ -29,7 +29,7 @@ BATCH_MS = 1000
 EVENTS_MAX = 500
 """The batch size above which all files are rescanned, because the kernel may have dropped events."""
 FIRST_RESCAN_S = 0.0005
-"""The delay of the first rescan, for each directory. In a large project, the rescan would slow down the first build."""
+"""How long each watched directory delays the first rescan, which would slow down a large project's first build."""
 EVERYTHING = Path("/")
 
 

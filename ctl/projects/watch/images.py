@@ -141,7 +141,7 @@ class Images:
                 self._replaced -= {*self._built.values()}
 
     def prune(self) -> None:
-        """Remove the images that this process built and replaced, unless they have another name or a container."""
+        """Remove this process's superseded builds, unless they have another tag or a container uses them."""
         if self._replaced:
             for endpoint in (self._endpoint, *self._context.neighbors()):
                 with suppress(CtlError):

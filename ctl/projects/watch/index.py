@@ -1,7 +1,7 @@
-"""Remembers the state of watched files, and finds their changes by comparing it with the disk.
+"""Remembers the state of watched files, and detects changes by comparing that state with the disk.
 
-A project may have hundreds of thousands of files. So paths are strings here, which is faster, and the stamps of each
-directory are packed into bytes, which saves memory.
+A project may have hundreds of thousands of files. Paths are therefore stored as strings, which is faster, and the file
+metadata of each directory is packed into bytes, which saves memory.
 """
 
 import marshal
@@ -43,11 +43,11 @@ class Change(NamedTuple):
 
 
 _Fields = tuple[int, ...]
-"""The fields of a stamp. They are empty for a path that is missing, or that does not match the rule."""
+"""A file's metadata (``Stamp``) as a plain tuple. It is empty if the file is missing or is not watched."""
 _Entries = dict[str, _Fields]
 """The watched files and directories in one directory, by name."""
 _Difference = tuple[str, _Fields, _Fields]
-"""A path with its old and its new stamp."""
+"""A changed path, with its old and its new file metadata."""
 
 
 class Index:
@@ -56,11 +56,11 @@ class Index:
     def __init__(self, rule: Rule) -> None:
         self.rule = rule
         self._entries: dict[str, bytes] = {}
-        """The packed entries of each directory."""
+        """Maps each directory to the names and metadata of its entries, packed into bytes."""
         self.directories = self._entries.keys()
         """The directories that may contain files that match the rule."""
         self._top: _Entries = {}
-        """The entry of the rule's own path."""
+        """The metadata of ``rule.path`` itself, which is the root of the watched tree."""
         # Some shared file systems, such as sshfs, renumber a file whenever the kernel drops it from its cache.
         self._has_stable_inodes = not shared_mount_of(rule.path)
         self._outputs = _own_outputs()
@@ -70,7 +70,7 @@ class Index:
 
     @property
     def stamps(self) -> dict[Path, Stamp]:
-        """The stamps of all paths that match the rule."""
+        """The last known file metadata of each path that matches the watch rule."""
         unpacked = ((directory, marshal.loads(packed)) for directory, packed in self._entries.items())
         return {
             Path(directory, name): stamp
@@ -121,7 +121,7 @@ class Index:
             siblings.pop(name, None)
 
     def _scan_directory(self, path: str, children: list[str] | None) -> Iterator[_Difference]:
-        """Scan the present and the former contents of a directory. ``children`` is None if the directory is gone."""
+        """Yield the changes in a directory, including deletions. ``children`` is None if the directory is gone."""
         known: _Entries = marshal.loads(self._entries[path]) if path in self._entries else {}
         entries = known.copy()
         present = set(children or ())
@@ -133,7 +133,7 @@ class Index:
             self._entries[path] = marshal.dumps(entries)
 
     def _read(self, path: str) -> tuple[_Fields, list[str] | None]:
-        """Return the stamp of a path, and for a watched directory, the names in it. Raises OSError."""
+        """Return a path's metadata and, if it is a watched directory, the names of its entries. Raises OSError."""
         status = os.lstat(path)
         if stat.S_ISDIR(status.st_mode):
             if self.rule.skips(path):

@@ -1,4 +1,4 @@
-"""Finds the files that a build installs from, such as requirements.txt. A mount cannot deliver a change to them."""
+"""Finds the files that a build installs from, such as requirements.txt, which need a rebuild even if mounted."""
 
 import re
 from collections.abc import Iterator
@@ -17,7 +17,7 @@ _PACKAGE_LISTS = (
     *("requirements*.txt", "requirements/*.txt", "pyproject.toml", "Pipfile"),
     *("package.json", "Gemfile", "composer.json", "go.mod"),
 )
-"""The files that count even if the Dockerfile copies their whole directory."""
+"""Dependency files that trigger a rebuild even if the Dockerfile copies only their directory by name."""
 
 
 def installed_files(service: Service, context: Path) -> set[Path]:

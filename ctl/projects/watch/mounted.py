@@ -1,4 +1,4 @@
-"""Decides what a save does if a service mounts the file from the host."""
+"""Decides what happens when the user edits a file that a service bind-mounts from the host."""
 
 import os
 from collections.abc import Iterator, Sequence
@@ -14,26 +14,29 @@ from knarr.ctl.projects.watch.index import Change
 from knarr.ctl.projects.watch.rules import Rule, database_directories, is_below
 
 EXPLAIN = "explain"
-"""The watch action that only prints the note on reloading."""
+"""The watch action that only tells the user that the application must reload a mounted file by itself."""
 ENTRIES_MAX = 5000
-"""The size above which a mount is not watched for the note's sake. The note is then printed at the start."""
+"""The most entries that a mount may have to be watched. For a larger one, the reload hint is printed at startup."""
 _GENERATED = tuple(
     f"**/{pattern}"
     for patterns in (".* node_modules vendor venv build dist target tmp log logs", "*.log *.pid *.db *.db-* *.sqlite*")
     for pattern in patterns.split()
 )
-"""The files that a running application writes more often than the user does."""
+"""Patterns of files to ignore in a bind mount, because they are usually written by the application, not the user."""
 
 
 class MountedFiles:
-    """Filters the changes to mounted files. If ``explains`` is set, it says once who has to reload such a file."""
+    """Filters the changes to bind-mounted files.
+
+    If ``explains`` is set, the first edit prints a hint that the application must reload such files by itself.
+    """
 
     def __init__(self, explains: bool) -> None:
         self.explains = explains
         self._digests: dict[Rule, bytes] = {}
 
     def watch(self, project: Project, rules: Sequence[Rule]) -> list[Rule]:
-        """Take note of the project's ``rules``, and return additional rules that notice the first save in a mount."""
+        """Record the project's watch ``rules``, and return extra rules that detect the first edit in a bind mount."""
         self._digests = {rule: self._digests.get(rule, _digest(rule.path)) for rule in rules if rule.is_installed}
         added = [*_source_mounts(project)] if self.explains else []
         for rule in added:
@@ -43,7 +46,7 @@ class MountedFiles:
         return added
 
     def filter(self, changes: Sequence[Change]) -> list[Change]:
-        """Return the changes that need an action, and print the note for the first save that needs none."""
+        """Return the changes that need an action. The first edit that needs no action prints the reload hint."""
         handled = [change for change in changes if change.rule.action != EXPLAIN]
         paths = {change.path for change in handled}
         for change in changes:

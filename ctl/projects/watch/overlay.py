@@ -23,7 +23,7 @@ from knarr.trees.read import Reader
 ARGUMENTS_MAX = 200
 """The maximum number of paths to pass to one ``rm`` or ``rmdir`` command."""
 _KEEP = Keep(owner=(0, 0), mode_bits=0o1777)
-"""The setuid and setgid bits are dropped, because the container's user will own the files."""
+"""The metadata to keep for synced files. Setuid and setgid are dropped, as the container's user will own them."""
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,7 @@ class Entry:
     is_added: bool = False
     """Whether the path was created after the last build."""
     new_parents: int = 0
-    """How many of the directories above the path are new on the host."""
+    """The number of the path's parent directories that were newly created on the host."""
     root_source: Path | None = None
     """The host directory that is synced to ``root``, or None if the rule is for a single file."""
 
@@ -92,7 +92,7 @@ class Overlay:
 
 
 def _root_of_file(target: str, change: Change) -> str:
-    """Return the directory of a file that has its own rule, as in Skaffold, without the parts that are new."""
+    """Return the container directory for a single-file sync rule, as in Skaffold, omitting newly created parents."""
     root = posixpath.dirname(target)
     for parent in change.path.parents[: change.new_parents]:
         if parent.name == posixpath.basename(root):
@@ -114,7 +114,7 @@ def removal_commands(entries: Entries) -> Iterator[list[str]]:
 
 
 def parents_of(target: str, entry: Entry) -> list[tuple[str, Path]]:
-    """Return the container path and host path of each directory between an entry and its root, innermost first."""
+    """Return (container path, host path) for each parent of a synced file below ``entry.root``, innermost first."""
     pairs = zip(map(str, Path(target).parents), entry.source.parents, strict=False)
     return [(parent, source) for parent, source in pairs if len(parent) > len(entry.root)]
 
@@ -122,10 +122,10 @@ def parents_of(target: str, entry: Entry) -> list[tuple[str, Path]]:
 def plan_sync(
     entries: Entries, probe: Callable[[Sequence[str]], Mapping[str, Found]]
 ) -> tuple[Entries, dict[str, Path]]:
-    """Return the entries that can be applied to a container, and the sources of the archive to unpack there.
+    """Return the file changes that can be applied to a container, and the files to put in the tar archive for it.
 
-    ``probe`` looks up paths in the container. The archive lists only the directories that the container lacks, so that
-    the others keep their owner and mode. Nothing is written or deleted through a link, which may lead out of the root.
+    ``probe`` looks up paths in the container. The archive omits directories that already exist there, so that they keep
+    their owner and mode. Nothing is written or deleted through a symlink, which may lead out of the synced directory.
     """
     directories = {target: _directories_of(target, entry) for target, entry in entries.items()}
     paths = sorted({path for own in directories.values() for path in own})
@@ -150,7 +150,7 @@ def plan_sync(
 
 
 def _directories_of(target: str, entry: Entry) -> dict[str, Path]:
-    """Map the directories that an entry needs in the container to their host paths."""
+    """Map each container directory that must exist for a synced file to the corresponding host directory."""
     directories = {target: entry.source} if entry.is_directory else {}
     directories.update(parents_of(target, entry))
     if entry.root_source and entry.root != "/":

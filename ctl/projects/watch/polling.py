@@ -23,11 +23,11 @@ from pathlib import Path
 from knarr.linux.shared_directories import Status, read_status
 
 INTERVAL_S = 0.6
-"""The pause between two rounds."""
+"""The pause between two rounds of polling."""
 RECENT_PER_ROUND = 20
 DIRECTORIES_PER_ROUND = 100
 PATHS_PER_ROUND = 400
-"""The sizes of the three groups. Together they keep ``ctl dev`` below 5 % of a CPU on a local FUSE mount."""
+"""The limits on the checks in one polling round. They keep ``ctl dev`` below 5 % of a CPU on a local FUSE mount."""
 MISSING = Status(0)
 
 Queue = OrderedDict[str, None]

@@ -65,7 +65,7 @@ class Rule:
     needs_objects: bool = False
     """Whether the rule applies only to files that contain Kubernetes objects."""
     is_installed: bool = False
-    """Whether ``path`` is a mounted file that needs a rebuild anyway, because the build installs from it."""
+    """Whether ``path`` is a file such as requirements.txt, which needs a rebuild even though it is bind-mounted."""
     hook: Hook | None = field(default=None, compare=False)
 
     def matches(self, path: Path | str) -> bool:
