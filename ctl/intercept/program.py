@@ -61,7 +61,7 @@ class User(NamedTuple):
 
     @property
     def owner(self) -> rules.Owner:
-        """The user's IDs in the user namespace of ``ctl``."""
+        """The user's UID and GID as seen in the user namespace of ``ctl``. Both are 0 in a rootless cluster."""
         return rules.Owner(0, 0) if self.is_rootless else rules.Owner(self.uid, self.gid)
 
 

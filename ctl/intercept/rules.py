@@ -178,9 +178,9 @@ def protected_by(target: str, own_paths: Iterable[str]) -> str:
 def gets_traffic(
     port: Port, declared: Collection[ServicePort], requested: Collection[ServicePort], is_host_network: bool = False
 ) -> bool:
-    """Whether the workload's traffic goes to a port on which the program listens only on localhost.
+    """Return whether to redirect the workload's traffic to a port on which the program listens only on localhost.
 
-    ``declared`` are the ports of the workload, and ``requested`` those that the user has added.
+    ``declared`` lists the workload's own ports, and ``requested`` lists the ports that the user has added.
     """
     if (port.protocol, port.number) in requested:
         return True
@@ -192,7 +192,7 @@ def gets_traffic(
 
 
 def forwardable_ports(declared: Collection[ServicePort], requested: Collection[ServicePort]) -> set[int]:
-    """The ports that clients of the API may reach with ``port-forward``, which connects to localhost."""
+    """Return the local program's ports that API clients may reach with ``port-forward``, which uses localhost."""
     return {number for _, number in declared} - DEBUGGER_PORTS | {number for _, number in requested}
 
 

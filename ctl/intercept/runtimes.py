@@ -24,7 +24,7 @@ class Runtimes:
     """The connections to this host's container runtimes. Access is controlled only by their sockets' mode, 0600."""
 
     def __init__(self, context: Context) -> None:
-        """Raises CtlError unless this user runs the cluster."""
+        """Connect to the runtimes. Raises CtlError unless the current user is the one who runs the cluster."""
         endpoint = context.layout.runtime_endpoint
         self._pid, owner = _peer_of(endpoint)
         if reason := why_not_owner(os.geteuid(), owner):

@@ -47,9 +47,9 @@ class Session:
         self._selectors: list[dict[str, str]] = []
 
     def take_over(self, timeout_s: float, why_command: str) -> Replica:
-        """Wait until all replicas have stopped their own programs, and return the replica for the local program.
+        """Wait until all replicas have stopped their processes, and return the one that the local program replaces.
 
-        ``why_command`` is suggested after a timeout. Raises CtlError, ApiError.
+        After a timeout, the error suggests running ``why_command``. Raises CtlError, ApiError.
         """
         name = self._workload.name
         started_at = time.monotonic()

@@ -21,13 +21,13 @@ REORDER_S = 0.2
 
 
 class Signals:
-    """Handles the signals in the running event loop."""
+    """Installs signal handlers in the running event loop, and decides when to stop the local program."""
 
     def __init__(self) -> None:
         self.stop = asyncio.Event()
         """An event that is set when the local program must be stopped."""
         self.interrupts = 0
-        """How many signals the terminal has sent."""
+        """The number of SIGINT and SIGQUIT signals that came from the terminal, such as through Ctrl-C."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGHUP):
             if signal.getsignal(number) != signal.SIG_IGN:

@@ -25,12 +25,12 @@ COMPOSE_LABELS = tuple(f"com.docker.compose.{name}" for name in ("project", "ser
 
 
 class Workload(Protocol):
-    """The interchangeable replicas of one container. The methods block, and raise CtlError or ApiError."""
+    """The interface of a workload whose replicas can be intercepted. Methods block, and raise CtlError or ApiError."""
 
     name: str
     namespace: str
     note: str
-    """A message that tells the user which replica is intercepted. It is empty if all replicas are."""
+    """A message that tells the user which replica is intercepted, or an empty string if all are intercepted."""
     ports: set[ServicePort]
     """The workload's declared ports. They are read once, so that a later API change cannot expose more ports."""
 
@@ -69,7 +69,7 @@ def find_workload(context: Context, name: str, container: str, runtimes: Runtime
 
 
 class PodWorkload:
-    """A pod, or a controller of pods."""
+    """A Kubernetes workload to intercept, which is either a single pod or a controller such as a Deployment."""
 
     def __init__(self, context: Context, client: Client, owner: Any, container: str) -> None:
         self._client = client

@@ -86,7 +86,7 @@ class TemporaryCluster:
         Under pytest, this is the rootdir.
         """
         self.namespaces: list[Namespace] = []
-        """The namespaces whose :meth:`namespace` block is active."""
+        """The namespaces created by :meth:`namespace` whose ``with`` block has not ended yet."""
 
     def share(self, key: str, owner: int) -> None:
         """Use the same cluster as other processes that call this with the same arguments, before :meth:`start`.
@@ -109,7 +109,7 @@ class TemporaryCluster:
         self.close()
 
     def start(self) -> None:
-        """Start the cluster unless it runs, and wait until it is ready. Raises CtlError."""
+        """Start the cluster if it is not running yet, and wait until it is ready. Raises CtlError."""
         if self.containers and not portable.LINUX:
             raise CtlError(portable.needs_linux("a test cluster with containers"))
         images = Path(os.environ.get("KNARR_STATE_DIR") or defaults.STATE_DIR).absolute()
@@ -162,13 +162,13 @@ class TemporaryCluster:
         keeper.remove()
 
     def close(self) -> None:
-        """Remove the cluster and its files, if it was started and is not kept. Raises CtlError if something remains."""
+        """Remove a started cluster and its files, unless :meth:`keep` was called. Raises CtlError if that fails."""
         if not self._keeper.is_kept:
             self._keeper.remove()
 
     @property
     def state_dir(self) -> Path:
-        """The state directory, for ``ctl --state-dir``. The logs of the components are in its ``logs``."""
+        """The state directory, for ``ctl --state-dir``. Its ``logs`` subdirectory holds the components' logs."""
         return self._keeper.state_dir
 
     @property
@@ -178,7 +178,7 @@ class TemporaryCluster:
 
     @property
     def env(self) -> dict[str, str | None]:
-        """The environment variables that point clients to this cluster. Those that must be unset are None."""
+        """The environment variables that point clients to this cluster. None means that a variable must be unset."""
         variables: dict[str, str | None] = dict.fromkeys((*OVERRIDING_VARIABLES, *DOCKER_VARIABLES))
         variables |= {"KUBECONFIG": str(self.kubeconfig), "KNARR_STATE_DIR": str(self.state_dir)}
         variables |= {"KNARR_KUBECONFIG": "no", "USE_EXISTING_CLUSTER": "true"}  # the latter is envtest's

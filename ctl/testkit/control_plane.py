@@ -52,7 +52,7 @@ COMMAND_LINE_BYTES = 4096
 def control_plane(
     layout: Layout, options: Options, is_cancelled: Callable[[], bool], warn: Callable[[str], None]
 ) -> Iterator[None]:
-    """Run the cluster during the block, which starts when all nodes are ready. Raises CtlError, OSError."""
+    """Start the cluster, yield once all nodes are ready, and stop the cluster on exit. Raises CtlError, OSError."""
     layout.logs.mkdir(parents=True)
     layout.run.mkdir(exist_ok=True)
     is_upstream = bool(options.kubernetes_dir)
@@ -88,7 +88,7 @@ def control_plane(
 
 
 class _Processes:
-    """The processes of a cluster. Closing kills them, since their data is discarded."""
+    """The processes of a test cluster. They are simply killed on close, because their data is discarded anyway."""
 
     def __init__(self, layout: Layout, is_cancelled: Callable[[], bool], use_forks: bool) -> None:
         self._layout = layout
@@ -147,7 +147,7 @@ class _Processes:
 
 @contextmanager
 def _fork(forks: ForkServer, component: Component, log: Path) -> Iterator[int]:
-    """Run a component during the block, and yield its pid."""
+    """Run a component in a forked process for the duration of the block, and yield its pid."""
     unsupervised = {"pid_file": "", "address": "", "probe": "", "tls": (), "needs": ()}
     fields = {"name": component.name, "argv": component.argv, "env": forks.env, "log": str(log)}
     if not (pid := forks.start(ComponentSpec(fields | unsupervised))):

@@ -13,7 +13,7 @@ DEFAULT_LOCATION = "KUBE_CONFIG_DEFAULT_LOCATION"
 
 
 def apply_variables(environment: MutableMapping[str, str], variables: Mapping[str, str | None]) -> None:
-    """Set the variables, and remove those that are None."""
+    """Copy ``variables`` into ``environment``. A value of None removes the variable."""
     for name, value in variables.items():
         if value is None:
             environment.pop(name, None)
@@ -23,7 +23,7 @@ def apply_variables(environment: MutableMapping[str, str], variables: Mapping[st
 
 @contextmanager
 def client_environment(variables: Mapping[str, str | None]) -> Iterator[None]:
-    """Set the variables during the block, also for libraries that have already read them."""
+    """Set environment variables during the block, and patch the libraries that have already read the old values."""
     with ExitStack() as stack:
         stack.callback(_reload_libraries)
         stack.callback(apply_variables, os.environ, {name: os.environ.get(name) for name in variables})

@@ -13,7 +13,7 @@ from knarr.ctl.local.state.settings import Settings
 LOOPBACK = "127.0.0.1"
 LISTENERS = ("store", "store-peer", "apiserver", "rest", "scheduler", "controllers", "addons", "hollow")
 STORE_URL = "store-url"
-"""The file in the state directory with the store's URL for clients."""
+"""The name of the file in the state directory that holds the key-value store's client URL."""
 
 
 @dataclass(frozen=True)

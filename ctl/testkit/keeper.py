@@ -114,7 +114,7 @@ class Keeper:
             self._pid = spawn_session(argv, os.environ, streams)
 
     def keep(self) -> str:
-        """Let the cluster outlive its owner. Returns the shell command that removes it."""
+        """Keep the cluster running after the owning process exits. Return the shell command that removes it."""
         (self.directory / KEEP).write_bytes(bytes(self.state_dir))  # an adopted cluster is in another directory
         return ctl_command("test-cluster", "--remove", self.directory)
 
@@ -124,7 +124,7 @@ class Keeper:
         return (self.directory / KEEP).exists()
 
     def remove(self) -> None:
-        """Remove the cluster if it was started, and wait for that. Raises CtlError if something remains."""
+        """Remove the cluster if it was started, and wait until it is gone. Raises CtlError if anything remains."""
         try:
             log = self.log.open()
         except FileNotFoundError:
@@ -143,7 +143,7 @@ class Keeper:
             raise CtlError(f"{message}\n{problem}".rstrip())
 
     def _cleanup_command(self) -> str:
-        """Return the shell command that removes what a failed or killed keeper has left behind."""
+        """Return a shell command that removes the cluster, for when the cleanup process failed or was killed."""
         recorded = (self.directory / KEEP).read_bytes() if self.is_kept else b""
         state_dir = Path(os.fsdecode(recorded) or self.state_dir)
         remove_files = shell_command("rm", "-rf", self.directory)

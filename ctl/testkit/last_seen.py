@@ -1,4 +1,4 @@
-"""Describes the objects that a wait saw last, for its timeout message. This module is pure (it does no I/O)."""
+"""Describes the last observed state of objects when a wait times out. This module is pure (it does no I/O)."""
 
 import json
 from typing import Any

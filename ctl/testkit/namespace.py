@@ -58,10 +58,10 @@ class _Cluster(Protocol):
 
 
 class Namespace:
-    """A namespace of a :class:`TemporaryCluster`, with the helpers of a test.
+    """A namespace in a :class:`TemporaryCluster`, with helper methods for tests.
 
-    A ``target`` is an object as kubectl names it, such as ``"deployment/shop"``. Every method raises
-    ``knarr.CtlError`` if it fails, with the cause.
+    A ``target`` identifies an object in kubectl's syntax, such as ``"deployment/shop"``. On failure, every method
+    raises a ``knarr.CtlError`` that explains the cause.
     """
 
     CtlError = CtlError
@@ -82,7 +82,10 @@ class Namespace:
         return f"<Namespace {self.namespace}>"
 
     def close(self) -> None:
-        """Stop what :meth:`url` and :meth:`start` have started. This is done for you when the namespace is deleted."""
+        """Stop the port forwards of :meth:`url` and the programs of :meth:`start`.
+
+        This is called automatically when the namespace is deleted.
+        """
         self._cleanup.close()
 
     def in_namespace(self, name: str) -> "Namespace":
@@ -427,7 +430,7 @@ class Namespace:
         return result
 
     def ctl(self, *words: str, stdin: str | None = None) -> str:
-        """Run ``ctl words...`` in this namespace and return its standard output. It is an error if it fails."""
+        """Run ``ctl words...`` in this namespace and return its standard output. Raises CtlError if it fails."""
         __tracebackhide__ = True
         result = self.run(*words, stdin=stdin)
         if result.returncode:
@@ -441,7 +444,7 @@ class Namespace:
 
     @cached_property
     def kubeconfig(self) -> Path:
-        """A kubeconfig file whose current context has this namespace."""
+        """The path of a kubeconfig file that uses this namespace by default."""
         config = json.loads(self._cluster.kubeconfig.read_text())
         config["contexts"][0]["context"]["namespace"] = self.namespace
         descriptor, path = tempfile.mkstemp(prefix="kubeconfig-", dir=self._cluster.kubeconfig.parent.parent)
@@ -451,7 +454,7 @@ class Namespace:
 
     @property
     def env(self) -> dict[str, str | None]:
-        """The environment variables that point clients to this namespace. Those that must be unset are None."""
+        """The environment variables that point clients to this namespace. None means that one must be unset."""
         return self._cluster.env | {"KUBECONFIG": str(self.kubeconfig)}
 
     def _environment(self) -> dict[str, str]:
@@ -465,7 +468,7 @@ def _flags(**values: object) -> list[str]:
 
 
 def _base_of(paths: Sequence[Path], project_dir: Path | None) -> Path:
-    """Return the working directory, or ``project_dir`` if some of ``paths`` exist there and none exist here."""
+    """Return the base for relative ``paths``: the working directory, unless only ``project_dir`` has any of them."""
     bases = [Path(), *([project_dir] if project_dir else [])]
     return next((base for base in bases if any((base / path).exists() for path in paths)), Path())
 
@@ -476,7 +479,7 @@ def _join(base: Path, path: str | os.PathLike[str]) -> str:
 
 
 def _inputs(manifests: Iterable[Any], project_dir: Path | None) -> Iterator[tuple[list[str], str | None]]:
-    """The flags and the standard input of each ``ctl apply``, in the order of ``manifests``."""
+    """Yield (flags, standard input) for each ``ctl apply`` call that ``manifests`` needs, in order."""
     for is_object, group in groupby(_flatten(manifests), lambda manifest: isinstance(manifest, Mapping)):
         if is_object:
             yield ["--filename=-"], _to_stream(group)

@@ -8,7 +8,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.installation import portable
 
 NON_EPHEMERAL_PORTS = range(20_000, 30_000)
-"""Ports that the kernel, by default, gives only to a program that asks for them by number."""
+"""Ports outside the kernel's default ephemeral range, so that they are never assigned automatically."""
 
 
 def reserve_port(host: str) -> socket.socket:

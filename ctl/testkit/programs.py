@@ -20,7 +20,7 @@ from knarr.installation import installed
 from knarr.processes.child import Child, ChildGroup, stop
 
 EXIT_SIGNAL = signal.SIGURG
-"""Tells the main thread that a program has exited. The pytest plugin handles it, and by default it is ignored."""
+"""The signal that tells the main thread that a program has exited. It is ignored without the pytest plugin."""
 OUTPUT_LINES = 200
 POLL_S = 0.1
 REPORT_DELAY_S = 2.0
@@ -74,11 +74,11 @@ class Program:
 
     @property
     def faults(self) -> list[str]:
-        """The descriptions of the faults so far, in order."""
+        """A description of each fault that has been injected so far, in order."""
         return re.findall(rf"{PREFIX}\d+: (.*)", self.output)
 
     def stop(self) -> None:
-        """Stop the program and its child processes before the test ends. This exit does not fail the test."""
+        """Stop the program and its child processes. Unlike an unexpected exit, this does not fail the test."""
         self._is_stopping = True
         if self._watcher.is_alive():
             stop(self._group, 2 * GRACE_S if self._fault else GRACE_S)  # the proxy must outlast the program
@@ -86,10 +86,10 @@ class Program:
 
 
 class Programs(list[Program]):
-    """The programs of one test."""
+    """The background programs that one test has started with ``Namespace.start``."""
 
     has_verdict = False
-    """Whether the test has already failed or was skipped, so that the end of its namespace must not fail it again."""
+    """Whether the test has already failed or was skipped, in which case teardown must not report another failure."""
 
     def any_running(self) -> bool:
         """Return whether a program is still running."""

@@ -37,7 +37,7 @@ def apply_arguments(tag: str, is_upstream: bool) -> tuple[list[str], list[dict[s
 
 
 def policy_objects(tag: str) -> list[dict[str, Any]]:
-    """The MutatingAdmissionPolicy for an image, and its binding."""
+    """Return the MutatingAdmissionPolicy that keeps pods from pulling the image ``tag``, and the policy's binding."""
     images = json.dumps(spellings(tag))
     name = f"knarr-built-image-{sha256(images.encode()).hexdigest()[:12]}"
     containers = ", ".join(

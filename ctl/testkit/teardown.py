@@ -1,4 +1,4 @@
-"""Deletes the objects of a test while its programs still run, so that they can remove their finalizers."""
+"""Deletes a test's objects before stopping its programs, so that an operator can still remove its finalizers."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -46,7 +46,7 @@ SILENCE_S = 2.0
 
 
 class NotListening(CtlError):
-    """The pods do not accept connections yet. ``verdict`` is the reason."""
+    """Raised when the pods do not accept connections yet. ``verdict`` is the reason."""
 
     def __init__(self, verdict: Verdict) -> None:
         super().__init__(verdict.reason)
@@ -150,7 +150,7 @@ async def _check_pods(client: Client, obj: ApiObject, requested: int | str) -> t
 
 
 def _tcp_ports(pod: core.Pod, service: core.Service | None) -> dict[int, str]:
-    """The declared ports, each with its application protocol or its name."""
+    """Map each TCP port of the Service, or else of the pod, to its application protocol or its name."""
     if service is not None:
         return {item.port: item.appProtocol or item.name for item in service.spec.ports if item.protocol == "TCP"}
     ports = (item for container in pod.spec.containers for item in container.ports)

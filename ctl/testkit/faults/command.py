@@ -16,7 +16,7 @@ from knarr.processes.child import ChildGroup
 
 POLL_S = 0.05
 BYPASSING_VARIABLES = ("KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT")
-"""The variables that a client may prefer to $KUBECONFIG."""
+"""The variables to hide from the program, because a client may prefer them to $KUBECONFIG and bypass the proxy."""
 
 
 @cli.command("test-fault")
@@ -42,7 +42,7 @@ def test_fault(
 
 
 class _Runner:
-    """Owns the proxy and the program's processes."""
+    """Runs the fault-injecting proxy and the program under test, and restarts the program after injected crashes."""
 
     def __init__(self, mode: str) -> None:
         self._mode = mode
@@ -73,7 +73,7 @@ class _Runner:
         return 0
 
     async def _run_once(self, command: Sequence[str], env: dict[str, str]) -> int | None:
-        """Run the program, and return its exit code, or None if this process ended it."""
+        """Run the program and return its exit code, or None if ``ctl`` itself terminated the program."""
         self._has_crashed = False
         try:
             self._program = ChildGroup(command, env=env)

@@ -1,4 +1,4 @@
-"""The faults and their messages, which the proxy's process and the test's process share."""
+"""Defines the faults that can be injected and their messages, for both the proxy and the test process."""
 
 MODES = {
     "refuse": "refused the request to {write} with status 500",
@@ -8,7 +8,7 @@ MODES = {
 """Maps the name of each fault to its description in a report."""
 
 PREFIX = "knarr: fault "
-"""Marks the lines that report a fault among the program's output. A number, a colon and a description follow."""
+"""The prefix of output lines that report an injected fault. It is followed by a number, a colon and a description."""
 
 NO_FAULT = (
     "no fault was injected, so the test has shown nothing. "

@@ -70,7 +70,7 @@ class FaultProxy:
             yield self._write_kubeconfig(directory, runner.addresses[0][1], namespace)
 
     def _write_kubeconfig(self, directory: Path, port: int, namespace: str) -> Path:
-        """Write a kubeconfig without knarr's gRPC address, with which knarr's own client would bypass the proxy."""
+        """Write a kubeconfig for the proxy. It omits the gRPC address, which would let knarr's client bypass it."""
         ca = b64encode((directory / "ca.crt").read_bytes()).decode()
         entries = {
             "cluster": {"server": f"https://127.0.0.1:{port}", "certificate-authority-data": ca},
@@ -122,7 +122,7 @@ class FaultProxy:
             return response
 
     def _inject(self, write: Write | None) -> bool:
-        """Announce a fault and return True, if ``write`` is due for one."""
+        """Decide whether to inject a fault into ``write``. If so, call ``on_fault`` and return True."""
         if write is None or not self._attempts.claim_fault(write):
             return False
         if self._mode == "crash":

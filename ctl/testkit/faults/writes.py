@@ -1,4 +1,4 @@
-"""Decides which requests get a fault. This module is pure (it does no I/O).
+"""Decides which API requests to inject a fault into. This module is pure (it does no I/O).
 
 Two requests are attempts of the same write if they have the same verb, object and subresource. The rest of the body is
 not compared, because a retry often has a new timestamp or resource version, and would then never succeed.
@@ -23,7 +23,7 @@ PATH = re.compile(
 )
 SPARED_RESOURCES = ("events", "events.events.k8s.io", "leases.coordination.k8s.io")
 REVIEW_GROUPS = ("authentication.k8s.io", "authorization.k8s.io")
-"""The API groups in which a POST only asks a question."""
+"""The API groups in which a POST, such as a TokenReview, is a query that stores nothing."""
 CONNECTIONS = ("exec", "attach", "portforward", "proxy")
 OBJECTS_MAX = 20
 UNRETRIED_MAX = 5
@@ -46,7 +46,7 @@ class Write(NamedTuple):
 
 
 def identify(method: str, path: str, body: bytes) -> Write | None:
-    """Return the write that a request attempts, or None if the request is no write or is spared."""
+    """Identify the write that an HTTP request makes. Return None if it is not a write or is exempt from faults."""
     match = PATH.fullmatch(re.sub("/+", "/", path).rstrip("/"))
     if method not in VERBS or match is None:
         return None
@@ -60,7 +60,7 @@ def identify(method: str, path: str, body: bytes) -> Write | None:
 
 
 def _name_in(body: bytes) -> str:
-    """Return the name of a new object in JSON, YAML or protobuf, or an empty string if the body is malformed."""
+    """Return the object name in a JSON, YAML or protobuf request body, or an empty string if it is malformed."""
     try:
         if body.startswith(MAGIC):
             envelope = Unknown.FromString(body.removeprefix(MAGIC))
@@ -73,23 +73,24 @@ def _name_in(body: bytes) -> str:
 
 
 class Attempts:
-    """Counts the attempts of each write.
+    """Counts how often the program has sent each write request.
 
-    A program that picks a random name for each attempt seems to make new writes forever. To let it succeed, the faults
-    for one verb and resource pause while UNRETRIED_MAX writes have not been retried, and end after OBJECTS_MAX writes.
+    If a program picks a random name for each retry, every retry looks like a new write and would fail. Fault injection
+    for a verb and resource therefore pauses while UNRETRIED_MAX writes have not been retried, and stops for good after
+    OBJECTS_MAX writes.
     """
 
     def __init__(self) -> None:
         self._counts: defaultdict[Write, Counter[Write]] = defaultdict(Counter)
 
     def record(self, write: Write) -> None:
-        """Count an attempt, if the write has already had its fault."""
+        """Count a retry of ``write``. Do nothing if no fault has been injected into that write yet."""
         counts = self._similar(write)
         if write in counts:
             counts[write] += 1
 
     def claim_fault(self, write: Write) -> bool:
-        """Return whether this attempt gets the fault. That is true at most once for each write."""
+        """Return whether to inject a fault into this request. The result is True at most once for each write."""
         counts = self._similar(write)
         unretried = sum(count == 1 for count in counts.values())
         if write in counts or unretried >= UNRETRIED_MAX or len(counts) >= OBJECTS_MAX:

@@ -35,7 +35,7 @@ class Snapshot:
     ready: list[str] = field(default_factory=list)
     """The pods, workloads and endpoints that were ready when saved. A restored cluster waits for them."""
     volumes: list[str] = field(default_factory=list)
-    """The names of the volumes that have an archive."""
+    """The names of the PersistentVolumes whose files are saved in the snapshot."""
     node_ports: list[int] = field(default_factory=list)
     """The node ports of all Services."""
     user_images: dict[str, str] = field(default_factory=dict)

@@ -34,7 +34,7 @@ def move_ports(used: Collection[int], random: Random) -> dict[int, int]:
 
 
 class Adaptation:
-    """A restore callback that rewrites stored objects from a cluster with ``old`` settings for one with ``new``."""
+    """A restore callback that adapts stored objects from the cluster settings ``old`` to the settings ``new``."""
 
     def __init__(self, old: Settings, new: Settings, ports: Mapping[int, int]) -> None:
         self._ports = ports

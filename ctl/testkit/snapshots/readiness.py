@@ -3,7 +3,7 @@
 Otherwise the first test could fail because a webhook or a database is still starting. Objects are identified by strings
 such as ``pods/NAMESPACE/NAME`` and ``endpoints/NAMESPACE/SERVICE/POD``.
 
-The test's process imports this module and must not load protobuf, so the functions import what they need for judging.
+The test process imports this module and must not load protobuf, so the readiness checks are imported lazily.
 """
 
 import time
@@ -31,9 +31,9 @@ def container_ids(api: RestClient) -> set[str]:
 def wait_for(
     api: RestClient, names: Collection[str], is_cancelled: Callable[[], bool], stopped: Collection[str] = ()
 ) -> None:
-    """Return when each of ``names`` is ready, finished or gone. Raises CtlError.
+    """Wait until each object in ``names`` is ready, finished or deleted. Raises CtlError.
 
-    ``stopped`` has the IDs of containers that no longer run, whatever the status of their pods still says.
+    ``stopped`` lists the IDs of containers that have stopped, even if their pod's status still shows them as running.
     """
     deadline = time.monotonic() + TIMEOUT_S
     while names and not is_cancelled() and (pending := _pending(api, set(names), stopped)):
