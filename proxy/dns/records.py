@@ -12,9 +12,10 @@ from dnslib import AAAA, CNAME, NS, PTR, QTYPE, RR, SOA, SRV, TXT, A
 
 from knarr.dns.server import ALIASES_MAX, NO_DATA, NO_NAME, LookupResult
 from knarr.linux.host_access import HOST_NAMES
+from knarr.network.host_names import is_ip
 from knarr.protos.k8s.core_v1_pb2 import Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
-from knarr.proxy.planning.services import is_ip, service_of
+from knarr.proxy.planning.services import service_of
 
 TTL_S = 5
 """How long clients may cache a DNS response, in seconds. It is short because endpoints change."""

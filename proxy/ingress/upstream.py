@@ -8,12 +8,12 @@ from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from knarr.concurrency.tasks import TaskSet
+from knarr.network.host_names import is_ip
 from knarr.proxy.ingress.headers import ResponseHeaders, extract_block
 from knarr.proxy.ingress.messages import CHUNKED, LAST_CHUNK, SWITCHING, WITHOUT_BODY, Response, chunk, request_head
 from knarr.proxy.userspace.sockets import is_host_local, keep_alive
@@ -285,8 +285,8 @@ async def _open(address: Address, protocol: Any) -> Any:
 
 async def _resolve(host: str) -> list[str]:
     """Resolve a backend's host to IP addresses. Only ExternalName Services need a DNS lookup. Raises OSError."""
-    with suppress(ValueError):
-        return [str(ip_address(host))]
+    if is_ip(host):
+        return [host]
     entries = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     if addresses := [str(entry[4][0]) for entry in entries if not is_host_local(str(entry[4][0]))]:
         return addresses

@@ -6,10 +6,10 @@ KEP-2086 (traffic policies). This module is pure (it does no I/O).
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import lru_cache
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_network
 from typing import TYPE_CHECKING
 
+from knarr.network.host_names import is_ip
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service, ServicePort
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.proxy.planning.balancer import Backend, Policy
@@ -240,16 +240,6 @@ def is_network(text: str) -> bool:
     """Whether ``text`` is a CIDR."""
     try:
         ip_network(text, strict=False)
-    except ValueError:
-        return False
-    return True
-
-
-@lru_cache(maxsize=4096)
-def is_ip(text: str) -> bool:
-    """Return whether ``text`` is an IPv4 or IPv6 address, rather than a name that would need a DNS lookup."""
-    try:
-        ip_address(text)
     except ValueError:
         return False
     return True

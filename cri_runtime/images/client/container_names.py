@@ -1,10 +1,10 @@
 """Finds a registry that runs in a Docker container by the container's name, as the nodes of kind do."""
 
 from collections.abc import Sequence
-from ipaddress import ip_address
 from pathlib import Path
 
 from knarr.containers.kind.network import Container, address_in_network, find_member, list_containers
+from knarr.network.host_names import is_ip
 
 TIMEOUT_S = 30.0
 """How long to wait for the Docker daemon, which may have to start first."""
@@ -17,18 +17,10 @@ It is short because most such names are public registries, and a hung Docker dae
 
 async def find_container(docker_socket: Path, name: str, port: int) -> str:
     """Return the address at which this host reaches a container's port, or "" if no container has this name."""
-    if name == "localhost" or _is_ip(name):
+    if name == "localhost" or is_ip(name):
         return ""
     containers = await list_containers(docker_socket, DOTTED_TIMEOUT_S if "." in name else TIMEOUT_S)
     return address_of(containers, name, port)
-
-
-def _is_ip(name: str) -> bool:
-    try:
-        ip_address(name)
-    except ValueError:
-        return False
-    return True
 
 
 def address_of(containers: Sequence[Container], name: str, port: int) -> str:

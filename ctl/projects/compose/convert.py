@@ -31,6 +31,7 @@ from knarr.ctl.projects.compose.security import network_policy, security_context
 from knarr.ctl.projects.compose.supported_keys import CONVERT
 from knarr.ctl.projects.names import object_name
 from knarr.formats.units import duration_s, parse_size
+from knarr.network.host_names import is_ip
 from knarr.storage.user_files import FileTooLarge, read_file
 
 DATA_BYTES_MAX = 1 << 20
@@ -458,10 +459,7 @@ def _memory_volume(size: int | str | None) -> Document:
 
 
 def _is_address(text: str) -> bool:
-    try:
-        return bool(ip_address(text)) and "%" not in text
-    except ValueError:
-        return False
+    return is_ip(text) and "%" not in text
 
 
 def validation_errors(manifest: Document) -> str:

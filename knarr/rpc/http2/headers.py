@@ -6,7 +6,7 @@ until the table changes. Responses never use the dynamic table: their blocks are
 
 from base64 import b64encode
 from collections.abc import Callable, Iterable
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, NamedTuple, TypeVar, cast
 
 import hpack
 
@@ -73,7 +73,7 @@ class BlockReader(Generic[Parsed]):
 
     def _decode(self, block: bytes) -> list[tuple[bytes, bytes]]:
         try:
-            return [(bytes(name), bytes(value)) for name, value in self._decoder.decode(block, raw=True)]
+            return cast("list[tuple[bytes, bytes]]", self._decoder.decode(block, raw=True))
         except hpack.OversizedHeaderListError as err:
             raise H2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "the headers are too large") from err
         except hpack.HPACKError as err:

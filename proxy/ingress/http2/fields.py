@@ -37,7 +37,7 @@ def interpret(fields: list[tuple[bytes, bytes]]) -> Head:
     count = next((at for at, (name, _) in enumerate(fields) if not name.startswith(b":")), len(fields))
     pseudo = dict(fields[:count])
     regular = fields[count:]
-    if len(pseudo) != count or not all(_is_allowed(*field) for field in regular):
+    if len(pseudo) != count or not all(starmap(_is_allowed, regular)):
         raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "malformed headers")
     if not pseudo:
         return tuple(regular)
