@@ -16,7 +16,9 @@ from knarr.linux import procfs
 from knarr.linux.unmounting import mounts_below
 from knarr.storage.files import replace_file
 from knarr.storage.moved_paths import MovedPaths
+from knarr.storage.stored_records import NewerFormat, check_version
 
+FORMAT_VERSION = 1
 _UNREADABLE = (OSError, ValueError, LookupError, TypeError, AttributeError)
 
 
@@ -99,7 +101,7 @@ class Location(NamedTuple):
 
     def write(self) -> None:
         """Store the history durably. Raises OSError."""
-        text = json.dumps({"recorded": self.recorded, "former": self.former})
+        text = json.dumps({"version": FORMAT_VERSION, "recorded": self.recorded, "former": self.former})
         replace_file(self.layout.location, text + "\n", 0o644)
 
 
@@ -122,6 +124,10 @@ def read_location(layout: Layout) -> Location:
     """Read the history of a state directory. If no earlier place is known, the directory counts as not moved."""
     with suppress(*_UNREADABLE):
         stored = json.loads(layout.location.read_bytes())
+        try:
+            check_version(stored, FORMAT_VERSION, layout.location)
+        except NewerFormat as err:
+            raise LocalClusterError(str(err)) from err
         recorded, former = ([Place(*row) for row in stored[key]] for key in ("recorded", "former"))
         return Location(layout, recorded, former)
     return Location(layout, _infer_places(layout) or places_of(layout), [])

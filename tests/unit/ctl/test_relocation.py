@@ -118,6 +118,18 @@ def test_a_path_is_translated_once(tmp_path, old, new, path, expected):
     assert translate(f"{tmp_path}/{path}") == translate(f"{tmp_path}/{expected}") == f"{tmp_path}/{expected}"
 
 
+def test_a_history_of_a_newer_release_is_refused_and_kept(original):
+    relocate(original)
+    stored = json.loads(original.location.read_text())
+    assert stored.pop("version") == 1
+    put(original.location, stored | {"former": [["/a", "/a/run"]], "unknown": 1})
+    assert read_location(original).former == [("/a", "/a/run")]
+    put(original.location, {"version": 2})
+    with pytest.raises(LocalClusterError, match="newer release"):
+        relocate(original)
+    assert json.loads(original.location.read_text()) == {"version": 2}
+
+
 def test_a_missing_directory_has_not_moved(tmp_path):
     assert read_location(Layout(tmp_path / "none")).moved_from is None
 
