@@ -3,7 +3,7 @@
 | signal | effect |
 | --- | --- |
 | SIGTERM, SIGHUP | the program is stopped |
-| SIGINT, SIGQUIT in a terminal's foreground | none: the program has got it too, and decides what it means |
+| SIGINT, SIGQUIT in a terminal's foreground | ignored, because the program also receives the signal and handles it |
 | SIGINT, SIGQUIT otherwise | the program is stopped |
 | SIGUSR1, which ``ctl dev`` sends when it exits | the program is stopped, unless it is handling a Ctrl-C |
 """

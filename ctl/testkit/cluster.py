@@ -37,8 +37,8 @@ class TemporaryCluster:
     """A cluster for tests. Use it as a context manager, or call :meth:`start` and :meth:`close`.
 
     It has its own directory, ports and networks, and changes neither your cluster nor your kubeconfig. It starts with
-    your images and your build cache; what it builds, pulls or removes stays its own. If the program is killed, the
-    cluster is removed all the same.
+    your images and your build cache, but building, pulling or removing images in it does not affect yours. The
+    cluster is removed even if the program is killed.
 
     Args:
         nodes: the number of nodes.
@@ -49,7 +49,7 @@ class TemporaryCluster:
         snapshot: a directory that :meth:`save` has written. The cluster starts as a copy of it, which also sets the
             defaults of the other arguments.
         kubernetes: a version such as ``"1.33"``, or a directory with its programs, to run Kubernetes' own control
-            plane as ``ctl up --kubernetes`` does. A version is downloaded here, once.
+            plane as ``ctl up --kubernetes`` does. The constructor downloads a version the first time it is used.
 
     Example::
 
@@ -89,7 +89,7 @@ class TemporaryCluster:
         """The namespaces created by :meth:`namespace` whose ``with`` block has not ended yet."""
 
     def share(self, key: str, owner: int) -> None:
-        """Use the same cluster as other processes that call this with the same arguments, before :meth:`start`.
+        """Share one cluster with other processes that pass the same arguments. Call this before :meth:`start`.
 
         Args:
             key: a random word of at most 12 characters.
@@ -131,7 +131,7 @@ class TemporaryCluster:
 
         Args:
             directory: a new or empty directory, or a snapshot to replace. It will contain the cluster's secrets.
-            resume: False may leave the cluster stopped, which saves time if it is closed next.
+            resume: if False, the cluster may be left stopped, which saves time if it is closed next.
         """
         if not self.kubeconfig.exists():
             raise CtlError("the test cluster is not running: call start() before save()")
@@ -143,10 +143,10 @@ class TemporaryCluster:
             raise CtlError(f"cannot save the snapshot: {result.stderr.strip()}")
 
     def keep(self) -> str:
-        """Let the cluster outlive :meth:`close` and the program, with the namespaces that are in use now.
+        """Keep the cluster and the namespaces now in use, even after :meth:`close` and the end of the program.
 
         Returns:
-            Shell commands that reach the cluster, and that remove it.
+            Shell commands for connecting to the cluster and for removing it.
         """
         remove = self._keeper.keep()
         self._kept.update(namespace.namespace for namespace in self.namespaces)

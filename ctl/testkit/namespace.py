@@ -108,12 +108,12 @@ class Namespace:
         target: str = "",
         build_args: Mapping[str, str] | None = None,
     ) -> None:
-        """Build an image for all nodes. Without containers this does nothing: hollow nodes have every image.
+        """Build an image for all nodes. This does nothing in a cluster without containers, which needs no images.
 
         Args:
             tag: the image's name. Pods use this build, whatever their ``imagePullPolicy`` is.
             context: the directory of the build.
-            dockerfile: another file than the context's ``Dockerfile``.
+            dockerfile: the file to use instead of the context's ``Dockerfile``.
             target: the stage to build.
             build_args: the values of ``ARG`` instructions.
         """
@@ -292,7 +292,7 @@ class Namespace:
         *,
         timeout: float | None = None,
     ) -> Any:
-        """Wait for an object, which need not exist yet, and return it; None after ``"delete"``.
+        """Wait for an object, which need not exist yet, and return it. Return None if ``until`` is ``"delete"``.
 
         Args:
             target: the object. With a function, it may also be a type, as in :meth:`get`.
@@ -370,7 +370,7 @@ class Namespace:
 
         Args:
             target: the pod, workload or Service.
-            container: another container than the pod's default one.
+            container: the container to read instead of the pod's default container.
             previous: return the log of the container's previous run.
             tail: return only this many of the last lines.
         """
