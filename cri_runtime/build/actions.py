@@ -99,9 +99,9 @@ class ActionExecutor:
         self._files = Files(tools, context, now_ns, self._open_source)
 
     async def perform(self, step: Step, action: Action, diff_ids: Sequence[Digest]) -> Record:
-        """Execute an action on top of the layers ``diff_ids``. The record has a layer if the action changed files.
+        """Execute an action on top of the layers ``diff_ids``, and return its entry in the build cache.
 
-        Raises BuildError, other ImageErrors, OSError.
+        The entry has a layer only if the action changed files. Raises BuildError, other ImageErrors, OSError.
         """
         match action:
             case RunCommand():
@@ -172,7 +172,7 @@ class ActionExecutor:
         return record
 
     async def _fingerprint(self, step: Step, source_key: str, compute: Callable[[Count], T]) -> T:
-        """Compute a checksum of files, or reuse the one that is stored under ``source_key``, if that is not empty."""
+        """Return the checksum cached under ``source_key``, or compute it. An empty key bypasses the cache."""
 
         def remember(count: Count) -> T:
             return self._tools.cache.fingerprints.remember(source_key, partial(compute, count))
@@ -182,9 +182,9 @@ class ActionExecutor:
         )
 
     def _source_key(self, selection: str, origins: Sequence[Origin]) -> str:
-        """Return a key that changes with ``selection`` and with any file of ``origins``, without reading the files.
+        """Return a cache key that changes whenever ``selection`` or a file of ``origins`` does. No file is read.
 
-        The key is empty if a source has no version, such as a download, or a context that is not kept between builds.
+        The key is empty if changes to a source are not tracked, as with a download or an uncached build context.
         """
         parts = []
         for stack, place, name in origins:
@@ -239,9 +239,9 @@ class ActionExecutor:
     async def _mounts(
         self, step: Step, used: AsyncExitStack, action: RunCommand
     ) -> tuple[list[MountSource], list[str], Mapping[str, str]]:
-        """Prepare the mounts of a command.
+        """Prepare the mounts of a RUN command.
 
-        Returns the mounts for the runner, a text per mount for the cache to compare, and variables for the command.
+        Return the mounts, a string that represents each mount in the cache key, and extra environment variables.
         """
         bounds = []
         marks = []

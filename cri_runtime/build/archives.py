@@ -26,7 +26,7 @@ IMPLIED_NS = 1_234_567 * 10**9
 """A sentinel modification time (in 1970) for directories that have no entry of their own in the archive."""
 
 OpenFile = Callable[[], int]
-"""Opens a file, and returns its descriptor."""
+"""A function that opens a file and returns its descriptor."""
 
 
 def unpack_archive(

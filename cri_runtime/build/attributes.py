@@ -55,7 +55,7 @@ class CopyFlags(NamedTuple):
 
 
 class EntryRole(Enum):
-    """The role of an entry in the instruction that adds it."""
+    """The reason why an instruction adds a file or directory, which determines the attributes that it gets."""
 
     NEW_PARENT = "a missing parent directory of the target"
     TARGET = "the target directory, if the contents of a directory are copied into it"
@@ -66,7 +66,7 @@ class EntryRole(Enum):
 
 
 class Existing(Enum):
-    """The treatment of a directory that exists already."""
+    """What an instruction does to a directory that already exists in the image."""
 
     UNCHANGED = "it stays unchanged"
     TAKES_MODE = "it gets the source's mode, and keeps owner and time"
@@ -78,13 +78,13 @@ class Rule:
     """How a new entry gets its attributes, and what happens to a directory that exists already."""
 
     from_scratch: bool
-    """Start with owner root and mode 0755, not with the attributes of the source."""
+    """Whether the entry starts with owner root and mode 0755, instead of the source's attributes."""
     chown: bool
     """Whether ``--chown`` applies."""
     chmod: bool
     """Whether ``--chmod`` applies."""
     now: bool
-    """Use the time of the build, not that of the source."""
+    """Whether the entry gets the time of the build, instead of the source's modification time."""
     existing: Existing
 
 

@@ -57,7 +57,7 @@ class BuildCache:
 
     @staticmethod
     def key(*parts: object) -> str:
-        """Compute a key from parts that can be written as JSON."""
+        """Compute a cache key from the arguments, which must be JSON-serializable."""
         return Digest.of(dump(parts)).hex
 
     def get(self, key: str) -> Record | None:
@@ -116,7 +116,7 @@ class BuildCache:
                 yield from (record.layer.digest, record.chain_id)
 
     def forget_unused(self, in_use: Collection[Digest]) -> None:
-        """Remove the records whose chain id is not in ``in_use``, so that the next sweep can remove their layers."""
+        """Remove the records whose chain ID is not in ``in_use``, so that their layers can be garbage-collected."""
         for key, record, _ in self.records():
             if record.chain_id is not None and record.chain_id not in in_use:
                 (self._root / key).unlink(missing_ok=True)
@@ -141,7 +141,7 @@ class CacheMounts:
         self._locks = KeyedLocks()
         self._used: Counter[str] = Counter()
         self._claiming = threading.Lock()
-        """Held while a build begins to use a directory, or while :meth:`clear` checks and renames one in its thread."""
+        """A lock that keeps :meth:`clear`, which runs in a thread, from taking a directory as a build claims it."""
         self._clearing = threading.Lock()
         self._sizes: dict[str, int] = {}  # of the directories that no build has used since they were measured
         self.uses = 0

@@ -37,11 +37,11 @@ from knarr.trees.tree import Rel, split
 
 FORMAT = 3
 VERSIONS_MAX = 2000
-"""How many changed paths have their own version. With more changes, all files get a new version together."""
+"""The number of paths whose changes are tracked individually. Beyond this, all files count as changed."""
 _HALF_NAME_DIGITS = 32
-"""The first half of a context's name identifies the client's directory."""
+"""The number of hex digits in each half of a context's name. The first half identifies the client's directory."""
 _OTHERS = "/"
-"""The key for the version of all paths that have none of their own. It is not a valid relative path."""
+"""The key of the default version, for paths that are not tracked individually. No relative path can equal it."""
 
 
 class CachedContext:
@@ -75,7 +75,10 @@ class CachedContext:
         return (self._path / "listing").read_bytes()
 
     def take_over(self, is_similar: Callable[[bytes], bool]) -> None:
-        """Move the files of another context of the same source into this empty one, if its listing ``is_similar``."""
+        """Fill this empty context by moving the files of another context that has the same client directory.
+
+        The other context is used only if ``is_similar`` accepts its file list.
+        """
         for path in self._path.parent.glob(f"{self.name[:_HALF_NAME_DIGITS]}*"):
             with suppress(BlockingIOError, FileNotFoundError), closing(CachedContext(path, fcntl.LOCK_EX)) as other:
                 if (listing := other.listing()) and is_similar(listing):
@@ -110,7 +113,7 @@ class CachedContext:
         os.utime(self._fd)
 
     def version_of(self, place: Rel) -> str | None:
-        """Return a text that changes whenever a file at or below ``place`` does, or None if that is not recorded."""
+        """Return a string that changes whenever a file at or below ``place`` changes, or None if that is unknown."""
         return self._versions.get("/".join(place)) or self._versions.get(_OTHERS)
 
     @cached_property
@@ -119,7 +122,7 @@ class CachedContext:
 
 
 def _next_versions(before: dict[str, str], changed: Iterable[str] | None) -> dict[str, str]:
-    """Give a new version to the changed paths and to all directories above them, or for None, to all paths."""
+    """Give the ``changed`` paths and their ancestors a new version. If ``changed`` is None, all paths get one."""
     new = secrets.token_hex(8)
     if changed is None:
         return {_OTHERS: new}

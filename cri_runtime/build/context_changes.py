@@ -26,14 +26,14 @@ _LIMITS = Limits(free_bytes=1 << 42)
 
 @dataclass(frozen=True)
 class ContextChanges:
-    """What a client sends to bring a kept build context up to date."""
+    """The changes that a client sends to update a cached build context."""
 
     archive: IO[bytes]
     """A tar archive of the new and the modified files."""
     removed: Iterable[bytes] | None
     """The paths to remove, or None if the archive replaces the whole context."""
     listing: bytes | bytearray
-    """The client's description of all files, with which its next build is compared."""
+    """The client's list of all its files, which is used to detect changes in the next build."""
     size_bytes: int
     """The approximate disk space of all files."""
 
@@ -44,9 +44,9 @@ def unpack_context(files: ChunkReader | Iterable[Entry], root: Path) -> None:
 
 
 def apply_changes(root: Path, changes: ContextChanges, count: Count) -> list[str] | None:
-    """Change the files below ``root``, and return their paths, or None if all were replaced.
+    """Apply ``changes`` under ``root``, and return the changed paths, or None if all files were replaced.
 
-    Blocks. Raises UnsafeLayer, OSError.
+    Does blocking I/O. Raises UnsafeLayer, OSError.
     """
     changes.archive.seek(0)
     archive = ChunkReader(counted(chunks_of(changes.archive), count))
@@ -64,7 +64,7 @@ def apply_changes(root: Path, changes: ContextChanges, count: Count) -> list[str
 
 
 class _Editor:
-    """Makes an updated tree equal to one that is unpacked from scratch."""
+    """Edits a cached build context in place, so that the result is the same as if it were unpacked from scratch."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
@@ -73,7 +73,7 @@ class _Editor:
         """The modification time that each directory must have after its contents have changed."""
 
     def remove(self, path: str) -> None:
-        """Remove a file or a directory, unless it went with its parent."""
+        """Remove a file or a directory, unless it was already removed together with its parent."""
         rel = self._note(path)
         if rel and (present := self._tree.lstat(rel)):
             with self._tree.directory(rel[:-1]) as parent:
@@ -83,7 +83,7 @@ class _Editor:
                     os.unlink(rel[-1], dir_fd=parent)
 
     def prepare(self, entries: Iterable[Entry]) -> Iterator[Entry]:
-        """Pass the entries on, after preparing the place of each."""
+        """Yield the entries, after recording each path and clearing the user xattrs of existing directories."""
         for entry in entries:
             rel = self._note(entry.name)
             if entry.type == DIRECTORY:
@@ -95,7 +95,7 @@ class _Editor:
             yield entry
 
     def restore_times(self) -> None:
-        """Give the directories their own modification times back."""
+        """Restore the modification times of the directories whose contents were changed."""
         for rel in filter(self._is_directory, self._times_ns):
             with self._tree.directory(rel) as fd:
                 os.utime(fd, ns=(self._times_ns[rel], self._times_ns[rel]))

@@ -36,7 +36,7 @@ class Source:
     title: str
     """A name for messages: "the build context", "--from=builder"."""
     keeps_owner: bool
-    """Whether files keep their owner. Otherwise they are owned by root."""
+    """Whether copied files keep their owner. If false, they are owned by root."""
     mode: int | None = None
     """The mode to give all copied files, or None to keep their modes."""
     mtime_ns: int | None = None
@@ -58,7 +58,7 @@ class Origin(NamedTuple):
     stack: Stack
     place: Rel
     name: str = ""
-    """The name under which it was found, which differs from that in ``place`` if a link was followed."""
+    """The file name that the source argument matched. ``place`` has a different name if a symlink was followed."""
 
 
 Unpack = Callable[[OpenFile, Rel], Stack | None]
@@ -203,7 +203,7 @@ class _SourceReader:
         self._action = plan.action
         self._stage = plan.stage
         self._stage_in = lru_cache(maxsize=1)(plan.stage.narrow)
-        """Returns the layers of the stage that have a directory. Consecutive files usually share their directory."""
+        """Returns the stage's layers that contain a directory. It is cached, as consecutive files often share one."""
         self._flags = plan.flags
         self._base = plan.target
         self._warnings = plan.warnings

@@ -123,7 +123,7 @@ class _Differ:
         return stat.S_ISREG(st.st_mode) and st.st_size == 0
 
     def _is_unchanged(self, rel: Rel, entry: Entry) -> bool:
-        """Whether a directory belongs in the layer only if something below it has changed."""
+        """Return whether the process left the directory itself unchanged, so that only its contents can matter."""
         before = self._lower.lookup(rel)
         holds_mount = rel in self._mount_paths  # the runtime has created the directory, or has changed its time
         if before is None:

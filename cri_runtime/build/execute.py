@@ -257,7 +257,7 @@ def _hide_ignored(dockerfile_path: str, context: Tree) -> None:
 
 
 def _report_for_platform(platform: Platform, report: Report, step: str, *details: str, **more: object) -> None:
-    """Report a step of a build for one of several platforms."""
+    """Report the progress of a step for one platform of a multi-platform build."""
     report(f"{platform} {step}" if step else "", *details, **more)
 
 

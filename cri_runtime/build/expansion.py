@@ -200,7 +200,7 @@ def _check_length(length: int) -> None:
 
 
 def _compile(pattern: str) -> re.Pattern[str]:
-    """Compile the pattern of a modifier. Its only wildcards are ``*`` and ``?``, so brackets match themselves."""
+    """Compile the pattern in an expansion such as ``${v#pattern}``. Only ``*`` and ``?`` are wildcards, not ``[``."""
     parts = [""]
     for token in re.findall(r"\\?.", pattern, re.DOTALL):
         if token[0] == "\\" and token[1:] not in ("*", "?", "\\", "/", "}"):

@@ -18,7 +18,7 @@ from knarr.trees.entry import Entry
 from knarr.trees.tree import Rel
 
 Fingerprint = tuple[Digest, dict[str, Digest]]
-"""The combined digest of some files, and the digests of the first few by path, which explain a cache miss."""
+"""The combined digest of a set of files, and the first few files' digests by path, to explain cache misses."""
 
 
 class Fingerprinter:
@@ -30,7 +30,7 @@ class Fingerprinter:
         self._noted: dict[str, Digest] = {}
 
     def tee(self, entries: Generator[Entry, None, None]) -> Generator[Entry, None, None]:
-        """Pass the entries on. The caller must read all their content."""
+        """Yield the entries while hashing them. The caller must read the whole content of each entry."""
         with closing(entries):
             for entry in entries:
                 attributes = entry.type, entry.uid, entry.gid, entry.mode, entry.linkname, entry.device, entry.xattrs
@@ -43,7 +43,7 @@ class Fingerprinter:
                     self._noted[path.decode(errors="backslashreplace")] = Digest(f"sha256:{state.hexdigest()}")
 
     def result(self) -> Fingerprint:
-        """Return the fingerprint of the entries that have been passed on."""
+        """Return the fingerprint of the entries that :meth:`tee` has yielded."""
         return self._hasher.digest(), self._noted
 
 

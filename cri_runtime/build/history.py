@@ -87,7 +87,7 @@ def _copy(copy: instructions.Copy, state: StageState) -> str:
 
 
 def _healthcheck(check: Mapping[str, Any]) -> str:
-    """Format a check as Go's ``%q`` does, which prints the number of retries as the character with that code."""
+    """Format a health check like Go's ``%q``, which prints the retry count as the character with that code point."""
     keys = ("Interval", "Timeout", "StartPeriod", "StartInterval")
     durations = [_quote(format_duration(check.get(key, 0))) for key in keys]
     retries = check.get("Retries", 0)

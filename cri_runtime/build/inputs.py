@@ -20,7 +20,7 @@ from knarr.cri_runtime.images.oci.manifest import ImageConfig
 
 EVERYTHING = "."
 _PLAIN_PATH = re.compile(r"(?:[\w./*?@+=,-]|\b \b|\[[!^]?\w+\])+")
-"""Matches paths that can be used unchanged as patterns of the client's filter."""
+"""Matches paths that can be sent unchanged to a BuildKit client as patterns that select files."""
 
 
 @dataclass

@@ -97,7 +97,7 @@ class Copy(Instruction):
     parents: bool = False
     """Whether to recreate the source's parent directories at the destination (``--parents``)."""
     link: bool = False
-    """Create the layer independently of the layers below it."""
+    """Whether to create the layer independently of the layers below it (``--link``)."""
 
 
 @dataclass(frozen=True)
@@ -112,7 +112,7 @@ class Run(Instruction):
     sources: tuple[str, ...] = ()
     """The stages or images that are mounted."""
     network: str = "default"
-    """``default``, ``none`` or ``host``."""
+    """The network mode, which is ``default``, ``none`` or ``host``."""
 
 
 @dataclass(frozen=True)

@@ -53,7 +53,7 @@ def unchanged_item(place: Rel, found: StackEntry, directory_fd: int = -1) -> Ite
 
 
 Stream = Callable[[], Iterator[Item]]
-"""Returns a new iterator over items, sorted by target."""
+"""A function that returns a new iterator over items, sorted by destination path."""
 
 
 class Items:

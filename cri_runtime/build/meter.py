@@ -1,4 +1,4 @@
-"""Reports the progress of long pulls and file operations, and stops the latter when the build is canceled."""
+"""Reports the progress of long pulls and file operations, and stops file operations if the build is canceled."""
 
 import asyncio
 import time
@@ -18,7 +18,7 @@ Count = Callable[[int], None]
 
 
 class _Stopped(Exception):
-    """Ends the thread of a canceled task."""
+    """Raised in a worker thread to stop it after its asyncio task has been canceled."""
 
 
 async def metered(work: Callable[[Count], T], report: Callable[[int], None]) -> T:
@@ -45,7 +45,7 @@ async def metered(work: Callable[[Count], T], report: Callable[[int], None]) -> 
 
 
 def summarize_pull(report: Callable[[str, int], None]) -> Report:
-    """Return a callback for a pull. At intervals, it reports the current activity and its bytes in all layers."""
+    """Return a progress callback that periodically reports a pull's status and its bytes summed over all layers."""
     layer_bytes: dict[str, dict[str, int]] = {"downloading": {}, "unpacking": {}}
     reported_s = time.monotonic()
 

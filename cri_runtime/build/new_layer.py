@@ -35,7 +35,10 @@ class NewLayer:
         self.usage = Usage(0, 0)
 
     def write(self, entries: Entries, count: Count = uncounted, donor: Path | None = None) -> None:
-        """Write the layer. For ``donor``, see :func:`.unpack`. Blocks. Raises UnsafeLayer, OSError."""
+        """Write the layer. Files may be moved out of ``donor`` (see :func:`.unpack`).
+
+        Does blocking I/O. Raises UnsafeLayer, OSError.
+        """
         # An exception would keep the generator alive, whose open file would occupy the disk even after its removal.
         with closing(entries):
             self._write(entries, count, donor)
@@ -47,7 +50,7 @@ class NewLayer:
                 self._write(chain([first], entries), count, donor)
 
     def discard(self) -> None:
-        """Do not keep the layer that has been written. The next sweep removes its blob."""
+        """Discard the layer that was written. The next garbage collection removes its blob."""
         self.written = None
 
     def _write(self, entries: Iterable[Entry], count: Count, donor: Path | None) -> None:

@@ -35,7 +35,7 @@ class Stage:
 
     @property
     def title(self) -> str:
-        """The name of the stage for users."""
+        """The name of the stage as it is shown to users."""
         return self.name or str(self.number)
 
 
@@ -116,7 +116,7 @@ def plan_build(
 
 
 def _check_mounts(stage: Stage) -> None:
-    """Report invalid mounts before the build begins. Those with variables can only be checked at their step."""
+    """Report invalid mounts before the build begins. A mount with variables is checked only when its step runs."""
     for instruction in stage.instructions:
         if isinstance(instruction, Run):
             try:
@@ -193,7 +193,7 @@ def _stages(
 
 
 def _complete_platform(text: str) -> str:
-    """Complete a platform that is only an operating system or only an architecture."""
+    """Expand a lone OS or architecture to ``OS/ARCH``. The defaults are Linux and the host's architecture."""
     text = text.lower()
     if not text or "/" in text:
         return text

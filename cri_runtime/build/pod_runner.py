@@ -243,7 +243,7 @@ class _Run:
             (self._shared / name).write_bytes(content)
 
     def changed_network_files(self) -> list[str]:
-        """List the files that were mounted in /etc, and that the command has changed."""
+        """List the mounted network files, such as /etc/hosts, that the command has modified."""
         changed = []
         for name, content in self._network_files.items():
             with (self._shared / name).open("rb") as file:

@@ -77,7 +77,7 @@ def _step_errors(state: StageState, instruction: Instruction, action: Action | N
 
 
 def _has_valid_host_part(port: str) -> bool:
-    """Check what precedes the container's port in ``127.0.0.1:80:8080``."""
+    """Return whether the host address and host port in a mapping such as ``127.0.0.1:80:8080`` are valid."""
     host, _, container = port.rpartition(":")
     address, _, host_ports = host.rpartition(":")
     try:

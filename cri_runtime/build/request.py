@@ -35,7 +35,7 @@ class BuildRequest:
     dockerfile: bytes | None
     """The content of the Dockerfile. If None, the file is read from ``dockerfile_path`` in the build context."""
     context: Path | CachedContext | None
-    """The path of a tar file, a kept context that the build unlocks when it ends, or None for an empty context."""
+    """The build context, as a tar file or a cached context, or None if empty. The build unlocks a cached context."""
     dockerfile_path: str = "Dockerfile"
     tags: Sequence[str] = ()
     build_args: Mapping[str, str] = field(default_factory=dict)
@@ -68,7 +68,7 @@ class BuildRequest:
     hide_ignored: bool = False
     """Remove the Dockerfile and .dockerignore from the context if .dockerignore excludes them."""
     cached_context: str = ""
-    """The name of a context that the container engine has kept, to use instead of ``context``."""
+    """The name of a build context that the container engine has cached. If set, it replaces ``context``."""
 
 
 @dataclass(frozen=True)

@@ -24,7 +24,7 @@ from knarr.trees.tree import Rel, Tree
 from knarr.trees.walk import walk
 
 _ORIGIN_XATTR = f"{PRIVILEGES.overlay_marks}origin"
-"""The mark of a file that overlayfs has copied from a lower layer. It omits the mark if that file has hard links."""
+"""The xattr that overlayfs sets on a file that it has copied from a lower layer, unless the file has hard links."""
 
 
 class RunOwners:
@@ -39,7 +39,7 @@ class RunOwners:
         self._setgid_groups: dict[Rel, int] = {}
 
     def restore(self, entry: Entry, rel: Rel, st: os.stat_result, parent: int) -> None:
-        """Set the owner of the entry for the file ``rel``, whose directory ``parent`` is open."""
+        """Set the owner in ``entry``, which describes the file ``rel``. ``parent`` is its directory's descriptor."""
         if not self._is_needed:
             return
         before = self._original(rel, st, parent)
@@ -50,7 +50,7 @@ class RunOwners:
             self._setgid_groups[rel] = entry.gid
 
     def _original(self, rel: Rel, st: os.stat_result, parent: int) -> os.stat_result | None:
-        """Return the file of the image whose owner this file has, or None if the file is new."""
+        """Return the stat result of the image's file from which ``rel`` inherits its owner, or None if it is new."""
         if st.st_nlink > 1 and st.st_ino in self._hard_linked:
             return self._hard_linked[st.st_ino]
         found = StackEntry(st, self._upper)
@@ -69,18 +69,24 @@ class RunOwners:
         return None
 
     def _is_recreated(self, rel: Rel, found: StackEntry) -> bool:
-        """Whether the process has removed this directory, or one of the file's parents, and created it again."""
+        """Whether the process removed and recreated a parent of ``rel``, or ``rel`` itself if it is a directory."""
         return hides_lower(self._upper, (*rel, "") if found.is_dir else rel)
 
     def _moved_to(self, rel: Rel, found: StackEntry) -> os.stat_result | None:
-        """Return the removed file that looks like this file, unless several with different owners do."""
+        """Return the stat result of the deleted file that was probably moved to ``rel``.
+
+        Return None if no deleted file matches, or if the matching files have different owners.
+        """
         by_hint = self._removed.get(_traits(rel, found, Stack([self._upper])), {})
         candidates = by_hint.get(rel[-1]) or by_hint.get(found.st.st_mode) or by_hint.get("", {})
         return next(iter(candidates.values())) if len(candidates) == 1 else None
 
     @cached_property
     def _removed(self) -> dict[Hashable, dict[object, dict[Owner, os.stat_result]]]:
-        """The removed files, by their traits, a hint and their owner. A hint is a name, a mode, or "" for any."""
+        """An index of the image's files that the process has deleted, used to recognize moved files.
+
+        The keys are the file's :func:`_traits`, then a tie-breaker (its name, its mode, or "" for any), then its owner.
+        """
         removed: dict[Hashable, dict[object, dict[Owner, os.stat_result]]] = {}
         for kind, top in changes(self._upper, self._lower):
             if kind == "D" and (first := self._lower.lookup(top)):
@@ -103,7 +109,7 @@ def _owner(st: os.stat_result) -> Owner:
 
 
 def _traits(rel: Rel, found: StackEntry, stack: Stack) -> Hashable:
-    """Return what mv leaves unchanged, which includes the exact modification time."""
+    """Return the properties by which a file can be recognized after ``mv``, such as its exact modification time."""
     if found.is_link:
         return found.tree.readlink(rel)
     st = found.st

@@ -92,7 +92,10 @@ class Stages:
         self._epoch = int(epoch) if epoch else None
 
     def _unset_epoch(self, source: str) -> None:
-        """Hide an epoch that names a source of files from the steps, as BuildKit does if that source has no time."""
+        """Remove a SOURCE_DATE_EPOCH that refers to a source of files instead of a number, and warn the user.
+
+        BuildKit also hides the argument from the steps if that source has no timestamp.
+        """
         self._request = replace(self._request, build_args=_without_epoch(self._request.build_args))
         self._plan = replace(self._plan, global_args=_without_epoch(self._plan.global_args))
         self._report("", "warning", f"{_EPOCH_ARG}={source} has no effect: set it to a number of seconds since 1970")
@@ -133,7 +136,7 @@ class Stages:
         return replace(config, created=created, history=entries)
 
     def _first_built(self, config: ImageConfig) -> str:
-        """Return the time of the first build with the same content, so that repeated builds are equal."""
+        """Return the time at which this image was first built, so that a rebuild produces an identical image."""
         key = BuildCache.key("image", Digest.of(config.to_bytes()))
         record = self._tools.cache.get(key) if self._request.use_cache else None
         if record is None:

@@ -72,7 +72,7 @@ class CopyFiles:
     unpack: bool | None = None
     """The value of ``--unpack``. If None, local archives are unpacked and downloaded archives are not."""
     link: bool = False
-    """``--link``: create the layer independently of the layers below it."""
+    """Whether to create the layer independently of the layers below it (``--link``)."""
 
     @property
     def linked(self) -> bool:
@@ -340,7 +340,7 @@ def _user(state: StageState, i: User) -> Step:
 
 
 def exposed_ports(state: StageState, i: Expose) -> list[str]:
-    """List the ports of an EXPOSE in the order of BuildKit's history. Raises DockerfileError, WordError."""
+    """List the ports of an EXPOSE as BuildKit orders them in the image history. Raises DockerfileError, WordError."""
     texts = [text for word in sorted(i.ports) for text in state.expand(word).split()]
     return [port for text in texts for port in _ports(i.line, text)]
 

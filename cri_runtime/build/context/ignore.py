@@ -69,7 +69,7 @@ class Ignore:
         return self._decide(path, self._applied_to(path.rpartition("/")[0]))[0]
 
     def _applied_to(self, directory: str) -> frozenset[int]:
-        """Return the indexes of the rules that changed the verdict of a directory, or of one above it."""
+        """Return the indexes of the rules that excluded or re-included ``directory`` or any of its ancestors."""
         previous, applied = self._last_directory
         if directory != previous:
             applied = frozenset()
@@ -79,7 +79,7 @@ class Ignore:
         return applied
 
     def _decide(self, path: str, applied: frozenset[int]) -> tuple[bool, frozenset[int]]:
-        """Return whether a path is excluded, and ``applied`` with the rules that changed this verdict."""
+        """Return whether ``path`` is excluded, and ``applied`` plus the rules that excluded or re-included it."""
         verdict = False
         for index, rule in enumerate(self._rules):
             if index in applied or (rule.keeps == verdict and rule.regex.fullmatch(path)):

@@ -28,9 +28,9 @@ def is_archive(head: bytes) -> bool:
 
 
 OnDenied = Callable[[str], None]
-"""Receives the name of each file or directory that the user may not read.
+"""A callback that receives the name of each file or directory that the user may not read.
 
-Unless it raises, the context omits that file or the directory's contents.
+If the callback does not raise, the file or the directory's contents are left out of the build context.
 """
 
 
@@ -42,7 +42,7 @@ def tar_directory(context: Path, ignore: Ignore, on_denied: OnDenied | None = No
 
 
 class ContextFile(NamedTuple):
-    """A file of a context. ``parent`` is a descriptor of its directory, which is valid until the next file."""
+    """A file in a build context. The descriptor of its directory, ``parent``, is valid until the next file is read."""
 
     name: str
     st: os.stat_result
@@ -74,7 +74,7 @@ class ContextFiles:
             yield ContextFile(name, st, parent)
 
     def read(self, reader: Reader, file: ContextFile) -> Iterator[Entry]:
-        """Yield the entry of a file, or nothing if the file is omitted or has vanished."""
+        """Yield the tar entry for a file, or nothing if the file is omitted or no longer exists."""
         try:
             yield from reader.read(file.name.rpartition("/")[2], file.name, file.st, file.parent)
         except PermissionError:
