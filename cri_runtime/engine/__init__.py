@@ -23,7 +23,7 @@ def own_socket(runtime: str, state_dir: Path) -> Path:
 
 
 def engine_id(resolved_endpoint: str) -> str:
-    """Return the name that distinguishes the engines of different runtimes, which may share a state directory."""
+    """Derive an engine's ID from its runtime's socket, so that several engines can share a state directory."""
     return f"{zlib.crc32(os.fsencode(resolved_endpoint)) >> 8:06x}"
 
 

@@ -31,7 +31,7 @@ class Engine:
         self.tasks = TaskSet()
         """The tasks that outlive requests, such as exec commands and health checks."""
         self.image_removal = asyncio.Lock()
-        """Serializes ``docker rmi``, so that one of the requests for an image's last two tags deletes the image."""
+        """Serializes ``docker rmi``, so that an image is deleted even if its last two tags are removed at once."""
         table: dict[str, Container] = {}
         self.events = Events(state_dir / "events.jsonl")
         self.volumes = Volumes(state_dir / "volumes", table, self.events)

@@ -1,4 +1,4 @@
-"""Repeats the cleanup of a container after the runtime or the kernel has refused a step of it."""
+"""Retries a container's cleanup after one of its steps has failed in the runtime or the kernel."""
 
 import asyncio
 import logging
@@ -17,7 +17,7 @@ BACKOFF = Backoff(0.5, 60)
 
 
 class Retries:
-    """Calls ``catch_up`` under a container's lock until it succeeds. That function must be idempotent."""
+    """Retries the idempotent function ``catch_up`` until it succeeds, holding the container's lock during each call."""
 
     def __init__(self, catch_up: Callable[[Container], Awaitable[None]], tasks: TaskSet) -> None:
         self._catch_up = catch_up

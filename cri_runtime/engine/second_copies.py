@@ -10,7 +10,7 @@ COMPOSE_PROJECT = "com.docker.compose.project"
 
 
 def second_copy_warnings(state_dir: Path, labels: Mapping[str, str]) -> list[str]:
-    """Return the warnings for a new container that has these labels."""
+    """Return a warning if a new container belongs to a Compose project that ``ctl dev`` already runs as pods."""
     directory = labels.get(f"{COMPOSE_PROJECT}.working_dir", "")
     if PROJECT_LABEL in labels or not directory or not directory.isprintable():
         return []
@@ -25,7 +25,7 @@ def second_copy_warnings(state_dir: Path, labels: Mapping[str, str]) -> list[str
 
 
 def missing_container_advice(state_dir: Path, name: str) -> str:
-    """Return how to reach the pods that take the place of the container ``name``, or "" if there are none."""
+    """Return advice on reaching the pods that ``ctl dev`` runs instead of the container ``name``, or "" if none."""
     return ". ".join(
         f"'ctl dev' has deployed it as a pod, so use a command such as 'ctl compose exec {service}' "
         f"in {record.directory}"

@@ -35,7 +35,7 @@ from knarr.storage.files import make_directory, replace_file, sync_directory
 DATA = "_data"
 METADATA_FILE = "volume.json"
 ANONYMOUS = "com.docker.volume.anonymous"
-"""Docker's label of anonymous volumes, whose names are random."""
+"""The label with which Docker marks anonymous volumes, whose names are random."""
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}")  # Docker requires two characters; here one is enough
 _REMOVED = ".removed-"
 _FLAGS = {
@@ -244,7 +244,7 @@ class Volumes:
 
 
 def _is_half_created(directory: Path) -> bool:
-    """Whether a directory contains only a volume's record or its temporary file."""
+    """Whether a volume's creation was interrupted, leaving only its metadata file or a temporary version of it."""
     is_volume = _NAME.fullmatch(directory.name) and directory.is_dir()
     return bool(is_volume) and all(path.stem == Path(METADATA_FILE).stem for path in directory.iterdir())
 

@@ -182,9 +182,9 @@ def _body(request: web.Request) -> AsyncIterator[bytes]:
 
 
 async def _report_upload(request: web.Request, lines: JsonLinesResponse, status: str) -> None:
-    """Tell the docker command regularly how much of its archive has arrived. It shows this only in a terminal.
+    """Periodically report to the docker CLI how much of its archive has arrived. The CLI shows this on a terminal.
 
-    Other clients get no such lines, because some of them parse the whole response as one JSON document.
+    Other clients get no progress lines, because some of them parse the whole response as one JSON document.
     """
     if not status or not request.headers.get("User-Agent", "").startswith("Docker-Client/"):
         return

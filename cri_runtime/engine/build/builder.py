@@ -86,7 +86,10 @@ def maybe_dockerfile(file: IO[bytes]) -> bytes | None:
 
 @asynccontextmanager
 async def temporary_tag(engine: Engine, keeps_image: bool = False) -> AsyncIterator[str]:
-    """Yield a tag for a new image. The image is removed with it, unless it existed before or ``keeps_image`` is set."""
+    """Yield a temporary tag for a new image, and remove the tag when the block exits.
+
+    The image is removed too, unless it existed before or ``keeps_image`` is set.
+    """
     tag = f"build-context:{secrets.token_hex(16)}"
     before = {image.id for image in (await engine.images.List(pb.ListRequest())).images if not image.repo_tags}
 

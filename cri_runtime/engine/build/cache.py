@@ -69,7 +69,7 @@ class PruneOptions:
     """Selects the entries to remove. Without a size limit, all entries that match the filters are removed."""
 
     everything: bool = False
-    """Include shared entries, whose removal frees no space."""
+    """Whether to also remove shared entries, although removing them frees no space."""
     before_s: float = float("inf")
     """Remove only entries that have not been used since this Unix time."""
     filters: Sequence[Sequence[Condition]] = ()

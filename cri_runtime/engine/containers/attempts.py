@@ -35,7 +35,7 @@ from knarr.rpc.blocking_client import CallFailed
 from knarr.storage.files import make_directory, replace_file
 
 ROLLBACK_S = 10
-"""How long a start waits for the runtime to free the name of a half-created sandbox."""
+"""How many seconds a starting container waits for the runtime to free the name of a half-created sandbox."""
 
 
 class Attempts:

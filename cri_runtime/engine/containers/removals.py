@@ -61,7 +61,7 @@ class Removals:
             await self._finish(container.id, entry)
 
     async def remove_remains(self, directory: Path, entry: JournalEntry) -> None:
-        """Complete the removal of a container that has no sandbox. The name of its ``directory`` is its ID."""
+        """Finish removing a container that has no sandbox. ``directory`` is named after the container's ID."""
         await in_thread(_remove_directory, directory)
         await self._finish(directory.name, entry)
 

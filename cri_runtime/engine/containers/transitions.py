@@ -33,9 +33,9 @@ class Transitions:
 
     @contextmanager
     def change(self, container: Container, status: str) -> Iterator[None]:
-        """Set a container's status now, and wake its waiters after the block. The caller holds the container's lock.
+        """Set a container's status, and wake the waiting clients when the block exits. Hold the container's lock.
 
-        The block completes the change. For example, a client that has waited for an exit expects free ports.
+        The block must complete the change. For example, a client that waits for an exit expects the ports to be free.
         """
         container.state.status = status
         if container.is_paused and container.state.health:  # Docker reports a paused container as unhealthy
@@ -48,7 +48,7 @@ class Transitions:
 
     @contextmanager
     def removal(self, container: Container) -> Iterator[None]:
-        """Take a container out of the table now, and wake all its waiters after the block has deleted its files."""
+        """Remove a container from the table, and wake the waiting clients once the block has deleted its files."""
         self._table.pop(container.id, None)
         try:
             yield

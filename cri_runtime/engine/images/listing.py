@@ -80,7 +80,7 @@ def _rows(
     shared_size: bool,
     containers: bool,
 ) -> list[ImageSummary]:
-    """Return a row for each selected image. Its shared size covers what it shares with any of ``images``."""
+    """Return a summary of each ``selected`` image. SharedSize counts the data that it shares with other ``images``."""
     sharing = Counter(part for image in images for part in _part_sizes(image))
     users = Counter(container.image_id for container in engine.containers.all())
     rows = []

@@ -66,7 +66,7 @@ def publish(engine: Engine, action: str, image: pb.Image, name: str = "") -> Non
 
 
 async def publish_tags(engine: Engine, image_id: str, names: list[str]) -> None:
-    """Publish tag events for an image's new names, and copy it to the cluster's other nodes."""
+    """Publish tag events for an image's new names, and copy the image to the cluster's other nodes."""
     image = await find(engine, image_id)
     for name in names:
         publish(engine, "tag", image, reference_of(name).with_default_tag().familiar)

@@ -26,7 +26,7 @@ class Addresses(TypedDict):
 
 
 class EndpointSettings(Addresses):
-    """An endpoint of an inspected container."""
+    """A container's connection to one network, as ``docker inspect`` shows it."""
 
     IPAMConfig: JsonObject | None
     Links: Strings
@@ -76,7 +76,7 @@ class ListEntry(TypedDict):
 
 
 class PathStat(TypedDict):
-    """A file in a container. ``mode`` has the bits of Go's FileMode."""
+    """The metadata of a file in a container. ``mode`` is encoded like Go's FileMode."""
 
     name: str
     size: int

@@ -192,9 +192,10 @@ def check_resources(host: HostConfig) -> None:
 
 
 def swap_after_update(host: HostConfig, memory: int) -> int:
-    """Return the limit of memory plus swap, after an update that sets only the memory limit. Raises Conflict.
+    """Return the new MemorySwap (memory plus swap) for an update that sets only the memory limit.
 
-    As in Docker, the limit is kept. Docker refuses a memory limit above it, whereas knarr raises a default limit.
+    As in Docker, MemorySwap stays unchanged, and a memory limit above it raises Conflict. The exception is a MemorySwap
+    that has its default of twice the memory limit, which knarr increases instead of failing.
     """
     swap = host["MemorySwap"]
     if swap < 0 or memory <= swap:

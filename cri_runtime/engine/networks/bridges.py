@@ -42,7 +42,7 @@ class Bridges:
         return (self._directory / network.bridge).exists() and _exists(network.bridge)
 
     def has_members(self, network: Network) -> bool:
-        """Whether the records of the network's bridge contain an allocated address."""
+        """Whether any IP address is recorded as allocated on the network's bridge."""
         return not network.is_predefined and any((self._directory / network.bridge).glob(f"{POOLS[0]}/*"))
 
     def place(self, network: Network, others: Iterable[Network], outside: Iterable[Prefix]) -> None:

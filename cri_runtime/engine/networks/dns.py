@@ -95,7 +95,7 @@ def _is_for_local_cluster(query: bytes, cluster_dns: str) -> bool:
 
 
 class _NamespaceUpstream(Upstream):
-    """Queries ``servers`` from a network namespace."""
+    """A DNS client that queries ``servers`` from inside a container's network namespace."""
 
     def __init__(self, netns: Path, servers: Sequence[str]) -> None:
         super().__init__(resolver.NODE)

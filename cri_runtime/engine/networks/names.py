@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Names:
-    """Looks up containers and their addresses, and changes nothing. ``table`` and ``members`` are keyed by ID."""
+    """A read-only lookup of containers and their addresses. ``table`` and ``members`` are keyed by container ID."""
 
     def __init__(
         self, runtime: Runtime, catalog: Catalog, table: dict[str, Container], members: dict[str, Member]
@@ -96,11 +96,11 @@ class Names:
         return dict(zip(files.NAMES, texts, strict=True))
 
     def host_gateway(self, ips: list[str], name: str = "") -> str:
-        """The address at which a container with these addresses reaches the host under ``name``."""
+        """Return the IP address of the host that ``name`` should resolve to in a container that has ``ips``."""
         return host_access.lima_host_address(name) or host_access.host_address(self.node_address(ips))
 
     def node_address(self, ips: list[str]) -> str:
-        """The node's address in the default network, or else the address from which it reaches the container."""
+        """Return the default network's gateway address, or else the node's source address for traffic to ``ips``."""
         if pools := self._catalog.find(BRIDGE).pools:
             return str(pools[0]["Gateway"])
         return source_address(ips[0] if ips else "127.0.0.1")

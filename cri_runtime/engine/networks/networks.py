@@ -1,4 +1,4 @@
-"""Connects containers to networks: the container lifecycle hooks, and the API operations that involve both."""
+"""Connects containers to networks, both when they start and stop, and when an API client requests it."""
 
 import asyncio
 import json
@@ -62,7 +62,7 @@ class Networks:
         self.catalog = Catalog(runtime, state_dir / "networks", events, tasks)
         self._members: dict[str, Member] = {}  # by the id of the container
         self._held: list[Network] = []
-        """The networks with a change that is not yet saved. After a failure or a crash, a container returns to them."""
+        """Networks that count as in use until a container's change is saved, as a failure would undo the change."""
         self._names = Names(runtime, self.catalog, table, self._members)
         self.members = self._names.members
         self.host_gateway = self._names.host_gateway

@@ -38,7 +38,7 @@ IPV6_LOOPBACK = "::1"
 FORWARDER_REPORT = "logs/outside.json"
 """The file in the state directory in which a rootless cluster's port forwarder lists its ports."""
 FORWARDER_S = 3.0
-"""How long a start waits for the port forwarder at most."""
+"""The maximum number of seconds that a container's start waits for the port forwarder."""
 TRIES = 100
 """The maximum number of attempts to get a random host port, since the kernel may pick an already published port."""
 
@@ -57,7 +57,7 @@ class PortAllocated(EngineError):
 
 
 def find_other_user(endpoint: str, port: Port) -> Holder:
-    """Describe what has published a port, if it is not a container of this engine. This call blocks."""
+    """Find the holder of a host port that no container of this engine has published. Does blocking I/O."""
     key = to_host_port(port).endpoint
     return find_pod(endpoint, *key) or find_user(*key) or Holder("a pod or a container of another node")
 

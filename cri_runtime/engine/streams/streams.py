@@ -34,7 +34,7 @@ class AttachOptions:
     logs: bool
     """Whether to send the container's existing log first."""
     stream: bool
-    """Stay attached until the container exits."""
+    """Whether to stay attached until the container exits."""
 
 
 class Streams:
@@ -150,7 +150,7 @@ class Streams:
             removed.cancel()
 
     async def top(self, container: Container, ps_args: str) -> Processes:
-        """List the processes in a container's cgroup, excluding others that share its PID namespace."""
+        """List the processes in a container's cgroup. Processes that only share its PID namespace are left out."""
         require_running(container)
         processes = await stats.top(detect().pids(container.cgroup) if container.cgroup else [], ps_args)
         self._containers.announce(container, "top")

@@ -16,7 +16,7 @@ from knarr.protos.buildkit import buildkit_pb2 as bk
 
 _BLOCK_BYTES = 4096
 _SHARED_MIN = 0.9
-"""Another context is taken over only if this build needs at least this fraction of its bytes."""
+"""The fraction of another cached context's bytes that a build must need in order to take over that context's files."""
 
 
 class ContextUpdate:

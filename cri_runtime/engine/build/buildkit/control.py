@@ -70,7 +70,7 @@ class _Job:
         self.remotes: dict[str, remotes.Remote] = {}
         self.exporters: Exporters | None = None
         self.kept = AsyncExitStack()
-        """Removes the image after the export if the user requested only files."""
+        """Cleanups that run after the export, such as removing the image if the user requested only files."""
 
 
 class _Services:

@@ -40,7 +40,7 @@ _REPORT_PACKETS = 500
 _REQUESTS_MAX = 256
 """How many files are requested at a time."""
 _ATTEMPTS_MAX = 5
-"""How often a transfer is tried if files disappear between the listing and their request."""
+"""The maximum number of transfer attempts. A transfer is retried if a file disappears after the client listed it."""
 
 Select = Callable[[bytes], Iterable[tuple[int, bk.File]]]
 """A callback that takes the client's listing, and returns the entries to fetch with their indexes. It may block."""

@@ -213,7 +213,7 @@ class Frontend:
     # --- images, secrets and agents
 
     async def _plan_inputs(self) -> BuildInputs:
-        """Plan the build for each platform, and provide the images that it uses."""
+        """Plan the build for each platform, fetch the images that it uses, and return the client inputs it needs."""
         start = self._start
         needs = BuildInputs()
         dockerfile = parser.parse(start.dockerfile)

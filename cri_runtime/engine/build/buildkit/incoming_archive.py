@@ -1,4 +1,4 @@
-"""Writes a tar archive of files whose content arrives interleaved, and may have another size than was announced."""
+"""Writes a tar archive of files whose chunks arrive interleaved, and whose sizes may differ from the listed sizes."""
 
 import os
 import tarfile
@@ -13,7 +13,7 @@ from knarr.trees.pack import encode_header
 
 
 class NoContent(BuildError):
-    """The client sent nothing for a file that it had listed with content. The protocol does not tell why."""
+    """The client sent no data for a file that it had listed as non-empty. The protocol does not report the reason."""
 
 
 @dataclass
@@ -24,7 +24,7 @@ class _Gap:
     start: int
     received_bytes: int = 0
     excess: IO[bytes] | None = None
-    """The data that does not fit into the range."""
+    """A temporary file with the data that does not fit into the reserved range, if any."""
 
 
 class IncomingArchive:
@@ -73,7 +73,7 @@ class IncomingArchive:
             gap.excess.write(data[room:])
 
     async def complete(self, number: int) -> None:
-        """End the content of a file. Raises NoContent, BuildError."""
+        """Record that all of a file's content has arrived. Raises NoContent, BuildError."""
         gap = self._gap(number)
         if not gap.received_bytes:
             raise NoContent(0, f"the client cannot read {gap.entry.name}, or the file was removed during the transfer")
@@ -105,7 +105,10 @@ class IncomingArchive:
         return start
 
     def _append_again(self, gap: _Gap) -> None:
-        """Append a file with its real size. Its hard links follow, because they would keep the first entry's data."""
+        """Append a second entry for a file, with its actual size.
+
+        The file's hard links are repeated too, because they would otherwise keep the first entry's data.
+        """
         end = gap.start + min(gap.received_bytes, gap.entry.size)
         gap.entry.size = gap.received_bytes
         at = self._append(encode_header(gap.entry), gap.entry.size)

@@ -14,7 +14,7 @@ _LENGTH = struct.Struct("<I")
 
 
 def encode_entry(packet: bytes) -> bytes:
-    """Return the part of a listing for one encoded STAT packet."""
+    """Prefix an encoded STAT packet with its length, so that it can be appended to a file list."""
     return _LENGTH.pack(len(packet)) + packet
 
 

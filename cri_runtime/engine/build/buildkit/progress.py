@@ -15,7 +15,7 @@ from knarr.rpc.blocking_client import failure_of
 from knarr.storage import full_disk
 
 CANCELLED = "context canceled"
-"""Clients show a step with this error as CANCELED."""
+"""The error text that makes BuildKit clients show a step as CANCELED."""
 _LOGS_MAX = 64
 """The maximum number of lines per message. A line may be 64 KiB long, and a client accepts 16 MiB."""
 _VISIBLE_INSTRUCTIONS = ("FROM", "RUN", "COPY", "ADD", "WORKDIR")
@@ -36,7 +36,7 @@ class Feed:
         self._warned: set[str] = set()
 
     def next(self) -> bk.Status:
-        """Return the message to append further updates to."""
+        """Return the queued status message to which the caller should add its update, creating one if needed."""
         if not self._pending or len(self._pending[-1].logs) >= _LOGS_MAX:
             self._pending.append(bk.Status())
         self._changed.set()

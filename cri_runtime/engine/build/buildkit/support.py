@@ -27,7 +27,7 @@ OPTIONS = (
 HINTS = ("cmdline", "frontend.caps", "vcs:", "sharedkey:", "input-metadata:")
 """Informational frontend options that clients add automatically, and that are safe to ignore."""
 BUILTIN_ARGS = ("BUILDKIT_SYNTAX", "BUILDKIT_INLINE_CACHE", "BUILDKIT_MULTI_PLATFORM")
-"""The build arguments with BuildKit's prefix that are implemented, or that clients turn into other options."""
+"""The ``BUILDKIT_*`` build arguments that the engine implements, or that clients convert to other options."""
 EXPORTERS = {
     **dict.fromkeys(("moby", "image"), ("name", "push")),
     **dict.fromkeys(("oci", "docker"), ("name", "tar")),
