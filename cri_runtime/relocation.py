@@ -43,7 +43,10 @@ def relocate_node(state_dir: Path, root: Path, moved: MovedPaths) -> None:
 
 
 def adopt_journals(state_dir: Path, endpoint: str, former_endpoints: Iterable[str]) -> None:
-    """Give the engine its unfinished creations and removals, which are filed by runtime socket. Raises OSError."""
+    """Move the engine's journal of unfinished container creations and removals to its new directory.
+
+    The directory's name is derived from the runtime's socket path, which has changed. Raises OSError.
+    """
     journal = state_dir / PENDING / own_socket(endpoint, state_dir).stem
     for former in former_endpoints:
         for entry in sorted(journal.with_name(engine_id(former)).glob("*.json")):

@@ -37,7 +37,7 @@ class Session(Protocol):
 
 
 async def discard(fd: int) -> None:
-    """Read an output until EOF, so that the process neither blocks nor gets SIGPIPE after its client disconnects."""
+    """Read and discard output until EOF, so that a process without a client neither blocks nor gets SIGPIPE."""
     while True:
         await wait_readable(fd)
         try:

@@ -75,7 +75,7 @@ async def teardown(config: Config) -> None:
 
 
 async def _adopt(network: Network) -> None:
-    """Find the existing parts of the network, even if the kernel lacks a feature that the other parts need."""
+    """Set up the network so that its existing parts can be removed. A netlink error is only logged."""
     try:
         await network.setup()
     except KernelRefused as err:

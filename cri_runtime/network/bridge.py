@@ -271,7 +271,7 @@ class BridgeNetwork:
         self._routes.request(links.delete_group(self._deleted, tolerated=GONE))
 
     def _repair(self, with_forwarding: bool) -> None:
-        """Restore the bridge with its ports, address and route, and forwarding."""
+        """Restore the bridge's ports, address, route and nftables table, and optionally IP forwarding."""
         if not (self._state[0] and self._index):
             return
         self._adopt_bridge()

@@ -22,7 +22,7 @@ ADDRESS = "\0knarr-host-routes"
 """The forwarder's abstract Unix socket, which exists only in the cluster's network namespace."""
 TIMEOUT_S = 5.0
 SHORTEST_PREFIX = 8
-"""Wider routes count as default routes. For example, a VPN may replace the default route with two halves."""
+"""Routes with a shorter prefix count as default routes, because a VPN may split the default route into two /1s."""
 
 
 def read() -> list[links.Route]:

@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 BUFFER_BYTES = 1 << 16
 IDLE_S = 120.0
-"""How long a UDP flow may be idle before its socket is closed."""
+"""How many seconds a UDP flow may be idle before its socket is closed."""
 FLOWS_MAX = 2048
 """The maximum number of UDP flows per port. Beyond that, the least recently used one is closed."""
 PAUSE_S = 0.2
@@ -101,7 +101,7 @@ class Relay:
     """Listens on a TCP or UDP port and forwards its traffic. Open TCP connections survive :meth:`close`."""
 
     def __init__(self, side: Side, protocol: int, endpoint: Endpoint, choose: RouteFunc, startup_s: float = 0) -> None:
-        """Listen on ``endpoint`` of ``side``. An IPv6 address must be a specific one. Raises OSError.
+        """Listen on ``endpoint`` in the namespace of ``side``. The address cannot be ``::``. Raises OSError.
 
         For the first ``startup_s`` seconds, a TCP client that has sent data waits for the server to listen.
         """
@@ -148,7 +148,7 @@ class Relay:
         _connections.start(relay_connection(near, connect), name="connection")
 
     async def _connect(self, client: Endpoint, near: socket.socket) -> socket.socket:
-        """Connect to the server for the client on ``near``. Raises OSError."""
+        """Connect to the server on behalf of the client whose accepted socket is ``near``. Raises OSError."""
         hop = self._choose(client, near.getsockname()[:2])
         while True:
             try:

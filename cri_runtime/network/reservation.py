@@ -62,7 +62,7 @@ class ReservedPort:
 
 
 class ReservedPorts:
-    """The sockets of the pods' host ports."""
+    """Holds the sockets that reserve the pods' host ports."""
 
     def __init__(self) -> None:
         self._open: dict[Endpoint, ReservedPort] = {}

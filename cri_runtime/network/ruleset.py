@@ -91,7 +91,7 @@ TCP, UDP = 6, 17
 CLUSTER_DEVICES = "knarr*"
 """The name pattern that matches this host's node bridges and its tunnels to other hosts."""
 WSL_LOOPBACK = "loopback0"
-"""With the mirrored networking of WSL 2, connections from Windows to localhost arrive on this device."""
+"""The device on which connections from Windows to localhost arrive, if WSL 2 uses mirrored networking."""
 LOOPBACK = IPv4Network("127.0.0.0/8")
 PRIORITY_RAW = -300
 PRIORITY_DSTNAT = -100

@@ -20,15 +20,12 @@ _CONTAINER = re.compile(r"[0-9a-f]{64}")
 
 
 def default_parent(root: Path) -> str:
-    """The parent cgroup of the containers that specify none, for the runtime whose data is in ``root``."""
+    """Return the default parent cgroup for the containers of the runtime whose data directory is ``root``."""
     return f"/knarr-{hashlib.sha256(os.fsencode(root)).hexdigest()[:8]}"
 
 
 class CgroupParents:
-    """Tracks the parent cgroups that the runtime created, in ``cgroups.json`` in the state directory.
-
-    The methods are synchronous, so they cannot race with other asyncio tasks.
-    """
+    """SKIP"""
 
     def __init__(self, state: Path, cgroups: Cgroups) -> None:
         self._path = state / "cgroups.json"

@@ -149,7 +149,7 @@ class _Program:
                     listener.accept()[0].close()
 
     async def _process(self) -> tuple[int, str]:
-        """Run a process until it exits, and return its exit code and a description of its end."""
+        """Run an engine process until it exits, and return its exit code and a description of how it exited."""
         fds = [listener.fileno() for listener in self._sockets]
         env = {**os.environ, LISTEN_FDS: " ".join(map(str, fds))}
         try:
@@ -175,7 +175,7 @@ class _Program:
         return code, kill_reason or (f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}")
 
     async def _end_orphan(self, orphan: EngineRecord) -> None:
-        """Kill the engine of an earlier daemon unless it exits by itself. It holds the lock that a new engine needs."""
+        """Kill an earlier daemon's engine unless it exits by itself, because it holds the lock for a new engine."""
         with suppress(OSError), ExitStack() as stack:  # normally, it has exited long ago
             pidfd = compat.pidfd_open(orphan.pid)
             stack.callback(os.close, pidfd)
@@ -184,7 +184,7 @@ class _Program:
                 compat.pidfd_send_signal(pidfd, signal.SIGKILL)
 
     def _note(self, **changes: Any) -> None:
-        """Change the record, and save it if this program is the node's engine."""
+        """Update fields of the engine's status record, and save the record if this is the node's own engine."""
         self._record = replace(self._record, **changes)
         if self._state is not None:
             self._record.write(self._state)

@@ -19,16 +19,16 @@ _PROBE = b"?"
 
 
 class EnginePipe:
-    """A pipe that successive engine processes read. It counts the bytes that they take from it."""
+    """The stdin pipe that successive engine processes share. This class counts the bytes that they read."""
 
     def __init__(self) -> None:
         self.stdin, self._writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         self._written = 0
         self._hangs = 0
-        """How many processes have hung since one last answered a probe."""
+        """The number of engine processes that have hung since the last successful liveness probe."""
 
     def announce_work(self) -> None:
-        """Tell the current process, or else the next one, that there is work."""
+        """Notify the engine that there is work. If no engine is running, the next one gets the notification."""
         self._write(_WORK)
 
     def has_work(self) -> bool:
@@ -40,7 +40,7 @@ class EnginePipe:
         return False
 
     async def until_hung(self, pid: int) -> str:
-        """Probe the new process ``pid`` until it counts as hung, and return the reason for killing it."""
+        """Probe the new engine process ``pid`` until it is considered hung, and return the reason for killing it."""
         read_at_start = self._bytes_read()
         while True:
             await asyncio.sleep(PROBE_INTERVAL_S)

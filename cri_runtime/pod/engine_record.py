@@ -39,7 +39,7 @@ class EngineRecord:
         return stat.started_ticks == self.started_ticks and not stat.has_exited
 
     def write(self, state: Path) -> None:
-        """Save the record if possible. The engine must also start on a full disk."""
+        """Save the record, ignoring write errors, because the engine must be able to start on a full disk."""
         with suppress(OSError):
             replace_file(state / FILE, json.dumps(asdict(self)), durable=False)
 

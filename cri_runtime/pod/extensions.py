@@ -55,7 +55,7 @@ LINEAGE = "dev.knarr/lineage"
 Both pods must have the same value. Kubernetes pods may use this annotation too.
 """
 MTAB = "dev.knarr/mtab"
-"""Container annotation: ``true`` links /etc/mtab to /proc/mounts, unless the image has that file."""
+"""A container annotation that links /etc/mtab to /proc/mounts when set to ``true``, unless the image has that file."""
 ULIMITS = "dev.knarr/ulimits"
 """A container annotation that sets ulimits, such as ``nofile=1024:2048,core=0:0``. -1 means unlimited."""
 INIT = "dev.knarr/init"

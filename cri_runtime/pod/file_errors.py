@@ -33,7 +33,7 @@ NOT_OWNER = re.compile(
 COMMAND = re.compile(r"\bch(mod|own|grp): ")
 FINAL_LINES = 3
 BARE_NAME = re.compile(r"\bch(?:mod|own|grp): ([\w.-]+): ", re.ASCII)
-"""Matches a file name in an error of BusyBox, which does not quote it."""
+"""Matches the unquoted file name in an error from BusyBox's chmod, chown or chgrp."""
 DATABASE_DENIED = re.compile(r"unable to open database file|readonly database", re.IGNORECASE)
 """Matches SQLite errors that may be caused by file permissions, but do not mention a path."""
 MISSING = re.compile(r"no such file|ENOENT|cannot find|not found|unable to access", re.IGNORECASE)

@@ -21,8 +21,11 @@ IPC_SET, IPC_COMMAND = 1, 0xFF
 """The System V IPC command that changes an object's owner, and the mask that separates a command from its flags."""
 
 CHOWN = Rule(("chown", "fchown", "lchown", "fchownat", "chown32", "fchown32", "lchown32"), SUCCESS)
-"""These calls are faked even without CAP_CHOWN. Some entrypoints change only the files that have a wrong owner, so they
-need no such call on other nodes. Here, all files appear to have a wrong owner."""
+"""The seccomp rule that makes chown calls succeed without effect, even without CAP_CHOWN.
+
+Some entrypoints chown only files with the wrong owner, so they need no capability on other nodes. On a node with a
+single ID, all files appear to have the wrong owner.
+"""
 FAKED = {
     "CHOWN": [
         Rule(("shmctl", "msgctl"), SUCCESS, (Arg(1, Op.MASKED_EQ, IPC_COMMAND, IPC_SET),)),

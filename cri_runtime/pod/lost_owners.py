@@ -13,10 +13,10 @@ ROOT: Ids = (0, 0)
 
 
 def of_volume(user: Ids, mount_point: Ids | None, is_readonly: bool) -> Ids | None:
-    """Return the likely owner of a volume's files, or None if this container does not reveal it.
+    """Return the likely owner of a volume's files, or None if the owner cannot be inferred from this container.
 
-    ``mount_point`` is the owner of that directory in the image, if it exists. It identifies the user to which an
-    entrypoint switches after it has started as root.
+    ``mount_point`` is the owner of the mount point in the image, if that directory exists. It identifies the user to
+    which an entrypoint switches after it has started as root.
     """
     if is_readonly:
         return None

@@ -1,4 +1,4 @@
-"""Mounts the layers of a container outside of it, to copy files from or to them."""
+"""Mounts a container's layers outside the container, so that files can be copied in and out."""
 
 import os
 import stat
@@ -26,7 +26,7 @@ _DIRECTORY = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 PARTIAL_COPY = ".knarr-partial-copy"
 """The directory in a new volume into which the image's files are copied first."""
 COMPLETE_COPY = ".knarr-complete-copy"
-"""The name of that directory once the copy is complete, while its entries are moved up into the volume."""
+"""The name that ``PARTIAL_COPY`` gets once the copy is complete. Its entries are then moved up into the volume."""
 
 
 @contextmanager

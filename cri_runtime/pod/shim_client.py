@@ -162,7 +162,7 @@ class Zygote:
         """The fork server's stderr output during startup, used to explain a failure."""
 
     def start(self) -> None:
-        """Start the process, unless it would not be allowed to create namespaces. Raises OSError."""
+        """Start the fork server, unless it would not be allowed to create namespaces. Raises OSError."""
         if not may_isolate():
             return
         self._socket, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -213,7 +213,7 @@ class Zygote:
         messages.send(self._socket, {"op": "fork", "kind": kind}, (connection.fileno(),))
 
     def close(self) -> None:
-        """Stop the zygote. Supervisors keep running."""
+        """Stop the fork server. Supervisors keep running."""
         if self._socket:
             self._socket.close()
             self._socket = None

@@ -23,7 +23,7 @@ HOSTNAME_BYTES_MAX = 64
 PORT_MAX = 65535
 OOM_SCORE_MAX = 1000
 SELINUX_MODE = "/sys/fs/selinux/enforce"
-"""This file exists if the node has SELinux enabled."""
+"""The path of a file that exists only if SELinux is enabled on the node."""
 
 
 def validate_sandbox(config: cri.PodSandboxConfig, handler: str, handlers: Iterable[str]) -> None:
@@ -172,7 +172,7 @@ def validate_container(config: cri.ContainerConfig) -> None:
 
 
 def _validate_selinux(options: cri.SELinuxOption, field: str) -> None:
-    """Refuse a label that SELinux would enforce, because this runtime sets none. The type spc_t is unconfined."""
+    """Reject a label that SELinux would enforce, because this runtime applies no labels. spc_t is unconfined."""
     if options.ListFields() and options.type != "spc_t" and Path(SELINUX_MODE).exists():
         raise InvalidConfig(field, "SELinux labels are not supported: remove them, or use containerd on this node")
 

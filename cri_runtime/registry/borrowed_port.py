@@ -47,7 +47,7 @@ class BorrowedPort:
         self._tasks = tasks
 
     def is_origin_of(self, transport: asyncio.BaseTransport) -> bool:
-        """Whether the client has connected to this port."""
+        """Whether the client originally connected to this port, before the kernel redirected the connection."""
         return original_destination(transport.get_extra_info("socket")) == self._endpoint
 
     async def close_after(self, request: web.Request, response: web.StreamResponse) -> None:

@@ -44,7 +44,7 @@ class Download:
         self.size = size
         """The blob's size according to the upstream registry, or None if unknown."""
         self.file: BinaryIO = writer.path.open("rb")
-        """The file with the bytes that have arrived. The last reader closes it."""
+        """The file with the bytes that have arrived so far. The last reader closes the file."""
         self.arrived = 0
         self.failure: BaseException | None = None
         self.ended = False

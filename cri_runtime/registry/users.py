@@ -30,9 +30,9 @@ class UsersFileError(OSError):
 
 
 def crypt(password: str, setting: str) -> str:
-    """crypt_r(3): hash a password with the method, cost and salt of ``setting``. Slow by design.
+    """Hash a password with crypt_r(3), using the method, cost and salt in ``setting``. This is slow by design.
 
-    Raises OSError for a setting of an unknown method.
+    Raises OSError if the method is unknown.
     """
     data = ctypes.create_string_buffer(_CRYPT_DATA_BYTES)
     hashed = _crypt.crypt_r(password.encode(), setting.encode(), data)
@@ -79,7 +79,7 @@ def _decode(text: str) -> tuple[str, str]:
 
 
 def load_users(path: Path) -> Users:
-    """Read the file. Raises UsersFileError."""
+    """Read an htpasswd file. Raises UsersFileError."""
     try:
         lines = decode_text(path.read_bytes()).split("\n")
     except (OSError, UnicodeDecodeError) as err:

@@ -1,4 +1,4 @@
-"""Maps the runtime's errors to gRPC status codes. The status text is the error's own."""
+"""Maps the runtime's errors to gRPC status codes. The error's message becomes the status text."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ def _blob_messages(store: ImageStore, image: Image) -> Iterator[pb.Blob]:
 
 
 def to_new_image(new: pb.NewImage) -> NewImage:
-    """The tag and history entry of a committed or imported image."""
+    """Convert a commit or import request's tag, author, comment and changes to the builder's options."""
     return NewImage(new.tag, new.author, new.comment, [*new.changes])
 
 
@@ -58,7 +58,7 @@ def layer_messages(store: ImageStore, image: Image) -> Iterator[pb.Layer]:
 
 
 def to_build_request(start: pb.BuildStart, context: Path | CachedContext | None) -> BuildRequest:
-    """Return the request for a build from an archive or a kept context. Raises ImageInputError."""
+    """Convert a build message to a BuildRequest. ``context`` is a tar file or is cached. Raises ImageInputError."""
     return BuildRequest(
         dockerfile=start.dockerfile or None,
         context=context,

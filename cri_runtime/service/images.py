@@ -62,7 +62,7 @@ async def open_images(
 
 
 def _leave_single_id(store: ImageStore, builder: Builder) -> None:
-    """Stop trusting the file owners in layers and build caches, because the node has just got subordinate IDs."""
+    """Mark the layers' file owners as wrong and clear the build caches, once the node has gained subordinate IDs."""
     store.snapshots.mark_as_lacking_owners()
     builder.cache.clear()
     builder.cache_mounts.clear()

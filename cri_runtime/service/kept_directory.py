@@ -1,4 +1,4 @@
-"""The exchange at the start of the BuildDirectory RPC, which brings a kept build context up to date."""
+"""The exchange of messages at the start of the BuildDirectory RPC, which updates a cached build context."""
 
 from collections.abc import AsyncIterator
 from io import BytesIO
@@ -15,7 +15,7 @@ from knarr.trees.tar_reader import chunks_of
 
 
 async def send_listing(call: grpc.aio.ServicerContext, kept: CachedContext | None) -> bool:
-    """Send the listing that the client stored with its files, and return whether there was one."""
+    """Send the client the file list from its previous build, and return whether such a list was stored."""
     listing = await in_thread(kept.listing) if kept else None
     for chunk in chunks_of(BytesIO(listing or b"")):
         await call.write(pb.Progress(status="listing", listing=chunk))

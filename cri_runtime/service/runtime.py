@@ -43,7 +43,7 @@ USER_NAMESPACES = tuple(int(part) for part in os.uname().release.split(".")[:2])
 Missing support in the underlying file system is only detected when a container starts.
 """
 CHUNK_ITEMS = 100
-"""Items per message of the streamed lists."""
+"""The number of items per message in streamed list responses."""
 
 T = TypeVar("T")
 F = TypeVar("F", cri.PodSandboxFilter, cri.ContainerFilter)

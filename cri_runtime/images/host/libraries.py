@@ -31,7 +31,7 @@ class Closure:
 
     paths: frozenset[str]
     missing: tuple[tuple[str, str], ...]
-    """``(library, object that needs it)`` pairs."""
+    """The libraries that were not found, as pairs of (library, object that needs it)."""
     used_cache: bool
     """Whether any library could only be found through ``/etc/ld.so.cache``."""
 

@@ -17,12 +17,12 @@ Owners = dict[str, list[int]]
 
 
 def owners_file(layer: Path) -> Path:
-    """Return the path of the owners of an unpacked layer. Move or remove this file together with the layer."""
+    """Return the path of the file that records a layer's file owners. Move or remove it together with the layer."""
     return layer.with_name(f"{layer.name}.owners")
 
 
 def write_owners(layer: Path, owners: Owners) -> None:
-    """Store the owners of a layer durably, if there are any. Raises OSError."""
+    """Durably record the file owners that could not be set in a layer, if there are any. Raises OSError."""
     if owners:
         replace_file(owners_file(layer), json.dumps(owners))
 
@@ -32,7 +32,7 @@ class LayerTree(Tree):
 
     @cached_property
     def owners(self) -> Owners:
-        """The files that have another owner in the image than on disk."""
+        """The owner and mode in the image of each file that has a different owner on disk, by path."""
         try:
             return dict(json.loads(owners_file(self.path).read_bytes()))
         except FileNotFoundError:

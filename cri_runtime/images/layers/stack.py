@@ -19,9 +19,9 @@ from knarr.trees.walk import walk
 
 LAYER_KEEPS = Keep(needs_owners=True, xattrs=is_portable_xattr, special_files=True)
 OPAQUE_XATTR = f"{'user.overlay.' if os.geteuid() else PRIVILEGES.overlay_marks}opaque"
-"""The mark of a directory that hides the layers below.
+"""The xattr that marks a directory as opaque, so that it hides the same directory in lower layers.
 
-A rootless cluster uses the prefix ``user.``, and an ordinary user can read the layers of no other cluster.
+A non-root process always uses the prefix ``user.``, because it can read only the layers of a rootless cluster.
 """
 DEPTH_MAX = 256
 """The maximum directory depth. It is far more than images need, but low enough for recursive functions."""

@@ -39,7 +39,7 @@ class Limits:
 
     entries: int = 2_000_000
     free_bytes: int = 1 << 30
-    """Unpacked bytes that are allowed regardless of the compression ratio."""
+    """The number of bytes that a layer may unpack to, regardless of its compression ratio."""
     ratio: int = 1100
     """The maximum compression ratio of a large layer, as a defense against decompression bombs.
 
@@ -125,7 +125,7 @@ def _within_limits(layer: ChunkReader | Iterable[Entry], limits: Limits) -> Iter
 
 
 class _LayerUnpacker(Unpacker):
-    """Unpacks into the top of a stack of layers."""
+    """Unpacks a tar archive as a new layer on top of a stack of layers."""
 
     def __init__(
         self, tree: Tree, whiteouts: Whiteouts, is_layer: bool, below: Rel, implied_ns: int, donor: Tree | None
@@ -157,7 +157,10 @@ class _LayerUnpacker(Unpacker):
             super()._add(entry, rel)
 
     def _confine(self, entry: Entry, rel: Rel) -> None:
-        """Reduce an entry to what a user namespace can store, and record its owner if that is lost."""
+        """Adapt an entry to a user namespace, which cannot create devices or use unmapped IDs.
+
+        A device becomes a regular file. If the owner has to change, the original owner is recorded.
+        """
         if entry.type in DEVICE_TYPES:
             entry.type = FILE
         check_owner(entry.name, entry.uid, entry.gid)

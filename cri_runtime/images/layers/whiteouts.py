@@ -31,7 +31,7 @@ class Whiteouts:
         self.inodes = 0
 
     def add(self, marker: Rel) -> None:
-        """Note an entry whose name starts with ``.wh.``. Raises UnsafeLayer."""
+        """Queue a whiteout, which is an entry whose name starts with ``.wh.``. Raises UnsafeLayer."""
         name = marker[-1]
         if name.removeprefix(WHITEOUT_PREFIX) in ("", ".", ".."):
             raise UnsafeLayer(f'"{"/".join(marker)}": invalid whiteout name')

@@ -37,9 +37,9 @@ class LayerWriter:
     def __init__(
         self, blobs: BlobStore, is_reproducible: bool = True, count: Callable[[int], None] = lambda size: None
     ) -> None:
-        """The same entries always give the same diff ID. With ``is_reproducible``, they give the same blob too.
+        """Start a layer. The same entries always give the same diff ID, and with ``is_reproducible`` the same blob.
 
-        Otherwise the layer is compressed by ISA-L, which is much faster, but whose output depends on the CPU.
+        Without that flag, the layer is compressed by ISA-L, which is much faster, but whose output depends on the CPU.
         ``count`` receives the size of each batch of uncompressed bytes.
         """
         self._blob: BlobWriter = blobs.writer()

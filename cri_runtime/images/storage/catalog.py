@@ -66,7 +66,7 @@ class Table:
         return sorted(name for name, row in self.names.items() if row.image_id == image_id)
 
     def index_digests(self, image_id: Digest) -> list[str]:
-        """REPOSITORY@DIGEST for each tag of an image that refers to an index."""
+        """Return ``REPOSITORY@DIGEST`` for each of the image's tags that points to a multi-platform index."""
         targets = ((name, self.names[name].target) for name in self.names_of(image_id) if "@" not in name)
         return sorted({f"{tag.rpartition(':')[0]}@{top.digest}" for tag, top in targets if top.media_type in INDEXES})
 
@@ -104,13 +104,13 @@ class Table:
         return replace(self, images=images, names={**self.names, **rows}, artifacts=artifacts)
 
     def with_artifact(self, row: ArtifactRow, names: Mapping[str, Descriptor]) -> "Table":
-        """Add an artifact and names for it."""
+        """Return a table with the artifact and its names added."""
         digest = row.manifest.digest
         rows = {name: NameRow(digest, target) for name, target in names.items()}
         return replace(self, artifacts={**self.artifacts, digest: row}, names={**self.names, **rows})
 
     def without_artifacts(self, digests: set[Digest]) -> "Table":
-        """Remove artifacts and their names."""
+        """Return a table without the given artifacts and their names."""
         names = {name: row for name, row in self.names.items() if row.image_id not in digests}
         remaining = {digest: row for digest, row in self.artifacts.items() if digest not in digests}
         return replace(self, artifacts=remaining, names=names)
@@ -121,7 +121,7 @@ class Table:
         return sorted(manifests, key=lambda descriptor: descriptor.digest)
 
     def without_names(self, removed: set[str]) -> "Table":
-        """Remove names."""
+        """Return a table without the given names."""
         return replace(self, names={name: row for name, row in self.names.items() if name not in removed})
 
     def without_image(self, image_id: Digest, keep_removed: bool) -> "Table":

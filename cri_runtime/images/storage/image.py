@@ -20,13 +20,13 @@ class Image:
     """A snapshot of what the store knows about an image."""
 
     id: Digest
-    """Digest of the config."""
+    """The digest of the image's config."""
     repo_tags: tuple[str, ...]
-    """Full names with a tag."""
+    """The image's fully qualified names of the form ``repository:tag``."""
     repo_digests: tuple[str, ...]
     """The image's names of the form ``repository@digest``."""
     size_bytes: int
-    """Unpacked bytes of all layers."""
+    """The total size of the image's unpacked layers."""
     config: ImageConfig
     layers: tuple[Layer, ...]
     """The image's layers, from the bottom up."""
@@ -46,7 +46,7 @@ class Artifact:
     manifest: Descriptor
     """The manifest's descriptor, including the artifact type and annotations."""
     names: tuple[str, ...]
-    """Full names, with a tag or digest."""
+    """The artifact's fully qualified names, each with a tag or digest."""
     subject: Digest | None
     """The manifest that this artifact refers to."""
     size_bytes: int

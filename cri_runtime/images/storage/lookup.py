@@ -51,10 +51,10 @@ def find_artifact(table: Table, reference: str) -> Digest | None:
 
 
 def find_image(table: Table, reference: str, removed: bool = False) -> Digest:
-    """Find an image by name, id, or unique prefix of the id.
+    """Find an image by name, ID, or unique ID prefix.
 
-    ``removed``: also find images that were removed but are still used by a container.
-    Raises ImageNotFound, AmbiguousId, NotAnImage, and InvalidReference for a text that is neither a name nor an id.
+    If ``removed`` is true, removed images that a container still uses are found too. Raises ImageNotFound, AmbiguousId,
+    NotAnImage, and InvalidReference for a text that is neither a name nor an ID.
     """
     for image_id, row in table.images.items():
         if reference in (image_id, image_id.hex) and (removed or not row.removed):

@@ -68,7 +68,7 @@ class Snapshot:
 
     @property
     def has_wrong_owners(self) -> bool:
-        """Whether the layer lacks owners that this node can now set or record, by repairing it from its blob."""
+        """Whether the layer lost its file owners, and unpacking it again would now set or record them."""
         return self.lacks_owners and not (PRIVILEGES.has_one_id and self.records_owners)
 
 
@@ -117,9 +117,9 @@ class Snapshots:
         return self._known[chain_id]
 
     def version_of(self, directory: Path) -> str | None:
-        """Return a text that identifies the files of a snapshot's directory, or None for any other directory.
+        """Return a string that identifies the content of a snapshot, or None if ``directory`` is not a snapshot.
 
-        The chain ID alone would not do, because a repair changes the files.
+        The chain ID alone is not enough, because a repair changes the files.
         """
         if directory.parent != self._dir:
             return None

@@ -83,10 +83,10 @@ class ImageStore:
         return self._table
 
     def get(self, reference: str, removed: bool = False) -> Image:
-        """The image with this name, id, or unique prefix of an id.
+        """Return the image with this name, ID, or unique ID prefix.
 
-        ``removed``: also find, by its id, an image that was removed but is still used by a container.
-        Raises ImageNotFound, AmbiguousId, and InvalidReference for a text that is neither a name nor an id.
+        If ``removed`` is true, a removed image that a container still uses can be found by its ID. Raises
+        ImageNotFound, AmbiguousId, and InvalidReference for a text that is neither a name nor an ID.
         """
         return self._image(find_image(self._table, reference, removed))
 
@@ -395,7 +395,7 @@ class ImageStore:
         self._images = {key: parsed for key, parsed in self._images.items() if key in self._table.images}
 
     async def _forget(self, key: Digest, row: catalog.ImageRow) -> None:
-        """Drop the row of a removed image, unless it was added again or pinned by a container meanwhile."""
+        """Delete a removed image's catalog entry, unless the image was added again or a container now uses it."""
         await self._commit(lambda t: t.without_image(key, False) if t.images.get(key) == row else t)
         if self._pins.get(key):
             await self._commit(lambda t: replace(t, images={key: row, **t.images}))

@@ -86,7 +86,7 @@ class _SaveEntry:
     names: Mapping[str, Descriptor] = field(default_factory=dict)
     """Maps each image name to the manifest or index that it points to."""
     keeps_digest: bool = False
-    """Whether a name or a referrer depends on the digest, which a conversion to OCI's media types would change."""
+    """Whether a name or a referrer depends on the manifest's digest. Converting to OCI media types would change it."""
 
 
 def select_for_save(
@@ -178,7 +178,7 @@ def _to_oci(store: ImageStore, descriptor: Descriptor, converted: dict[Digest, b
 
 
 def _index_entries(named: _SaveEntry, listed: Descriptor) -> list[dict[str, Any]]:
-    """Return the entries of index.json for an image, which has one for each name."""
+    """Return an image's entries for index.json. There is one for each name, or a single one if it has no name."""
     entries = []
     for name, top in sorted(named.names.items()):
         annotations = {**listed.annotations, _FULL_NAME: name}

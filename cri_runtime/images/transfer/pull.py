@@ -61,7 +61,7 @@ _REFERRERS_MAX = 1000
 
 @dataclass(frozen=True)
 class _Resolved:
-    """The result of resolving a name at an endpoint."""
+    """The result of looking up an image name in a registry or in one of its mirrors."""
 
     remote: Remote
     target: Descriptor

@@ -1,4 +1,4 @@
-"""Gives owners to the files in volumes and writable layers that were written on a node with a single user ID.
+"""Assigns owners to the files in volumes and writable layers that were written on a node with a single user ID.
 
 ``lost_owners.py`` chooses the owners, and ``volume_owners.py`` applies them in a way that survives a crash. The
 functions block, and may raise OSError.
@@ -22,10 +22,10 @@ from knarr.linux.privileges import PRIVILEGES
 
 
 def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping: Ids) -> list[str]:
-    """Give a volume that lacks owners to the user who probably wrote it, and return warnings for the container.
+    """Chown a volume that was written with a single user ID to the user who probably wrote it. Return any warnings.
 
-    ``lower`` holds the layers of the container's image, and ``mapping`` is its keep-id mapping. If the container does
-    not reveal the owner, the decision is left to a later container.
+    ``lower`` holds the layers of the container's image, and ``mapping`` is its keep-id mapping. If the owner cannot be
+    inferred from this container, the decision is left to a later container.
     """
     path = Path(volume.path)
     mount_point = owner_of(open_in_layers(lower, volume.target.strip("/"))) if volume.target else None
@@ -48,7 +48,7 @@ def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping
 
 
 def adopt_layer(upper: Path, user: Ids, lower: Sequence[Path]) -> None:
-    """Give owners to the files in a stopped container's writable layer, unless that has already been done."""
+    """Infer and set the file owners in a stopped container's writable layer, unless that has already been done."""
     if volume_owners.read(upper) is not None:
         return
     user = PRIVILEGES.owner(*user)

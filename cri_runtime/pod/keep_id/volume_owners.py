@@ -48,7 +48,7 @@ class Record:
 
 
 class Change(NamedTuple):
-    """The new owner of a file, and the attributes that chown(2) clears."""
+    """A file's new owner, with the mode and capabilities that must be restored after chown(2) clears them."""
 
     path: str
     uid: int
