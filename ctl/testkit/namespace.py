@@ -82,10 +82,7 @@ class Namespace:
         return f"<Namespace {self.namespace}>"
 
     def close(self) -> None:
-        """Stop the port forwards of :meth:`url` and the programs of :meth:`start`.
-
-        This is called automatically when the namespace is deleted.
-        """
+        """Stop the port forwards of :meth:`url` and the programs of :meth:`start`. Namespace cleanup calls this."""
         self._cleanup.close()
 
     def in_namespace(self, name: str) -> "Namespace":
