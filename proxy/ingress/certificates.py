@@ -37,7 +37,7 @@ class Certificates:
         self._by_hostname: dict[str, ssl.SSLContext | Issuer] = {}
         self._issuer: Issuer | None = None
         self.may_self_sign = False
-        """Whether a client gets a self-signed certificate if there is no other. Otherwise its handshake fails."""
+        """Whether to use a self-signed certificate if no other exists. If false, the TLS handshake fails instead."""
 
     def update(self, certificates: Iterable[Sequence[str]], local_ca: str = "") -> None:
         """Replace the certificates with these (hostname pattern, PEM) pairs. Each PEM includes the private key.

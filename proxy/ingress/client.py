@@ -327,7 +327,7 @@ class Http1Exchange(Exchange):
         return b"transfer-encoding" in self.request.headers.control
 
     def break_off(self, error: LocalResponse) -> None:
-        """Abort, because the rest of the request cannot be read."""
+        """Fail the request with ``error`` and close the connection, as the rest of the request cannot be read."""
         self.is_request_complete = self.is_last = True
         if not self.is_started:
             self._error = self._error or error

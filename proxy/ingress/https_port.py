@@ -1,4 +1,4 @@
-"""Accepts the connections of an HTTPS port, and tells TLS from plain HTTP by their first byte.
+"""Accepts connections on an HTTPS port, and uses their first byte to distinguish TLS from plain HTTP.
 
 An application that ignores X-Forwarded-Proto redirects to ``http://HOST:PORT``, with the HTTPS port from the Host
 header. asyncio's own TLS server would close such a connection without a reply.
@@ -17,7 +17,7 @@ from knarr.proxy.ingress.state import Listener, ServerState
 log = logging.getLogger("knarr.proxy.ingress")
 
 FIRST_BYTE_S = 60.0
-"""How long a new client may stay silent. This equals asyncio's timeout for a TLS handshake."""
+"""How many seconds to wait for a new client's first byte. This equals asyncio's timeout for a TLS handshake."""
 RETRY_S = 1.0
 """The pause after a failure to accept a connection, which usually means that no file descriptor is left."""
 

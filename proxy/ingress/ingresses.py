@@ -116,7 +116,10 @@ def _target(planner: Planner, ingress: Ingress, backend: IngressBackend) -> str:
 
 
 def _certificates(ingress: Ingress, secrets: Mapping[str, Secret]) -> Iterator[list[str]]:
-    """Yield [host pattern, PEM] pairs. A host that ``spec.tls`` omits gets a certificate that is valid for it."""
+    """Yield a [host pattern, PEM] pair for each TLS host of an Ingress.
+
+    A host that ``spec.tls`` does not list is included if one of the Ingress's certificates is valid for that host.
+    """
     listed = {host.lower() for entry in ingress.spec.tls for host in entry.hosts}
     unlisted = [host for host in hosts_of(ingress) if host and listed.isdisjoint(patterns_of(host))]
     for entry in ingress.spec.tls:
