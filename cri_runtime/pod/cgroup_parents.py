@@ -25,7 +25,10 @@ def default_parent(root: Path) -> str:
 
 
 class CgroupParents:
-    """SKIP"""
+    """Tracks the parent cgroups that the runtime created, in ``cgroups.json`` in the state directory.
+
+    The methods are synchronous, so they cannot race with other asyncio tasks.
+    """
 
     def __init__(self, state: Path, cgroups: Cgroups) -> None:
         self._path = state / "cgroups.json"
