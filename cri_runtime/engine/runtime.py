@@ -37,7 +37,7 @@ class Process(NamedTuple):
 
 
 def _open_channel(endpoint: str) -> Channel:
-    """Return a channel that outlasts a stall of the runtime. Losing it would disconnect all of the engine's clients."""
+    """Open a gRPC channel that survives a stalled runtime. Losing the channel would disconnect all Docker clients."""
     return Channel(endpoint, ping_interval_s=UNIX_PING_INTERVAL_S)
 
 

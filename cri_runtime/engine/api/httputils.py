@@ -146,7 +146,7 @@ class HijackedResponse(web.StreamResponse):
 
 
 class _HijackedProtocol(LosslessProtocol):
-    """Reads a hijacked connection in place of aiohttp, which must still be notified when it closes."""
+    """An asyncio protocol that takes over a connection from aiohttp, and tells aiohttp when the connection ends."""
 
     def __init__(self, reader: asyncio.StreamReader, previous: asyncio.BaseProtocol) -> None:
         super().__init__(reader)
