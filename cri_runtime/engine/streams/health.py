@@ -79,7 +79,7 @@ class HealthCheck:
 
 
 class HealthMonitor:
-    """Runs the health checks of all running containers. Implements :class:`lifecycle.Observer`."""
+    """Runs the health checks of all running containers. Implements :class:`transitions.Observer`."""
 
     def __init__(self, containers: Lifecycle, execs: Execs, tasks: TaskSet) -> None:
         self._tasks = tasks
