@@ -349,7 +349,7 @@ def _restoring(layout: Layout, file: Path, contents: full.Contents | None) -> It
 
 
 def _check_state_dir(layout: Layout, stage: Layout, file: Path, contents: full.Contents | None) -> None:
-    """Raise LocalClusterError or OSError if the file system of the state directory cannot take the backup."""
+    """Raise LocalClusterError or OSError if the state directory's disk lacks space or file permissions."""
     room = capacity.measure_room(stage.state_dir)
     sizes = full.sizes_to_restore(file, contents, stage) if contents else []
     if reason := capacity.shortage(sizes, room):

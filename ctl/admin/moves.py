@@ -1,4 +1,4 @@
-"""The last steps of ``ctl up`` after a move. ``ctl/local/host/relocation.py`` has the steps before the start."""
+"""The last steps of ``ctl up`` after the state directory has moved. ``ctl/local/host/relocation.py`` runs earlier."""
 
 from pathlib import Path
 
@@ -14,7 +14,7 @@ from knarr.raftstore.errors import EtcdError
 
 
 def adopt_contexts(layout: Layout) -> None:
-    """Point the contexts of kubectl and Docker at the state directory, if they refer to a place that it has left."""
+    """Update the kubectl and Docker contexts that still refer to a former path of the state directory."""
     for warning in cluster_kubeconfig.adopt_entries(layout):
         cli.echo(f"warning: {warning}", err=True)
     for place in read_location(layout).vacated:
@@ -22,7 +22,7 @@ def adopt_contexts(layout: Layout) -> None:
 
 
 async def update_volume_paths(cluster: LocalCluster, report: Reporter) -> None:
-    """Let the PersistentVolumes show where their data is. The kubelets find the data even if this fails."""
+    """Update the PersistentVolumes' paths after the state directory has moved. Kubelets find the data regardless."""
     if not any(any(node.files(cluster.layout).kubelet.glob("claims/*")) for node in nodes(cluster.settings)):
         return
     from knarr.control.api.codec import DecodeError

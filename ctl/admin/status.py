@@ -1,4 +1,4 @@
-"""``ctl status``: the components' health, uptime, memory, and why they last exited."""
+"""``ctl status``: shows each component's health, uptime and memory use, and the reason for its last exit."""
 
 import asyncio
 import time
@@ -198,7 +198,7 @@ async def _rows(cluster: LocalCluster) -> list[tuple[str, ...]]:
 
 
 async def _engine_row(layout: Layout, node: Node) -> tuple[str, ...]:
-    """Return the row of a node's container engine, or an empty tuple. This does not start an idle engine."""
+    """Return the status row of a node's container engine, or an empty tuple. This does not start an idle engine."""
     files = node.files(layout)
     record = read_engine_record(files.runtime_state)
     if not (record.is_running() or record.reason) or processes.read_pid_file(layout.pid_file(node.runtime)) is None:

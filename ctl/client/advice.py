@@ -21,7 +21,7 @@ _repeated_flags: dict[str, list[str]] = {}
 
 @contextmanager
 def flags_repeated(context: Context) -> Iterator[None]:
-    """Within the block, let ``suggest`` repeat the flags of a command that acts only on the local cluster."""
+    """Make ``suggest`` repeat the user's target flags, such as ``--state-dir``, during a local-only command."""
     _repeated_flags.update(_given_flags(context))
     _repeated_flags.pop("--namespace", None)
     try:
@@ -31,7 +31,7 @@ def flags_repeated(context: Context) -> Iterator[None]:
 
 
 def suggest(command: str) -> str:
-    """Add the flags from ``flags_repeated`` to each ``ctl`` in a line of shell commands. The caller adds ``-n``."""
+    """Add the user's target flags (see ``flags_repeated``), except ``-n``, to each ``ctl`` in a shell command line."""
     host_flags = {flag: words for flag, words in _repeated_flags.items() if flag in LOCAL}
     return _add_flags(command, _repeated_flags, host_flags)
 
@@ -39,7 +39,7 @@ def suggest(command: str) -> str:
 def for_cluster(command: str, context: Context, keeps_user: bool = True) -> str:
     """Add the flags that select the current cluster to each ``ctl`` in a line of shell commands.
 
-    A line without ``-n`` is meant for the namespace "default". Unless ``keeps_user`` is set, ``--as`` is left out.
+    A line without ``-n`` is assumed to target the namespace "default". ``--as`` is added only with ``keeps_user``.
     """
     flags = _given_flags(context)
     omitted = ["--namespace", "--runtime-endpoint", *(() if keeps_user else ("--as", "--as-group"))]
@@ -73,7 +73,7 @@ def why_command(target: str, namespace: str, context: Context) -> str:
 
 
 def needs_other_host(command: str, context: Context) -> bool:
-    """Return whether a command acts only on the host that runs it, although the selected cluster is elsewhere."""
+    """Return whether a suggested command must be run on the cluster's host, and this host is a different one."""
     verbs = [verb for verb in _INVOCATION.findall(command) if verb]
     return any(map(_acts_on_host, verbs)) and local_state_dir(context) is None
 
@@ -83,7 +83,7 @@ def _acts_on_host(verb: str) -> bool:
 
 
 def _given_flags(context: Context) -> dict[str, list[str]]:
-    """Map each flag with which the user has selected the target to the words that repeat it."""
+    """Map each target flag that the user has given to its arguments, such as ``["--context", "dev"]``."""
     flags: dict[str, list[str]] = {}
     for name, flag in FLAGS.items():
         value = getattr(context, name) if name in context.given_flags else None

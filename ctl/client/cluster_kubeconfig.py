@@ -90,7 +90,7 @@ def free_name(names: Sequence[str], *configs: Config) -> str:
 
 
 def belongs_to(entry: Config, state_dir: str) -> bool:
-    """Whether a cluster, user or context was added for the cluster in ``state_dir``."""
+    """Return whether knarr added this kubeconfig cluster, user or context for the cluster in ``state_dir``."""
     return mark_of(entry).get("state-dir") == state_dir
 
 
@@ -281,7 +281,7 @@ def release_context(layout: Layout, is_purged: bool) -> Iterator[str]:
 
 
 def adopt_entries(layout: Layout) -> Iterator[str]:
-    """After a move, take over the entries of the old directory, unless it still has a cluster. Yields warnings."""
+    """Reassign the kubeconfig entries of former state directories that no longer hold a cluster. Yields warnings."""
     vacated = [place.state_dir for place in read_location(layout).vacated]
 
     def edit(config: Config, others: Config) -> str:

@@ -107,7 +107,7 @@ async def for_each(objects: Iterable[T], work: Callable[[T], Awaitable[None]]) -
 
 
 def resolve_files(files: Sequence[str], kustomization: str) -> Sequence[str]:
-    """The files of ``-f``, or the directory of ``-k`` as a Kustomization. Raises CtlError if both are given."""
+    """Return the files given with ``-f``, or the ``-k`` directory as a Kustomization. Giving both raises CtlError."""
     if not kustomization:
         return files
     if files:

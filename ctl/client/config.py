@@ -27,7 +27,7 @@ class MovedCluster(NoCluster):
 
 
 def check_not_moved(layout: Layout) -> None:
-    """Raise MovedCluster if a command for a copy of a state directory could act on the original."""
+    """Raise MovedCluster if the state directory is a copy, and a command could reach the original cluster instead."""
     if os.access(layout.settings, os.F_OK):
         from knarr.ctl.local.state.location import stopped_after_move
 

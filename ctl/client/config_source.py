@@ -3,7 +3,7 @@
 A cluster in kubectl's files is used only if ``ctl up`` added it, or if the user specifies its context. Otherwise an
 inherited $KUBECONFIG could point a program that is unaware of these files at another cluster.
 
-A command selects once. If $KUBECONFIG is set and the command does not use it, the result is an error or has a warning.
+The cluster is selected once per command. If $KUBECONFIG is set but not used, the command fails or prints a warning.
 """
 
 import os
@@ -143,7 +143,7 @@ def _select_from_variable(context: "GlobalFlags", has_pipe: bool) -> Source:
 
 
 def _read_variable(context: "GlobalFlags") -> Source:
-    """The merged files of $KUBECONFIG. Raises CtlError if they are damaged or select nothing."""
+    """Read and merge the files in $KUBECONFIG. Raises CtlError if they are damaged or select no context."""
     source = _merged_source(kubeconfig_env_files(), context.context_name or "")
     if not source.files:
         raise CtlError("$KUBECONFIG names no file: correct or unset the variable")
@@ -179,7 +179,7 @@ def _select_local(context: "GlobalFlags") -> Source:
 
 
 def _find_in_home(context: "GlobalFlags") -> Source | None:
-    """The context of ~/.kube/config, unless a state directory is specified. Raises CtlError."""
+    """Select a context from ~/.kube/config. Return None if it has none or a state directory is set. Raises CtlError."""
     if context.state_dir is not None:
         return None
     source = _merged_source([_home()], context.context_name or "")

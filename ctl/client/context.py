@@ -122,7 +122,7 @@ class Context(GlobalFlags):
 
     @property
     def runtime_endpoint(self) -> str:
-        """The CRI endpoint of the node: the flag, crictl's variable, or the runtime of the cluster."""
+        """The CRI endpoint from ``--runtime-endpoint``, $CONTAINER_RUNTIME_ENDPOINT, or else the local cluster."""
         return self._requested_runtime or self._external_runtime or self.layout.runtime_endpoint
 
     def is_own_runtime(self, endpoint: str) -> bool:

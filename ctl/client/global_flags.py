@@ -1,4 +1,4 @@
-"""The global flags of a command line, as given."""
+"""Holds the values of ctl's global flags as the user gave them."""
 
 from __future__ import annotations
 

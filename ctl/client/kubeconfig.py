@@ -39,7 +39,7 @@ class _Dumper(yaml.SafeDumper):
     """Writes :class:`RawScalar` back unchanged."""
 
     def ignore_aliases(self, data: object) -> bool:
-        """Write no aliases, like kubectl."""
+        """Return True, so that no YAML aliases are written, as in kubectl."""
         return True
 
 

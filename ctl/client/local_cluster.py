@@ -1,4 +1,4 @@
-"""Finds the cluster of this host that a kubeconfig context leads to."""
+"""Finds the state directory of the cluster that a kubeconfig context selects, if that cluster is on this host."""
 
 import os
 from pathlib import Path

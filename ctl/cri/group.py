@@ -54,7 +54,7 @@ cri = cli.Group(
 
 
 def file_of(context: Context) -> Path:
-    """The file with crictl's settings."""
+    """Return the path of crictl's settings file."""
     return context.of_cri.get("file") or DEFAULT_PATH
 
 

@@ -48,7 +48,7 @@ def start(machine: Machine) -> str:
 
 
 def run(machine: Machine, *words: str) -> str:
-    """The output of a ``ctl`` command on a machine. Raises LocalClusterError if it fails."""
+    """Run a ``ctl`` command on a machine, and return its output. Raises LocalClusterError if it fails."""
     result = machine.run("ctl", *words)
     if result.returncode:
         raise LocalClusterError(f"machine {machine.name}: {result.stderr.strip().removeprefix('error: ')}")

@@ -1,10 +1,10 @@
 """A cluster as an object, for tests, notebooks and scripts.
 
-``with Cluster(nodes=3) as cluster: cluster.ctl("apply", "-f", "app.yaml")``. A cluster has its own directory, ports and
-networks, runs alongside other clusters, and leaves nothing behind.
+Use it as in ``with Cluster(nodes=3) as cluster: cluster.ctl("apply", "-f", "app.yaml")``. A cluster has its own
+directory, ports and networks, runs alongside other clusters, and leaves nothing behind.
 
-``with Cluster(machines=3) as cluster: cluster.kill("a")``: the same on several machines, which can be cut off from each
-other, killed and paused (``knarr.ctl.lab``).
+``Cluster(machines=3)`` runs on several simulated machines (``knarr.ctl.lab``). They can be cut off from each other,
+paused or killed, as in ``cluster.kill("a")``.
 """
 
 import json
@@ -155,9 +155,9 @@ class Cluster:
     def run(
         self, *words: str, stdin: str | None = None, timeout_s: float = 120, machine: str = ""
     ) -> "subprocess.CompletedProcess[str]":
-        """Run ``ctl words...`` and return the finished process, also if it failed.
+        """Run ``ctl words...`` and return the finished process, even if it failed.
 
-        ``machine``: where to run it; defaults to the first running machine.
+        ``machine`` selects the machine that runs the command, and defaults to the first running machine.
         """
         if self._lab or machine:
             return self._pick_machine(machine).run("ctl", *words, stdin=stdin, timeout=timeout_s)

@@ -50,7 +50,7 @@ def best_connected(planes: Sequence[str], cuts: Collection[Cut]) -> str | None:
 
 
 async def publish_events(directory: Path, state_dir: Path) -> None:
-    """Create the events that the cluster does not have yet."""
+    """Create a Kubernetes Event for each entry in the lab's timeline that has not been published yet."""
     from knarr.control.client import errors
     from knarr.ctl.client.context import Context
 

@@ -79,7 +79,7 @@ class Lab:
         return {name: self._machine(state, name) for name in state.processes if name != SWITCH}
 
     def status(self, name: str) -> str:
-        """``On``, ``Paused`` or ``Off``."""
+        """Return a machine's power state, which is ``On``, ``Paused`` or ``Off``."""
         if not self.machines()[name].is_on:
             return "Off"
         return "Paused" if name in self._read().paused else "On"
@@ -379,7 +379,7 @@ class Lab:
         return message
 
     def announce(self) -> None:
-        """Publish the timeline to the cluster on the machines, if there is one."""
+        """Publish the lab's timeline as Kubernetes Events, if the machines run a cluster."""
         if self._is_verbose and (name := events.best_connected([plane.name for plane in self.planes()], self.cuts())):
             events.start_publisher(self.machines()[name], self.directory)
 

@@ -38,7 +38,7 @@ class Exec:
     argv: Sequence[str] = ()
 
     def values(self, *names: str) -> list[str]:
-        """The values of an option with any of these names."""
+        """Return all values that were given for the options with these names."""
         return [value for name, value in self.options if name in names]
 
 

@@ -23,7 +23,7 @@ def select_runtimes(cluster: LocalCluster, names: Sequence[str]) -> dict[str, st
 
 
 def docker_ids(images: Sequence[str]) -> dict[str, str]:
-    """The ID of each image in Docker's daemon. Raises CtlError."""
+    """Map each image name to the image's ID in the Docker daemon. Raises CtlError."""
     ids = {}
     for image in dict.fromkeys(images):
         try:

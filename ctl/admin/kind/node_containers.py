@@ -1,4 +1,4 @@
-"""Describes nodes as containers, for ``docker inspect``, ``port`` and ``ps``. kind's Go library finds them this way."""
+"""Describes nodes as containers in ``docker inspect``, ``port`` and ``ps``, where kind's Go library looks for nodes."""
 
 import json
 import re

@@ -127,7 +127,7 @@ def _host_config(values: FlagValues) -> dict[str, Any]:
 
 
 def limits_of(values: FlagValues) -> dict[str, Any]:
-    """The HostConfig fields that an update can change, for the flags that are set."""
+    """Convert the flags that are set to the HostConfig fields that ``ctl container update`` can change."""
     swap = values["memory_swap"]
     pids = values["pids_limit"]
     if pids is not None and pids < -1:

@@ -53,7 +53,7 @@ def _shorten(text: str, length: int) -> str:
 
 
 def _short_image(image: str) -> str:
-    """Return the first digits of an ID, or a name without its digest and without the prefix of Docker Hub."""
+    """Shorten an image ID to its first digits, or strip the digest and Docker Hub's prefix from an image name."""
     if match := re.fullmatch(r"(?:sha256:)?([0-9a-f]{64})", image):
         return match[1][:12]
     return re.sub(r"^(docker\.io/)?(library/(?!.*/))?|@.*", "", image)

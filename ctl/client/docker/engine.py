@@ -272,10 +272,10 @@ class Response:
                 yield document
 
     def frames(self, tty: bool = False) -> Iterator[tuple[int, bytes]]:
-        """A program's output, as (1 for stdout or 2 for stderr, bytes). With a terminal all of it is stdout.
+        """Yield a program's output as (stream, data), where 1 is stdout and 2 is stderr. A TTY has only stdout.
 
-        Layout of a frame: ``stream u8 | 0 0 0 | size u32, big-endian | payload[size]``. Stream 3 has an error of the
-        engine, which is raised as DaemonError.
+        Each frame is ``stream u8 | 0 0 0 | size u32, big-endian | payload[size]``. Stream 3 carries an error message
+        from the engine, which is raised as DaemonError.
         """
         if tty:
             yield from ((1, data) for data in self.chunks())

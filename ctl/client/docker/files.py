@@ -15,14 +15,14 @@ GO_DIRECTORY = 1 << 31
 
 
 class ContainerFiles:
-    """The files of the container whose path in the API is ``container_path``."""
+    """Looks up files in a container. ``container_path`` is the container's API path, ``/containers/NAME``."""
 
     def __init__(self, client: Client, container_path: str) -> None:
         self.client = client
         self.url = f"{container_path}/archive"
 
     def find(self, path: str, follow: bool = True) -> tuple[str, Found]:
-        """Return the path or its link target, and what the container has there. Raises DaemonError."""
+        """Return the path and its file type. With ``follow``, describe a symlink's target. Raises DaemonError."""
         try:
             with self.client.open("HEAD", self.url, path=path) as response:
                 info = json.loads(base64.b64decode(response.headers["x-docker-container-path-stat"]))
@@ -35,7 +35,7 @@ class ContainerFiles:
         return path, Found.DIRECTORY if info["mode"] & GO_DIRECTORY else Found.FILE
 
     def probe(self, paths: Iterable[str]) -> dict[str, Found]:
-        """Return what the container has at each path, leaving out the paths that cannot be looked up."""
+        """Return the file type at each path in the container, leaving out the paths that cannot be looked up."""
         found: dict[str, Found] = {}
         for path in sorted(paths):
             if found.get(posixpath.dirname(path)) in (Found.NOTHING, Found.FILE):

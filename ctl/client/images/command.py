@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 def image_command(
     name: str, is_listing: bool = False, with_cluster: bool = False, **attributes: Any
 ) -> Callable[[Callable[..., Coroutine[Any, Any, Names]]], cli.Command]:
-    """Register ``async def f(images, ...)`` as a command; ``images`` is a client of a running runtime.
+    """Register ``async def f(images, ...)`` as a command, where ``images`` is a client of a running runtime.
 
-    If no runtime is running, the state directory's is started (see ``Context.ensure_runtime``). The command runs
-    without an event loop, so that it starts faster (see ``knarr.rpc.blocking_client``). The images whose names ``f``
-    returns are replicated to the cluster's other nodes.
+    If no runtime is running, the local one is started (see ``Context.ensure_runtime``). The command runs without an
+    event loop, so that it starts faster (see ``knarr.rpc.blocking_client``). The images whose names ``f`` returns are
+    replicated to the cluster's other nodes.
 
-    ``with_cluster``: ``f`` also gets the command's context, as ``cluster``.
+    If ``with_cluster`` is set, ``f`` also receives the command's context in the argument ``cluster``.
     """
 
     def decorate(function: Callable[..., Coroutine[Any, Any, Names]]) -> cli.Command:

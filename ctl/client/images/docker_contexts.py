@@ -35,7 +35,7 @@ def selects(name: str, engine_socket: str) -> bool:
 
 
 def redirect_contexts(old_socket: str, new_socket: str) -> None:
-    """Point the user's contexts for an engine at its new socket, after its state directory has moved."""
+    """Point the Docker contexts that use ``old_socket`` at ``new_socket``, after the state directory has moved."""
     from contextlib import suppress
     from pathlib import Path
 
@@ -54,7 +54,7 @@ def redirect_contexts(old_socket: str, new_socket: str) -> None:
 
 
 def warn_about_ignored_settings(engine_socket: str) -> None:
-    """Warn if docker would use another context, or would send additional headers."""
+    """Warn if Docker is configured to use another context or extra HTTP headers, because ctl ignores both."""
     if (name := os.environ.get("DOCKER_CONTEXT")) and not selects(name, engine_socket):
         warn_once(f"DOCKER_CONTEXT={name} is ignored, because ctl always uses its own engine: unset it, or use docker")
     try:

@@ -28,7 +28,7 @@ async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path |
 
 
 async def ids_by_name(endpoint: str) -> dict[str, str]:
-    """The image IDs by name. The IDs are empty for an external runtime."""
+    """Map the name of each image in a runtime to its ID. The IDs are empty strings for an external runtime."""
     if not is_knarr_runtime(endpoint):
         from knarr.containers import containerd
 

@@ -127,7 +127,7 @@ def preview(release: Release) -> Preview:
 
 
 def parse_objects(text: str) -> list[Document]:
-    """The objects in helm's output, whose kinds need not be known. Raises DecodeError."""
+    """Parse helm's output into objects, which may be of unknown kinds. Raises DecodeError."""
     objects = []
     for data in yaml_documents(text, warn=warn_about("the chart's output")):
         is_list = isinstance(data, dict) and str(data.get("kind")).endswith("List") and "items" in data

@@ -36,9 +36,9 @@ PAGE = 500
 CONCURRENCY = 8
 """How many kinds are listed at the same time."""
 CUSTOM_TIMEOUT_S = 10
-"""The time for listing all custom kinds. The kinds that are left over are reported as not checked."""
+"""The total time limit for listing all custom kinds. Kinds that are not listed in time are reported as not checked."""
 LISTED_BY_NAMESPACE = ("Secret", "ConfigMap")
-"""The large kinds that the check of other namespaces rarely needs."""
+"""The kinds that are listed per namespace, because they are large and rarely needed when checking other namespaces."""
 QUERIES_MAX = 200
 WITHOUT_OWNER = ("Event", "Lease", "Endpoints")
 ROUTING_KINDS = ("Service", "Ingress")
@@ -93,7 +93,7 @@ def _overview_reader(client: Client, request: pb.WhyRequest) -> Read:
 
 
 def _is_custom_group(group: str) -> bool:
-    """Whether an API group may have custom resources. The metrics APIs store no objects."""
+    """Return whether an API group may have custom resources. The metrics APIs cannot, as they store no objects."""
     return not group.endswith("metrics.k8s.io") and all(
         kind.group != group for kind in KNOWN.served() if not kind.custom
     )

@@ -10,7 +10,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.protos.k8s import core_v1_pb2 as core
 
 PROFILES = ("general", "sysadmin")
-"""Privileges of the container: ``general`` may trace other processes, ``sysadmin`` may do everything."""
+"""The privilege levels of a debug container. ``general`` may trace other processes, and ``sysadmin`` is privileged."""
 PROBES = ("livenessProbe", "readinessProbe", "startupProbe")
 
 

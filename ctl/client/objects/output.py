@@ -130,7 +130,7 @@ def _rank(value: Any) -> tuple[int, Any]:
 
 
 def echo_objects(output: Output, objects: Sequence[Any], verb: str, note: str = "") -> str:
-    """The output of a command that writes objects: ``pod/x created``, or the objects in the format of ``-o``."""
+    """Return what a command prints after writing objects: lines such as ``pod/x created``, or the ``-o`` format."""
     if output.form:
         return format_objects(output, objects, as_list=len(objects) > 1)
     return "".join(f"{full_name(obj)} {verb}{note}\n" for obj in objects)

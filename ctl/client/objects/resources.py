@@ -49,7 +49,7 @@ def parse_requests(arguments: Sequence[str]) -> list[Request]:
 
 
 def _single_word_hint(word: str) -> str:
-    """A hint for a single argument that is not a resource type."""
+    """Return a hint for the user, for a command whose only argument is not a resource type."""
     if word.endswith(FILES):
         return f"; specify files with -f, as in -f {word}"
     return f"; specify an object with its type, as in pod/{word}"
@@ -110,10 +110,10 @@ def full_name(obj: "ApiObject") -> str:
 
 
 def apply_namespace(obj: "ObjectT", namespace: str, explicit: bool) -> "ObjectT":
-    """Put a namespaced object without a namespace into ``namespace``.
+    """Set ``namespace`` on a namespaced object whose manifest specifies none.
 
-    A cluster-scoped object loses the namespace in its manifest, as with kubectl. Raises CtlError if a namespaced one
-    has a different namespace than the user explicitly requested.
+    As with kubectl, the namespace of a cluster-scoped object is cleared. Raises CtlError if a namespaced object is in a
+    different namespace than the user explicitly requested.
     """
     if not by_message(obj).namespaced:
         obj.metadata.namespace = ""

@@ -1,6 +1,6 @@
 """Finds the ports on which a pod of this host listens, without connecting to them.
 
-A published port may be that of a debugger. debugpy takes the first connection for its client, and exits when it closes.
+Connecting would break debuggers. debugpy treats the first connection as its client, and exits when that client leaves.
 """
 
 import json

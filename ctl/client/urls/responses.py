@@ -24,7 +24,7 @@ GREETING_S = 0.2
 RESPONSE_S = 60.0
 """How long to wait for a response. A development server may compile the page at the first request."""
 RETRY_S = (1.0, 3.0, 9.0, 27.0, 60.0)
-"""The pauses after the first failures in a row. The last pause is repeated."""
+"""The delays before a retry after one, two or more consecutive failures. The last delay is repeated."""
 RELOAD_S = 1.0
 """How long an application gets to reload itself after an edit, before its URL is requested again."""
 HEADERS = {"User-Agent": "ctl-dev", "Accept": "text/html,*/*", "Connection": "close"}
