@@ -283,7 +283,7 @@ def _warn_of_interruptions(context: Context) -> None:
 
 
 def help_of(path: Sequence[str]) -> str:
-    """The help page of the command that ``path`` leads to."""
+    """Return the help page of the command at ``path``, such as ``["image", "ls"]``."""
     from knarr.ctl.lib.parsing.helptext import help_page
 
     return help_page(ROOT, path, SECTIONS)
@@ -330,7 +330,7 @@ def _suggest_alternative(words: Sequence[str]) -> None:
 
 
 def _utf8_arguments() -> list[str]:
-    """The command-line arguments as UTF-8. Also switches the output to UTF-8: like kubectl, ctl ignores the locale."""
+    """Return the arguments decoded as UTF-8, and switch the output to UTF-8. Like kubectl, ctl ignores the locale."""
     for stream in (sys.stdout, sys.stderr):
         if stream is not None and stream.encoding != "utf-8":
             stream.reconfigure(encoding="utf-8")  # type: ignore[union-attr]

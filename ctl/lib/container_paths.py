@@ -1,7 +1,7 @@
-"""Finds out what a container already has at the paths that a copy is about to write.
+"""Finds out which files already exist in a container at the paths that a copy is about to write.
 
-This is needed because tar changes the owner and mode of each directory that an archive lists, and follows a symbolic
-link in the place of a directory that it does not list. This module is pure (it does no I/O).
+This is needed because tar changes the owner and mode of each directory that an archive lists. If an unlisted directory
+turns out to be a symbolic link, tar follows the link. This module is pure (it does no I/O).
 """
 
 import shlex
@@ -16,7 +16,7 @@ _DESCRIBE = """describe() {
 
 
 class Found(Enum):
-    """What a container has at a path."""
+    """The type of the file at a path in a container, or NOTHING if the path does not exist."""
 
     NOTHING = "nothing"
     DIRECTORY = "directory"
@@ -25,13 +25,13 @@ class Found(Enum):
 
 
 def probe_script(paths: Iterable[str]) -> bytes:
-    """Return the input for ``sh`` that prints what each path is."""
+    """Return a shell script that prints the file type at each path."""
     calls = "".join(f"describe {shlex.quote(path)}\n" for path in paths)
     return (_DESCRIBE + calls).encode(errors="surrogateescape")
 
 
 def parse_probe(paths: Sequence[str], output: str) -> dict[str, Found]:
-    """Parse the output of ``probe_script``. The result is empty if the script did not run, as without a shell."""
+    """Parse the output of ``probe_script``. The result is empty if it did not run, as in an image without a shell."""
     try:
         return {path: Found(word) for path, word in zip(paths, output.split(), strict=False)}
     except ValueError:

@@ -1,4 +1,4 @@
-"""The host's side of ``ctl cp`` and ``ctl container cp``."""
+"""Reads and writes the files on the host for ``ctl cp`` and ``ctl container cp``."""
 
 import os
 import posixpath
@@ -23,7 +23,7 @@ from knarr.trees.walk import list_tree
 
 
 def list_directories(source: Path, name: str, directory: str) -> list[str]:
-    """Return the directories that a copy of ``source`` named ``name`` needs below ``directory``. Raises OSError."""
+    """Return the paths of all directories in a copy of ``source`` at ``directory/name``. Raises OSError."""
     if source.is_symlink() or not source.is_dir():
         return []
     top = posixpath.join(directory, name)
@@ -32,7 +32,7 @@ def list_directories(source: Path, name: str, directory: str) -> list[str]:
 
 
 def without_existing(entries: Iterable[Entry], directory: str, found: Mapping[str, Found]) -> Iterator[Entry]:
-    """Leave out the directories that the container has, so that they keep their owner and mode.
+    """Leave out the directories that already exist in the container, so that they keep their owner and mode.
 
     ``found`` describes the paths from ``list_directories``. Raises CtlError if a file or link is in the way.
     """
@@ -45,7 +45,7 @@ def without_existing(entries: Iterable[Entry], directory: str, found: Mapping[st
 def save_archive(
     archive: BinaryIO, place: Callable[[Entry], Path], keep: Keep, changes_directories: bool = False
 ) -> None:
-    """Unpack the archive of one file or directory, at the path that ``place`` chooses. Raises CtlError, OSError."""
+    """Unpack an archived file or directory to the path ``place(first_entry)``. Raises CtlError, OSError."""
     try:
         entries = read_archive(archive)
         top = next(entries, None) or fail("the container has sent an empty archive")
@@ -81,7 +81,7 @@ def _save_directory(entries: Iterable[Entry], target: Path, keep: Keep, changes_
 
 
 def _save_file(entry: Entry, target: Path, keep: Keep) -> set[str]:
-    """Replace ``target`` only once the new file is complete."""
+    """Unpack one file, and replace ``target`` once it is complete. Return the names of skipped special files."""
     if not target.parent.is_dir():
         fail(f"{target}: there is no directory {target.parent}")
     if target.parent == Path("/dev"):  # /dev/null and /dev/stdout must not be replaced

@@ -45,7 +45,7 @@ STATE_DIR, RUN_DIR = directories(rootless_user())
 
 
 def may_have_moved(config: str, ca: str) -> bool:
-    """Whether ``config`` is in a state directory whose cluster is stopped, or whose CA is not the config's ``ca``."""
+    """Return whether ``config``'s state directory may have moved, as it is stopped or ``ca`` is not its CA file."""
     directory = os.path.normpath(f"{config}/..")
     if not os.access(f"{directory}/up.json", os.F_OK):
         return False

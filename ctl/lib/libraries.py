@@ -3,11 +3,11 @@
 import re
 
 MISSING_LIBRARY = re.compile(r"(\S+): cannot open shared object file: No such|loading shared library (\S+): No such")
-"""The messages of glibc and of musl for a shared library that is not installed."""
+"""Matches the error messages of glibc and musl for a shared library that is not installed."""
 BUNDLED_LIBRARY = re.compile(r"/|-[0-9a-f]{8}\.")
 """Matches a library that is part of a wheel. It is loaded by its path, or has a hash in its name."""
 LIBRARY_PACKAGES = {"libstdc++.so.6": ("libstdc++6", "libstdc++"), "libgcc_s.so.1": ("libgcc-s1", "libgcc")}
-"""The package that contains each library, first on Debian and then on Fedora and Alpine."""
+"""Maps each system library to two package names, one for Debian and one for Fedora and Alpine."""
 
 
 def library_remedy(cause: BaseException) -> str:

@@ -80,7 +80,7 @@ def _units(text: str, columns: int, is_indented: bool) -> Iterator[str]:
 
 
 def _end_of_command(words: Sequence[str], start: int, is_certain: bool) -> int:
-    """Return the index after a command's last word. If it ``is_certain`` to be a command, only punctuation ends it."""
+    """Return the index after a command's last word. With ``is_certain``, later words such as "the" do not end it."""
     for index in range(start + 1, len(words)):
         previous = words[index - 1]
         word = words[index]

@@ -123,7 +123,7 @@ def _published_addresses(layout: Layout | None) -> dict[str, str]:
 
 
 def has_desktop(environment: Mapping[str, str], user: int) -> bool:
-    """Whether a browser can open a window. Browsers refuse to run as root."""
+    """Return whether a browser can open a window. This is false for root, because browsers refuse to run as root."""
     return user != 0 and any(name in environment for name in ("DISPLAY", "WAYLAND_DISPLAY", "WSL_DISTRO_NAME"))
 
 

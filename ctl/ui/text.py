@@ -46,7 +46,7 @@ class Objects:
 
 
 def application(pod: core.Pod) -> str:
-    """The name of the pod's workload, or its own name."""
+    """Return the name of the pod's workload, or the pod's own name if it belongs to no workload."""
     owner = next((reference.name for reference in pod.metadata.ownerReferences if reference.controller), "")
     own = pod.metadata.labels.get("run", "") or pod.metadata.name
     return owner.removesuffix("-" + pod.metadata.labels.get("pod-template-hash", "")) or own
@@ -128,7 +128,7 @@ def _wrap(groups: Iterable[tuple[str, list[Any]]], width: int) -> list[list[tupl
 
 
 def _load(node: core.Node, pods: Iterable[core.Pod]) -> str:
-    """A bar for the share of the node's CPU that its pods request."""
+    """Draw a bar that shows how much of the node's CPU its pods request."""
     reserved = sum(pod_requests(pod).get("cpu", 0) for pod in pods if pod.status.phase not in ("Succeeded", "Failed"))
     allocatable = milli(node.status.allocatable["cpu"].string or 0) if "cpu" in node.status.allocatable else 0
     filled = min(BAR, round(BAR * reserved / allocatable)) if allocatable else 0

@@ -26,7 +26,7 @@ class PrefixedLines:
         self.output: Callable[[bytes], object] = partial(write_all, 1)
 
     def add_source(self, name: str) -> None:
-        """Reserve the width and a color for a source."""
+        """Assign a color to a source, and widen the prefix column to fit the source's name."""
         with self._lock:
             self._colors[name] = self._colors.pop(name, 0) or next(self._next_colors)
             self._width = max(self._width, len(name))

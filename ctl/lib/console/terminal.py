@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 __all__ = ["WindowSize", "raw_terminal", "read_input", "window_sizes", "write_all"]
 
 CHUNK_BYTES = 32 << 10
-"""How much input is read at once: small enough that a key press is never held up behind a paste."""
+"""The size of each read from the input. It is small, so that pasted text never delays a key press."""
 
 
 class WindowSize(NamedTuple):
@@ -98,7 +98,7 @@ async def window_sizes(fd: int = 1) -> AsyncIterator[WindowSize]:
 
 
 async def read_input(fd: int = 0) -> AsyncIterator[bytes]:
-    """Yield input chunks until EOF. Reads only after the last chunk was consumed, so a slow peer applies backpressure.
+    """Yield input chunks until EOF. Each read waits until the previous chunk is consumed, which gives backpressure.
 
     The descriptor stays in blocking mode, because it is shared with the user's shell. Regular files cannot be polled,
     and are read directly.

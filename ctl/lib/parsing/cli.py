@@ -79,7 +79,7 @@ def choice(*values: str) -> Choice:
 
 
 class DefaultInt(int):
-    """A default that a command can distinguish from the same number on the command line."""
+    """An int subclass for option defaults, so that a command can tell whether the user has typed the number."""
 
 
 class Parameter(_AnyValue):  # type: ignore[misc]  # so that mypy accepts it as the default of any parameter

@@ -20,7 +20,7 @@ FORMATS = (
 
 
 CASCADES = ("background", "foreground", "orphan")
-"""The values of ``--cascade``, which delete an object's dependents after it, before it, or not at all."""
+"""The values of ``--cascade``. Dependents are deleted after their owner, before their owner, or not at all."""
 
 
 class Format(str):

@@ -167,7 +167,7 @@ def _option_hint(command: Command | Group, path: Sequence[str], name: str) -> st
 
 
 def _replacement_hint(path: Sequence[str], name: str) -> str:
-    """A hint for another tool's command or option, or for a kind or file name that was used as a command."""
+    """Return a hint if ``name`` is another tool's command or option, or a kind or file name used as a command."""
     from knarr.ctl.lib.parsing import cluster_hints, docker_hints
 
     hint = cluster_hints.advice(path, name) or docker_hints.advice(path, name)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def parse_patch(text: str, patch_type: str) -> Any:
-    """Parse a patch in JSON or YAML. Raises CtlError if it does not fit its type."""
+    """Parse a patch in JSON or YAML. Raises CtlError if its structure is invalid for ``patch_type``."""
     try:
         content = next(iter(yaml_documents(text, warn=warn_about("the patch"))), None)
     except DecodeError as err:

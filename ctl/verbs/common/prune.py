@@ -104,7 +104,7 @@ async def prune_objects(
 
 
 def _kinds(allowed: Sequence[str]) -> Iterator[Kind]:
-    """The kinds of ``--prune-allowlist``, or the default ones. Raises CtlError."""
+    """Yield the kinds listed in ``--prune-allowlist``, or else the default kinds to prune. Raises CtlError."""
     if not allowed:
         yield from map(by_name, DEFAULT_PRUNE_KINDS)
     for text in (part for argument in allowed for part in argument.split(",")):

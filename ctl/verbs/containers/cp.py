@@ -1,4 +1,4 @@
-"""``ctl cp``: copies files to and from a container. As with kubectl, its image needs tar."""
+"""``ctl cp``: copies files to and from a container. As with kubectl, the container's image must include tar."""
 
 import io
 import os
@@ -24,9 +24,9 @@ from knarr.trees.pack import pack
 from knarr.trees.read import Reader
 
 NOT_FOUND = (126, 127)
-"""The exit codes for a command that is not found in the container."""
+"""The exit codes for a command that is missing from the container or cannot be executed."""
 MODE_BITS = 0o1777
-"""The setuid and setgid bits are dropped, because a copy may get another owner."""
+"""The mode bits that a copy keeps. setuid and setgid are dropped, because the copy may get another owner."""
 
 
 class FileSpec(NamedTuple):
@@ -102,7 +102,7 @@ class _Container(NamedTuple):
             raise CtlError(stderr.strip() or f"tar exited with code {code}")
 
     async def probe(self, paths: Sequence[str]) -> dict[str, Found]:
-        """Return what the container has at each path."""
+        """Return the file type at each path in the container."""
         output = io.BytesIO()
         if paths:
             await self.run("sh", source=io.BytesIO(probe_script(paths)), sink=output)

@@ -180,7 +180,7 @@ def is_bookkeeping(version: pb.Version) -> bool:
 
 
 def author_of(version: pb.Version) -> str:
-    """The author of a version: the user, and the program if it adds information."""
+    """Return the user who wrote a version, followed by the program's name unless the user name contains it."""
     if not version.user:
         return "<unknown>"
     name = version.user.removeprefix(COMPONENTS)

@@ -50,7 +50,7 @@ async def trace(
 
 
 def rows(spans: Sequence[pb.Span]) -> Iterator[tuple[str, ...]]:
-    """The rows of the table. The bars show start and duration, scaled to the end of the last span."""
+    """Yield the table rows of a trace. Bars show each span's start and duration, relative to the whole trace."""
     total = max((span.offset_seconds + span.seconds for span in spans), default=0.0) or 1.0
     for span in spans:
         begin = min(int(span.offset_seconds / total * WIDTH), WIDTH - 1)

@@ -35,7 +35,7 @@ async def tree(
 
 
 def render(branch: pb.Branch, prefix: str = "", child_prefix: str = "") -> Iterator[str]:
-    """The lines of a branch. ``prefix`` is drawn before its name, ``child_prefix`` before its children."""
+    """Yield the lines of a tree branch. ``prefix`` precedes its name, and ``child_prefix`` precedes its children."""
     relation = f"{branch.relation} " if branch.relation not in ("", "owns") else ""
     state = f"  {'✗ ' if branch.is_problem else ''}{branch.state}" if branch.state else ""
     yield f"{prefix}{relation}{branch.object.kind} {branch.object.name}{state}"

@@ -192,10 +192,10 @@ async def _last_command(context: Context, client: Client) -> list[tuple[pb.Objec
 
 
 def find_last_trace(writes: Sequence[pb.Version]) -> str:
-    """The trace ID of the last command among ``writes``, which are sorted newest first.
+    """Return the trace ID of the last command among ``writes``, which are sorted newest first.
 
-    A running ``ctl dev`` updates its status whenever a pod changes. Those writes must not hide a later command, so
-    a status counts only if it is the first write of its trace.
+    A running ``ctl dev`` updates its status whenever a pod changes. These updates must not hide a later command, so
+    they are skipped unless they are the first write with their trace ID.
     """
     first_writes = {version.trace_id: version.resource_version for version in writes}
     for version in writes:

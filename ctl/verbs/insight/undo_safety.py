@@ -1,7 +1,7 @@
 """Decides which objects ``ctl undo`` must leave alone.
 
-The history records objects, but not what has been put into them. So an undo never deletes a namespace or a CRD that
-contains objects of other commands, a volume that has been used, or something that ``ctl dev`` has supplied.
+The history records objects, but not their contents. So an undo never deletes a namespace or a CRD that contains other
+commands' objects, a volume that has been used, or a missing dependency (such as a Secret) that ``ctl dev`` created.
 """
 
 from collections.abc import Sequence

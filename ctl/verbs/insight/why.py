@@ -104,7 +104,7 @@ def _explain_containers(context: Context, name: str, has_cluster: bool) -> pb.Wh
 async def _explain(
     context: Context, words: Sequence[str], all_namespaces: bool, verb: str, subresource: str, with_url: bool
 ) -> tuple[pb.WhyResponse, list[str]]:
-    """The explanation from the cluster, and the line with the object's URL."""
+    """Ask the cluster to explain an object. Return the response, and a list with the object's ``URL:`` line, if any."""
     async with context.client(blocking=True) as client:
         ref = await _resolve_target(context, client, words, verb)
         if all_namespaces and ref.name:

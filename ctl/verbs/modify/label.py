@@ -1,4 +1,4 @@
-"""``ctl label`` and ``ctl annotate``: one implementation for both metadata maps."""
+"""``ctl label`` and ``ctl annotate``, which share one implementation."""
 
 from __future__ import annotations
 
@@ -120,17 +120,17 @@ def change_map(current: MutableMapping[str, str], changes: Changes) -> None:
 
 
 def differs(current: Mapping[str, str], changes: Changes) -> bool:
-    """Whether the changes make a difference."""
+    """Return whether applying ``changes`` would modify the labels or annotations in ``current``."""
     return any(current.get(key) != value for key, value in changes.items())
 
 
 def missing_keys(current: Mapping[str, str], changes: Changes) -> list[str]:
-    """The keys to remove that do not exist."""
+    """Return the keys that ``changes`` removes, but that ``current`` does not contain."""
     return [key for key, value in changes.items() if value is None and key not in current]
 
 
 def outcome(field: str, current: Mapping[str, str], changes: Changes) -> str:
-    """The word for the result: ``annotated``, ``labeled``, ``unlabeled``, or ``not labeled`` if nothing changes."""
+    """Return the verb to print: ``annotated``, ``labeled``, ``unlabeled``, or ``not labeled`` if nothing changes."""
     if field == "annotations":
         return "annotated"
     if not differs(current, changes):

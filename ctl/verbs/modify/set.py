@@ -190,7 +190,7 @@ async def env(
 
 
 def _parse_variables(words: Sequence[str]) -> tuple[dict[str, str], set[str]]:
-    """The variables to set and to remove: ``KEY=VALUE``, ``KEY-``, or ``-`` for those on stdin. Raises CtlError.
+    """Parse ``KEY=VALUE``, ``KEY-`` and ``-`` (stdin) into the variables to set and to remove. Raises CtlError.
 
     As in kubectl, the first value of a key wins.
     """
@@ -258,7 +258,7 @@ async def _resolve_value(client: Client, variable: core.EnvVar, namespace: str) 
 
 
 def _describe_variable(variable: core.EnvVar) -> str:
-    """A variable in shell syntax, or a comment about the source of its value."""
+    """Format an environment variable in shell syntax, or as a comment that says where its value comes from."""
     origin = variable.valueFrom
     for source, reference in (("configmap", origin.configMapKeyRef), ("secret", origin.secretKeyRef)):
         if reference.key:

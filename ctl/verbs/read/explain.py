@@ -100,7 +100,7 @@ def _type(schema: Schema, definitions: Definitions) -> str:
 
 
 def _wrap_description(schema: Schema) -> list[str]:
-    """The description in indented lines."""
+    """Wrap a schema's description into indented lines."""
     lines = schema.get("description", "").splitlines()
     wrapper = textwrap.TextWrapper(WIDTH, break_long_words=False, break_on_hyphens=False)
     return [f"    {part}" for line in lines for part in wrapper.wrap(line) or [""]]

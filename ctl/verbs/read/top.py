@@ -49,7 +49,7 @@ selector = cli.option("-l", "--selector", "labels", default="", metavar="LABELS"
 
 
 async def _list_metrics(call: "Awaitable[Page[Any]]") -> list[Any]:
-    """The items of a list call. Raises CtlError if the cluster has no metrics API."""
+    """Await a request that lists metrics, and return its items. Raises CtlError if the cluster has no metrics API."""
     try:
         return (await call).items
     except NotFound:
