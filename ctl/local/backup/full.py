@@ -157,7 +157,7 @@ def _archived_directories(top: Path) -> list[str]:
 
 
 def _node_directories(top: Path) -> list[Path]:
-    """The relative directory of each node, including those that ``ctl up --nodes`` no longer starts."""
+    """Return each node's directory relative to ``top``, including nodes that ``ctl up --nodes`` no longer starts."""
     return [Path(), *(path.relative_to(top) for path in top.glob("nodes/*"))]
 
 

@@ -30,7 +30,7 @@ UNPACK = "unpack"
 TOP = "volume"
 """The name of the top-level directory in a volume's archive. This entry preserves the volume's owner and mode."""
 _KEEP = Keep(xattrs=lambda name: is_portable_xattr(name) or name.startswith("system.posix_acl_"), special_files=True)
-"""ACLs are kept, because without its ACL, a file's group would get the rights of every user that the ACL names."""
+"""The attributes that volume archives keep. Without its ACL, a file's group would get all of the ACL's permissions."""
 
 
 def transfer(verb: str, layout: Layout, files: Mapping[Path, Path]) -> list[str]:

@@ -55,9 +55,9 @@ class VolumeRelocation:
 
 
 async def relocate_volumes(cluster: LocalCluster) -> dict[Path, str]:
-    """Correct the paths of this host's volumes in the running store, since the API forbids changing them.
+    """Correct the paths of this host's volumes directly in the running store, since the API forbids changing them.
 
-    Return the former path of each corrected volume, by its new path. Raises EtcdError, DecodeError.
+    Return a map from each corrected volume's new path to its former path. Raises EtcdError, DecodeError.
     """
     relocation = VolumeRelocation(cluster.layout, cluster.settings)
     async with client(cluster) as store:

@@ -37,7 +37,7 @@ def can_hold_containers(layout: "Layout") -> bool:
 
 
 def is_obstacle(result: Result) -> bool:
-    """Return whether a result proves that no container can run, unless the user has overruled the checks."""
+    """Return whether a result proves that no container can run. With ``KNARR_CHECK_HOST=no``, it never does."""
     if result.check not in ESSENTIAL or os.environ.get("KNARR_CHECK_HOST") == "no":
         return False
     return result.finding.level is Level.ERROR and result.finding.is_certain and not result.finding.is_skipped
@@ -59,7 +59,7 @@ def _check(name: str, function: str, is_quick: bool = False) -> Check:
 
 
 def _if_restricted(check: Check) -> Check:
-    """Return a check that runs ``check`` only if something may restrict this process."""
+    """Wrap ``check`` so that it runs only on hosts that might forbid even a privileged process to start containers."""
     return check._replace(run=lambda facts: check.run(facts) if facts.may_be_restricted else ())
 
 

@@ -9,7 +9,7 @@ from knarr.ctl.local.state.layout import ETCD, ETCD_CA
 DAY_S = 86400
 RUNTIME = "cri_runtime"
 RENEWED_BEFORE_S = 30 * DAY_S
-"""The supervisor and ``ctl up`` renew a certificate that expires within this time."""
+"""How long before a certificate's expiry the supervisor and ``ctl up`` renew it."""
 
 
 def components(facts: Facts) -> Iterator[Finding]:

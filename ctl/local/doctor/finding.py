@@ -78,7 +78,7 @@ def error(text: str, remedy: str) -> Finding:
 
 
 def as_root(command: str) -> str:
-    """Return the remedy for a command that only root may run."""
+    """Return advice that tells the user to run ``command`` as root."""
     return f"as root, run: {command}"
 
 

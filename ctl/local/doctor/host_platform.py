@@ -14,7 +14,7 @@ CONTAINER_REMEDY = (
     "--security-opt systempaths=unconfined (docs/test/ci.md)"
 )
 HOMES = ("/home", "/var/home", "/root", "/var/roothome")
-"""SELinux labels the files below these directories as users' data."""
+"""The directories whose files SELinux labels as users' data."""
 SERVERS = ("/usr/sbin/mysqld", "/usr/sbin/mariadbd", "/usr/sbin/slapd", "/usr/sbin/named")
 """Server binaries in popular images that a host's AppArmor profile may confine, because the paths are the same."""
 SNAP_PATHS = ("/snap/", "/usr/lib/snapd/")

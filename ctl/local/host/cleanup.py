@@ -66,7 +66,7 @@ def remove_pod_cgroups(layout: Layout) -> None:
 
 
 def has_pod_cgroups(layout: Layout) -> bool:
-    """Whether there are cgroups of pods, in use or not."""
+    """Return whether any pod cgroups exist, even if they contain no processes."""
     return bool(_pod_cgroups(layout))
 
 

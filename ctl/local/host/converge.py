@@ -83,9 +83,9 @@ def check_socket_paths(cluster: LocalCluster) -> None:
 
 
 def _write_borrowed_port(cluster: LocalCluster) -> None:
-    """Tell the runtimes on which port of localhost only root may serve images.
+    """Tell the runtimes, through a file, if only root may serve images on the registry's extra port (usually 5000).
 
-    A flag would not do, because ``ctl image`` may have started a runtime before ``ctl up`` chose the ports.
+    A flag would not work, because ``ctl image`` may have started a runtime before ``ctl up`` chose the ports.
     """
     settings = cluster.settings
     # Inside a user namespace, the listeners of root and of other users cannot be told apart.

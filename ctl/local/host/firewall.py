@@ -45,7 +45,7 @@ def _has_proxy(settings: Settings) -> bool:
 
 
 def _suffix(settings: Settings) -> str:
-    """The suffix of the names of the proxy's tables."""
+    """Return the suffix that this cluster's proxy appends to the names of its nftables tables."""
     return settings.service_cidr.partition("/")[0].replace(".", "_")
 
 
@@ -78,7 +78,7 @@ def _packets(settings: Settings, cluster_nodes: Iterable[Node], with_services: b
 
 
 def borrowed_ports(settings: Settings) -> dict[redirects.Endpoint, int]:
-    """Return the host's ports that the cluster redirects, each with its target. Without root, the result is empty."""
+    """Map each host port that the cluster's NAT rules redirect to its target port. Without root, this is empty."""
     with suppress(OSError), Netlink(NETLINK_NETFILTER) as socket:
         if content := redirects.read(socket, redirects.PREFIX + _suffix(settings)):
             return dict(content.host)

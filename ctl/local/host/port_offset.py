@@ -39,7 +39,7 @@ def free_offset(layout: Layout, offsets: Iterable[int]) -> int:
 
 
 def free_port() -> int:
-    """Return a free TCP port. No other call returns it until this process exits, although nothing listens yet."""
+    """Return a free TCP port, and reserve it so that no other call returns it until this process exits."""
     while True:
         with socket.socket() as probe:
             probe.bind(("0.0.0.0", 0))

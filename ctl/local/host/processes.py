@@ -110,9 +110,9 @@ def wait_for_command_line(process: Process) -> None:
 
 
 def environment() -> dict[str, str]:
-    """The environment for components: the caller's, without variables that concern only ctl itself.
+    """Return the environment for components, which is ctl's own without the variables that concern only ctl.
 
-    Proxy settings and PYTHONPATH stay.
+    Proxy settings and PYTHONPATH are kept.
     """
     return {key: value for key, value in os.environ.items() if not key.startswith("KNARR_")} | ENVIRONMENT
 
@@ -180,7 +180,7 @@ def find_all(components: Sequence[Component], layout: Layout) -> dict[str, Proce
 
 
 def read_pid_file(path: Path) -> Process | None:
-    """The process in a pid file, if it still runs."""
+    """Return the process that a pid file identifies, or None if that process is no longer running."""
     try:
         process = from_stored(Process, json.loads(path.read_text()))
     except (OSError, ValueError, TypeError):
@@ -213,7 +213,7 @@ def log_size(path: Path) -> int:
 
 
 def log_tail(path: Path, since: int = 0, lines: int = TAIL_LINES) -> list[str]:
-    """The last lines of a log, but none before byte ``since``."""
+    """Return the last lines of a log file, ignoring everything before the byte offset ``since``."""
     try:
         with path.open("rb") as file:
             file.seek(since)

@@ -26,11 +26,11 @@ from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.storage.moved_paths import MovedPaths, rewrite, rewrite_json
 
 UNSHARED = ("lock", "pki", "store", "cri", "kubelet", "kubelet/claims", "volumes", "containers", "nodes", "registry")
-"""The entries that a copy must not share with its original. The file ``lock`` reveals a copy made of hard links."""
+"""The files that a copied state directory must not share with its original. ``lock`` detects hard-linked copies."""
 
 
 def check_move(cluster: LocalCluster) -> None:
-    """Raise LocalClusterError if a cluster cannot start in the place to which it was moved. This changes nothing."""
+    """Raise LocalClusterError if a moved state directory cannot be started at its new path. This changes nothing."""
     layout = cluster.layout
     location = read_location(layout)
     location.check_was_stopped()

@@ -61,7 +61,7 @@ def find_superseded(layout: Layout, desired: Sequence[Component]) -> list[Compon
 
 
 def _changed_at() -> float:
-    """When the installed code last changed. Unlike mtime, ctime also covers files that were moved here."""
+    """Return when the installed code last changed. This uses ctime, because moving a file here keeps its mtime."""
     walk = os.walk(aliases.DIRECTORY, followlinks=True)  # in a checkout, the packages are links
     change_times = []
     for directory, _, names in walk:

@@ -60,7 +60,7 @@ RETRY_S = 0.002
 
 
 def supervisor(layout: Layout) -> Component:
-    """The supervisor as a component. Its interpreter ignores the environment and site-packages."""
+    """Describe the supervisor as a Component. Its interpreter ignores environment variables and site-packages."""
     argv = [sys.executable, "-I", "-S", str(PROGRAM), str(layout.run), str(layout.log(NAME))]
     return Component(NAME, argv, f"unix://{layout.supervisor_socket}", Probe.GRPC)
 
@@ -208,7 +208,7 @@ async def load(component: Component, layout: Layout) -> None:
 
 
 def launch(component: Component, layout: Layout, connect_timeout_s: float = 0.0) -> processes.Running:
-    """Have the supervisor start a component, so that it detects its exit. Without a supervisor, start it directly.
+    """Start a component through the supervisor, which then detects its exit, or directly if no supervisor runs.
 
     Raises OSError, LocalClusterError.
     """
@@ -321,7 +321,7 @@ def history(layout: Layout) -> dict[str, dict[str, Any]]:
 
 
 class _Connection:
-    """A connection to the supervisor: one request, and its responses. Each is a line of JSON."""
+    """A connection to the supervisor, which carries one request and its responses as lines of JSON."""
 
     def __init__(self, connected: socket.socket) -> None:
         self._socket = connected

@@ -161,7 +161,7 @@ def install(layout: Layout, supervisor: Sequence[str]) -> None:
 
 
 def remove(layout: Layout) -> bool:
-    """Remove the unit, after the supervisor has stopped. Returns whether there was one."""
+    """Remove the systemd unit, and return whether it was installed. Call this after the supervisor has stopped."""
     if not is_installed(layout):
         return False
     name = unit_name(layout)

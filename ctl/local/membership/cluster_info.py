@@ -81,7 +81,7 @@ def objects(settings: Settings, ca: str, api: str = "") -> Iterator[Any]:
 
 
 def _read_access(name: str, namespace: str, config_map: str, kind: str, reader: str) -> Iterator[Any]:
-    """A role that lets ``reader`` read one ConfigMap, and its binding."""
+    """Yield a Role and a RoleBinding that let ``reader`` read one ConfigMap."""
     rule = rbac.PolicyRule(apiGroups=[""], resources=["configmaps"], resourceNames=[config_map], verbs=["get"])
     yield rbac.Role(metadata={"name": name, "namespace": namespace}, rules=[rule])
     subject = rbac.Subject(kind=kind, apiGroup=API, name=reader)

@@ -182,7 +182,7 @@ def check_departure(cluster: LocalCluster, force: bool) -> bool:
 
 
 def others(cluster: LocalCluster) -> list[str]:
-    """The other hosts whose store members respond."""
+    """Return the names of the other control plane hosts whose store members respond."""
     try:
         known = asyncio.run(_reports(cluster))
     except LocalClusterError:

@@ -74,7 +74,7 @@ def unseal(sealed: bytes, key: str) -> JoinBundle:
 
 
 def path_of(token: jointokens.Token) -> str:
-    """The path in the HTTP API of the bundle for ``token``."""
+    """Return the HTTP API path of the Secret that holds the join bundle for ``token``."""
     return f"/api/v1/namespaces/{jointokens.NAMESPACE}/secrets/{NAME}{token.id}"
 
 

@@ -71,7 +71,7 @@ def fetch_config(api: ClusterApi) -> KubeadmConfig:
 
 
 def read(config_maps: Mapping[str, Mapping[str, str]]) -> KubeadmConfig:
-    """Parse the settings from the data of the ConfigMaps, by their names. Raises LocalClusterError."""
+    """Parse kubeadm's settings. ``config_maps`` maps each ConfigMap's name to its data. Raises LocalClusterError."""
     try:
         cluster, kubelet = (
             _document(config_maps[name][key]) for name, key in ((CLUSTER, "ClusterConfiguration"), (KUBELET, "kubelet"))

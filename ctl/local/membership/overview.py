@@ -46,7 +46,7 @@ class Member:
 
 @dataclass(frozen=True)
 class Machine:
-    """One host: its node and its store member. Each is None if the host has none, or does not respond."""
+    """A host with its node and its store member. Either is None if the host has none or does not respond."""
 
     address: str
     node: Any = None
@@ -143,7 +143,7 @@ def _reason(host: Machine) -> str:
 
 
 def advice(hosts: Sequence[Machine]) -> Iterator[str]:
-    """The problems of the cluster and their remedies, one sentence each."""
+    """Yield one sentence for each problem of the cluster, including how to fix it."""
     planes = [host for host in hosts if host.is_control_plane]
     is_external = any(plane.member and plane.member.has_external_store for plane in planes)
     yield from (_etcd_problems if is_external else _member_problems)(planes)

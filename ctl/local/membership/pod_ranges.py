@@ -17,7 +17,7 @@ TIMEOUT_S = 3.0
 def check_ranges(cluster: LocalCluster) -> None:
     """Raise LocalClusterError if a new node on this host would get the pod addresses of another host's node.
 
-    While the cluster is down, the API server refuses such a node later.
+    This cannot be checked while the cluster is down. In that case, the API server refuses the node later.
     """
     if (
         cluster.settings.nodes == 1

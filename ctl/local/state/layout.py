@@ -177,7 +177,7 @@ class Layout:
 
     @property
     def host_paths(self) -> Path:
-        """The data of the hostPath volumes that a rootless cluster may not create on the host."""
+        """The directory for hostPath volumes whose real paths a rootless cluster may not create on the host."""
         return self.kubelet / "host-paths"
 
     @property

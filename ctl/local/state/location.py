@@ -30,21 +30,21 @@ class Place(NamedTuple):
 
     @property
     def layout(self) -> Layout:
-        """The files at this place."""
+        """The file layout of the state directory at this path."""
         return Layout(Path(self.state_dir))
 
 
 class Location(NamedTuple):
-    """The history of the state directory of ``layout``."""
+    """The current and former paths of the state directory of ``layout``."""
 
     layout: Layout
     recorded: list[Place]
-    """The places that the stored paths refer to. The list is empty while those paths are being updated."""
+    """The state directory's paths according to the cluster's files. It is empty while those files are being updated."""
     former: list[Place]
 
     @property
     def is_outdated(self) -> bool:
-        """Whether stored paths must be updated. That is also necessary if a link leads from the old path to here."""
+        """Whether the paths in the cluster's files need updating, even if the old path is a symlink to the new one."""
         return set(self.recorded) != set(places_of(self.layout))
 
     @property
@@ -60,29 +60,29 @@ class Location(NamedTuple):
 
     @property
     def elsewhere(self) -> list[Place]:
-        """All known places except the current ones, starting with the latest."""
+        """All former paths of the state directory, starting with the most recent."""
         current = places_of(self.layout)
         return [place for place in dict.fromkeys((*self.recorded, *self.former)) if place not in current]
 
     @property
     def originals(self) -> list[Place]:
-        """The earlier places that still contain a cluster, as they do if this directory is a copy."""
+        """The former state directories that still contain a cluster, which means that this directory is a copy."""
         others = (place for place in self.elsewhere if not is_same(place.state_dir, self.layout.state_dir))
         return [place for place in others if os.access(place.layout.settings, os.F_OK)]
 
     @property
     def vacated(self) -> list[Place]:
-        """The earlier places that contain no other cluster, so that whatever refers to them means this one."""
+        """The former state directories that hold no other cluster, so that references to them mean this cluster."""
         return [place for place in self.elsewhere if place not in self.originals]
 
     @property
     def is_unstarted_copy(self) -> bool:
-        """Whether the directory is a copy whose records of processes, if there are any, describe the original."""
+        """Whether this directory is a copy that has not been started, so that any pid files belong to the original."""
         return self.moved_from in self.originals
 
     @property
     def moved_paths(self) -> MovedPaths:
-        """The translation from all earlier places to the current one."""
+        """A mapping from the former paths of the state and socket directories to the current paths."""
         here = places_of(self.layout)[0]
         return MovedPaths({old: new for place in self.elsewhere for old, new in zip(place, here, strict=True)})
 
@@ -100,7 +100,7 @@ class Location(NamedTuple):
             )
 
     def write(self) -> None:
-        """Store the history durably. Raises OSError."""
+        """Save the state directory's current and former paths durably. Raises OSError."""
         text = json.dumps({"version": FORMAT_VERSION, "recorded": self.recorded, "former": self.former})
         replace_file(self.layout.location, text + "\n", 0o644)
 
@@ -121,7 +121,7 @@ def is_same(first: str | Path, second: Path) -> bool:
 
 
 def read_location(layout: Layout) -> Location:
-    """Read the history of a state directory. If no earlier place is known, the directory counts as not moved."""
+    """Read a state directory's former paths. If none is known, the directory is assumed not to have moved."""
     with suppress(*_UNREADABLE):
         stored = json.loads(layout.location.read_bytes())
         try:
@@ -134,7 +134,7 @@ def read_location(layout: Layout) -> Location:
 
 
 def _infer_places(layout: Layout) -> list[Place]:
-    """Find out where an older release, which kept no history, has run the cluster."""
+    """Infer the path at which the cluster last ran, for older releases that did not record it."""
     if not os.access(layout.settings, os.F_OK):
         return []
     from knarr.control.client.config import read_config
@@ -176,7 +176,7 @@ def discard_copied_processes(layout: Layout) -> None:
 
 
 def stopped_after_move(layout: Layout) -> str:
-    """Return an error message if a cluster is stopped and its clients could reach its original, or else "".
+    """Return an error message if a copied cluster is stopped and its clients could reach the original, or else "".
 
     A copy has the same keys and ports as the original, so neither the client nor the server would notice the mistake.
     """
@@ -193,7 +193,7 @@ def stopped_after_move(layout: Layout) -> str:
 
 
 def running_pids(run: Path) -> list[int]:
-    """Return the running components that have a pid file in the directory ``run``."""
+    """Return the pids of the running components that have a pid file in the directory ``run``."""
     pids = []
     for path in _pid_files(run):
         with suppress(*_UNREADABLE):
@@ -210,5 +210,5 @@ def _pid_files(run: Path) -> list[Path]:
 
 
 def ctl_for(layout: Layout) -> str:
-    """The start of a command line for exactly this cluster, for messages that mention two state directories."""
+    """Return a ``ctl`` prefix that selects exactly this cluster, for messages that mention two state directories."""
     return shlex.join(("ctl", "--state-dir", str(layout.state_dir)))

@@ -30,15 +30,15 @@ REMINDER_S = 25.0
 PORTS_POLL_S = 0.1
 
 rootless_records: dict[Path, int] = {}
-"""The open rootless.json of each state directory whose namespaces this process has entered."""
+"""Maps each state directory whose namespaces this process has entered to a descriptor of its rootless.json."""
 _held: set[tuple[int, Path]] = set()
 """The directories that this process has locked, each with the ID of the thread that holds the lock."""
 
 
 def claim(name: str) -> socket.socket | None:
-    """Reserve a name until the returned socket is closed or this process exits. Returns None if another process has it.
+    """Reserve a name until the returned socket is closed or this process exits. Returns None if it is already taken.
 
-    This uses an abstract socket. Like bridges and ports it belongs to a network namespace, and it leaves no file.
+    This uses an abstract socket, which leaves no file, and belongs to a network namespace just as bridges and ports do.
     """
     reservation = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
@@ -99,7 +99,7 @@ def exclusive(layout: Layout) -> Iterator[None]:
 
 @contextmanager
 def exclusive_cluster(layout: Layout) -> Iterator[LocalCluster]:
-    """Lock an existing cluster, and yield it with the settings that it has then. Raises LocalClusterError."""
+    """Lock an existing cluster, then read its settings, and yield the cluster. Raises LocalClusterError."""
     LocalCluster.load(layout)  # reports that there is no cluster, without creating a lock file
     with exclusive(layout):
         yield LocalCluster.load(layout)

@@ -117,7 +117,7 @@ def _add(spec: NodeSpec, pairs: str) -> None:
 
 
 def check_node_name(text: str) -> str:
-    """Return ``text`` if a node can have this name. Raises ValueError."""
+    """Return ``text`` if it is a valid node name. Raises ValueError otherwise."""
     if not re.fullmatch(NODE_NAME, text):
         raise ValueError(f'node name "{text}" is not an RFC 1123 name: {NODE_NAME_RULE}')
     return text

@@ -18,7 +18,7 @@ SIZE_MIN = 64 << 10
 """The smallest size limit of a log. A smaller log would be rotated all the time."""
 ETCD_PORT = 2379
 KUBERNETES = "/registry/"
-"""Where Kubernetes keeps its objects."""
+"""The etcd key prefix under which Kubernetes stores its objects."""
 
 
 def setting(default: Any, flag: str = "", help: str = "", to: tuple[str, ...] = (), **attributes: object) -> Any:

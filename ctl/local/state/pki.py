@@ -59,7 +59,7 @@ class Identity:
 
 
 def identities(settings: Settings) -> list[Identity]:
-    """The identities that the cluster's CA signs: those of the admin and of all components but the store."""
+    """Return the certificates that the cluster's CA issues, for the admin and every component except the store."""
     loopback = ("localhost", "127.0.0.1")
     names = ("kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local")
     extra = list(filter(None, settings.api_names.split(",")))
@@ -88,7 +88,7 @@ def _control_plane_identities(settings: Settings, loopback: Sequence[str]) -> li
 
 
 def authorities(settings: Settings) -> dict[str, list[Identity]]:
-    """The names of a control plane's CAs, each with the identities that it signs."""
+    """Map the name of each of the control plane's CAs to the certificates that it issues."""
     signed = {"ca": identities(settings)}
     if not settings.store:
         signed[STORE_CA] = _store_identities(settings)

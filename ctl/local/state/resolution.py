@@ -26,9 +26,9 @@ from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 
 
 def resolve_settings(layout: Layout, **requested: Any) -> Settings:
-    """The settings to use now: the stored or new ones, overridden by those in ``requested`` that are not None.
+    """Return the stored or default settings, overridden by the values in ``requested`` that are not None.
 
-    Raises LocalClusterError if a name is not RFC 1123, a port would be out of range, or every network is taken.
+    Raises LocalClusterError if a name violates RFC 1123, a port would be out of range, or every network is taken.
     """
     before, is_stored = _stored_or_default(layout)
     changes = {name: value for name, value in requested.items() if value is not None}
@@ -285,7 +285,7 @@ def _default_settings() -> Settings:
 
 
 def node_name_of(hostname: str) -> str:
-    """The host's name as a node name: lower case, with ``-`` in place of other characters."""
+    """Convert a hostname to a node name, in lower case and with ``-`` in place of invalid characters."""
     name = re.sub(r"[^a-z0-9.-]+", "-", hostname.lower()).strip("-.")
     return name or "node"
 

@@ -272,7 +272,7 @@ class Settings:
     card: str = ""
     """The name of the network interface that has the node's IP address."""
     moved_from: str = ""
-    """The former addresses of this host, comma-separated, until all other hosts know the new one."""
+    """This host's former addresses, comma-separated. They are kept until all other hosts know the new address."""
     rest_step: int = 0
     api_step: int = 0
     """An extra offset for the gRPC API's port, used to avoid a collision with another cluster.
@@ -378,7 +378,7 @@ class Settings:
 
     @property
     def has_members(self) -> bool:
-        """Whether this host has one of several members of the store."""
+        """Whether this host runs a member of the built-in store that is set up for several control planes."""
         return bool(self.members) and not self.store
 
     @property
@@ -398,7 +398,7 @@ class Settings:
 
     @property
     def pod_cidr(self) -> str:
-        """Addresses of the first node's pods."""
+        """The CIDR from which the first node's pods get their addresses."""
         return self.node_range(0)
 
     def node_range(self, index: int) -> str:
@@ -423,7 +423,7 @@ class Settings:
 
     @property
     def cluster_cidr(self) -> str:
-        """Addresses of all nodes' pods."""
+        """The CIDR that contains the pod addresses of all nodes."""
         return self.pods or address_ranges.default_pods(self.network)
 
     @property

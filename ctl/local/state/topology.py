@@ -95,14 +95,14 @@ def check_free_ranges(layout: Layout, settings: Settings) -> None:
 
 
 def host_networks() -> dict[IPv4Network, str]:
-    """The networks that the host reaches without its default route, each with the name of its interface."""
+    """Map each network that the host reaches without its default route to the name of its interface."""
     networks = {address.network: name for address, name in interfaces().items()}
     # VPNs replace the default route by two halves.
     return networks | {route.network: route.card for route in routes() if route.network.prefixlen > 1}
 
 
 def chosen_ranges() -> list[IPv4Network]:
-    """The ranges that users have chosen for clusters of this host."""
+    """Return the custom CIDRs that users have chosen for the clusters on this host."""
     return [IPv4Network(cidr) for _, other in _other_clusters() for cidr in _chosen(other)]
 
 

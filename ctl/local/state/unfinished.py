@@ -102,12 +102,12 @@ class Attempt:
 
 
 def settles(finished: Operation, earlier: Operation) -> bool:
-    """Whether the success of ``finished`` makes the record of an interrupted operation obsolete."""
+    """Return whether the success of ``finished`` clears the warning that ``earlier`` was interrupted."""
     return finished in (earlier, PURGE) or finished.name in earlier.settled_by
 
 
 def keeps_record(attempt: Attempt, failure: BaseException, is_output_lost: bool) -> bool:
-    """Whether later commands must report an attempt that has ended with ``failure``."""
+    """Return whether to keep the marker file after ``failure``, so that later commands warn of an interruption."""
     is_signal = not isinstance(failure, Exception)
     return attempt.is_resumed or is_output_lost or (is_signal and not attempt.is_undone)
 

@@ -20,7 +20,7 @@ from knarr.ctl.local.state.settings import store_of
 Flags = Mapping[str, object]
 
 ADDITIVE = ("enable-admission-plugins", "controllers", "feature-gates", "runtime-config", "service-account-key-file")
-"""Flags that the programs accept repeatedly, so that the user's value adds to the default."""
+"""The Kubernetes flags that may be repeated, so that the user's value is added to knarr's default."""
 REPLACEMENTS = {
     "secure-port": "--port-offset",
     "etcd-servers": "--store-endpoints",

@@ -16,7 +16,7 @@ DIRECTORY_FORM = "a directory that has kube-apiserver, kube-controller-manager a
 OLDEST = (1, 31)
 NEWEST_TESTED = (1, int(KUBERNETES_MINOR.removeprefix("1.")))
 NEWEST = (1, NEWEST_TESTED[1] + 3)
-"""Kubernetes' version skew policy allows a control plane to be three minor versions newer than its nodes."""
+"""The newest supported Kubernetes. Its skew policy lets a control plane be three minor versions ahead of its nodes."""
 VERSION_TIMEOUT_S = 30
 
 _ELF_MACHINES = {3: "386", 21: "ppc64le", 22: "s390x", 40: "arm", 62: "amd64", 183: "arm64", 243: "riscv64"}

@@ -47,7 +47,7 @@ class DiskAndClock(Kernel):
 
     @cached_property
     def now_s(self) -> float:
-        """Seconds since 1970."""
+        """The current time, as a Unix timestamp."""
         return time.time()
 
     @cached_property

@@ -106,7 +106,7 @@ class Network(Program):
 
     @cached_property
     def routes(self) -> dict[IPv4Network, str]:
-        """The routes to networks other than the cluster's, each with its interface."""
+        """Maps the destination of each route, except for the cluster's own networks, to its interface."""
         return {route.network: route.card for route in addresses.routes()}
 
     @cached_property
@@ -145,10 +145,10 @@ class Network(Program):
 
     @cached_property
     def resolver(self) -> resolver.PodResolvConf:
-        """The name servers of pods."""
+        """The resolv.conf that pods get on this host."""
         return resolver.read_for_pods()
 
     @cached_property
     def cni_files(self) -> list[str]:
-        """The CNI configurations that runtimes would use."""
+        """The file names of the CNI network configurations that are installed on the host."""
         return sorted(path.name for path in CNI.glob("*") if path.suffix in (".conf", ".conflist", ".json"))

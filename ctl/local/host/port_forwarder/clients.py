@@ -31,7 +31,7 @@ class LocalClients:
         self._has_relay = is_localhost_exported()
 
     def is_owner(self, client: tuple[str, int], server: tuple[str, int]) -> bool:
-        """Return whether an IPv4 connection counts as one of the cluster's owner. Raises OSError."""
+        """Return whether an IPv4 connection is treated as coming from the cluster's owner. Raises OSError."""
         return acts_for_owner(find_owner(self._lines(), client, server), self._owner, self._has_relay)
 
     def _lines(self) -> Iterator[str]:

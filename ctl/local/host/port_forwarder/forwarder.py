@@ -81,7 +81,7 @@ async def serve(
 
 
 def _version_of(path: str) -> object:
-    """A value that differs after each change of a file, or of the entries of a directory."""
+    """Return a value that changes whenever the file, or the list of entries in the directory, changes."""
     try:
         status = os.stat(path)  # noqa: PTH116 - pathlib takes longer than the system call
     except OSError:

@@ -18,7 +18,7 @@ import time
 from contextlib import suppress
 
 ADOPTED_POLL_S = 0.5
-"""How often to check a forwarder that is not our child."""
+"""How often to check whether a port forwarder has exited, if it is not a child of this process."""
 
 
 class Monitor:

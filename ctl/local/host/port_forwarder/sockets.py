@@ -42,7 +42,7 @@ class NetworkNamespace(Side):
     """A network namespace. A thread lives in it and opens the sockets, which any thread can then use."""
 
     def __init__(self, enter: Callable[[], None] | None = None) -> None:
-        """``enter`` moves the calling thread into the namespace. By default, this process's namespace is used."""
+        """Start the thread, which calls ``enter`` to join the namespace. The default is this process's namespace."""
         self._thread = ThreadPoolExecutor(1) if enter else None
         if enter:
             self.call(enter)
@@ -79,7 +79,7 @@ class Listeners:
             os.close(fd)
 
     def may_have_changed(self, now: float) -> bool:
-        """Whether :meth:`refresh` is due. Raises OSError."""
+        """Return whether it is time to list the sockets again with :meth:`refresh`. Raises OSError."""
         counts = [IN_USE.findall(os.pread(fd, 400, 0)) for fd in self._counters]
         if counts != self._counts:
             self._counts = counts
@@ -128,7 +128,7 @@ def _address_of(message: bytes) -> str:
 
 
 def _is_public(target: Port) -> bool:
-    """Whether the target of a redirect is a server's own port, to which clients also connect directly."""
+    """Return whether a NAT redirect leads to an ordinary localhost port, to which clients also connect directly."""
     return target.address == LOCALHOST and target.number < FIRST_HIDDEN
 
 

@@ -1,6 +1,6 @@
 """The cgroup of a rootless cluster, which the user's systemd delegates. Source: systemd's CGROUP_DELEGATION.md.
 
-Inside the cluster's namespaces this cgroup is /sys/fs/cgroup, as in a container. Without one, that is a tmpfs.
+In the cluster's namespaces it appears at /sys/fs/cgroup, as in a container. If none is delegated, a tmpfs is there.
 """
 
 import os
@@ -37,7 +37,7 @@ def scope_command(unit: str) -> list[str]:
 def user_service(user: int, init_cgroup: str) -> Path:
     """Return the cgroup directory of a user's systemd. ``init_cgroup`` is the cgroup of process 1.
 
-    systemd's cgroups usually begin at the root, but WSL 2.9 puts them below one of its own.
+    systemd's cgroups usually begin at the root of the hierarchy, but WSL 2.9 nests them in another cgroup.
     """
     top = TOP / init_cgroup.removesuffix("/init.scope").removeprefix("/")
     return top / f"user.slice/user-{user}.slice/user@{user}.service"

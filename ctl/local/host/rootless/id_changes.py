@@ -22,7 +22,7 @@ GAINED = (
 
 
 def prepare(layout: Layout, before: dict[str, Ranges], after: dict[str, Ranges]) -> str:
-    """Prepare the stored data for other subordinate IDs, and return a warning for the user or "". Raises OSError."""
+    """Prepare the stored data for a change of the user's subordinate IDs. Return a warning or "". Raises OSError."""
     if after and not before:
         for directory in (layout.state_dir, *layout.state_dir.glob("nodes/*")):
             _mark_node(Layout(directory))

@@ -19,12 +19,12 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.linux import procfs
 
 Ranges = list[tuple[int, int]]
-"""The first ID on the host and the number of IDs, for each range."""
+"""A list of subordinate ID ranges, each given as its first ID on the host and its length."""
 NSSWITCH = Path("/etc/nsswitch.conf")
 LOOKUP_TIMEOUT_S = 30
 FIRST_ID = 100_000
 RANGE_LENGTH = 65_536
-"""The number of subordinate IDs that useradd grants by default. It starts at FIRST_ID."""
+"""The number of subordinate IDs that useradd grants to a user by default. The first range starts at FIRST_ID."""
 
 
 def ranges_in(text: str, names: Collection[str]) -> Ranges:

@@ -79,7 +79,7 @@ from knarr.storage.stored_records import from_stored
 
 KEEPER_SCRIPT = Path(__file__).with_name("holder.py")
 POD_PREFIX = "pod:"
-"""The start of the process name of a pod's supervisor."""
+"""The prefix of the process name that identifies a pod's supervisor."""
 NAMESPACES = (
     linux.CLONE_NEWUSER
     | linux.CLONE_NEWNET
@@ -111,7 +111,7 @@ class Record:
         return Process(self.pid if is_keeper else 0, self.started_ticks)
 
     def has_sockets(self) -> bool:
-        """Whether the directory of the sockets exists, as it does from the cluster's start to ``ctl down``."""
+        """Whether the cluster's socket directory exists. It exists from the cluster's start until ``ctl down``."""
         return bool(self.run) and Path(self.run).exists()
 
 

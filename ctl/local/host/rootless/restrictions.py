@@ -24,7 +24,7 @@ RESTRICTIONS = {
     "user.max_user_namespaces": Restriction("they are disabled", 0, 15000),
     APPARMOR_SYSCTL: Restriction("AppArmor restricts them", 1, 0),
 }
-"""The restrictions by sysctl. AppArmor's comes last, because it stays set after knarr's profile has been loaded."""
+"""Maps each sysctl to its restriction. AppArmor's is last, because it stays set even once knarr's profile is loaded."""
 
 
 def blocking_sysctls() -> list[str]:
