@@ -188,7 +188,7 @@ def knarr_env(knarr: api.Namespace) -> Iterator[api.Namespace]:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
-    """Interrupt a test as soon as a program of ``knarr.start`` exits, and fail it if a fault was never injected."""
+    """Fail a test as soon as a program from ``knarr.start`` exits, or if a requested fault was never injected."""
     cluster = _session_of(item)
     if cluster is None:
         yield

@@ -22,7 +22,7 @@ PROTECTED_DEADLINE_S = 900
 """The deadline while a canceled task finishes a step that cannot be interrupted, such as unpacking a large layer."""
 
 _protected_steps: set[asyncio.Future[Any]] = set()
-"""The steps for which a canceled task is waiting in :func:`await_protected`."""
+"""The uninterruptible operations that canceled tasks are still waiting for in :func:`await_protected`."""
 _stuck_handlers: list[Callable[[], object]] = []
 
 
@@ -47,7 +47,7 @@ def current_task() -> asyncio.Task[Any]:
 def keep_cancellation() -> Iterator[None]:
     """Raise CancelledError if the task was canceled during the block, even if the block returned or raised an error.
 
-    A loop that catches errors and goes on puts this around each attempt, inside its ``try``.
+    In a retry loop that catches errors, wrap each attempt in this context manager, inside the ``try`` block.
     """
     task = current_task()
     earlier = task.cancelling()

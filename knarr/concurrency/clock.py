@@ -28,7 +28,7 @@ def until_tick(period_s: float, now: float | None = None) -> float:
 
 
 class JumpDetector:
-    """Compares the wall clock with the monotonic one."""
+    """Detects jumps of the wall clock by comparing it with the monotonic clock."""
 
     def __init__(self) -> None:
         self._offset = time.time() - time.monotonic()
@@ -53,7 +53,7 @@ async def sleep(seconds: float) -> None:
 
 
 async def on_jump(callback: Callable[[], None]) -> None:
-    """Call ``callback`` after each jump, until canceled."""
+    """Call ``callback`` after each jump of the wall clock, until canceled."""
     while True:
         await sleep(float("inf"))
         callback()

@@ -12,14 +12,14 @@ from contextvars import ContextVar
 BYTES_IN_LOOP = 16 << 10
 """The size of the largest input that is processed in the event loop."""
 YAML_BYTES_IN_LOOP = 4096
-"""The same limit for YAML, which takes much longer to read and write."""
+"""The size of the largest YAML input that is processed in the event loop. YAML is much slower to read and write."""
 ITEMS_IN_LOOP = 200
-"""The most items that the event loop processes between two readings of the CPU time, which take a system call each."""
+"""How many items the event loop may process between two checks of the CPU time. Each check costs a system call."""
 _PLAIN_DATA = (str, bytes, list, dict)
 
 
 class Stopped(BaseException):
-    """Stops a computation. It is not an ``Exception``, so that no handler mistakes it for a fault in the input."""
+    """Raised to stop a computation. It is not an ``Exception``, so that no handler mistakes it for invalid input."""
 
 
 class LoopBudget:
@@ -51,7 +51,7 @@ current_budget: ContextVar[LoopBudget | ThreadBudget | None] = ContextVar("cpu_b
 
 
 def check_budget(items: int = 1) -> None:
-    """Stop if the budget is used up. ``items`` is the number of list items that the caller is about to process.
+    """Raise Stopped if the CPU budget is used up. ``items`` is how many list items the caller is about to process.
 
     Other work counts as one item for every 20 µs that it may take.
     """
@@ -63,12 +63,12 @@ def check_budget(items: int = 1) -> None:
 
 
 def leave_loop() -> None:
-    """Move to a thread, because the next step is slow."""
+    """Restart the current computation in a thread if it runs in the event loop. Call this before a slow step."""
     check_budget(ITEMS_IN_LOOP + 1)
 
 
 def check_size(*inputs: object, bytes_max: int = BYTES_IN_LOOP) -> None:
-    """Move to a thread if an input is large. Only strings, bytes, protobuf messages, lists and dicts are measured."""
+    """Restart the computation in a thread if an input is a large string, bytes, protobuf message, list or dict."""
     if isinstance(current_budget.get(), LoopBudget):
         for value in inputs:
             if isinstance(value, _PLAIN_DATA):

@@ -34,9 +34,9 @@ class Step:
         self.calls = 0
         """The number of calls to other processes for which the step is waiting."""
         self.stalled_s = 0.0
-        """The time since the last progress."""
+        """The number of seconds since this step last made progress."""
         self.effective_s = 0.0
-        """The part of ``stalled_s`` that a lack of CPU time or a slow disk does not explain."""
+        """The part of ``stalled_s`` that cannot be blamed on a busy CPU or a slow disk."""
 
     def __enter__(self) -> "Step":
         _open[self] = None
@@ -49,13 +49,13 @@ class Step:
         _current.set(self._outer)
 
     def advance(self, next_in_s: float = 0.0) -> None:
-        """Record progress. ``next_in_s`` is how long the next progress may normally take."""
+        """Record that the step has made progress. ``next_in_s`` is the expected time until the next call."""
         self.stalled_s = self.effective_s = -next_in_s
 
 
 @contextmanager
 def waiting() -> Iterator[None]:
-    """Declare that the current step, if there is one, depends on another process during the block."""
+    """Mark the current :class:`Step`, if any, as waiting for another process, so that it does not count as stuck."""
     step = _current.get() or Step("")
     step.advance()
     step.calls += 1

@@ -48,7 +48,7 @@ class TaskSet:
         self._tasks: dict[asyncio.Task[Any], Callable[[asyncio.Task[Any], BaseException], None] | None] = {}
         """The tasks in the order of their start, each with the function that receives its error."""
         self._submitted_errors: list[BaseException] | None = None
-        """The errors of submitted tasks during an ``async with`` block, or None outside of one."""
+        """The errors of tasks started with :meth:`submit`. It is None outside of the set's ``async with`` block."""
         self.is_closed = False
 
     def __len__(self) -> int:
@@ -184,11 +184,11 @@ class TaskGroup:
             raise self._outcome()
 
     def create_task(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
-        """Start a task. If it fails, the other tasks and the block are canceled."""
+        """Start a task. If it fails, the other tasks and the body of the ``async with`` statement are canceled."""
         return self._tasks.start(work, name)
 
     def cancel(self) -> None:
-        """Cancel all present and future tasks, but not the block."""
+        """Cancel all present and future tasks, but not the body of the ``async with`` statement."""
         self._tasks.cancel()
 
     def _fail(self, error: BaseException) -> None:
@@ -231,7 +231,7 @@ async def background(*coroutines: Coroutine[Any, Any, Any]) -> AsyncIterator[Non
 
 
 async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
-    """Cancel tasks before their owner does, and wait until they have finished. Their outcomes are left to the owner.
+    """Cancel tasks early, and wait until they have finished. Their TaskSet or TaskGroup still handles their errors.
 
     The wait has a deadline, and a cancellation of the caller is raised only afterwards (see ``cancellation.py``).
     """

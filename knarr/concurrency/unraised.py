@@ -26,7 +26,7 @@ def pick_first(errors: Sequence[BaseException]) -> BaseException:
 
 
 def log_unraised(errors: Iterable[BaseException], raised: BaseException | None = None) -> None:
-    """Log each of ``errors``, except for the one that the caller raises, and that one's cause.
+    """Log each of ``errors``, except for ``raised``, which the caller raises, and the cause of ``raised``.
 
     A bug is logged as an error with its traceback. An expected failure, such as a lost connection, gets one line at the
     level INFO, which appears in a component's log but not on the terminal of a ``ctl`` user.

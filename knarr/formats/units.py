@@ -96,7 +96,7 @@ SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 
 def human_size(size: float, precision: int = 4) -> str:
-    """Bytes in decimal units: ``12.5MB``. Source: docker/go-units HumanSizeWithPrecision."""
+    """Format a byte count in decimal units, such as ``12.5MB``. Source: HumanSizeWithPrecision in docker/go-units."""
     unit = 0
     while size >= 1000 and unit < len(SIZE_UNITS) - 1:
         size = size / 1000

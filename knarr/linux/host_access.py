@@ -40,9 +40,9 @@ def is_lima() -> bool:
 
 
 def lima_host_address(name: str) -> str:
-    """Return the Mac's IP address if ``name`` refers to the Mac that runs this Lima machine, and otherwise "".
+    """In a Lima VM, return the Mac's IP address if ``name`` is ``host.docker.internal``. Otherwise return "".
 
-    Projects expect their editor and debugger at ``host.docker.internal``. ``host.knarr.internal`` remains the machine.
+    Projects expect their editor and debugger at that name. ``host.knarr.internal`` still refers to the VM.
     """
     if name.lower() != "host.docker.internal" or not is_lima():
         return ""

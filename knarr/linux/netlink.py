@@ -45,7 +45,7 @@ class NetlinkError(OSError):
 
 @dataclass(frozen=True)
 class Message:
-    """One response: its type and the bytes after the netlink header."""
+    """A netlink response, made of its message type and the bytes after the header."""
 
     kind: int
     payload: bytes
@@ -105,9 +105,9 @@ def text(value: bytes) -> str:
 
 
 class Netlink:
-    """A netlink socket of the network namespace it was opened in. Not for use by two threads at once.
+    """A netlink socket, which stays in the network namespace where it was opened. It is not thread-safe.
 
-    Use as a context manager or call :meth:`close`.
+    Use it as a context manager, or call :meth:`close`.
     """
 
     def __init__(self, family: int = NETLINK_ROUTE) -> None:
@@ -176,7 +176,7 @@ def encode(request: Request, sequence: int) -> bytes:
 
 
 def split(buf: bytes) -> Iterator[tuple[int, Message]]:
-    """The (sequence, message) pairs of one datagram."""
+    """Yield the sequence number and the message for each netlink message in a datagram."""
     start = 0
     while len(buf) - start >= HEADER.size:
         length, kind, _, sequence, _ = HEADER.unpack_from(buf, start)

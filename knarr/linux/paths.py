@@ -16,7 +16,7 @@ class _OpenHow(ctypes.Structure):
 
 
 class Held:
-    """A descriptor that is closed at the end of the block."""
+    """A context manager that closes a file descriptor at the end of the block."""
 
     def __init__(self, fd: int) -> None:
         self.fd = fd

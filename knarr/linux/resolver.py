@@ -34,7 +34,7 @@ class PodResolvConf:
 
 
 def values(text: str, keyword: str) -> list[list[str]]:
-    """The values of each line that begins with ``keyword``."""
+    """Return the values on each line of a resolv.conf that begins with ``keyword``."""
     return [words[1:] for line in text.splitlines() if len(words := line.split()) > 1 and words[0] == keyword]
 
 

@@ -70,7 +70,7 @@ def find_owner(lines: Iterable[str], client: tuple[str, int], server: tuple[str,
 
 
 def _spellings(host: str, port: int) -> tuple[str, str]:
-    """Format an IPv4 address as each of the two tables does, in 32-bit words of host byte order."""
+    """Format an IPv4 address as /proc/net/tcp and /proc/net/tcp6 show it, in 32-bit words of host byte order."""
     words = struct.unpack("=4I", IPv6Address(MAPPED + host).packed)
     digits = "".join(f"{word:08X}" for word in words)
     return f"{digits[-8:]}:{port:04X}", f"{digits}:{port:04X}"

@@ -18,7 +18,7 @@ OPEN_LEVELS_MAX = 32
 """The number of directory levels that stay open during a walk. Deeper ones are closed and reopened through ``..``."""
 _REMOVAL_THREADS_MAX = 3  # besides the caller; more were slower, because they compete for the GIL
 _DIRECTORIES_PER_THREAD = 32
-"""A removal starts one more thread for this many directories, so a small tree needs none."""
+"""The number of subdirectories for each extra thread that removes a tree. A small tree needs no extra thread."""
 
 
 def make_top(top: Path) -> None:

@@ -184,7 +184,7 @@ def _entry(target: bytes, match: bytes = b"", addresses: bytes = b"", protocol: 
 
 
 def _label(name: str) -> bytes:
-    """The entry that begins a user-defined chain, or that ends the table."""
+    """Encode the table entry that begins a user-defined chain, or that ends the table."""
     return _entry(_extension("ERROR", struct.pack("32s", name.encode())))
 
 

@@ -34,7 +34,7 @@ class Stoppable(Protocol):
         """The ID of the process, or of the group's leader."""
 
     def alive(self) -> bool:
-        """Return whether anything is still running. A zombie counts as exited."""
+        """Return whether the process, or any process in the group, is still running. A zombie counts as exited."""
 
     def send_signal(self, number: int, /) -> None:
         """Send a signal. It is not an error if the receiver has exited."""

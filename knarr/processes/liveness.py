@@ -12,7 +12,7 @@ from contextlib import suppress
 from knarr.linux import procfs
 
 CHECK_INTERVAL_S = 5.0
-"""How often to check for a response that is missing."""
+"""How often to check on a process that has not responded to a liveness probe."""
 LIVENESS_TIMEOUT_S = 90.0
 """How long a component may ignore a liveness probe before it is restarted, not counting CPU or disk waits."""
 STARTUP_TIMEOUT_S = 300.0
@@ -32,7 +32,7 @@ class Silence:
         self._began_at = self._checked_at = time.monotonic()
         self._has_requested_stacks = False
         self.effective_s = 0.0
-        """The length of the silence, adjusted for the host's load and speed."""
+        """How long the probe has gone unanswered, adjusted for the host's load and speed."""
 
     def count(self, slowness: float = 1.0) -> None:
         """Add the time since the last call. Halfway to the timeout, have the process log where it is stuck."""

@@ -31,7 +31,7 @@ class Histogram:
         self._sum += seconds
 
     def lines(self, name: str, labels: str = "") -> Iterator[str]:
-        """Format the samples of the metric ``name``. ``labels`` are formatted already, such as ``verb="GET"``."""
+        """Yield the sample lines of the metric ``name``. ``labels`` is preformatted text, such as ``verb="GET"``."""
         total = 0
         extra_labels = f",{labels}" if labels else ""
         label_set = f"{{{labels}}}" if labels else ""
@@ -47,7 +47,7 @@ class Text:
 
     def __init__(self) -> None:
         self._metrics: dict[str, list[str]] = {}
-        """Lines by metric name, since the format requires the lines of one metric to be together."""
+        """The output lines, grouped by metric name because the format requires each metric's lines to be adjacent."""
 
     def gauge(self, name: str, help_text: str, value: float, /, **labels: str) -> None:
         """Add a gauge: a value that can go up and down."""

@@ -54,7 +54,7 @@ class _Version(argparse.Action):
     """The ``--version`` action. It looks up the version lazily, because the necessary import is slow."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
-        """The ``--version`` action. It looks up the version lazily, because the necessary import is slow."""
+        """Print knarr's version, and exit."""
         from knarr.installation.release import release
 
         print("knarr", release())

@@ -20,11 +20,11 @@ from knarr.processes import liveness
 
 TICK_S = 5.0
 BUSY_WEIGHT = 0.1
-"""How much the CPU time of this process counts. A step in a busy process is probably slow, but it may also spin."""
+"""The fraction of CPU time that counts toward a step's timeout. A busy process is probably slow, but may be looping."""
 
 
 async def until_stuck() -> str:
-    """Wait until a step is stuck, and return a description of it."""
+    """Wait until a unit of work (a ``progress.Step``) is stuck, and return a description of it."""
     while True:
         earlier = set(progress.active_steps())
         started_at = time.monotonic()
@@ -47,7 +47,7 @@ async def until_stuck() -> str:
 
 
 def effective_s(elapsed_s: float, cpu_s: float, queued_s: float) -> float:
-    """Return how much of ``elapsed_s`` counts against a step, given how long the process used or awaited a CPU."""
+    """Return how much of ``elapsed_s`` counts toward a step's timeout, given the time spent using or awaiting a CPU."""
     idle_s = max(0.0, elapsed_s - cpu_s - queued_s)
     return idle_s + BUSY_WEIGHT * min(cpu_s, elapsed_s)
 
@@ -65,7 +65,7 @@ def _has_busy_thread() -> bool:
 
 
 def write_stacks(loop: asyncio.AbstractEventLoop) -> None:
-    """Write the stacks of all tasks and threads to stderr. This bypasses logging, whose lock may be the problem."""
+    """Write the stacks of all tasks and threads to stderr. This bypasses logging, whose lock may be stuck too."""
     heading = f"Stacks of process {os.getpid()} at {time.strftime('%Y-%m-%dT%H:%M:%SZ', time.gmtime())}:\n"
     text = f"{heading}{format_tasks(asyncio.all_tasks(loop))}{format_threads()}{liveness.STACKS_END}\n"
     with suppress(OSError), open(2, "w", errors="replace", closefd=False) as stderr:

@@ -41,7 +41,7 @@ CLOSED_AFTER_HANDSHAKE = (
 
 
 class NotGrpc(ConnectionError):
-    """The endpoint responds in another protocol."""
+    """The server has responded in a protocol other than gRPC."""
 
     def __init__(self) -> None:
         super().__init__("the endpoint does not speak gRPC")

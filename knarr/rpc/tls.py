@@ -107,7 +107,7 @@ def _empty_context() -> ssl.SSLContext:
 
 
 class Reloading(Generic[T]):
-    """A client's context or channel, built from TLS files and rebuilt when they change."""
+    """Holds a client's TLS context or gRPC channel, and rebuilds it when the TLS files change."""
 
     def __init__(self, tls: TLS, build: Callable[[], T]) -> None:
         """Build the initial value. Raises OSError if a TLS file is unusable."""

@@ -1,4 +1,4 @@
-"""Words the errors about a full disk, so that each says which directory is full and how to get space."""
+"""Builds the error messages for a full disk, which say which directory is full and how to free space."""
 
 import errno
 import os
@@ -11,19 +11,19 @@ ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 ADVICE = "free some space on the disk"
 LOW_BYTES = 16 << 20
 LOW_INODES = 100
-"""A disk counts as full below these limits, because a failed operation may have deleted its partial files."""
+"""The free inodes below which a disk counts as full. It is not 0, as a failed operation may have deleted its files."""
 
 _data_directories: list[Path] = []
 
 
 def set_data_directory(directory: Path) -> None:
-    """Record where this component keeps its data, for the errors that do not name a file."""
+    """Record this component's data directory, for use in "disk full" errors that include no file name."""
     _data_directories[:] = [directory.absolute()]
 
 
 @contextmanager
 def writing_to(path: Path) -> Iterator[None]:
-    """Put ``path`` into an error about a full disk. The errors of write(2) name no file."""
+    """Add ``path`` to any "disk full" error raised in the block, because errors from write(2) have no file name."""
     try:
         yield
     except OSError as err:
@@ -68,7 +68,10 @@ def _device_of(path: Path) -> int:
 
 
 def _failed_file_operation(error: BaseException | None) -> OSError | None:
-    """Find the cause that a file operation has raised. knarr's other system calls add their name to ``strerror``."""
+    """Return the "disk full" OSError in the chain of causes if it comes from a file operation, or else None.
+
+    Errors from knarr's other system calls are recognized by the name of the call in their ``strerror``.
+    """
     while error is not None:
         if isinstance(error, OSError) and error.errno in ERRNOS and error.strerror == os.strerror(error.errno):
             return error

@@ -12,13 +12,13 @@ from knarr.storage.files import replacing
 
 @dataclass(frozen=True)
 class MovedPaths:
-    """The former paths of some directories. Translating a path a second time does not change it."""
+    """Translates paths in directories that have moved. Translating a path a second time does not change it."""
 
     directories: Mapping[str, str] = field(default_factory=dict)
     """Maps each former path to the current one."""
 
     def translate(self, text: str) -> str:
-        """Return the current form of a path, or ``text`` itself if it is not a path that has moved."""
+        """Return the new path for a path in a moved directory. Any other ``text`` is returned unchanged."""
         current = {new: new for new in self.directories.values()}  # a new directory may be inside the old one
         directories = {**self.directories, **current}
         path = PurePath(text)

@@ -76,7 +76,7 @@ class ChunkReader(io.RawIOBase):
 
     @property
     def compressed_bytes(self) -> int:
-        """Bytes of the input read so far."""
+        """The number of input bytes read so far, before any decompression."""
         return self._position
 
     def _next_chunk(self) -> int:

@@ -31,7 +31,7 @@ class Entry:
     """A file, directory or link, with its attributes and content."""
 
     name: str
-    """The path below the top of the tree. The top itself is "."."""
+    """The path relative to the tree's root directory. The root itself is named ``.``."""
     type: bytes = FILE
     mode: int = 0o644
     uid: int = 0
@@ -48,7 +48,7 @@ class Entry:
     """The ``size`` bytes of a regular file. They can be read once, and only until the next entry is requested."""
 
     def give_to(self, uid: int, gid: int) -> None:
-        """Change the owner. A program loses its setuid or setgid bit, so that it does not run as the new owner."""
+        """Change the owner, and clear a file's setuid or setgid bit so that it cannot run as the new user or group."""
         if self.type != DIRECTORY:
             if uid != self.uid:
                 self.mode &= ~stat.S_ISUID
@@ -58,17 +58,17 @@ class Entry:
 
 
 class PendingParents:
-    """Holds back the directories of a walk that are needed only as the parents of other entries."""
+    """Defers directory entries during a walk, so that a directory is emitted only if an entry inside it is."""
 
     def __init__(self) -> None:
         self._directories: list[Entry] = []
 
     def add(self, directory: Entry) -> None:
-        """Hold back a directory."""
+        """Defer a directory until an entry inside it is emitted."""
         self._directories = self.followed_by(directory)
 
     def followed_by(self, entry: Entry) -> list[Entry]:
-        """Return the parents of ``entry`` that were held back, and then the entry. Other directories are dropped."""
+        """Return the deferred parent directories of ``entry``, and then the entry. Other deferred ones are dropped."""
         pending, self._directories = self._directories, []
         return (
             [*(parent for parent in pending if entry.name.startswith(f"{parent.name}/")), entry] if pending else [entry]

@@ -35,7 +35,7 @@ def pack(entries: Iterable[Entry], exact_times: bool = False) -> Generator[bytes
 
 
 def tee(entries: Iterable[Entry], write: Callable[[bytes | memoryview], None]) -> Iterator[Entry]:
-    """Pass the entries on with their times in whole seconds, and meanwhile ``write`` them as an archive."""
+    """Yield the entries, with times rounded down to seconds, while also passing them to ``write`` as a tar archive."""
     for entry in entries:
         entry.mtime_ns -= entry.mtime_ns % SECOND_NS
         write(encode_header(entry))
@@ -48,7 +48,7 @@ def tee(entries: Iterable[Entry], write: Callable[[bytes | memoryview], None]) -
 
 
 def encode_header(entry: Entry, exact_times: bool = False) -> bytes:
-    """Return the header of an entry. The bytes are those of :mod:`tarfile`, but plain entries skip its general code."""
+    """Return an entry's tar header. Simple entries take a fast path, which gives the same bytes as :mod:`tarfile`."""
     if not exact_times and (plain := _encode_plain(entry)):
         return plain
     info = tarfile.TarInfo(entry.name)

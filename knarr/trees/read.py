@@ -21,10 +21,10 @@ _BLOCK_BYTES = 512
 
 
 class Reader:
-    """Reads the entries of one tree. A further link to a file that it has read becomes a hard link."""
+    """Reads the files of one tree as entries. If a file has several names, all but the first become hard links."""
 
     def __init__(self, keep: Keep, is_live: bool = False) -> None:
-        """``is_live`` says that a running container may change the files, which must not make the reading fail."""
+        """Create a reader. With ``is_live``, it tolerates changes that a running container makes to the files."""
         self._keep = keep
         self._is_live = is_live
         self._types = _TYPES | _SPECIAL_TYPES if keep.special_files else _TYPES
@@ -115,7 +115,7 @@ def _regular_status(fd: int) -> os.stat_result:
 
 
 def path_at(dir_fd: int | None, path: str) -> str:
-    """Return a path for the Linux calls that cannot take a directory's descriptor."""
+    """Combine ``dir_fd`` and ``path`` into one path, for Linux calls that do not accept a directory descriptor."""
     return path if dir_fd is None else f"/proc/self/fd/{dir_fd}/{path}"
 
 

@@ -37,7 +37,7 @@ def chunks_of(file: IO[bytes]) -> Iterator[bytes]:
 def read_archive(file: BinaryIO, decode: Callable[[BinaryIO], Iterator[bytes]] = chunks_of) -> Iterator[Entry]:
     """Check a whole tar file, and then return its entries. ``decode`` may decompress the file.
 
-    Raises BadArchive if the archive is cut off or has a name that leaves its top. So nothing of it gets unpacked.
+    Raises BadArchive, before anything can be unpacked, if the archive is truncated or a path escapes its root.
     """
     file.seek(0)
     stream = ChunkReader(decode(file))

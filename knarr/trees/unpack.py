@@ -28,7 +28,7 @@ _UNSUPPORTED = (errno.EPERM, errno.EACCES, errno.EINVAL, errno.ENOTSUP)
 """The errors of a file system or user namespace that cannot store an owner or an extended attribute."""
 _DEFAULT_ACL = "system.posix_acl_default"
 _SHORT_NAME = 63
-"""A name with at most this many characters is never too long, whatever their encoding."""
+"""The number of characters up to which a file name is never too long, however the characters are encoded."""
 
 
 class Unpacker:
@@ -108,7 +108,7 @@ class Unpacker:
     # --- paths
 
     def _place(self, path: str) -> Rel:
-        """Return where the entry ``path`` belongs, and create its parents. The result is empty for the top entry."""
+        """Resolve an entry's destination in the tree, and create its parents. Return ``()`` for the root entry."""
         head, _, name = path.rpartition("/")
         if head == self._last_parent[0] and 0 < len(name) <= _SHORT_NAME and name[0] != "." and "\0" not in name:
             return (*self._last_parent[1], name)
@@ -143,7 +143,7 @@ class Unpacker:
         return self._tree.readlink(rel)
 
     def _add_parent(self, rel: Rel) -> None:
-        """Create a directory that has no entry of its own."""
+        """Create a parent directory for which the archive has no entry."""
         with suppress(FileExistsError):
             os.mkdir(rel[-1], 0o755, dir_fd=self._tree.cached_fd(rel[:-1]))
         if self._maybe_open(rel) is None:
@@ -239,7 +239,7 @@ class Unpacker:
         self._times.keep(rel, entry.mtime_ns)
 
     def _make_writable(self, rel: Rel, present: os.stat_result) -> None:
-        """Make a read-only directory of the user writable until the end, without changing it otherwise."""
+        """Make a read-only directory that the user owns writable until unpacking ends, and change nothing else."""
         if present.st_uid == os.geteuid() != 0 and not present.st_mode & stat.S_IWUSR:
             same = Entry("/".join(rel), DIRECTORY, stat.S_IMODE(present.st_mode), present.st_uid, present.st_gid)
             self._set_directory_attributes(same, rel)

@@ -56,7 +56,7 @@ def check_owner(name: str, uid: int, gid: int) -> None:
 
 
 def mtime_ns_of(entry: tarfile.TarInfo) -> int:
-    """Modification time in nanoseconds. The extended header's value is read as text, since a float loses precision."""
+    """Return an entry's modification time in nanoseconds. A pax value is read as text, since floats lose precision."""
     if "mtime" not in entry.pax_headers and isinstance(entry.mtime, int):
         return ns_of(entry.mtime)
     return ns_of(str(entry.pax_headers.get("mtime", entry.mtime)))

@@ -78,7 +78,7 @@ class _OpenDirectory:
         return self._fd
 
     def close(self) -> None:
-        """Close the descriptor until it is needed again. Idempotent."""
+        """Close the descriptor until it is needed again. It is not an error if it is already closed."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
