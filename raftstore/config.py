@@ -168,7 +168,7 @@ class Config:
 
     @property
     def lease_ttl_s_min(self) -> int:
-        """Minimum TTL of a lease: one and a half election timeouts, in whole seconds."""
+        """The minimum TTL of a lease, which is one and a half election timeouts in whole seconds."""
         return -(-3 * self.election_timeout_ms // 2000)
 
     @property
@@ -183,7 +183,7 @@ class Config:
 
 
 def has_log(directory: Path) -> bool:
-    """Whether the directory has a member's log. The remains of an interrupted first start do not count."""
+    """Return whether the directory contains a Raft log, ignoring files left by an interrupted first start."""
     return any(directory.glob("*.wal"))
 
 

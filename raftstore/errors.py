@@ -34,7 +34,7 @@ class EtcdError(Exception):
 
 
 class InvalidRequest(EtcdError):
-    """The request can never succeed unchanged."""
+    """The request is invalid, so retrying it without changes can never succeed."""
 
 
 class EmptyKey(InvalidRequest):
@@ -102,7 +102,7 @@ class InvalidDowngradeTarget(InvalidRequest):
 
 
 class BadMemberURLs(InvalidRequest):
-    """A member needs URLs of the form http(s)://HOST:PORT."""
+    """A member's URLs are not of the form http(s)://HOST:PORT."""
 
 
 class OutOfRange(EtcdError):
@@ -110,7 +110,7 @@ class OutOfRange(EtcdError):
 
 
 class Compacted(OutOfRange):
-    """The revision is older than the last compaction: list again, then watch from the new revision.
+    """The requested revision has been compacted. The client must list again, and watch from the new revision.
 
     ``compact_revision`` is the revision of the compaction, or 0 if unknown.
     """
@@ -125,7 +125,7 @@ class FutureRevision(OutOfRange):
 
 
 class LeaseTTLTooLarge(OutOfRange):
-    """A lease may not live longer than 9,000,000,000 seconds."""
+    """The requested lease TTL exceeds the maximum of 9,000,000,000 seconds."""
 
 
 class ResourceExhausted(EtcdError):
@@ -133,7 +133,7 @@ class ResourceExhausted(EtcdError):
 
 
 class NoSpace(ResourceExhausted):
-    """The space quota is exceeded: compact, delete, then disarm the alarm."""
+    """The space quota is exceeded. To recover, compact the history, delete keys, and then disarm the alarm."""
 
 
 class TooManyRequests(ResourceExhausted):
@@ -153,7 +153,7 @@ class LeaseNotFound(NotFound):
 
 
 class MemberNotFound(NotFound):
-    """No member with this id."""
+    """The cluster has no member with the requested ID."""
 
 
 class FailedPrecondition(EtcdError):
@@ -165,11 +165,11 @@ class LeaseExists(FailedPrecondition):
 
 
 class AuthNotEnabled(FailedPrecondition):
-    """Authentication is off; continue without a token."""
+    """Authentication is disabled, so the client should continue without a token."""
 
 
 class NotLeader(FailedPrecondition):
-    """Only the leader serves this request."""
+    """The request must be served by the leader, and this member is not the leader."""
 
 
 class LearnerOnly(FailedPrecondition):
@@ -225,7 +225,7 @@ class TooFewStarted(FailedPrecondition):
 
 
 class NotALearner(FailedPrecondition):
-    """Only a learner can be promoted."""
+    """The member cannot be promoted, because it is not a learner."""
 
 
 class LearnerNotReady(FailedPrecondition):
@@ -241,7 +241,7 @@ class WrongCluster(FailedPrecondition):
 
 
 class PermissionDenied(EtcdError):
-    """The user may not do this."""
+    """The user does not have permission to make this request."""
 
 
 class Unauthenticated(EtcdError):
@@ -333,7 +333,7 @@ class InvariantBroken(BaseException):
 
 
 def check(holds: bool, promise: str, **facts: object) -> None:
-    """Raise InvariantBroken unless ``holds``. Unlike ``assert``, it also works under ``-O``."""
+    """Raise InvariantBroken with the text ``promise`` if ``holds`` is false. Unlike ``assert``, ``-O`` keeps this."""
     if not holds:
         details = ", ".join(f"{name}={value!r}" for name, value in facts.items())
         raise InvariantBroken(f"{promise} ({details})" if details else promise)

@@ -77,7 +77,7 @@ def _check_not_bootstrapped(config: Config, own: Identity, known: ClusterInfo) -
 
 
 def _has_run(own: Identity, known: ClusterInfo) -> bool:
-    """Whether the member has run before. A member publishes its client URLs as soon as it has joined."""
+    """Return whether the member has run before, as shown by the client URLs that it publishes when it joins."""
     has_published = any(own.member_id == member.ID and member.clientURLs for member in known.members)
     return has_published and known.cluster_id == own.cluster_id
 

@@ -147,7 +147,7 @@ class Deadlines:
         return self._expiries[id] - now if id not in self._pending_revocation else 0.0
 
     def expired(self, now: float) -> list[int]:
-        """Leases that have expired by ``now``. Each is returned once."""
+        """Return the IDs of the leases that have expired by ``now``, and that no earlier call has returned."""
         expired_ids = []
         while self._heap and self._heap[0][0] <= now:
             end, id = heapq.heappop(self._heap)

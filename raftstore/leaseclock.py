@@ -59,9 +59,9 @@ class LeaseClock:
     # -- for clients ---------------------------------------------------------------------------------------------
 
     def renew(self, id: int) -> int:
-        """Renew the lease for its full TTL, and return that in seconds.
+        """Renew a lease for its full TTL, and return that TTL in seconds.
 
-        Raises NotLeader, or LeaseNotFound if it has expired.
+        Raises NotLeader, or LeaseNotFound if the lease has expired.
         """
         lease = self._lessor.get(id)
         self.remaining_s(id)

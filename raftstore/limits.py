@@ -45,7 +45,7 @@ WATCH_OUTBOX_BYTES_MAX = 4 << 20
 """The maximum unsent data for one watch stream. Above it, the watchers pause and later catch up from history."""
 
 PROGRESS_INTERVAL_S = 600.0
-"""Time without events after which a watcher that asked for progress notifications gets one."""
+"""How long a watcher that requested progress notifications must go without events before it receives one."""
 
 REQUEST_TIMEOUT_MARGIN_S = 5.0
 """The fixed part of the request timeout. Two election timeouts are added to it."""
@@ -54,7 +54,7 @@ DISK_FULL_RETRY_S = 0.5
 """Pause before a write to a full disk is retried."""
 
 KEEPALIVE_INTERVAL_S = 7200.0
-"""Time without traffic after which the server pings a client, as in etcd."""
+"""How long a connection may be idle before the server pings the client, as in etcd."""
 
 KEEPALIVE_TIMEOUT_S = 20.0
 """How long a client may take to acknowledge the ping before its connection is closed."""
@@ -69,7 +69,7 @@ PEER_RECEIVE_BYTES_MAX = 1 << 30
 """The maximum size of a message from a peer. It is large because the peer may have a higher --max-request-bytes."""
 
 PEER_PING_INTERVAL_S = 1.0
-"""Time without traffic after which another member is pinged, so that a broken connection is noticed soon."""
+"""How long a connection to another member may be idle before a ping checks whether it is broken."""
 
 PEER_PING_TIMEOUT_S = 3.0
 """How long another member may take to acknowledge a keepalive ping."""

@@ -48,7 +48,7 @@ async def add(member: Member, request: pb.MemberAddRequest) -> pb.MemberAddRespo
 
 
 async def remove(member: Member, request: pb.MemberRemoveRequest) -> pb.MemberRemoveResponse:
-    """Remove a member. It stops when it learns of its removal."""
+    """Remove a member from the cluster. The removed member stops when it learns of its removal."""
     member.state_machine.membership.get(request.ID)
     if member.config.strict_reconfig_check and request.ID in _voters(member):
         started = _started_voters(member) - {request.ID}
@@ -59,7 +59,7 @@ async def remove(member: Member, request: pb.MemberRemoveRequest) -> pb.MemberRe
 
 
 async def promote(member: Member, request: pb.MemberPromoteRequest) -> pb.MemberPromoteResponse:
-    """Make a learner a voter. Raises LearnerNotReady unless it has nearly all of the log."""
+    """Promote a learner to a voter. Raises LearnerNotReady unless the learner has nearly all of the log."""
     member.state_machine.membership.get(request.ID)
     if request.ID not in member.node.conf_state.learners:
         raise NotALearner(f"{request.ID:x} is already a voting member")

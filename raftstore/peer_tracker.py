@@ -95,7 +95,7 @@ class PeerTracker:
         self._notify()
 
     def take_snapshot(self, index: int) -> Path:
-        """Return the file of a received snapshot, which the caller moves or deletes."""
+        """Return the path of a received snapshot. The caller must move or delete the file."""
         return self._received_snapshots.pop(index)
 
     def delete_old_snapshots(self) -> None:

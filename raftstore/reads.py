@@ -62,7 +62,7 @@ class Reads:
                     future.set_result(None)
 
     def retry_requests(self) -> None:
-        """Repeat all open requests, since after a change of leader their responses may never come."""
+        """Resend all pending read index requests, since their responses may never arrive after a leader change."""
         for _, reads in self._requested.values():
             self._new += reads
         self._requested.clear()

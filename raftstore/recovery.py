@@ -83,8 +83,8 @@ def _needs_bootstrap(config: Config, wal: Wal, state_machine: StateMachine) -> b
 def _check_continuity(config: Config, wal: Wal, state_machine: StateMachine, entries: list[Entry]) -> None:
     """Raise StorageError if entries are missing between the database and the log.
 
-    A database without a matching log is valid if it is a snapshot installed just before a crash. The only member of a
-    cluster gets no snapshots, so in that case the log is missing.
+    A database without a matching log is valid if it is a snapshot installed just before a crash. A single-member
+    cluster never receives snapshots, so there the mismatch means that the log has been lost.
     """
     applied = state_machine.applied_index
     conf_state = state_machine.membership.conf_state

@@ -98,7 +98,7 @@ class StateMachine:
         return response, events
 
     def note_applied(self, index: int, term: int) -> None:
-        """Record an applied entry without a command."""
+        """Advance the applied index and term for a log entry that contains no command."""
         self.applied_index, self.applied_term = index, term
 
     def before_checkpoint(self) -> None:

@@ -42,7 +42,7 @@ class Ticker:
                 await self._is_running.wait()
 
     def resume(self) -> None:
-        """Tick again, unless the member is still idle. The idle time does not count toward any timeout."""
+        """Resume ticking, unless the member is still idle. The idle time does not count toward any timeout."""
         if not (self._is_running.is_set() or self._is_idle()):
             self._counted_s = _now()
             self._is_running.set()

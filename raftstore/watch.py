@@ -141,7 +141,7 @@ class WatchHub:
                 del groups[name]
 
     def publish(self, events: Sequence[Event]) -> None:
-        """Deliver newly applied events, in order of revision, to the current watchers."""
+        """Deliver newly applied events, in order of revision, to the watchers that are up to date."""
         if not self._keys and not self._ranges:
             return
         for group, hits in self._match(events):

@@ -19,7 +19,7 @@ class Callbacks:
         self._address = address
         self._reported: bool | None = None
         self._tasks = TaskSet(self._report)
-        """The callbacks that are running. They outlive the node, because a callback may stop the node and go on."""
+        """The running callbacks. They outlive the node, because a callback may stop the node and then keep running."""
 
     def announce(self, leads: bool, known: bool) -> None:
         """Schedule a callback if this node's role has changed. ``known`` tells whether any leader is known."""
