@@ -23,7 +23,7 @@ class NoCluster(CtlError):
 
 
 class MovedCluster(NoCluster):
-    """The local cluster is stopped, and another cluster may be running with the same keys and ports."""
+    """The cluster was moved or copied and is stopped. Its original may be running with the same keys and ports."""
 
 
 def check_not_moved(layout: Layout) -> None:

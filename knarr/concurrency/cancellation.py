@@ -111,7 +111,7 @@ async def wait_until_stopped(tasks: Collection[asyncio.Future[Any]]) -> None:
 
 
 def _give_up(stuck: Collection[asyncio.Future[Any]]) -> None:
-    """Log where the tasks are stuck. In a process that does not exit because of that, cancel them again."""
+    """Log the stuck tasks' stacks, and call the ``when_stuck`` handlers. If none exits, cancel the tasks again."""
     from knarr.concurrency.stacks import format_tasks, format_threads
 
     # The task that is at fault may be several levels below those that were canceled here.

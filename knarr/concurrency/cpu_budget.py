@@ -79,7 +79,7 @@ def check_size(*inputs: object, bytes_max: int = BYTES_IN_LOOP) -> None:
 
 
 def _is_larger(value: object, bytes_left: int) -> bool:
-    """Estimate a value's size only as far as needed, so that a huge value takes no longer than one at the limit."""
+    """Return whether a value's estimated size exceeds ``bytes_left``. To stay fast, counting stops at that limit."""
     pending = [value]
     for part in pending:
         if isinstance(part, (str, bytes)):

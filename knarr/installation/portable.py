@@ -113,7 +113,7 @@ def extend_file(fd: int, old_size: int, new_size: int) -> None:
 
 
 def private_file(content: bytes) -> str:
-    """The path of a new file that other users cannot read, and that vanishes when this process exits or is killed."""
+    """Return the path of a new file that other users cannot read. It vanishes when this process exits or is killed."""
     if LINUX:
         from knarr.linux import compat
 

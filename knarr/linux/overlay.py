@@ -43,7 +43,7 @@ def mount_layers(lower: Sequence[str], more: str, target: str) -> None:
 
 
 def _mount_by_numbers(fds: Sequence[int], more: str, target: str) -> None:
-    """Mount with the descriptors' numbers as relative paths, which leaves room for the kernel's limit of 500 layers."""
+    """Mount an overlay with descriptor numbers as layer paths, so that the kernel's maximum of 500 layers fits."""
     options = options_of([str(fd) for fd in fds], more)
     if not _fits(options):  # the kernel would silently cut them off
         raise OSError(errno.EINVAL, f"the options for mounting {len(fds)} layers are too long", target)

@@ -35,7 +35,7 @@ class Silence:
         """How long the probe has gone unanswered, adjusted for the host's load and speed."""
 
     def count(self, slowness: float = 1.0) -> None:
-        """Add the time since the last call. Halfway to the timeout, have the process log where it is stuck."""
+        """Add the time since the last call to ``effective_s``. At half the timeout, request the process's stacks."""
         now = time.monotonic()
         cpu_s, is_waiting = activity(self._pid)
         elapsed_s = min(now - self._checked_at, 2 * CHECK_INTERVAL_S)  # it is longer if this process had to wait, too

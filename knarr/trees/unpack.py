@@ -65,7 +65,7 @@ class Unpacker:
         self._unfinished: dict[Rel, Entry] = {}
         """The directories that get their attributes last, because they are read-only or have a default ACL."""
         self._last_parent: tuple[str | None, Rel] = None, ()
-        """The previous entry's parent, as text and as a path. It saves a fifth of the CPU time for many small files."""
+        """The last entry's parent, as text and as a tuple. Caching it saves a fifth of the CPU time for small files."""
 
     def unpack(self, entries: Iterable[Entry], scratch: Path | None = None) -> None:
         """Unpack the entries. ``scratch`` is a directory for temporary files. Raises BadArchive, OSError."""
@@ -254,7 +254,7 @@ class Unpacker:
             self._set_attributes(fd, entry)
 
     def _set_attributes(self, file: int | str, entry: Entry) -> None:
-        """Set the owner first, because chown(2) clears setuid bits and capabilities."""
+        """Set a file's attributes, starting with the owner because chown(2) clears setuid bits and capabilities."""
         present = os.stat(file)  # noqa: PTH116 (usually a descriptor)
         if entry.uid != present.st_uid or entry.gid != present.st_gid:
             self._set_owner(partial(os.chown, file), entry, present)

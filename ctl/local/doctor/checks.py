@@ -135,4 +135,4 @@ QUICK = tuple(check for check in CHECKS if check.is_quick)
 """The quick checks, which ``ctl up`` also runs before it starts a cluster."""
 
 AT_STARTUP = (*(_if_restricted(check) for check in CHECKS if check.name in ESSENTIAL and not check.is_quick), *QUICK)
-"""All checks of ``ctl up``. The essential checks that start a process are too slow to run on every host."""
+"""The checks of ``ctl up``. Essential checks that start a process are slow, so only restricted hosts run them."""

@@ -106,7 +106,7 @@ class Location(NamedTuple):
 
 
 def places_of(layout: Layout) -> list[Place]:
-    """Return a cluster's place as the user spells it and, if that differs, with links resolved. Both get stored."""
+    """Return the paths to record for a cluster, as the user gave them and, if different, with symlinks resolved."""
     spelled = Place(str(layout.state_dir.absolute()), str(layout.run.absolute()))
     resolved = Place(*map(os.path.realpath, spelled))
     return list(dict.fromkeys((spelled, resolved)))
