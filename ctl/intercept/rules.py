@@ -193,7 +193,8 @@ def gets_traffic(
 
 def forwardable_ports(declared: Collection[ServicePort], requested: Collection[ServicePort]) -> set[int]:
     """Return the local program's ports that API clients may reach with ``port-forward``, which uses localhost."""
-    return {number for _, number in declared} - DEBUGGER_PORTS | {number for _, number in requested}
+    allowed = [*requested, *((protocol, number) for protocol, number in declared if number not in DEBUGGER_PORTS)]
+    return {number for protocol, number in allowed if protocol == IPPROTO_TCP}
 
 
 def _matches(name: str, patterns: Iterable[str]) -> bool:

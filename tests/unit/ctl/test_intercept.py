@@ -115,6 +115,10 @@ def test_a_spec_cannot_lead_traffic_to_a_debugger(
         assert (number in rules.forwardable_ports(*ports)) is expected
 
 
+def test_a_udp_port_does_not_let_port_forward_reach_the_tcp_port_with_its_number() -> None:
+    assert rules.forwardable_ports([(UDP, 53), (TCP, 80)], [(UDP, 54), (TCP, 81)]) == {80, 81}
+
+
 def test_no_undeclared_port_is_opened_in_the_hosts_network() -> None:
     assert not rules.gets_traffic(Port(TCP, "127.0.0.1", 8000), [], [], is_host_network=True)
 
