@@ -10,7 +10,7 @@ PIP_INSTALL := $(BIN)/pip install --disable-pip-version-check --constraint const
 # If this variable is set, every process that make starts compiles its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long release-check lint bench judges docs screenshot protos constraints clean
+.PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long test-online release-check lint bench judges docs screenshot protos constraints clean
 
 help:
 	@echo 'make demo        install everything and run the demo, on simulated nodes if this host cannot run containers'
@@ -21,6 +21,7 @@ help:
 	@echo 'make test-fresh  run make demo and make test in a minimal Debian; takes ON=container, runner or no-userns (root)'
 	@echo 'make test-cgroup2 test pods, limits and OOM kills on cgroup v2, in a virtual machine (root)'
 	@echo 'make test-long   run the tests with the marker long, which takes hours, or those that match K=... (root)'
+	@echo 'make test-online pull and run six images from public registries, and print a summary, within five minutes'
 	@echo 'make release-check run the long tests, with a sample of the slowest, for up to four hours; takes SEED= and FILE= (root)'
 	@echo 'make lint        run ruff, mypy and the import checks'
 	@echo 'make bench       compare the speed of knarr with that of etcd, Kubernetes, containerd and others; takes ARGS= (root)'
@@ -84,6 +85,9 @@ LONG_JUDGES := redis-server:redis-server pg_ctlcluster:postgresql go:golang-go d
 test-long: $(VENV)/tests
 	@tests/judges.sh $(LONG_JUDGES)
 	$(BIN)/python -m pytest -v -m long -k '$(K)' tests
+
+test-online: $(VENV)/knarr
+	@$(BIN)/python -m tests.online
 
 release-check: $(VENV)/tests
 	@tests/judges.sh $(LONG_JUDGES)
