@@ -1,4 +1,4 @@
-"""Reads files from a directory as entries."""
+"""Reads the files of a directory as ``Entry`` objects, which can then be packed, hashed or unpacked elsewhere."""
 
 import errno
 import os

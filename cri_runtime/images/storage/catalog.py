@@ -92,7 +92,7 @@ class Table:
         referrers: Iterable[ArtifactRow] = (),
         tagged_ns: int = 0,
     ) -> "Table":
-        """Return a table with the image and its names added. Names are taken from other images if necessary.
+        """Return a table with the image and its names added. Other images with these names lose them.
 
         ``referrers`` contains entries for the image's manifest or index, if they have a ``subject`` field.
         """
