@@ -171,7 +171,7 @@ def describe_host(mirror: str) -> list[str]:
         f"Python {platform.python_version()} on {distribution}, {platform.platform()}",
         f"User: {'not root' if os.geteuid() else 'root'}",
         f"Proxy variables: {', '.join(proxies) or 'none'}",
-        f"Mirror: {mirror or 'none'}",
+        f"Option --mirror: {mirror or 'none'}",
     ]
 
 
