@@ -41,6 +41,10 @@ def _has_containers(layout: Layout) -> bool:
     return layout.containers.is_dir() and any(layout.containers.iterdir())
 
 
+def _has_images(layout: Layout) -> bool:
+    return (layout.runtime_root / "images" / "catalog.json").exists()
+
+
 def _has_registry(layout: Layout) -> bool:
     return (layout.state_dir / "registry").is_dir()
 
@@ -217,7 +221,7 @@ NOTES = (
     ),
     Note(
         "The history of an image now includes build arguments",
-        _has_cluster,
+        _has_images,
         "anyone who can pull the image can read their values, so pass secrets with --secret",
     ),
     Note(
@@ -237,7 +241,7 @@ NOTES = (
     ),
     Note(
         "Images that knarr has built can fail on other engines",
-        _has_cluster,
+        _has_images,
         "if you have pushed or saved such an image, build it again, starting with your own base images",
     ),
 )

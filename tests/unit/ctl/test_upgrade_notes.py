@@ -54,6 +54,11 @@ def test_only_the_notes_that_apply_are_printed(tmp_path):
     assert "Additional nodes" in printed_notes(state(tmp_path, "nodes/node-2/cri/lock"))
 
 
+def test_a_host_without_a_cluster_gets_the_notes_about_images(tmp_path):
+    text = printed_notes(state(tmp_path, "cri/images/catalog.json"))
+    assert "can fail on other engines" in text and "includes build arguments" in text
+
+
 def test_notes_remain_pending_after_a_failed_upgrade(tmp_path):
     layout = state(tmp_path, "pki/ca.crt")
     with pytest.raises(OSError), upgrade_notes.report_after(layout, pytest.fail):
