@@ -187,7 +187,10 @@ def _from_server(err: BaseException) -> str | None:
     if isinstance(err, errors.ApiError):
         from knarr.control.commands.messages import format_api_error
 
-        return format_api_error(err)
+        text = format_api_error(err)
+        if err.message.startswith("Unexpected <class "):  # a running server may have imported modules of two versions
+            text += "\nIf you have installed another version of knarr, run 'ctl upgrade' for this cluster."
+        return text
     return None
 
 

@@ -389,6 +389,13 @@ def test_stale_code_after_a_git_pull_gives_advice_and_no_traceback(monkeypatch: 
     assert explain(missing) == "error: run pip (AttributeError: module has no attribute 'New')"
 
 
+def test_a_server_whose_code_was_replaced_gets_advice() -> None:
+    crash = """Unexpected <class 'ValueError'>: Protocol message WhyResponse has no "brief" field."""
+    text = explain(errors.InternalError(crash))
+    assert text and crash in text and "'ctl upgrade'" in text
+    assert explain(errors.InternalError("a webhook failed")) == "Error from server (InternalError): a webhook failed"
+
+
 def test_an_old_python_gets_a_clear_error() -> None:
     script = "import sys; sys.version_info = (3, 9, 1); import ctl"
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
