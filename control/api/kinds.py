@@ -183,11 +183,11 @@ class Kinds:
         if self._by_name is None:
             self._by_name = {}
             for kind in self.served():
-                names = (kind.plural, kind.singular, kind.kind.lower())
+                names = (kind.plural, kind.singular, kind.kind.lower(), *kind.short_names)
                 full = (f"{name}.{kind.group}".rstrip(".") for name in names)
                 for name in (kind.plural, kind.singular, *kind.short_names, *full):
                     self._by_name.setdefault(name, kind)
-                for name in (kind.plural, kind.singular):
+                for name in names:
                     self._by_name.setdefault(f"{name}.{kind.version}.{kind.group}".rstrip("."), kind)
         return self._by_name
 

@@ -308,7 +308,9 @@ def test_the_envelope_has_the_kubernetes_format() -> None:
 def test_kinds_are_found_by_every_name() -> None:
     for name in ("pod", "pods", "po", "Pods"):
         assert by_name(name).kind == "Pod"
-    assert by_name("deployments.apps") is by_kind("apps/v1", "Deployment")
+    assert by_name("deployments.apps") is by_name("deploy.apps") is by_kind("apps/v1", "Deployment")
+    for version in ("v1", "v2"):
+        assert by_name(f"hpa.{version}.autoscaling") is by_kind(f"autoscaling/{version}", "HorizontalPodAutoscaler")
     with pytest.raises(UnknownKind, match="did you mean"):
         by_name("deploymnt")
     assert len({kind.plural for kind in KINDS}) == len(KINDS)
