@@ -101,6 +101,8 @@ class Checklist:
         logs = [item.log for item in (*unique.issues, *unique.warnings) if item.log]
         if logs:
             attach_log(response, logs[0])
+        if unique.issues and not unique.issues[0].log:
+            response.error_line = ""  # the log belongs to another finding, so it does not explain the summary
         return self.record(response)
 
     def record(self, response: pb.WhyResponse) -> pb.WhyResponse:

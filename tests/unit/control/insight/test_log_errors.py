@@ -8,10 +8,12 @@ from pathlib import Path
 import pytest
 
 from knarr.control.insight import addresses, docker
+from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.docker_subject import Container
 from knarr.control.insight.log_errors import describe_error, find_error, mentions_errors
 from knarr.control.insight.why import why
+from knarr.protos.k8s.networking_v1_pb2 import Ingress
 from knarr.protos.knarr.insight_pb2 import WhyResponse
 
 LOGS = Path(__file__).with_name("logs")
@@ -167,3 +169,12 @@ def test_a_repeated_line_is_quoted_once() -> None:
 def test_an_empty_log_is_mentioned(explain: Explain, log: list[str]) -> None:
     of_pod, _ = explain(log, 1)
     assert of_pod.summary.endswith("Its log is empty.") == (not log)
+
+
+def test_the_log_of_a_warning_is_not_quoted_as_the_cause_of_another_problem() -> None:
+    log = ["BrokenPipeError: [Errno 32] Broken pipe"]
+    logged = Issue("the log mentions errors", log=log)
+    response = Checklist(issues=[Issue("has no certificate")], warnings=[logged]).report(Ingress(), "")
+    assert response.log_lines == log and not response.error_line
+    for checks in (Checklist(issues=[logged]), Checklist(warnings=[logged])):
+        assert checks.report(Ingress(), "").error_line == log[0]
