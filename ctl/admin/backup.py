@@ -152,11 +152,10 @@ def _write_full(context: Context, destination: HostPath) -> None:
         cli.inform(f"saved {saved} to {destination.path} ({size >> 10} KiB)")
     if anonymous_volumes.find_names(layout):
         cli.echo("note: anonymous volumes are saved, but a restore does not attach them to new containers", err=True)
-    omitted = "Docker's containers and networks, logs, emptyDir volumes, and data outside the state directory"
-    outside = (
-        f"hostPath volumes, bind mounts, other hosts{f', images in {settings.runtime}' if settings.runtime else ''}"
-    )
-    cli.echo(f"note: not in the backup: {omitted} ({outside})", err=True)
+    omitted = "Docker's containers and networks, logs, emptyDir and hostPath volumes, bind mounts, data on other hosts"
+    if settings.runtime:
+        omitted += f", images in {settings.runtime}"
+    cli.echo(f"note: not in the backup: {omitted}", err=True)
 
 
 @contextmanager
