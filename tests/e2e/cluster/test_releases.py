@@ -1,12 +1,14 @@
 """One host is upgraded from a released version and rolled back, with its pods, containers and data."""
 
 import json
+import subprocess
 from functools import partial
 
 import pytest
 from support import releases
 from support.builds.runner import BUILDX
 from support.machines import Machines
+from support.rootless_host import Computer
 from support.waiting import until
 from support.web_pods import start_web
 
@@ -55,6 +57,13 @@ def host():
     with Machines(1) as (machine,):
         yield machine
         machine.run("ctl", "down", "--purge", check=False)  # removing the machine would leave its cgroups behind
+
+
+@pytest.fixture
+def rootless():
+    with Computer(has_ids=False) as computer:
+        yield computer
+        computer.run("ctl", "down", "--purge", check=False)
 
 
 def ctl_of(release, host, *args):
@@ -184,3 +193,50 @@ def test_a_project_is_built_at_each_stage_of_an_upgrade_and_a_rollback(host, tmp
     check("new")
     build("reverted")
     check("reverted")
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not BUILDX.exists(), reason="needs docker buildx")
+def test_compose_pods_host_paths_and_kept_contexts_survive_an_upgrade_and_a_rollback(rootless):
+    old = releases.unpack(releases.BEFORE_MOVES, rootless.home / "release")
+    project = rootless.home / "project"
+    project.mkdir()
+    (project / "Dockerfile").write_text('FROM busybox\nCOPY *.txt /app/\nSTOPSIGNAL SIGKILL\nCMD ["httpd", "-f"]\n')
+    compose = project / "compose.yaml"
+    compose.write_text("services: {web: {build: ., volumes: ['data:/data']}}\nvolumes: {data: {}}\n")
+    docker = f"DOCKER_HOST=unix://{rootless.home}/.local/share/knarr/run/docker.sock"
+
+    def use(release, stage, rows):
+        """Build from the kept context, and add a row to the project's volume and to a hostPath that needs root."""
+        ctl = partial(ctl_of, release, rootless)
+        (project / f"{stage}.txt").write_text(stage)
+        rootless.run("env", docker, str(BUILDX), "build", f"--tag={stage}", str(project))
+        (project / f"{stage}.txt").unlink()
+        assert ctl("container", "run", "--rm", "--pull=never", stage, "sh", "-c", "cat /app/*") == stage
+
+        append = ("sh", "-c", f"echo {stage} >>/data/rows; xargs </data/rows")
+        assert ctl("compose", "-f", str(compose), "run", "--rm", "-T", "web", *append) == rows
+        assert ctl("container", "volume", "ls", "-q") == ""  # the command ran in a pod
+
+        container = {"name": stage, "image": stage, "imagePullPolicy": "Never", "command": append}
+        container["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
+        spec = {"containers": [container], "volumes": [{"name": "data", "hostPath": {"path": "/usr/node-data"}}]}
+        ctl("run", stage, f"--image={stage}", "--restart=Never", f"--overrides={json.dumps({'spec': spec})}")
+        ctl("wait", f"pod/{stage}", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=120s")
+        assert ctl("logs", stage) == rows
+
+    ctl_of(old, rootless, "image", "from-host", "busybox", "--tag", "busybox")
+    command = [*rootless.as_user, "env", "-C", project, f"PYTHONPATH={old}", "ctl", "dev", "--run-on=pods"]
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as dev:
+        try:
+            assert any(b"deployment/web is ready" in line for line in dev.stdout)
+        finally:
+            dev.terminate()
+    use(old, "old", "old\n")
+
+    assert "upgraded to" in ctl_of(releases.PROJECT, rootless, "upgrade")
+    use(releases.PROJECT, "new", "old new\n")
+
+    rootless.ctl("down")
+    ctl_of(old, rootless, "up")
+    use(old, "reverted", "old new reverted\n")
