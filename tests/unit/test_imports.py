@@ -3,10 +3,12 @@
 from graphlib import TopologicalSorter
 
 import grimp
+import pytest
 
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 
 
+@pytest.mark.slow
 def test_no_modules_import_each_other() -> None:
     graph = grimp.build_graph("knarr", cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}

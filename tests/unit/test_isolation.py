@@ -7,8 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import grpc
+import pytest
 
 
+@pytest.mark.slow
 def test_a_program_can_be_forked_while_grpc_is_busy():
     stop = threading.Event()
     with ThreadPoolExecutor(2) as threads:

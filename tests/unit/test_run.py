@@ -81,6 +81,7 @@ def run_pytest(tmp_path):
     return run
 
 
+@pytest.mark.slow
 def test_markers_put_each_test_in_exactly_one_part(run_pytest):
     def collect(*flags):
         files = {"unit/test_a.py": MARKED, "e2e/test_b.py": MARKED, "e2e/build/test_c.py": "def test_plain(): pass"}
@@ -115,6 +116,7 @@ def test_only_our_own_variable_makes_skips_fail(monkeypatch):
     assert skips.is_strict()
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_root_without_capabilities_skips_the_tests_that_need_them(run_pytest):
     files = {"unit/test_a.py": "import pytest\n@pytest.mark.root\ndef test_mounts(): pass"}
@@ -124,6 +126,7 @@ def test_root_without_capabilities_skips_the_tests_that_need_them(run_pytest):
     assert "not permitted to create namespaces" in reason and totals.startswith("1 skipped")
 
 
+@pytest.mark.slow
 def test_an_unclosed_resource_fails_the_test_that_opened_it(run_pytest):
     lines = run_pytest({"unit/test_a.py": UNCLOSED})
     failed = {line.split()[1].partition("::")[2] for line in lines if line.startswith(("FAILED", "ERROR"))}

@@ -15,8 +15,6 @@ from support.waiting import until
 
 from knarr.control.envtest import flags
 
-pytestmark = pytest.mark.quick
-
 CTL = (sys.executable, "-m", "knarr.ctl")
 DEFAULT = "/api/v1/namespaces/default"
 POD = {"containers": [{"name": "a", "image": "a:1"}]}

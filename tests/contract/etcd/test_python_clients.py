@@ -12,7 +12,7 @@ import pytest
 
 from knarr.protos.etcd import auth_pb2, rpc_pb2, rpc_pb2_grpc
 
-pytestmark = [pytest.mark.quick, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 
 def drive(client: str, *words: str) -> list[str]:

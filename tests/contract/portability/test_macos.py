@@ -12,8 +12,6 @@ from support.waiting import until
 
 from knarr.ctl.envtest.assets import write_assets
 
-pytestmark = pytest.mark.quick
-
 SUITE = """
 def test_app(knarr, knarr_session):
     knarr.ctl("create", "deployment", "web", "--image=web:1")

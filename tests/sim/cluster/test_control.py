@@ -5,8 +5,6 @@ from sim.cluster.manifests import NAMES
 from sim.cluster.user import OPERATIONS
 from sim.world.testing import assert_replays, first_failure, run_seeds
 
-pytestmark = pytest.mark.quick
-
 FAULTS = (
     *("slow request", "slow reply", "slow watch event", "failed call", "lost reply", "interference"),
     *("lagging watch", "broken watch", "expired watch", "stall", "crash", "SIGTERM", "partition", "clock jump"),

@@ -6,8 +6,6 @@ import pytest
 from sim.cluster.kubelets.user import OPERATIONS
 from sim.world.testing import assert_replays, first_failure, run_seeds
 
-pytestmark = pytest.mark.quick
-
 FAULTS = (
     *("kubelet stall", "kubelet crash", "kubelet SIGTERM", "lost CRI connection", "memory pressure"),
     *("slow call", "slow thread", "lagging stream", "broken stream", "change during a CRI call", "change at an exit"),

@@ -7,7 +7,6 @@ from sim.world import directories
 from sim.world.campaign import Campaign
 from sim.world.testing import assert_replays, run_seeds
 
-pytestmark = pytest.mark.quick
 EXAMPLES = "sim.world.examples"
 
 

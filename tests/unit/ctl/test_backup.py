@@ -223,6 +223,7 @@ def test_a_killed_restore_is_repeated_and_has_volumes_of_its_own(backup_file: Pa
     assert (new / "pki/ca.key").exists() and (new / "store/member").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_a_damaged_ca_is_neither_saved_nor_replaced_by_a_restore(backup_file: Path, tmp_path: Path) -> None:
     cluster = LocalCluster(layout := Layout(tmp_path / "old"), Settings("a", "127.0.0.1"))

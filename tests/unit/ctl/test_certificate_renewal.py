@@ -36,6 +36,7 @@ async def serving(context: ssl.SSLContext) -> AsyncIterator[str]:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("days", [-5000, -400, 0.1, 5000])
 def test_expired_and_future_certificates_are_reissued_by_the_same_ca(tmp_path: Path, days: float) -> None:
     layout = Layout(tmp_path)

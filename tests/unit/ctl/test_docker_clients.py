@@ -11,6 +11,8 @@ from docker import ContextAPI
 
 from knarr.ctl.lib.defaults import USER_VARIABLE
 
+pytestmark = pytest.mark.slow
+
 CONFIG = '{"currentContext": "work"}'
 
 

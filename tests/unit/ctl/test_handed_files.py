@@ -35,6 +35,7 @@ def check(*flags, chart="chart"):
     with_name(Release(NO_CLUSTER, "default", "shop", flags, chart))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "flags"),
     [
@@ -87,6 +88,7 @@ def test_the_rules_of_helmignore(rule, ignored):
     assert names == ignored.split()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "text"),
     [

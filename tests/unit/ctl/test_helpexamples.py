@@ -4,6 +4,8 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
+import pytest
+
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.parsing.cli import Group
 from knarr.ctl.lib.parsing.helpexamples import EXAMPLES
@@ -18,6 +20,7 @@ def paths(command: Any = ROOT, path: tuple[str, ...] = ()) -> Iterator[tuple[str
             yield from paths(command.find(name), (*path, name))
 
 
+@pytest.mark.slow
 def test_each_help_page_has_an_example() -> None:
     def has_one(path: tuple[str, ...]) -> bool:
         return " ".join(("ctl", *path)) in " ".join(help_of(path).partition("\n\n")[2].split())

@@ -137,6 +137,7 @@ def test_a_date_in_a_patch_stays_a_string() -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{"LC_ALL": "POSIX"}, {"LANG": "C"}, {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}]
 )

@@ -20,6 +20,8 @@ from knarr.ctl.local.upstream.download import MIRROR_VARIABLE, programs_to_downl
 from knarr.ctl.testkit.snapshots.metadata import Snapshot, write_metadata
 from knarr.linux.architecture import architecture
 
+pytestmark = pytest.mark.slow
+
 RELEASE = f"/release/v1.33.2/bin/linux/{architecture()}"
 SCHEDULER = f"{RELEASE}/kube-scheduler"
 

@@ -177,6 +177,7 @@ with scratch.partial_directory(pathlib.Path(sys.argv[1])) as partial:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["kill", "power cut"])
 def test_a_killed_writer_leaves_the_previous_result_or_the_new_one(tmp_path: Path, cause: str) -> None:
     outcomes = []

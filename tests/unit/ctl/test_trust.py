@@ -290,6 +290,7 @@ class Killed(BaseException):
     """Stands for SIGKILL."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("renames", range(11))
 def test_a_replacement_may_stop_at_any_step(machine: Machine, legacy: str, renames: int) -> None:
     old_key = (machine.ca / "ca.key").read_text()

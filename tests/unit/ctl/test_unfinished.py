@@ -96,6 +96,7 @@ with survive_hangup():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "code", "output"),
     [

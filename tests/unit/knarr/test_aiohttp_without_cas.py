@@ -20,6 +20,7 @@ def state_after(module: str) -> list[str]:
     return subprocess.check_output([sys.executable, "-c", PROGRAM.format(module)], text=True).split()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("module", "loaded"), [("aiohttp", "1"), (MODULE, "0")])
 def test_the_bundle_is_not_read_but_stays_selected(tmp_path, monkeypatch, module, loaded) -> None:
     create_self_signed(tmp_path, "ca")

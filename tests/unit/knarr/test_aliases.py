@@ -119,6 +119,7 @@ def test_a_directory_without_code_keeps_its_files_and_hides_nothing(python, tmp_
     assert python("-c", code) == f"knarr.protos.k8s {tmp_path}/protos"
 
 
+@pytest.mark.slow
 def test_knarr_works_where_a_project_has_all_the_names(python, tmp_path):
     for name in PACKAGES:
         write(tmp_path / name / "__init__.py", "raise SystemExit('the project was imported')")

@@ -161,6 +161,7 @@ async def inspect(images: Any, timeout: float | None = None) -> Any:
     return await images.Inspect(pb.InspectRequest(image="x"), timeout=timeout)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [8 << 10, 32 << 10])
 async def test_the_server_does_not_buffer_a_whole_stream_for_a_large_window(ask: Ask, size: int) -> None:
     async def count(images: Any) -> int:

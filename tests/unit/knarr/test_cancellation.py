@@ -50,6 +50,7 @@ async def random_work(rng, depth):
             await shielded(gather(children))
 
 
+@pytest.mark.slow
 def test_a_retry_loop_around_any_tree_of_owners_ends_when_it_is_canceled():
     async def retry(rng):
         for _ in range(200):

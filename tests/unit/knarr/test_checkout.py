@@ -38,6 +38,7 @@ def test_a_package_runs_in_its_own_directory(package):
     assert result.stdout.splitlines() == [f"{PROJECT}/{package}/__init__.py", f"{PROJECT}/{package}"]
 
 
+@pytest.mark.slow
 def test_pytest_gets_the_same_file_if_its_import_hook_comes_after_knarr(tmp_path):
     (tmp_path / "test_it.py").write_text("def test_it():\n    import knarr.ctl\n    print(knarr.ctl.__file__)\n")
     code = "import sys, knarr, pytest; pytest.main(['-s', sys.argv[1]])"
@@ -59,6 +60,7 @@ def test_pdb_stops_at_a_breakpoint_on_the_tracked_path(program):
     assert "'ON PURPOSE'" in result.stdout
 
 
+@pytest.mark.slow
 def test_coverage_measures_the_tracked_path(program, tmp_path):
     data = f"--data-file={tmp_path / 'data'}"
     python("-m", "coverage", "run", data, "--source=knarr", program)

@@ -123,6 +123,7 @@ def test_a_verdict_holds_only_for_its_cas_and_while_the_whole_chain_is_valid(rol
     assert not client.rejection(other + chain.bundle, now)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @pytest.mark.parametrize("event", ["expiry", "new CA"])
 @pytest.mark.parametrize(("kind", "rejected"), [("shared port", 401), ("HTTP API", 401), ("engine", None)])
@@ -176,6 +177,7 @@ async def open_client(kind, site, stack):
     return lambda: HealthStub(channel).Check(HealthCheckRequest(), timeout=30)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["native", "grpcio", "blocking", "HTTP"])
 async def test_a_client_switches_to_its_renewed_certificate_without_a_failed_call(site, kind):
     old = expiring("leaf")

@@ -121,6 +121,7 @@ async def test_a_slow_server_is_waited_for(tmp_path: Path) -> None:
     assert connected.is_set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "module", ["raftstore", "cri_runtime", "knarr.cri_runtime.registry", "control apiserver", "proxy"]
 )

@@ -142,6 +142,7 @@ def test_a_stuck_component_logs_its_stacks_and_exits(tmp_path: Path) -> None:
     assert "in deep_inside" in log and log.splitlines()[-1].startswith("error: the loop made no progress for")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body", ["await task", "threading.Event().wait()", "os.read(os.pipe()[0], 1)", "while True: pass"]
 )

@@ -84,6 +84,7 @@ def is_accepted(chain: Chain, client: ssl.SSLContext, directory: Path, send: Cal
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("client", CLIENTS)
 def test_each_client_has_the_rules_of_go(client: str, tmp_path: Path) -> None:
     for number, (trait, expected) in enumerate(VERDICTS.items()):
@@ -156,6 +157,7 @@ def test_a_client_that_was_accepted_once_needs_its_chain_again(tmp_path: Path) -
     assert exchange() == b""
 
 
+@pytest.mark.slow
 def test_a_damaged_certificate_is_rejected_without_another_error() -> None:
     chain = Chain("", "ca: permits DNS:svc", "with email and URI", "required policy is mapped", "RSA-PSS")
     roots = [*read_bundle(chain.bundle)]

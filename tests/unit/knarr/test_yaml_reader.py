@@ -64,6 +64,7 @@ def test_joined_files_may_each_have_a_byte_order_mark() -> None:
     assert load("a: 1\n---\n\ufeffb: 2\n", KUBERNETES) == [{"a": 1}, {"b": 2}]
 
 
+@pytest.mark.slow
 def test_no_other_module_reads_yaml() -> None:
     packages = ("control", "cri_runtime", "ctl", "knarr", "proxy", "raftstore")
     files = [file for package in packages for file in (ROOT / package).rglob("*.py")]

@@ -13,6 +13,8 @@ from tools.kubernetes_release.accepted import ACCEPTED
 from tools.kubernetes_release.checkout import Checkout
 from tools.kubernetes_release.newer import format_newer
 
+pytestmark = pytest.mark.slow
+
 GENERATED = [tables.TABLES / name for name in (facts.OBJECTS, *facts.NODE_APIS)]
 ADVICE = "see docs/internals/kubernetes-release.md"
 CORE = "k8s.io.api.core.v1"

@@ -4,6 +4,7 @@ import asyncio
 import socket
 from copy import deepcopy
 
+import pytest
 from support.reservations import free_port
 
 from knarr.proxy.planning.services import Backend, Listener
@@ -26,6 +27,7 @@ async def test_a_listener_accepts_connections_once_its_status_is_reported():
             assert await early == []
 
 
+@pytest.mark.slow
 async def test_another_process_starts_when_the_data_plane_is_busy(monkeypatch):
     """New connections are divided, each is counted once, and session affinity holds."""
     reports = []

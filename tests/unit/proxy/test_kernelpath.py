@@ -71,6 +71,7 @@ def sizes(table: str) -> list[int]:
         return [size(LISTENERS), size(OUTSIDE), sum(map(size, BACKENDS)), size(HAIRPIN)]
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_the_table_follows_every_change(machine: None) -> None:
     rng = random.Random(7)

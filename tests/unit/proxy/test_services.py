@@ -259,6 +259,7 @@ def test_slice_names_its_service():
     assert service_of(endpoint_slice('metadata { namespace: "ns" }')) == "ns/"
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(st.integers(2, 9), max_size=6), max_size=4), st.randoms())
 def test_plan_depends_on_the_set_of_endpoints_alone(parts, rng):
     def slices():

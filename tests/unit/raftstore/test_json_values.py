@@ -15,6 +15,7 @@ objects = st.dictionaries(
 )
 
 
+@pytest.mark.slow
 @given(values=st.lists(objects, max_size=4), size=st.integers(1, 9), space=st.sampled_from(["", " ", "\n"]))
 def test_each_value_is_yielded_at_its_last_byte(values: list[Any], size: int, space: str) -> None:
     stream = JsonValues()

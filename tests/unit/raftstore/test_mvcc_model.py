@@ -15,6 +15,8 @@ from knarr.raftstore.mvcc import store as mvcc
 from knarr.raftstore.mvcc.backend import Backend
 from knarr.raftstore.mvcc.store import Store
 
+pytestmark = pytest.mark.slow
+
 keys = st.sampled_from([b"\0", b"a", b"a\0", b"ab", b"b", b"\xff", b"x" * 600])
 ends = st.sampled_from([b"", b"\0", b"b", b"\xff", b"a"])
 values = st.binary(max_size=3)

@@ -171,6 +171,7 @@ def repeat_step(start: str, step: str, times: int) -> str:
     return f"[{start}]{f'.map(x, {step})' * times}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

@@ -125,6 +125,7 @@ def mutate(message: Any, rng: random.Random) -> None:
     fill_field(message, field, rng, 6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MESSAGES)
 @settings(max_examples=25)
 @given(seed=st.integers(0, 2**32))

@@ -185,6 +185,7 @@ def test_a_route_keeps_transition_times_and_entries_of_other_controllers() -> No
     assert times == ["2020-01-01T00:00:00Z", NOW]
 
 
+@pytest.mark.slow
 @given(st.from_regex(r"[a-z0-9][-a-z0-9.]{0,250}[a-z0-9]", fullmatch=True))
 @hypothesis_settings(max_examples=30, derandomize=True)
 def test_every_gateway_has_a_valid_service_name(name: str) -> None:

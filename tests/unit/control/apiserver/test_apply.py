@@ -14,6 +14,8 @@ from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import rbac_v1_pb2 as rbac
 
+pytestmark = pytest.mark.slow
+
 
 def deployment(**spec: Any) -> dict[str, Any]:
     template = {

@@ -16,6 +16,8 @@ from knarr.control.client import Client, errors
 from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 from knarr.raftstore.client import Client as Etcd
 
+pytestmark = pytest.mark.slow
+
 KEY = b"/registry/stable.example.com/proxies/default/"
 
 

@@ -18,6 +18,8 @@ from knarr.protos.k8s import rbac_v1_pb2 as rbac
 from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 from knarr.raftstore.client import Client as Etcd
 
+pytestmark = pytest.mark.slow
+
 SPEC = {
     "type": "object",
     "required": ["cronSpec"],

@@ -99,6 +99,7 @@ async def test_a_continue_token_expires_even_if_its_revision_is_retained(
     assert {item.metadata.name for item in rest.items} >= {"b", "c"}
 
 
+@pytest.mark.slow
 async def test_a_time_before_the_creation_of_the_cluster_does_not_blame_a_compaction(
     new_store: Any, make_server: Any
 ) -> None:

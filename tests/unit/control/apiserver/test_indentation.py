@@ -2,6 +2,7 @@
 
 import json
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(VALUES)
 def test_the_layout_is_that_of_the_standard_library(value: object) -> None:
     assert indent(dumps(value)).decode() == json.dumps(value, indent=2, ensure_ascii=False)

@@ -86,6 +86,7 @@ def assert_invalid(path: str, response: tuple[int, Any]) -> None:
     assert status == 422 and path in [cause["field"] for cause in failure["details"]["causes"]], failure
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", sorted(CASES_DIR.glob("*.yaml")), ids=lambda path: path.stem)
 async def test_object_lifecycle_over_http(http: aiohttp.ClientSession, file: Path) -> None:
     for case in yaml.safe_load_all(file.read_text()):

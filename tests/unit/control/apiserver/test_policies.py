@@ -17,6 +17,8 @@ from knarr.control.api.validation import validate
 from knarr.control.client import Client, errors
 from knarr.protos.k8s.rbac_v1_pb2 import RoleBinding
 
+pytestmark = pytest.mark.slow
+
 HEAD = "admissionregistration.k8s.io/v1"
 RULE = {"operations": ["CREATE", "UPDATE"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["deployments"]}
 
@@ -233,7 +235,6 @@ async def test_a_policy_sees_an_object_in_the_version_that_it_names(client: Clie
         await client.create(scaler(89))
 
 
-@pytest.mark.slow
 async def test_an_expensive_expression_moves_to_a_thread_and_is_stopped(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

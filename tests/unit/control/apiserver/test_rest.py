@@ -24,6 +24,8 @@ from knarr.protos.k8s.meta_v1_pb2 import DeleteOptions
 from knarr.protos.k8s.runtime_pb2 import Unknown
 from knarr.raftstore.client import Client as Etcd
 
+pytestmark = pytest.mark.slow
+
 TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json"
 PODS = "/api/v1/namespaces/default/pods"
 DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"

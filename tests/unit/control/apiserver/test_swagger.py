@@ -11,6 +11,8 @@ from knarr.control.api.kinds import Kinds
 from knarr.control.apiserver.rest import openapi, swagger
 from knarr.protos.k8s import openapi_v2_pb2 as pb
 
+pytestmark = pytest.mark.slow
+
 TAB = "com.example.stable.v1.CronTab"
 SPEC = {
     "type": "object",

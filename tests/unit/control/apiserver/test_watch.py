@@ -12,6 +12,8 @@ from knarr.control.client import Client, WatchEvent, errors
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.raftstore.client import Client as Etcd
 
+pytestmark = pytest.mark.slow
+
 
 def config_map(name: str, namespace: str = "default", **labels: str) -> core.ConfigMap:
     meta = {"name": name, "namespace": namespace, "labels": labels}

@@ -208,6 +208,7 @@ REFUSED = {
 QUICK = re.compile(r"intermediate|cluster info|plugin and a token|expired|without (TLS|verification)|another CA")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "case", [pytest.param(case, marks=() if QUICK.search(case) else pytest.mark.long) for case in ACCEPTED | REFUSED]
 )

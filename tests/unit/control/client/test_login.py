@@ -19,6 +19,8 @@ from knarr.control.client import Client, errors
 from knarr.control.client.config import read_target
 from knarr.control.client.http import async_transport
 
+pytestmark = pytest.mark.slow
+
 NODES = {"kind": "NodeList", "apiVersion": "v1", "metadata": {"resourceVersion": "7"}, "items": []}
 
 

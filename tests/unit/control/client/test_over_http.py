@@ -45,6 +45,7 @@ def store_kind() -> str:
     return "raftstore"
 
 
+@pytest.mark.slow
 async def test_a_deployment_becomes_pods_on_nodes(store: Any, make_server: Any, free_port: int, tmp_path: Path) -> None:
     server = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}")
     await server.start()

@@ -100,6 +100,7 @@ def test_a_node_respects_the_attach_limit_of_its_driver() -> None:
     assert has_room(None, {(NAME, "c")}, lambda: others)
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_files_belong_to_the_group_of_the_pod(tmp_path: Path) -> None:
     outside = tmp_path / "outside"

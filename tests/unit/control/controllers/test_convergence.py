@@ -367,6 +367,7 @@ def test_a_controller_stops_writing_and_reaches_the_desired_state(kind):
             raise
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["Allow", "Forbid", "Replace"])
 def test_a_cron_job_starts_each_run_at_most_once_and_stops_writing_between_runs(policy):
     for seed in SEEDS[:20]:

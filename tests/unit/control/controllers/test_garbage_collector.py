@@ -89,6 +89,7 @@ async def _is_gone(client: Client, cls: type[Any], name: str) -> bool:
     return name not in [item.metadata.name for item in (await client.list(cls)).items]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [1, 2, 3])
 async def test_an_ownership_cycle_is_deleted_and_does_not_block_the_collector(
     client: Client, controllers: Environment, rc: Any, length: int

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from support.gateway_api import VERSION, crds, gateway, grant, listener, manifest, route, service, tls_secret
 from support.waiting import until_async
 
@@ -24,6 +25,7 @@ async def node_may_watch(client: Client, resource: str, namespace: str = "", nam
     return (await client.create(SubjectAccessReview(spec=spec))).status.allowed
 
 
+@pytest.mark.slow
 async def test_gateway_lifecycle_from_crd_installation_to_removal(
     client: Client, controllers: Environment, make: Any
 ) -> None:

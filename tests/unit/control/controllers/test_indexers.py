@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -18,6 +19,7 @@ OPERATORS = st.sampled_from(["In", "NotIn", "Exists", "DoesNotExist"])
 TERMS = st.lists(st.fixed_dictionaries({"key": KEYS, "operator": OPERATORS, "values": st.lists(VALUES)}), max_size=2)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from("mn"), LABELS, LABELS, TERMS), max_size=8))
 def test_label_and_selector_indexes_match_a_full_scan(rows: list[tuple[str, Any, Any, Any]]) -> None:
     store: Any = Store()

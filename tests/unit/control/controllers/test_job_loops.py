@@ -21,6 +21,8 @@ from knarr.control.controllers.jobs.tracking import TRACKING
 from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core
 
+pytestmark = pytest.mark.slow
+
 Until = Callable[..., Any]
 POD = {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}
 

@@ -15,6 +15,8 @@ from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.scheduler.scheduler import Scheduler
 from knarr.protos.k8s import core_v1_pb2 as core
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_malformed_object_does_not_block_other_keys() -> None:
     reached = asyncio.Event()

@@ -138,6 +138,7 @@ async def test_an_ingress_gets_an_address_and_ingresses_of_other_classes_are_unt
     await until_async(lambda: has_event("UnsupportedAnnotation", "enable-cors"), retry_on=errors.NotFound)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("theirs", [[{"ip": "192.0.2.200"}], [{"hostname": "lb.test"}], []])
 async def test_a_load_balancer_is_left_to_the_controller_that_changes_its_status(
     client: Client, controllers: Environment, theirs: list[dict[str, str]]

@@ -26,6 +26,8 @@ from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
+pytestmark = pytest.mark.slow
+
 KEY = "default/web"
 LABELS = {"app": "web"}
 POD = {"containers": [{"name": "main", "image": "box"}]}

@@ -17,6 +17,8 @@ from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import policy_v1_pb2 as policy
 
+pytestmark = pytest.mark.slow
+
 
 async def test_replication_from_creation_to_cascade(client: Client, controllers: Environment, rc: Any) -> None:
     rc.metadata.ClearField("uid")

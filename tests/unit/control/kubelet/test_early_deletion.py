@@ -58,6 +58,7 @@ def calls_after_deletion(pod, state, sandbox, container, tmp_path):
     return lambda *times: run_in_virtual_time(scenario(*times))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("observe_s", [0.01, 1.3])
 def test_no_container_is_killed_together_with_its_sandbox(calls_after_deletion, observe_s):
     histories = {tuple(calls_after_deletion(step / 4, 2, observe_s)) for step in range(1, 20)}

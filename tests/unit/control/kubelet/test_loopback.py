@@ -29,6 +29,7 @@ def server(tmp_path: Path) -> Iterator[socket.socket]:
     netns.remove(tmp_path / "netns")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cancelled", [False, True])
 async def test_a_hook_reaches_the_nodes_localhost(server: socket.socket, tmp_path: Path, is_cancelled: bool) -> None:
     loop = asyncio.get_running_loop()

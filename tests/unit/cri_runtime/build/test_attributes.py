@@ -57,6 +57,7 @@ BASE = "FROM scratch AS base\nADD image.tar /\nFROM base\n"
 UNCHANGED = (0o750, 7, 8, EXISTING)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("instruction", "expected"),
     [

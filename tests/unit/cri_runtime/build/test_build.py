@@ -30,6 +30,7 @@ PASSWD = "root:x:0:0::/:\napp:x:1000:1000::/:\ngames:x:5:60::/:\n"
 FILES = {"etc/passwd": PASSWD, "etc/group": "staff:x:50:\n"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("instruction", "files"),
     [
@@ -107,6 +108,7 @@ LONG = "ENV A=0123456789\n" + f"ENV A={'$A' * 10}\n" * 5
 """A variable of a million characters."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("instruction", "says"),
     [

@@ -62,6 +62,7 @@ def test_existing_directories_are_items_too(tmp_path: Path, empty: Path) -> None
             list(plan(context, stage, action(".")))
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_context(tmp_path: Path, empty: Path) -> None:
     def peak(directories: int) -> int:
         with Tree(make(tmp_path / str(directories), directories)) as context, Tree(empty) as stage:

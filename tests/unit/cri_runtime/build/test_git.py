@@ -17,6 +17,8 @@ from knarr.cri_runtime.build.context import remote
 from knarr.cri_runtime.build.errors import BuildError, DockerfileError, StepFailed
 from knarr.cri_runtime.build.git import Repository, parse_repository
 
+pytestmark = pytest.mark.slow
+
 COMMIT_TIME_S = 1_000_000_000
 
 

@@ -23,7 +23,7 @@ from knarr.cri_runtime.images.content.blobs import BlobWriter
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.linux.privileges import PRIVILEGES
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 BASE = {
     "home/": (0o755, 0, 0),

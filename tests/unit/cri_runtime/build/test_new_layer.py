@@ -47,6 +47,7 @@ async def layers(request, store, tmp_path):
     return layers
 
 
+@pytest.mark.slow
 async def test_the_snapshot_equals_the_unpacked_blob(store, layers, tmp_path):
     other_node = Snapshots(tmp_path / "other", store.blobs)
     chain = chain_ids([layer.diff_id for layer in layers])
@@ -56,6 +57,7 @@ async def test_the_snapshot_equals_the_unpacked_blob(store, layers, tmp_path):
         assert describe_tree(store.snapshots.path(chain_id)) == describe_tree(other_node.path(chain_id))
 
 
+@pytest.mark.slow
 def test_a_walk_finds_the_files_that_overlayfs_shows(store, layers, tmp_path):
     lower = directories(store, layers)
     (merged := tmp_path / "merged").mkdir()

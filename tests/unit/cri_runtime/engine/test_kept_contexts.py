@@ -24,7 +24,7 @@ from knarr.cri_runtime.engine.build.buildkit.context_update import ContextUpdate
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.protos.buildkit import buildkit_pb2 as bk
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 DIRECTORY = 1 << 31
 SYMLINK = 1 << 27

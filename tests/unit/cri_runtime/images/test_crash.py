@@ -48,6 +48,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rounds", [3, 8, 14])
 async def test_a_killed_store_opens_with_intact_images(tmp_path: Path, rounds: int) -> None:
     process = await asyncio.create_subprocess_exec(

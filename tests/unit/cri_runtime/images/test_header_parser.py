@@ -60,6 +60,7 @@ def reference(data: bytes) -> list[Entry]:
         return [subject._from_tarinfo(info) for info in tar]
 
 
+@pytest.mark.slow
 @given(st.lists(entries(), min_size=1, max_size=6), st.sampled_from(FORMATS))
 def test_the_parser_agrees_with_tarfile(members: list[tuple[tarfile.TarInfo, bytes]], form: int) -> None:
     buffer = io.BytesIO()
@@ -72,6 +73,7 @@ def test_the_parser_agrees_with_tarfile(members: list[tuple[tarfile.TarInfo, byt
     assert read(buffer.getvalue()) == reference(buffer.getvalue())
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_corrupted_bytes_raise_or_parse_as_in_tarfile(data: st.DataObject) -> None:
     buffer = io.BytesIO()

@@ -24,6 +24,8 @@ from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
 
+pytestmark = pytest.mark.slow
+
 Make = Callable[..., Any]
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

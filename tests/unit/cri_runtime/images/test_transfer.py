@@ -30,7 +30,7 @@ from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 Make = Callable[..., Any]
 Lab = Any
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

@@ -64,6 +64,7 @@ def responding(part: str, status: int, body: bytes = b"", content_type: str = "a
 DENIED = b'{"errors":[{"code":"DENIED","message":"no pulls on Sundays"}]}'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "error", "says"),
     [
@@ -106,6 +107,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "-l", disk], check=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [3_000_000, 1_500_000])  # the blob does not fit; it does, but not unpacked
 async def test_a_disk_that_fills_during_a_pull(
     size: int, small_disk: Path, add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any
@@ -237,6 +239,7 @@ async def test_prune_frees_the_reported_bytes(store: ImageStore, add: Make, tar:
     assert bytes_of(store) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beginning", ["true", "damaged", "whole", "too long"])
 async def test_a_download_resumes_after_the_runtime_was_killed(
     beginning: str, add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any

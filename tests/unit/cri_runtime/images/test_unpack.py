@@ -301,6 +301,7 @@ def test_modes_do_not_depend_on_the_umask(tar: Make, e: Make, unpacked: Make) ->
     assert modes == [0o1777, 0o666, 0o755, 0o644]
 
 
+@pytest.mark.slow
 def test_more_directories_than_are_cached(tar: Make, e: Make, unpacked: Make) -> None:
     count = 6000
     entries = [e(f"d{number}", mtime=number) for number in range(count)]
@@ -309,6 +310,7 @@ def test_more_directories_than_are_cached(tar: Make, e: Make, unpacked: Make) ->
     assert [(root / f"d{number}").stat().st_mtime for number in range(0, count, 500)] == [*range(0, count, 500)]
 
 
+@pytest.mark.slow
 def test_the_depth_is_bounded(tar: Make, e: Make, unpacked: Make) -> None:
     with pytest.raises(UnsafeLayer, match="nested more than"):
         unpacked(tar(e("/".join("a" * 500), b"x")))

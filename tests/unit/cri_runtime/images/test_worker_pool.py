@@ -20,7 +20,7 @@ from knarr.cri_runtime.images.storage.snapshots import Snapshots
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.worker import THREAD_BYTES_MIN
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 Make = Callable[..., Any]
 LARGE = os.urandom(300_000)
@@ -120,7 +120,6 @@ async def test_the_recorded_size_omits_links_and_replaced_files(
     assert [snapshot.file_bytes for snapshot in store.snapshots.all()] == [len(LARGE) + size]
 
 
-@pytest.mark.slow
 async def test_a_layer_that_is_read_ahead_arrives_whole(store: ImageStore, tar: Make, e: Make) -> None:
     content = os.urandom(THREAD_BYTES_MIN)
     held = PausedUnpack(store, tar(e("big", content), e("a/b", b"x")))

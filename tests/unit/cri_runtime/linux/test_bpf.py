@@ -74,6 +74,7 @@ CONTAINERD = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("abi", ABIS)
 def test_the_default_profile_allows_the_same_calls_as_containerds(abi: str) -> None:
     names = numbers_of(abi).keys() - {"personality", "socket", "clone"}

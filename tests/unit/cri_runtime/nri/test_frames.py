@@ -27,6 +27,7 @@ messages = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(messages, max_size=8), st.data())
 def test_messages_round_trip_however_they_are_split(sent: list[Message], data: st.DataObject) -> None:
     decoder = Decoder()

@@ -112,6 +112,7 @@ def pair(tmp_path: Path) -> tuple[Path, Path]:
     return certificate, key
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_given_its_ca_pushes_and_pulls(tmp_path: Path, pair: tuple[Path, Path]) -> None:
     certificate, key = pair
     store = ImageStore(tmp_path / "store")

@@ -111,6 +111,7 @@ async def test_a_blob_that_is_being_linked_when_a_sweep_begins_is_spared(tmp_pat
         assert sweep() == 4
 
 
+@pytest.mark.slow
 async def test_pushes_during_collection_all_complete(served: RunningRegistry, pushes: Any) -> None:
     """Pushes are retried as a client would retry them; in the end every image has all its blobs."""
 

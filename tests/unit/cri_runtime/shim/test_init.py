@@ -14,7 +14,7 @@ import pytest
 from knarr.cri_runtime.linux import bpf
 from tests.unit.cri_runtime.shim.specs import specification
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 CHOWN = 1 << 0
 KILL = 1 << 5

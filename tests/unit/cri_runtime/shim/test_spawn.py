@@ -65,6 +65,7 @@ def test_an_init_process_that_needs_more_cpu_time_gets_longer(monkeypatch: pytes
     assert time.monotonic() - started_at >= 1
 
 
+@pytest.mark.slow
 @pytest.mark.root
 @pytest.mark.parametrize("tty", [False, True])
 @pytest.mark.parametrize("room", range(1, 16))

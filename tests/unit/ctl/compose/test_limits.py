@@ -40,6 +40,7 @@ REFUSED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", REFUSED)
 def test_a_project_beyond_a_limit_is_refused(project, case):
     text, others, error = REFUSED[case]
@@ -47,6 +48,7 @@ def test_a_project_beyond_a_limit_is_refused(project, case):
         project(text, others)
 
 
+@pytest.mark.slow
 def test_a_large_project_loads(project):
     labels = ", ".join(f"l{n}: x" for n in range(40))
     files = {"base.yaml": f"services: {{base: {{image: a, env_file: e, labels: {{{labels}}}}}}}", "e": "A=b\n" * 100}

@@ -80,6 +80,7 @@ def test_pwd_is_set_without_a_shell(project, tmp_path):
     assert mount["source"] == f"{tmp_path}/shop/data"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["convert", "config --no-interpolate", "config --variables"])
 def test_no_generated_project_ends_in_a_traceback(tmp_path, command):
     codes = set()

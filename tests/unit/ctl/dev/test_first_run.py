@@ -71,6 +71,7 @@ def builds(selection):
     return sorted(name for name, service in services.items() if "build" in service)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("files", "lines", "command", "built"),
     [
@@ -563,6 +564,7 @@ def objects_of(selection):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("files", "lines", "names"),
     [

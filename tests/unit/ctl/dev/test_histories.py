@@ -11,6 +11,7 @@ from support.dev_histories.model import STEPS, History, seeds
 MANY = seeds(range(1000, 1300 if os.environ.get("KNARR_TEST_SHORT") else 3000))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sample", [range(30), pytest.param(MANY, marks=pytest.mark.long)], ids=["few", "many"])
 @pytest.mark.timeout(3600)
 def test_no_history_loses_data_or_changes_the_objects_of_others(tmp_path, monkeypatch, capsys, sample):

@@ -57,6 +57,7 @@ def mutants(value, replacements):
             yield mutant
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "replacements",
     [pytest.param([None], id="null"), pytest.param([REMOVED, 1, "a", [1], {"a": 1}], id="all", marks=pytest.mark.long)],

@@ -248,6 +248,7 @@ def change_directories(world, rng):
         world.delete(rng.choice(used))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds", [range(30), pytest.param(range(30, 1000), marks=pytest.mark.long)], ids=["few", "many"]
 )

@@ -22,6 +22,7 @@ from knarr.ctl.local.state.settings_file import write_settings
 CTL = Path(sys.executable).with_name("ctl")
 
 
+@pytest.mark.slow
 @pytest.mark.root
 def test_each_taken_port_is_an_error_with_a_command_that_can_be_typed(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken, socket.socket() as first:
@@ -91,6 +92,7 @@ runpy.run_module("knarr.ctl", run_name="__main__")
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "broken, failed, level",
     [

@@ -114,6 +114,7 @@ def edit(project, rng):
         rng.choice(edits)()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_random_edits_arrive(project, kept, tmp_path, request, seed):
     if seed % 2:

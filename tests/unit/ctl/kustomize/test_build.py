@@ -32,6 +32,7 @@ def write(text: str, top: Path) -> None:
         (top / name).write_text(content, encoding="utf-8")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_the_output_matches_kubectl(
     name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch

@@ -26,6 +26,8 @@ from knarr.ctl.supervisor.spec import ComponentSpec, Job, read_jobs, write_jobs
 from knarr.linux import compat
 from knarr.processes import liveness
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def layout(layout: Layout) -> Layout:

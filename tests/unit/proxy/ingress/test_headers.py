@@ -20,6 +20,7 @@ LINES = st.tuples(
 ).map(b"".join)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("parser_type", "start"), [(HttpRequestParser, b"GET / HTTP/1.1\r\n"), (HttpResponseParser, b"HTTP/1.1 200 OK\r\n")]
 )

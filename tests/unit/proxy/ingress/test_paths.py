@@ -99,6 +99,7 @@ def guarded_plans() -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 @CLIENTS
 async def test_no_spelling_of_a_path_reaches_a_protected_file(file_server: int, get: Any) -> None:
     targets = spellings(1, 500)

@@ -394,6 +394,7 @@ async def test_requests_that_backends_could_misread_are_refused(
         assert requests == []
 
 
+@pytest.mark.slow
 async def test_a_slow_reader_does_not_fill_the_memory(server: tuple[int, SendPlan]) -> None:
     size = 256 << 20
 

@@ -27,6 +27,7 @@ async def listeners(port: int, count: int) -> None:
     await until_async(lambda: Path("/proc/net/tcp").read_text().count(entry) == count, f"{count} listeners")
 
 
+@pytest.mark.slow
 async def test_more_processes_start_under_load_and_exit_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     idle = 0.1
     monkeypatch.setattr(CpuMonitor, "idle", lambda _: idle)

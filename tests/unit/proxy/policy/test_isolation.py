@@ -3,6 +3,7 @@
 from ipaddress import ip_address, ip_network
 
 import hypothesis.strategies as st
+import pytest
 from hypothesis import given, settings
 
 from knarr.control.api.codec import from_json
@@ -142,6 +143,7 @@ def allows(all_policies, type_, side, pod, other_address, other, target, protoco
     )
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(policies)
 def test_the_blocked_clients_are_those_of_the_reference_model(found):

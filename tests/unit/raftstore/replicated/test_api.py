@@ -11,7 +11,7 @@ import pytest
 import knarr.raftstore.replicated as raftos
 from knarr.raftstore.replicated import registry
 
-pytestmark = pytest.mark.timeout(60)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(60)]
 
 
 @pytest.fixture(autouse=True)

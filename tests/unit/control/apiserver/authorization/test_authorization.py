@@ -197,6 +197,7 @@ async def prepare_kubernetes(cluster: Cluster) -> None:
     await cluster.settle()
 
 
+@pytest.mark.slow
 async def test_each_request_returns_the_expected_code(cluster: Cluster) -> None:
     mismatches = []
     for row in rows("requests.txt"):
@@ -238,6 +239,7 @@ async def allowed_verbs(cluster: Cluster, user: str, operations: list[tuple[str,
     return "".join(letter for verb, letter in LETTERS.items() if verb in allowed) or "-"
 
 
+@pytest.mark.slow
 async def test_each_user_has_the_listed_verbs_on_each_resource(cluster: Cluster) -> None:
     table = {resource: cells for resource, *cells in map(str.split, rows("resources.txt"))}
     mismatches = []

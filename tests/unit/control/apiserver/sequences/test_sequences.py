@@ -140,6 +140,7 @@ def store_kind() -> str:
     return "raftstore"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("topic", TOPICS)
 async def test_outcomes_match_kube_apiserver(topic: str, store: Any, make_server: Any, free_port: int) -> None:
     expected = [json.loads(line) for line in (HERE / f"{topic}.jsonl").read_text().splitlines()]

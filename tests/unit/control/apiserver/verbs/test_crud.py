@@ -18,6 +18,8 @@ from knarr.protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 from knarr.protos.knarr import cluster_pb2 as pb
 from knarr.raftstore.client import Client as Etcd
 
+pytestmark = pytest.mark.slow
+
 
 async def test_a_created_pod_is_read_back_with_identity_and_defaults(client: Client) -> None:
     created = await client.create(pod())

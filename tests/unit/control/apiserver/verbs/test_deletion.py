@@ -184,6 +184,7 @@ async def test_a_disruption_budget_blocks_evictions(client: Client) -> None:
     await client.evict("default", "pending")  # a pending pod is not subject to the budget
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("policy_", "healthy", "goes"), [("", 1, True), ("", 0, False), ("AlwaysAllow", 0, True)])
 async def test_eviction_of_an_unready_pod_follows_the_unhealthy_pod_policy(
     client: Client, policy_: str, healthy: int, goes: bool

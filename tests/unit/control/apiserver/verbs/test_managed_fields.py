@@ -46,6 +46,7 @@ async def test_a_change_that_the_server_reverts_is_not_stored(client: Client, mo
     assert [entry.time for entry in labeled.metadata.managedFields] == [later]
 
 
+@pytest.mark.slow
 async def test_entries_are_dropped_if_only_they_make_an_object_too_large(client: Client) -> None:
     data = {f"{number:0250}": "" for number in range(3500)}
     big = core.ConfigMap(metadata={"name": "big", "namespace": "default"}, data=data)

@@ -9,6 +9,8 @@ from knarr.control.client import Client, errors
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.raftstore.client import Client as Etcd
 
+pytestmark = pytest.mark.slow
+
 
 async def test_spec_and_status_are_updated_separately_and_generation_tracks_the_spec(client: Client) -> None:
     created = await client.create(controller("rc"))
