@@ -25,6 +25,8 @@ Its presence distinguishes an unavailable registry from an unavailable runtime.
 """
 _UNKNOWN_SERVICE = "unknown service knarr."
 """The error text with which containerd and CRI-O reject calls to knarr's own gRPC services."""
+_HANDLER_CRASHED = "Unexpected <class "
+"""The start of the error text that grpcio sends if a server's handler raises an exception."""
 
 
 class CtlError(Exception):
@@ -188,7 +190,7 @@ def _from_server(err: BaseException) -> str | None:
         from knarr.control.commands.messages import format_api_error
 
         text = format_api_error(err)
-        if err.message.startswith("Unexpected <class "):  # a running server may have imported modules of two versions
+        if err.message.startswith(_HANDLER_CRASHED):  # a running server may have imported modules of two versions
             text += "\nIf you have installed another version of knarr, run 'ctl upgrade' for this cluster."
         return text
     return None
