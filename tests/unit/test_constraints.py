@@ -16,7 +16,7 @@ def applying_to(python, lines):
     """Parse the lines, which fails for an option such as --index-url, and keep those whose marker selects a Python."""
     environment = {"python_version": python, "python_full_version": f"{python}.0"}
     requirements = [Requirement(line) for line in lines if not line.startswith("#")]
-    return [each for each in requirements if not each.marker or each.marker.evaluate(environment)]
+    return [entry for entry in requirements if not entry.marker or entry.marker.evaluate(environment)]
 
 
 @pytest.mark.parametrize("python", PYTHONS)
