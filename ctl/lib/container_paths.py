@@ -13,6 +13,7 @@ _DESCRIBE = """describe() {
   elif [ -e "$1" ]; then echo file; else echo nothing; fi
 }
 """
+_REQUIRE_DIRECTORIES = 'for path do [ -d "$path" ] && [ ! -L "$path" ] || exit 1; done'
 
 
 class Found(Enum):
@@ -28,6 +29,11 @@ def probe_script(paths: Iterable[str]) -> bytes:
     """Return a shell script that prints the file type at each path."""
     calls = "".join(f"describe {shlex.quote(path)}\n" for path in paths)
     return (_DESCRIBE + calls).encode(errors="surrogateescape")
+
+
+def if_directories(paths: Iterable[str], command: Sequence[str]) -> list[str]:
+    """Return a command that runs ``command`` if each path is a directory and not a link, and otherwise fails."""
+    return ["sh", "-c", f"{_REQUIRE_DIRECTORIES}; exec {shlex.join(command)}", "sh", *paths]
 
 
 def parse_probe(paths: Sequence[str], output: str) -> dict[str, Found]:

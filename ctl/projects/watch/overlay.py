@@ -127,13 +127,12 @@ def plan_sync(
     ``probe`` looks up paths in the container. The archive omits directories that already exist there, so that they keep
     their owner and mode. Nothing is written or deleted through a symlink, which may lead out of the synced directory.
     """
-    directories = {target: _directories_of(target, entry) for target, entry in entries.items()}
-    paths = sorted({path for own in directories.values() for path in own})
+    paths = required_directories(entries)
     found = probe(paths) if paths else {}
     applicable = {}
     sources: dict[str, Path] = {}
     for target, entry in entries.items():
-        own = directories[target]
+        own = _directories_of(target, entry)
         links = [path for path in own if found.get(path) is Found.LINK]
         if links and entry.root != "/":
             warn(
@@ -147,6 +146,11 @@ def plan_sync(
             if not entry.is_directory or target not in found:
                 sources[target] = entry.source
     return applicable, sources
+
+
+def required_directories(entries: Entries) -> list[str]:
+    """Return the container directories that must exist for these synced files."""
+    return sorted({path for target, entry in entries.items() for path in _directories_of(target, entry)})
 
 
 def _directories_of(target: str, entry: Entry) -> dict[str, Path]:

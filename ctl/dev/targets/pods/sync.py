@@ -8,10 +8,17 @@ from typing import NamedTuple
 from knarr.ctl.dev.targets.pods.pod_states import running_ids
 from knarr.ctl.dev.targets.pods.templates import Slot, Workload
 from knarr.ctl.dev.targets.pods.tracker import Pods
-from knarr.ctl.lib.container_paths import Found, parse_probe, probe_script
+from knarr.ctl.lib.container_paths import Found, if_directories, parse_probe, probe_script
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.progress import report_output, report_progress, warn
-from knarr.ctl.projects.watch.overlay import Entries, Overlay, archive, plan_sync, removal_commands
+from knarr.ctl.projects.watch.overlay import (
+    Entries,
+    Overlay,
+    archive,
+    plan_sync,
+    removal_commands,
+    required_directories,
+)
 from knarr.ctl.projects.watch.rules import is_below
 from knarr.protos.k8s.core_v1_pb2 import Pod
 
@@ -33,8 +40,6 @@ class Syncer:
         self._pods = pods
         self._present: dict[str, Entries] = {}
         """The synced files that each container has received, keyed by container ID."""
-        self._last_copied: dict[str, set[str]] = {}
-        """The paths that the most recent sync copied into each container."""
 
     def find_replicas(self, workloads: Sequence[Workload], name: str) -> Iterator[Replica]:
         """Yield the containers that run the service ``name`` in the current pods of ``workloads``."""
@@ -59,7 +64,6 @@ class Syncer:
         existing = {status.containerID for pod in self._pods.all() for status in pod.status.containerStatuses}
         for container_id in self._present.keys() - existing:
             del self._present[container_id]
-            self._last_copied.pop(container_id, None)
 
     def update(
         self,
@@ -104,11 +108,9 @@ class Syncer:
 
     def _copy(self, replica: Replica, entries: Entries) -> str:
         """Copy and delete files in a running container. Return an error message or an empty string."""
-        sources = {target: entry.source for target, entry in entries.items() if entry.stamp}
-        # Usually, the same file is saved again. Its directories were just checked, so one command is enough.
-        is_repeated = entries.keys() == sources.keys() & self._last_copied.pop(replica.id, set())
-        if not is_repeated:
-            entries, sources = plan_sync(entries, partial(self._probe, replica))
+        if not entries or self._try_one_command(replica, entries):
+            return ""
+        entries, sources = plan_sync(entries, partial(self._probe, replica))
         steps: list[tuple[Sequence[str], bytes | None]] = [(command, None) for command in removal_commands(entries)]
         if sources:
             steps.append((UNPACK, archive(sources)))
@@ -119,8 +121,18 @@ class Syncer:
                 first_line = result.output.partition("\n")[0]
                 cause = first_line or f"exit code {result.exit_code}"
                 return f"{program} failed in pod {replica.pod.metadata.name} ({cause})"
-        self._last_copied[replica.id] = {*sources}
         return ""
+
+    def _try_one_command(self, replica: Replica, entries: Entries) -> bool:
+        """Copy saved files into directories that the container already has, and return whether that worked.
+
+        This is the usual kind of sync. It needs no separate probe, which would take as long as the copy.
+        """
+        if any(entry.is_directory or not entry.stamp for entry in entries.values()):
+            return False
+        files = archive({target: entry.source for target, entry in entries.items()})
+        command = if_directories(required_directories(entries), UNPACK)
+        return self._pods.execute(replica.pod, replica.slot.container, command, files).exit_code == 0
 
     def _probe(self, replica: Replica, paths: Sequence[str]) -> dict[str, Found]:
         result = self._pods.execute(replica.pod, replica.slot.container, ["sh"], probe_script(paths))

@@ -117,6 +117,8 @@ class Pods:
             code, error_text = self._run(work)
         except (CtlError, errors.ApiError, asyncio.InvalidStateError) as err:
             return ExecResult(127, str(err))
+        except UnicodeEncodeError:
+            return ExecResult(127, "a file name is not valid UTF-8, so it cannot be passed to a command")
         output = output_file.getvalue().decode(errors="replace") + error_text
         return ExecResult(code, output.strip())
 
