@@ -28,7 +28,9 @@ class ContainerFiles:
                 info = json.loads(base64.b64decode(response.headers["x-docker-container-path-stat"]))
         except DaemonError as err:
             if err.status != 404:
-                raise DaemonError(f"not a directory: {path}") from err  # a response to HEAD has no body
+                # A response to HEAD has no body. GET fails in the same way, and includes the engine's reason.
+                self.client.open("GET", self.url, path=path).close()
+                raise DaemonError(f"cannot look up {path} in the container: try again", status=err.status) from err
             return path, Found.NOTHING
         if info["linkTarget"]:
             return self.find(info["linkTarget"], follow=False) if follow else (path, Found.LINK)

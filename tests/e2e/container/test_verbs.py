@@ -208,6 +208,10 @@ def test_cp_both_ways_without_tar(node: Any, tmp_path: Path, running: bool) -> N
     assert not (tmp_path / "planted").exists()
     for args in (("box:/nosuch", str(tmp_path)), (str(tmp_path / "new"), "box:/no/such/place")):
         assert node.run("container", "cp", *args).returncode == 1
+    (tmp_path / "loop").symlink_to("loop")
+    node.container("cp", str(tmp_path / "loop"), "box:/d/")
+    for path, reason in (("/d/f/below", "not a directory"), ("/d/loop/below", "too many levels of symbolic links")):
+        assert reason in node.run("container", "cp", f"box:{path}", str(tmp_path)).stderr
     assert "A /d/new" in node.container("diff", "box").splitlines()
 
 
