@@ -171,6 +171,8 @@ def wait_for(pods: PodProject, name: str, condition: str, timeout_s: float) -> N
             fail(f"service \"{name}\" is not deployed: run '{pods.copy.dev_command}'")
         replicas = [pod for pod in pods.pods_of(name) if not meta.is_deleting(pod)]
         if any(map(has_completed, replicas)) or meta.condition_is(live.status.conditions, "Complete"):
+            if condition == HEALTHY and not isinstance(live, Job):
+                fail(f'service "{name}" exited (0). If it is meant to exit, depend on it with {COMPLETED}')
             return
         if meets_condition(replicas, 1 if isinstance(live, Job) else live.spec.replicas, condition):
             return

@@ -14,7 +14,7 @@ from knarr.ctl.compose import group
 from knarr.ctl.compose.pods import lookup, manifests
 from knarr.ctl.compose.pods.choice import Copy, choose_place, find_copy, group_copies
 from knarr.ctl.compose.pods.project import PodProject
-from knarr.ctl.compose.pods.services import require_same_data
+from knarr.ctl.compose.pods.services import require_same_data, wait_for
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets import down
 from knarr.ctl.dev.targets.origin import Identity, Origin, format_annotation, project_id
@@ -25,6 +25,7 @@ from knarr.ctl.lib.parsing import cli, parser
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.local import LocalConversion
 from knarr.ctl.projects.compose.security import network_policy
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 HERE, OTHER, GONE = Path("/a/shop"), Path("/b/shop"), Path("/c/old")
 IDENTITIES = {HERE: Identity("1", "1"), OTHER: Identity("2", "2"), GONE: Identity(), HERE / "ops": Identity("3", "3")}
@@ -99,6 +100,16 @@ def test_a_dependency_with_other_volumes_is_not_used(converted, fields, is_refus
     add_claim(live, "/declared-by-the-image")
     with pytest.raises(CtlError, match="other data at /data") if is_refused else nullcontext():
         require_same_data("db", converted(fields)[0], to_json(from_json(live)), "ctl dev")
+
+
+@pytest.mark.parametrize("condition", ["started", "completed_successfully", "healthy"])
+def test_a_dependency_that_exited_with_0_is_not_healthy(converted, condition):
+    workload = from_json(converted("")[0])
+    pod = Pod(spec=workload.spec.template.spec)
+    pod.status.containerStatuses.add(name="db").state.terminated.SetInParent()
+    pods = MagicMock(workloads=lambda: {"db": workload}, pods_of=lambda name: [pod])
+    with pytest.raises(CtlError, match=r"exited \(0\)") if condition == "healthy" else nullcontext():
+        wait_for(pods, "db", f"service_{condition}", timeout_s=0)
 
 
 def test_a_one_off_pod_shares_only_the_named_volumes(converted):
