@@ -9,7 +9,6 @@ from itertools import groupby
 from pathlib import Path
 
 import pytest
-from conftest import ServerProcess
 from support.waiting import until
 
 pytestmark = pytest.mark.timeout(180)
@@ -42,7 +41,7 @@ RECEIVED = "etcd_network_client_grpc_received_bytes_total"
 WATCH = 'grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}'
 
 
-def fetch_series(server: ServerProcess) -> dict[str, float]:
+def fetch_series(server) -> dict[str, float]:
     """Return the values of all requested metrics, by name and labels."""
     with urllib.request.urlopen(f"{server.url}/metrics", timeout=20) as response:
         lines = [line for line in response.read().decode().splitlines() if not line.startswith("#")]
@@ -52,15 +51,15 @@ def fetch_series(server: ServerProcess) -> dict[str, float]:
     return {re.sub(r'(version)="[^"]*"', r"\1", series): float(value) for series, value in pairs}
 
 
-def count_calls(server: ServerProcess) -> dict[str, float]:
+def count_calls(server) -> dict[str, float]:
     return {series: value for series, value in fetch_series(server).items() if series.startswith("grpc_") and value}
 
 
 @pytest.fixture
-def use(any_etcdctl: str, ctl: Callable[..., str], tmp_path: Path) -> Callable[[ServerProcess], None]:
+def use(any_etcdctl: str, ctl: Callable[..., str], tmp_path: Path):
     """Call a server with etcdctl: calls that succeed, fail, stream, and are in flight when the client dies."""
 
-    def call(server: ServerProcess) -> None:
+    def call(server) -> None:
         ctl(server.address, "put", "a", "1")
         ctl(server.address, "get", "a")
         ctl(server.address, "lease", "revoke", "1234", ok=False)
@@ -80,9 +79,7 @@ def use(any_etcdctl: str, ctl: Callable[..., str], tmp_path: Path) -> Callable[[
     return call
 
 
-def test_calls_are_counted_as_etcd_does(
-    start_knarr: Callable[..., ServerProcess], etcd_beside: ServerProcess, use: Callable[[ServerProcess], None]
-) -> None:
+def test_calls_are_counted_as_etcd_does(start_knarr, etcd_beside, use) -> None:
     knarr_store = start_knarr()
     use(knarr_store)
     use(etcd_beside)
