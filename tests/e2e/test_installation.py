@@ -202,6 +202,9 @@ def test_a_project_with_an_older_protobuf_uses_the_fixture_of_a_tool(directory: 
     variables = {**os.environ, "PATH": f"{tool('conda')}:/usr/bin:/bin"}
     pytest_command = f"{shlex.quote(str(environment.python))} -m pytest -q --knarr-no-containers"
     assert "1 passed" in run("sh", "-ec", pytest_command, cwd=tmp_path, env=variables)
+    # A teammate may use the same conftest.py in an environment that has knarr.
+    (tmp_path / "test_app.py").write_text("def test_nothing(): pass\n")
+    assert "1 passed" in run(sys.executable, "-m", "pytest", "-q", "--knarr-no-containers", cwd=tmp_path, env=variables)
 
 
 @pytest.mark.long
