@@ -159,7 +159,7 @@ class Remote:
                 if wait_s is None or (isinstance(err, aiohttp.ClientConnectorError) and not is_outage):
                     self._session.schemes.pop(self.host, None)  # the server may have changed its scheme
                     raise self._unreachable(err, what) from err
-                await self.wait(wait_s, "does not respond")
+                await self.wait(wait_s, "does not respond", err)
                 continue
             except RegistryUnavailable as err:  # from the token service
                 error: RegistryError = err
@@ -207,10 +207,15 @@ class Remote:
             url = self.absolute(str(links["next"]["url"]))
         raise RegistryError(self.host, f"{self.repository}: the list of tags has more than {_PAGES_MAX} pages")
 
-    async def wait(self, wait_s: float, reason: str) -> None:
-        """Sleep before another attempt. A long wait is reported as "registry HOST ``reason``"."""
-        if self._on_wait is not None and wait_s >= _REPORTED_WAIT_S_MIN:
-            self._on_wait(f"registry {self.host} {reason}: trying again in {format_duration(wait_s)}")
+    async def wait(self, wait_s: float, reason: str, cause: Exception | None = None) -> None:
+        """Sleep before another attempt, and report "registry HOST ``reason``" if the user would notice the delay.
+
+        That is the case if the sleep is long, or if ``cause``, the error of the last attempt, is a timeout.
+        """
+        is_long = wait_s >= _REPORTED_WAIT_S_MIN
+        if self._on_wait is not None and (is_long or isinstance(cause, TimeoutError)):
+            delay = f" in {format_duration(wait_s)}" if is_long else ""
+            self._on_wait(f"registry {self.host} {reason}: trying again{delay}")
         await asyncio.sleep(wait_s)
 
     async def _adapt(self, url: str) -> str:

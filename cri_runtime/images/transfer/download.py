@@ -66,7 +66,7 @@ async def _complete(remote: Remote, url: str, blob: Descriptor, writer: BlobWrit
                 retries = Retries(ATTEMPTS)
                 furthest = writer.size
             elif (wait_s := retries.next_wait_s(remote.outage_s)) is not None:
-                await remote.wait(wait_s, "interrupted the download")
+                await remote.wait(wait_s, "interrupted the download", err)
             else:
                 raise RegistryUnavailable(
                     remote.host,

@@ -436,10 +436,10 @@ async def _read_manifest(remote: Remote, selector: str, what: str) -> tuple[byte
             with keep_cancellation():
                 async with remote.request("GET", url, what, headers={"Accept": _ACCEPT}) as response:
                     return await read_bounded(response, MANIFEST_BYTES_MAX), response.content_type
-        except (TimeoutError, aiohttp.ClientError):
+        except (TimeoutError, aiohttp.ClientError) as err:
             if (wait_s := retries.next_wait_s()) is None:
                 raise
-            await remote.wait(wait_s, "interrupted the download")
+            await remote.wait(wait_s, "interrupted the download", err)
 
 
 def _media_type(data: bytes, content_type: str) -> str:

@@ -342,6 +342,29 @@ async def test_the_client_honors_retry_after(add: Make, store: ImageStore, tmp_p
             assert len(request_times) == count + 1  # the client does not wait for an hour
 
 
+async def test_the_first_timeout_is_reported(add, store, tmp_path, faulty, monkeypatch):
+    seen = list[Progress]()
+    retried = asyncio.Event()
+    requests = []
+
+    async def hang_once(request, handler):
+        if request.method == "GET" and "/manifests/" in request.path:
+            requests.append(request)
+            if len(requests) == 1:
+                await retried.wait()
+            retried.set()
+        return await handler(request)
+
+    await add("docker.io/library/kubia:latest")
+    async with faulty(tmp_path / "r", hang_once) as address:
+        async with Session() as session:
+            await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
+        monkeypatch.setattr("knarr.cri_runtime.images.client.session._STALL_TIMEOUT_S", 1)
+        async with Session() as session:
+            await Puller(ImageStore(tmp_path / "o"), Registries(), session).pull(f"{address}/k", report=seen.append)
+    assert f"registry {address} does not respond: trying again" in [p.text for p in seen]
+
+
 async def test_a_download_that_cannot_be_resumed_restarts(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any
 ) -> None:
