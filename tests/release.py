@@ -32,6 +32,7 @@ SAMPLES = {
     r"tests/e2e/test_dev_convergence.py::test_whenever.*": 2,
     r"tests/e2e/test_dev_convergence.py::test_any_edits.*": 3,
     r"tests/e2e/test_dev_histories.py::.*": 6,
+    r"tests/e2e/operators/test_clients.py::\w+_under_load.*": 1,
     r"tests/e2e/test_rootless.py::\w+\[(bookworm|trixie)": 1,
     r"tests/e2e/test_upstream.py::\w+\[(oldest|root)\b": 1,
     r"tests/guest/(?!test_lima.py|test_aarch64.py)\w+.py": 1,  # those two always run
