@@ -7,6 +7,7 @@ with a DNS server and a web server.
 import re
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -64,7 +65,7 @@ class Machine(Shell):
 @pytest.fixture(scope="module")
 def machine() -> Iterator[Machine]:
     try:
-        parts = prepare_machine()
+        parts = replace(prepare_machine(), counts_instructions=True)
     except NoGuest as err:
         pytest.skip(f"no guest here: {err}")
     with Guest(parts, SHARED, SECONDS) as guest:
