@@ -123,7 +123,7 @@ async def test_a_download_outlasts_many_failed_requests(fault: str, server: Serv
 async def test_a_download_outlasts_an_outage(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     reasons = []
 
-    async def wait(self: Remote, wait_s: float, reason: str) -> None:
+    async def wait(self: Remote, wait_s: float, reason: str, cause: Exception | None = None) -> None:
         reasons.append(reason)
         if len(reasons) == 10:
             await server.listen()
