@@ -1,13 +1,15 @@
 """File sync to a pod, whose commands run on the host with the real sh and tar."""
 
+import asyncio
 import shutil
 import subprocess
+from unittest.mock import MagicMock
 
 import pytest
 
 from knarr.ctl.dev.targets.pods.sync import Replica, Syncer
 from knarr.ctl.dev.targets.pods.templates import Slot
-from knarr.ctl.dev.targets.pods.tracker import ExecResult
+from knarr.ctl.dev.targets.pods.tracker import ExecResult, Pods
 from knarr.ctl.projects.watch.index import Index
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.rules import Rule
@@ -84,3 +86,9 @@ def test_a_link_that_appears_between_two_saves_is_not_followed(project, tmp_path
     project.save("the second")
     assert not any((tmp_path / "elsewhere").iterdir())
     assert "is not synced, because it is a symbolic link" in capsys.readouterr().err
+
+
+def test_a_name_that_the_exec_api_cannot_carry_is_a_failed_command():
+    name = b"caf\xe9".decode(errors="surrogateescape")
+    result = Pods.execute(MagicMock(_run=asyncio.run), Pod(), "web", ["rm", name])
+    assert result.exit_code and "not valid UTF-8" in result.output
