@@ -76,7 +76,13 @@ class Disturbances:
         for kind, blow in blows.items():
             if self._blows_left and self._world.faults.happens(kind, chance):
                 self._blows_left -= 1
-                process.after_steps(self._random.choice([1, 1, 2, 3, 5, 8]), partial(blow, process))
+                steps = self._random.choice([1, 1, 2, 3, 5, 8])
+                process.after_steps(steps, partial(self._unless_ended, blow, process))
+
+    def _unless_ended(self, blow, *arguments):
+        """Cause a fault that was planned earlier. It is dropped if the scenario has already read ``end_at``."""
+        if not self._world.faults.have_ended:
+            blow(*arguments)
 
     def _after_write(self, write):
         """Perhaps let the writer crash, or let the user change the object while one watch lags."""

@@ -65,7 +65,7 @@ class NodeDisturbances(Disturbances):
         for kind, blow in blows.items():
             if self._blows_left and self._world.faults.happens(kind, chance):
                 self._blows_left -= 1
-                self._world.timeline.after(self._lasting(0.001, 0.02, 0.5), blow)
+                self._world.timeline.after(self._lasting(0.001, 0.02, 0.5), partial(self._unless_ended, blow))
 
     def _trouble(self, node, run, chance):
         if self._world.faults.have_ended or not self._troubles_left or self._random.random() >= chance:
