@@ -212,7 +212,7 @@ class Authority:
             .public_key(key)
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - datetime.timedelta(minutes=5))
-            .not_valid_after(now + datetime.timedelta(hours=1))
+            .not_valid_after(now + datetime.timedelta(days=1))  # the CA must outlast the session
         )
 
     def issue(self, user: str, *groups: str, host: str = "localhost") -> TLS:
