@@ -10,6 +10,7 @@ from support.builds.grammar import LAYER_RULES, RULES
 STAMP = "tmp/stamp"
 """A file with random content. If it is the same after a second build, its step came from the cache."""
 _RARE_WEIGHT = 0.04
+_RECREATED_FILE = re.compile(r"(?:rm -rf|mv) (/[^\s;*]+)[ ;*].*(?:p=|touch |mkfifo )\1")
 _SYMBOLS = str.maketrans({"¶": "\n", "→": "\t", "∅": ""})
 
 
@@ -37,8 +38,16 @@ def generate(seed: int, count: int) -> list[Case]:
 
 
 def generate_layers(name: str, may_chown: bool) -> Case:
-    """Generate a valid build that only changes files. ``may_chown`` says whether its commands may set owners."""
-    return _Generator(name, LAYER_RULES if may_chown else {**LAYER_RULES, "chown": "«move»"}).layer_case()
+    """Generate a valid build that only changes files. ``may_chown`` says whether its commands may change owners.
+
+    A command also changes an owner if it removes a file and creates it again. With a single ID, that looks like
+    ``sed -i``, which keeps the owner.
+    """
+    generator = _Generator(name, LAYER_RULES if may_chown else {**LAYER_RULES, "chown": "«move»"})
+    while True:
+        case = generator.layer_case()
+        if may_chown or not _RECREATED_FILE.search(f"{case.builds[0].dockerfile}\n{case.script}"):
+            return case
 
 
 def case_of(name: str, dockerfile: str) -> Case:
