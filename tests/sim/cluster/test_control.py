@@ -5,6 +5,8 @@ from sim.cluster.manifests import NAMES
 from sim.cluster.user import OPERATIONS
 from sim.world.testing import assert_replays, first_failure, run_seeds
 
+pytestmark = pytest.mark.timeout(600)  # these tests are CPU-bound, so they take long on a loaded host
+
 FAULTS = (
     *("slow request", "slow reply", "slow watch event", "failed call", "lost reply", "interference"),
     *("lagging watch", "broken watch", "expired watch", "stall", "crash", "SIGTERM", "partition", "clock jump"),

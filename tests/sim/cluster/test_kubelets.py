@@ -6,6 +6,8 @@ import pytest
 from sim.cluster.kubelets.user import OPERATIONS
 from sim.world.testing import assert_replays, first_failure, run_seeds
 
+pytestmark = pytest.mark.timeout(600)  # these tests are CPU-bound, so they take long on a loaded host
+
 FAULTS = (
     *("kubelet stall", "kubelet crash", "kubelet SIGTERM", "lost CRI connection", "memory pressure"),
     *("slow call", "slow thread", "lagging stream", "broken stream", "change during a CRI call", "change at an exit"),

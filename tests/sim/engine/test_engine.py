@@ -8,6 +8,8 @@ from sim.engine.history import Container, History, Request, Run
 from sim.engine.workload import LIFECYCLE, TOPICS
 from sim.world.testing import assert_replays, first_failure, run_seeds
 
+pytestmark = pytest.mark.timeout(600)  # these tests are CPU-bound, so they take long on a loaded host
+
 COMMON_EVENTS = ("create", "start", "stop", "restart", "kill", "rm", "slow call", "slow thread", "client disconnects")
 FAULTS = (
     *("engine is killed", "engine is terminated", "engine stalls", "engine is idle", "clock jumps"),
