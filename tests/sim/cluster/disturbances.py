@@ -80,7 +80,7 @@ class Disturbances:
                 process.after_steps(steps, partial(self._unless_ended, blow, process))
 
     def _unless_ended(self, blow, *arguments):
-        """Cause a fault that was planned earlier. It is dropped if the scenario has already read ``end_at``."""
+        """Cause a planned fault, unless the faults have ended. A late one would go on while the goals are checked."""
         if not self._world.faults.have_ended:
             blow(*arguments)
 
