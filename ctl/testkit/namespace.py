@@ -396,13 +396,13 @@ class Namespace:
             raise CtlError(f"this cluster runs no containers, so it cannot provide {what}: use one with containers")
 
     def diagnose(self) -> str:
-        """Return what a failed test's report shows: ``ctl why``, events, the logs of pods and programs, and faults."""
+        """Return what a failed test's report shows: faults, programs' output, ``ctl why``, events and pods' logs."""
         no_programs = Programs()  # the report is also needed after a program has exited
         sections = [
             report.diagnose(partial(item._run, no_programs), item.namespace, self._cluster.containers)
             for item in (self, *self._others.values())
         ]
-        return "\n\n".join([*sections, *self._programs.describe()])
+        return "\n\n".join([*self._programs.describe(), *sections])
 
     # -- other clients ---------------------------------------------------------------------------------------------
 

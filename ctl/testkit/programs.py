@@ -120,12 +120,13 @@ class Programs(list[Program]):
             raise CtlError("\n\n".join([summary, *self.describe()]))
 
     def describe(self) -> list[str]:
-        """Return the sections of a failure report, with each program's last output and its faults."""
+        """Return the sections of a failure report: first the injected faults, and then each program's last output."""
         sections = []
         for program in self:
-            sections.append([f"$ {program._name}", *program.output.splitlines()[-OUTPUT_LINES:]])
             if faults := [f"{number}. knarr {text}." for number, text in enumerate(program.faults, 1)]:
-                sections.append(["Faults, in order:", *faults])
+                sections.append([f"Faults injected into {program._name}, in order:", *faults])
+        for program in self:
+            sections.append([f"$ {program._name}", *program.output.splitlines()[-OUTPUT_LINES:]])
         return ["\n".join(lines) for lines in sections]
 
     def run_beside(self, argv: Sequence[str], stdin: str, **options: Any) -> "subprocess.CompletedProcess[str]":

@@ -103,8 +103,8 @@ class FaultProxy:
     async def _forward(self, request: web.BaseRequest, url: URL, headers: list[tuple[str, str]]) -> web.StreamResponse:
         crashes_before = self._crashes
         body = await request.content.read()
-        is_spared = request.query.get("dryRun") or (self._mode == "lose" and _is_kopf_finalizer_patch(request, body))
-        write = None if is_spared else identify(request.method, request.path, body)
+        is_spared = self._mode == "lose" and _is_kopf_finalizer_patch(request, body)
+        write = None if is_spared else identify(request.method, request.path, body, bool(request.query.get("dryRun")))
         if write:
             self._attempts.record(write)
         if self._mode == "refuse" and self._inject(write):

@@ -12,7 +12,8 @@ from google.protobuf.message import DecodeError as ProtobufError
 
 from knarr.control.api.codec import MAGIC
 from knarr.control.api.serialization.parsing import yaml_documents
-from knarr.protos.k8s.meta_v1_pb2 import PartialObjectMetadata
+from knarr.protos.k8s.meta_v1_pb2 import DeleteOptions, PartialObjectMetadata
+from knarr.protos.k8s.policy_v1_pb2 import Eviction
 from knarr.protos.k8s.runtime_pb2 import Unknown
 
 VERBS = {"POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
@@ -27,6 +28,7 @@ REVIEW_GROUPS = ("authentication.k8s.io", "authorization.k8s.io")
 CONNECTIONS = ("exec", "attach", "portforward", "proxy")
 OBJECTS_MAX = 20
 UNRETRIED_MAX = 5
+_MALFORMED = (ProtobufError, ValueError, LookupError, TypeError, AttributeError)
 
 
 class Write(NamedTuple):
@@ -45,7 +47,7 @@ class Write(NamedTuple):
         return f"{self.verb} {part}{target}{place}"
 
 
-def identify(method: str, path: str, body: bytes) -> Write | None:
+def identify(method: str, path: str, body: bytes, query_has_dry_run: bool = False) -> Write | None:
     """Identify the write that an HTTP request makes. Return None if it is not a write or is exempt from faults."""
     match = PATH.fullmatch(re.sub("/+", "/", path).rstrip("/"))
     if method not in VERBS or match is None:
@@ -54,9 +56,29 @@ def identify(method: str, path: str, body: bytes) -> Write | None:
     resource = f"{plural}.{group}" if group else plural
     if resource in SPARED_RESOURCES or group in REVIEW_GROUPS or subresource in CONNECTIONS:
         return None
+    if method == "DELETE" and body:  # the API server then ignores the options in the query
+        is_dry_run = _has_dry_run(body, is_eviction=False)
+    else:
+        is_dry_run = query_has_dry_run or (subresource == "eviction" and _has_dry_run(body, is_eviction=True))
+    if is_dry_run:
+        return None
     if method == "POST" and not name:
         name = _name_in(body)
     return Write(VERBS[method], resource, namespace, name, subresource)
+
+
+def _has_dry_run(body: bytes, is_eviction: bool) -> bool:
+    """Return whether the DeleteOptions or the Eviction in a JSON, YAML or protobuf request body asks for a dry run."""
+    try:
+        if body.startswith(MAGIC):
+            raw = Unknown.FromString(body.removeprefix(MAGIC)).raw
+            options = Eviction.FromString(raw).deleteOptions if is_eviction else DeleteOptions.FromString(raw)
+            return bool(options.dryRun)
+        document = yaml_documents(body.decode())[0]
+        fields = document["deleteOptions"] if is_eviction else document
+        return bool(fields["dryRun"])
+    except _MALFORMED:
+        return False
 
 
 def _name_in(body: bytes) -> str:
@@ -68,7 +90,7 @@ def _name_in(body: bytes) -> str:
             return metadata.name or f"{metadata.generateName}*"
         fields = yaml_documents(body.decode())[0]["metadata"]
         return str(fields.get("name") or f"{fields['generateName']}*")
-    except (ProtobufError, ValueError, LookupError, TypeError, AttributeError):
+    except _MALFORMED:
         return ""
 
 

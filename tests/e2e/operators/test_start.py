@@ -40,6 +40,8 @@ def test_pytest_fails_each_test_once_and_explains_why():
     exited, idle, report = (failure.text for failure in ElementTree.parse("report").iter("failure"))
     assert "exited unexpectedly with code 3\n  | last 2 words" in exited
     assert "no fault was injected" in idle
+    diagnosis = report.partition("knarr: namespace test-report-")[2]
+    assert diagnosis.splitlines()[1].startswith("Faults injected into sh -c ")
     assert "1. knarr refused the request to create configmaps/a in namespace test-report-" in report
     assert "2. knarr refused the request to create configmaps/b in" in report
     assert "\n3. " not in report

@@ -8,12 +8,15 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from knarr.control.api.codec import to_envelope
+from knarr.control.api.codec import MAGIC, to_envelope
 from knarr.control.client.config import ActAs, read_target
 from knarr.control.client.http.login import Credentials, Login
 from knarr.ctl.testkit.faults.proxy import FaultProxy
 from knarr.ctl.testkit.faults.writes import Attempts, Write, identify
 from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.k8s.meta_v1_pb2 import DeleteOptions
+from knarr.protos.k8s.policy_v1_pb2 import Eviction
+from knarr.protos.k8s.runtime_pb2 import Unknown
 
 PODS = "/api/v1/namespaces/n/pods"
 
@@ -41,6 +44,32 @@ PODS = "/api/v1/namespaces/n/pods"
 def test_a_request_is_identified(method, path, body, expected):
     write = identify(method, path, body)
     assert (write and str(write)) == expected
+
+
+def protobuf(message):
+    return MAGIC + Unknown(raw=message.SerializeToString()).SerializeToString()
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "in_query", "is_dry_run"),
+    [
+        ("DELETE", f"{PODS}/a", b'{"propagationPolicy": "Background", "dryRun": ["All"]}', False, True),
+        ("DELETE", PODS, b"dryRun: [All]", False, True),
+        ("DELETE", f"{PODS}/a", protobuf(DeleteOptions(dryRun=["All"])), False, True),
+        ("DELETE", f"{PODS}/a", b"", True, True),
+        ("POST", f"{PODS}/a/eviction", b'{"deleteOptions": {"dryRun": ["All"]}}', False, True),
+        ("POST", f"{PODS}/a/eviction", protobuf(Eviction(deleteOptions={"dryRun": ["All"]})), False, True),
+        ("POST", f"{PODS}/a/eviction", b"{}", True, True),
+        ("POST", f"{PODS}/a/eviction", b'{"deleteOptions": null}', False, False),
+        ("DELETE", f"{PODS}/a", b'{"dryRun": []}', False, False),
+        ("DELETE", f"{PODS}/a", protobuf(DeleteOptions(gracePeriodSeconds=1)), False, False),
+        ("DELETE", f"{PODS}/a", b"{}", True, False),  # kube-apiserver reads the query only if there is no body
+        ("DELETE", f"{PODS}/a", b"\xff", False, False),
+        ("PATCH", "/apis/a.test/v1/orders/a", b'{"dryRun": ["All"]}', False, False),  # a field of the object
+    ],
+)
+def test_a_dry_run_is_read_where_the_api_server_reads_it(method, path, body, in_query, is_dry_run):
+    assert (identify(method, path, body, in_query) is None) == is_dry_run
 
 
 @pytest.mark.parametrize(("tries", "expected"), [(1, 5), (2, 20)])
