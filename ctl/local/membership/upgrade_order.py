@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from knarr.control.api.cluster.nodes import release_of, runs_knarr_kubelet
 from knarr.ctl.local.membership.overview import Machine
 
-MAX_MINOR_SKEW = 6
+MAX_MINOR_SKEW = 7
 """The maximum version skew between the hosts of a cluster, in minor versions."""
 
 

@@ -45,8 +45,8 @@ def test_additional_nodes_are_upgraded_with_their_host() -> None:
 
 
 def test_excessive_version_skew_blocks_the_upgrade() -> None:
-    [blocker] = upgrade_blockers("0.9.0", "a", [machine("a", OLD), machine("b", NEW)])
-    assert blocker.startswith(f"b runs knarr {NEW}, which is not compatible with 0.9.0")
+    [blocker] = upgrade_blockers("0.10.0", "a", [machine("a", OLD), machine("b", NEW)])
+    assert blocker.startswith(f"b runs knarr {NEW}, which is not compatible with 0.10.0")
     external = machine("b", is_plane=False, member=None)
     external.node.status.nodeInfo.kubeletVersion = "v1.36.2"
     assert [*upgrade_blockers("0.4.0", "a", [machine("a", OLD), external])] == []
@@ -58,13 +58,13 @@ def test_excessive_version_skew_blocks_the_upgrade() -> None:
         ("0.1.0", "0.2.9+abc", True),
         ("0.3.0", "0.2.0", True),
         (VERSION, "0.1.0", True),
-        ("0.8.0", "0.1.0", False),
+        ("0.9.0", "0.1.0", False),
         ("1.0.0", "0.1.0", False),
         ("0.2.0", "", True),
-        ("0.8.0", "", False),
+        ("0.9.0", "", False),
     ],
 )
-def test_a_skew_of_six_minor_versions_is_allowed(one: str, other: str, do: bool) -> None:
+def test_a_skew_of_seven_minor_versions_is_allowed(one: str, other: str, do: bool) -> None:
     assert are_compatible(one, other) is are_compatible(other, one) is do
 
 
