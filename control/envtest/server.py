@@ -18,6 +18,7 @@ from knarr.control.envtest.flags import ETCD_PREFIX, changed_flags, select_contr
 from knarr.control.envtest.report import report
 from knarr.control.envtest.unimplemented import IGNORED
 from knarr.rpc.tls import TLS
+from knarr.storage.temporary import plain_temp_dir
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +43,8 @@ async def serve(args: argparse.Namespace, warnings: Sequence[str], controllers: 
         selected = select_controllers(controllers, (*CONTROLLERS, *SELECTABLE))
     except ValueError as err:
         raise SystemExit(f"error: {err}") from err
-    with tempfile.TemporaryDirectory(prefix="knarr-envtest-") as private:  # the socket has no authentication
+    # The directory is private, because the socket has no authentication.
+    with tempfile.TemporaryDirectory(prefix="knarr-envtest-", dir=plain_temp_dir()) as private:
         address = f"unix://{private}/api"
         ready = asyncio.Event()
         options = replace(options, controllers=selected, insecure_listen=address)

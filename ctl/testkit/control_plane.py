@@ -20,6 +20,7 @@ from functools import partial
 from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.supervisor.fork_client import ForkServer
 from knarr.ctl.supervisor.spec import ComponentSpec
@@ -53,7 +54,8 @@ def control_plane(
     layout: Layout, options: Options, is_cancelled: Callable[[], bool], warn: Callable[[str], None]
 ) -> Iterator[None]:
     """Start the cluster, yield once all nodes are ready, and stop the cluster on exit. Raises CtlError, OSError."""
-    layout.logs.mkdir(parents=True)
+    create_state_dir(layout.state_dir)
+    layout.logs.mkdir()
     layout.run.mkdir(exist_ok=True)
     is_upstream = bool(options.kubernetes_dir)
     with closing(_Processes(layout, is_cancelled, use_forks=portable.HAS_FORK_SERVER and not is_upstream)) as processes:

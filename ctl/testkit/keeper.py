@@ -18,7 +18,6 @@ import os
 import shutil
 import signal
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
@@ -27,6 +26,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.own_disk import check_own_disk
 from knarr.ctl.testkit.control_plane import control_plane
@@ -38,10 +38,9 @@ from knarr.ctl.testkit.snapshots.readiness import wait_for
 from knarr.ctl.testkit.snapshots.verify import verify_snapshot
 from knarr.installation import installed, portable
 from knarr.linux.compat import spawn_session
+from knarr.storage.temporary import plain_temp_dir
 
 PREFIX = "knarr-test-"
-TEMP_PATH_MAX = 24
-"""The maximum length of the temporary directory's path, which leaves room for Unix socket paths inside it."""
 READY = "ready"
 STOP = "stop"
 KEEP = "keep"
@@ -68,11 +67,8 @@ class Keeper:
     @classmethod
     def temporary(cls, key: str = "", owner: int = 0) -> Self:
         """Create a handle for a temporary directory named after ``key``, or for a random one if ``key`` is empty."""
-        parent = tempfile.gettempdir()
-        if len(parent) > TEMP_PATH_MAX and os.access("/tmp", os.W_OK):
-            parent = "/tmp"
         name = PREFIX + (key or os.urandom(6).hex())
-        return cls(Path(parent, name), owner or os.getpid())
+        return cls(Path(plain_temp_dir(), name), owner or os.getpid())
 
     def start(self, options: Options, images: Path) -> None:
         """Start the cluster if needed, with the images from the state directory ``images``, and wait.
@@ -241,7 +237,7 @@ def _with_containers(layout: Layout, options: Options, images: Path, warn: Calla
     from knarr.ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
     from knarr.linux.privileges import NO_CONTAINERS
 
-    layout.state_dir.mkdir()
+    create_state_dir(layout.state_dir)
     layout.lock.touch()  # marks the directory as knarr's
     cluster = Cluster(
         options.nodes,

@@ -2,6 +2,8 @@
 
 NOT_CONNECTED = "failed to connect to all addresses"
 """The prefix of grpcio's error when there was no connection on which to send the request."""
+SOCKET_PATH_MAX = 107
+"""The maximum length of a Unix socket's path in bytes, excluding the terminating NUL."""
 
 
 def target_of(address: str) -> str:

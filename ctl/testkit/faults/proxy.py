@@ -25,6 +25,7 @@ from knarr.control.client.http.login import Credentials, Login
 from knarr.control.tunnel import NOT_SENT, HijackedResponse, Unreachable, tunnel, wants_upgrade
 from knarr.ctl.local.state.pki import issue_loopback
 from knarr.ctl.testkit.faults.writes import Attempts, Write, identify
+from knarr.storage.temporary import plain_temp_dir
 
 AUTOMATIC_HEADERS = ("Accept", "Accept-Encoding", "Content-Type", "User-Agent")
 """The headers that aiohttp would add to a request that lacks them, which would change the server's response."""
@@ -51,7 +52,7 @@ class FaultProxy:
     async def serving(self, namespace: str) -> AsyncIterator[Path]:
         """Listen during the block, and yield a kubeconfig for the proxy with the default ``namespace``."""
         async with AsyncExitStack() as stack:
-            directory = Path(stack.enter_context(TemporaryDirectory(prefix="knarr-fault-")))
+            directory = Path(stack.enter_context(TemporaryDirectory(prefix="knarr-fault-", dir=plain_temp_dir())))
             issue_loopback(directory, "proxy")
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             tls.load_cert_chain(directory / "proxy.crt", directory / "proxy.key")

@@ -33,6 +33,7 @@ from knarr.formats.redaction import redact
 from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
+from knarr.storage.temporary import plain_temp_dir
 
 _AT_LINE = re.compile(r"Dockerfile:(\d+): (.*)", re.DOTALL)
 _UPLOADS = "buildkit-session"
@@ -298,6 +299,7 @@ class Frontend:
                 self._start.secrets[name] = secret
         for name in needs.agents:
             if await self._client.has_agent(name):
-                path = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="knarr-ssh-")), "agent")
+                directory = tempfile.TemporaryDirectory(prefix="knarr-ssh-", dir=plain_temp_dir())
+                path = Path(self._cleanup.enter_context(directory), "agent")
                 await self._cleanup.enter_async_context(self._client.agent(name, path))
                 self._start.agents[name] = str(path)
