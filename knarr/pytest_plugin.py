@@ -5,15 +5,20 @@
 - ``knarr_session`` is the session's ``TemporaryCluster``, which all pytest-xdist workers share.
 - ``knarr_cluster`` is a separate ``Cluster`` for each process, whose components and machines a test may stop.
 
-pytest loads this module in every run, so the test kit is imported only when a fixture is used.
+With ``--knarr-docker``, it also gives the whole run Docker's API (see docs/test/docker.md).
+
+pytest loads this module in every run, so the test kit is imported only when a fixture or that option is used.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import signal
 import sys
 import threading
+import time
+from contextlib import ExitStack
 from importlib.machinery import ModuleSpec, PathFinder
 from traceback import walk_stack
 from typing import TYPE_CHECKING
@@ -27,6 +32,7 @@ if TYPE_CHECKING:
     from types import FrameType
     from typing import Any
 
+    from knarr.ctl.testkit.docker_run import DockerRun
     from knarr.ctl.testkit.keeper import Keeper
 
 __all__ = [
@@ -37,8 +43,10 @@ __all__ = [
     "pytest_addoption",
     "pytest_configure",
     "pytest_configure_node",
+    "pytest_load_initial_conftests",
     "pytest_runtest_call",
     "pytest_runtest_makereport",
+    "pytest_runtest_protocol",
     "pytest_terminal_summary",
     "pytest_unconfigure",
 ]
@@ -51,6 +59,16 @@ _OWN: pytest.StashKey[tuple[api.Cluster, Keeper]] = pytest.StashKey()
 
 It is not set for clusters with machines, which are never kept.
 """
+_DOCKER = pytest.StashKey["DockerRun"]()
+_STARTED_NS = pytest.StashKey[int]()
+"""The stash key for the time at which a test's setup began."""
+_NO_DAEMON = re.compile(
+    r"Error while fetching server API version|Cannot connect to the Docker daemon|failed to connect to the docker API"
+    r"|The binary 'docker' could not be found|docker(-compose)?: (command )?not found"
+    r"|No such file or directory: 'docker(-compose)?'"
+)
+"""Matches the errors of docker-py, Docker's client, python-on-whales, shells and subprocess if there is no Docker."""
+_DOCKER_HINT = "knarr: no Docker daemon answered. To run these tests without Docker, add --knarr-docker."
 
 
 class _PlainImports:
@@ -67,15 +85,18 @@ class _PlainImports:
 sys.meta_path.insert(0, _PlainImports())  # before pytest's hook, and before a conftest.py imports anything
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     """Register knarr's command-line options and ini settings."""
+    pluginmanager.register(_EarlyDocker())
     parser.addini("knarr_nodes", "number of nodes in knarr's clusters (default 1)", default="")
     parser.addini("knarr_node_specs", "their sizes, labels and taints, as for 'ctl up --node-spec'", type="linelist")
     parser.addini("knarr_machines", "number of machines in the knarr_cluster fixture", default="0")
     parser.addini("knarr_containers", "whether pods of the knarr fixture run containers", type="bool", default=True)
     parser.addini("knarr_snapshot", "the snapshot that the cluster of the knarr fixture is a copy of", default="")
     parser.addini("knarr_kubernetes", "the default of --knarr-kubernetes", default="")
+    parser.addini("knarr_docker", "the default of --knarr-docker", type="bool", default=False)
     option = parser.getgroup("knarr").addoption
+    option("--knarr-docker", action="store_true", help="give this run its own Docker engine; needs no root or Docker")
     option(
         "--knarr-no-containers", action="store_true", help="simulate the pods of the knarr fixture; needs no privileges"
     )
@@ -88,8 +109,53 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     option("--knarr-keep-failed", action="store_true", help="keep the cluster and the namespace of a failed test")
 
 
+class _EarlyDocker:
+    """Provides Docker's API before any conftest.py is loaded, but after plugins such as pytest-env have run."""
+
+    def pytest_load_initial_conftests(self, early_config: pytest.Config) -> None:
+        _provide_docker(early_config, early_config.known_args_namespace.knarr_docker)
+
+
+def _provide_docker(config: pytest.Config, has_flag: bool) -> None:
+    """Point this process and its children to the run's Docker engine, if the user has asked for one."""
+    if _DOCKER in config.stash or not (has_flag or config.getini("knarr_docker")):
+        return
+    from knarr.ctl.testkit.docker_run import DockerRun
+    from knarr.ctl.testkit.environment import client_environment, hide_other_daemon
+
+    stack = ExitStack()
+    config.add_cleanup(stack.close)
+    try:
+        run = DockerRun.inherited()
+        if run is None:
+            run = DockerRun.start()
+            stack.callback(_close_docker, run)
+            stack.enter_context(client_environment(run.env | hide_other_daemon(run.directory)))
+    except api.CtlError as err:
+        raise pytest.UsageError(f"--knarr-docker: {err}") from None
+    config.stash[_DOCKER] = run
+
+
+def _close_docker(run: DockerRun) -> None:
+    try:
+        run.close()
+    except api.CtlError as err:
+        print(f"knarr: {err}", file=sys.stderr)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, Any, None]:
+    """Suggest ``--knarr-docker`` if a conftest.py finds no daemon, because pytest then exits without a summary."""
+    outcome = yield
+    cause = outcome.excinfo[1].__cause__ if outcome.excinfo else None
+    if cause and _DOCKER not in early_config.stash and _NO_DAEMON.search(str(cause)):
+        cause.add_note(_DOCKER_HINT)
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Exempt ``PortabilityWarning`` from ``filterwarnings = error``, unless a filter mentions it explicitly."""
+    _provide_docker(config, config.getoption("knarr_docker"))  # if a conftest.py has loaded this plugin
     filters = config.getini("filterwarnings")
     if "error" in filters and not any("PortabilityWarning" in entry for entry in filters):
         config.addinivalue_line("filterwarnings", "default::knarr.PortabilityWarning")
@@ -178,12 +244,21 @@ def knarr(knarr_session: api.TemporaryCluster, request: pytest.FixtureRequest) -
 
 
 @pytest.fixture
-def knarr_env(knarr: api.Namespace) -> Iterator[api.Namespace]:
+def knarr_env(knarr: api.Namespace, pytestconfig: pytest.Config) -> Iterator[api.Namespace]:
     """Like the ``knarr`` fixture, but also sets KUBECONFIG and DOCKER_HOST for client libraries and subprocesses."""
     from knarr.ctl.testkit.environment import client_environment
 
-    with client_environment(knarr.env):
+    variables = knarr.env
+    if _DOCKER in pytestconfig.stash and not variables["DOCKER_HOST"]:  # the cluster has no containers
+        variables["DOCKER_HOST"] = pytestconfig.stash[_DOCKER].host
+    with client_environment(variables):
         yield knarr
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item) -> None:
+    """Record when a test begins, so that its report can leave out the containers of earlier tests."""
+    item.stash[_STARTED_NS] = time.time_ns()
 
 
 @pytest.hookimpl(hookwrapper=True)
@@ -243,15 +318,20 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     stash = item.config.stash
     if cluster and report.when != "teardown":
         for namespace in cluster.namespaces:
-            section = (f"knarr: namespace {namespace.namespace}", namespace.diagnose())
-            if hasattr(report.longrepr, "addsection"):  # unlike report.sections, this is also in JUnit reports
-                report.longrepr.addsection(*section)
-            else:
-                report.sections.append(section)
+            _add_section(report, f"knarr: namespace {namespace.namespace}", namespace.diagnose())
+    if _DOCKER in stash and (logs := stash[_DOCKER].exited_containers(item.stash.get(_STARTED_NS, 0))):
+        _add_section(report, "knarr: containers that have exited", logs)
     if item.config.getoption("knarr_keep_failed"):
         report.knarr_kept = [cluster.keep()] if cluster else []  # pytest-xdist sends attributes to its controller
         if "knarr_cluster" in fixtures and _OWN in stash:
             report.knarr_kept.append(_keep_own_cluster(*stash[_OWN]))
+
+
+def _add_section(report: Any, title: str, text: str) -> None:
+    if hasattr(report.longrepr, "addsection"):  # unlike report.sections, this is also in JUnit reports
+        report.longrepr.addsection(title, text)
+    else:
+        report.sections.append((title, text))
 
 
 def _keep_own_cluster(cluster: api.Cluster, keeper: Keeper) -> str:
@@ -265,11 +345,23 @@ def _keep_own_cluster(cluster: api.Cluster, keeper: Keeper) -> str:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Print how to reach and remove the clusters that were kept."""
-    for report in (*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")):
+    """Print how to reach and remove the clusters that were kept, and why Docker's API was not available."""
+    failures = [*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")]
+    if run := terminalreporter.config.stash.get(_DOCKER, None):
+        for warning in run.warnings():
+            terminalreporter.line(f"knarr: {warning}", yellow=True)
+    elif any(map(_lacks_docker, failures)):
+        terminalreporter.line(_DOCKER_HINT, yellow=True)
+    for report in failures:
         for hint in getattr(report, "knarr_kept", ()):
             terminalreporter.section(f"knarr: kept the cluster of {report.nodeid}", "-")
             terminalreporter.line(hint)
+
+
+def _lacks_docker(report: pytest.TestReport | pytest.CollectReport) -> bool:
+    """Return whether a failure's error, or the output of a program that the test ran, says that Docker is missing."""
+    crash = getattr(report.longrepr, "reprcrash", None)  # the traceback may quote these messages in source code
+    return bool(_NO_DAEMON.search(f"{crash.message if crash else report.longrepr}\n{report.capstderr}"))
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -16,6 +16,7 @@ required="etcd:etcd-server etcdctl:etcd-client containerd:containerd runc:runc c
         pasta:passt slirp4netns:slirp4netns setcap:libcap2-bin setfattr:attr newuidmap:uidmap gosu:gosu ps:procps curl:curl git:git ssh-add:openssh-client
         zsh:zsh fish:fish cc:gcc openssl:openssl certutil:libnss3-tools systemd-analyze:systemd npm:npm
         bindfs:bindfs chromium:chromium javac:default-jdk-headless $*"
+! $is_for_bench || required="$required redis-server:redis-server pg_createcluster:postgresql"
 venv=$(realpath -m "$(dirname "$0")/../.venv")
 # The virtual environment has an etcd of another version, which must not pass for the system's.
 PATH=$(echo "$PATH:/usr/sbin" | tr : '\n' | while read -r directory; do

@@ -4,6 +4,7 @@ import asyncio
 from pathlib import Path
 
 from knarr.concurrency.tasks import TaskSet
+from knarr.containers import exit_records
 from knarr.cri_runtime.engine.containers.attempts import Attempts
 from knarr.cri_runtime.engine.containers.containers import Containers
 from knarr.cri_runtime.engine.containers.sharing import VolumeSharing
@@ -11,6 +12,7 @@ from knarr.cri_runtime.engine.events import Events
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.networks.networks import Networks
 from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.engine.streams.exits import ExitRecorder
 from knarr.cri_runtime.engine.streams.health import HealthMonitor
 from knarr.cri_runtime.engine.streams.streams import Streams
 from knarr.cri_runtime.engine.volumes import METADATA_FILE, Volumes
@@ -42,6 +44,8 @@ class Engine:
         self.streams = Streams(runtime, self.containers, self.volumes, self.tasks)
         self._health = HealthMonitor(self.containers, self.streams.execs, self.tasks)
         self.containers.observers += [self._health, self.streams]
+        if (state_dir / exit_records.DIRECTORY).is_dir():
+            self.containers.observers.append(ExitRecorder(state_dir / exit_records.DIRECTORY))
 
     async def aclose(self) -> None:
         """Cancel the engine's tasks, and wait for them. Containers keep running."""

@@ -1,7 +1,7 @@
 """Creates the image store and its services, and adds the services to the CRI socket's server."""
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -12,8 +12,10 @@ from knarr.containers import single_id
 from knarr.cri_runtime.build.execute import Builder
 from knarr.cri_runtime.images.client.hosts import load_registries
 from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.sharing import read_sharing
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.storage.workloads import WorkloadImages
+from knarr.cri_runtime.images.transfer.cache import ImageCache
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
 from knarr.cri_runtime.service.images_cri import ImageService
@@ -53,12 +55,17 @@ async def open_images(
     if certs_dir is not None:
         hosts = replace(hosts, directories=(certs_dir, *hosts.directories))
     store = await in_thread(ImageStore, root)
+    sharing = read_sharing(root)
+    cache = ImageCache(Path(sharing.cache), sharing.cache_bytes_max) if sharing.cache else None
+    if sharing.lender:
+        store.snapshots.borrow_from(Path(sharing.lender))
     async with Session(docker_socket, borrowed_port_file) as session:
-        puller = Puller(store, hosts, session)
+        puller = Puller(store, hosts, session, cache)
         builder = Builder(store, puller.pull_base, session)
         if (root / single_id.MARKER).exists():
             await in_thread(_leave_single_id, store, builder)
-        yield ImageSubsystem(store, puller, Pusher(store, hosts, session), builder, WorkloadImages(store))
+        with closing(store.snapshots):
+            yield ImageSubsystem(store, puller, Pusher(store, hosts, session), builder, WorkloadImages(store))
 
 
 def _leave_single_id(store: ImageStore, builder: Builder) -> None:

@@ -81,6 +81,7 @@ class Images(images_pb2_grpc.ImagesServicer):
     @translate_image_errors
     async def Inspect(self, request: pb.InspectRequest, context: grpc.aio.ServicerContext) -> pb.InspectResponse:
         """Return an image's stored config and manifest."""
+        await self._puller.restore(request.image)
         artifact = self._store.maybe_artifact(request.image)
         if artifact is not None:
             body = self._store.blobs.read(artifact.manifest.digest)

@@ -145,7 +145,9 @@ def prune(
         print_deleted("Deleted Volumes", response["VolumesDeleted"])
         freed += response["SpaceReclaimed"]
     if not filters:
-        freed += client.prune("build", all=True)["SpaceReclaimed"]
+        from knarr.ctl.client.images.run_cache import prune_cache
+
+        freed += client.prune("build", all=True)["SpaceReclaimed"] + prune_cache()
     response = client.prune("images", filters=parsed | {"dangling": ["false" if every else "true"]})
     deleted = [
         f"{action.lower()}: {name}" for item in response["ImagesDeleted"] or () for action, name in item.items() if name

@@ -65,7 +65,7 @@ async def prune(
     every: bool = cli.option("-a", "--all", help="Remove all unused images, not only dangling ones."),
     force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
 ) -> None:
-    """Remove dangling images and, without a filter, the build cache."""
+    """Remove dangling images and, without a filter, the build cache and the images that test runs have cached."""
     filters = with_prune_filters(filters)
     what = "images not used by any container or workload" if every else "dangling images, and the build cache"
     if not force:
@@ -85,7 +85,12 @@ async def prune(
         cli.echo("Deleted Images:")
     for text in response.deleted:
         cli.echo(f"deleted: {text}" if text.startswith("sha256:") else f"untagged: {familiar(text)}")
-    cli.echo(f"Total reclaimed space: {human_size(response.freed_bytes)}")
+    freed = response.freed_bytes
+    if not filters:
+        from knarr.ctl.client.images.run_cache import prune_cache
+
+        freed += prune_cache()
+    cli.echo(f"Total reclaimed space: {human_size(freed)}")
 
 
 def _format_removal_error(err: CallFailed) -> str:

@@ -15,6 +15,8 @@ UNFINISHED = ".scratch-unfinished"
 
 It starts with ``.scratch-`` because every knarr release removes such entries when it purges a cluster.
 """
+TEST_ENGINE_VARIABLE = "_KNARR_TEST_ENGINE"
+"""The environment variable with the state directory of a test run's Docker engine, which starts on demand."""
 INTERCEPT_LOST_CODE = 75
 """The exit code of ``ctl intercept`` if the container was stopped or replaced: EX_TEMPFAIL of sysexits.h."""
 INTERCEPT_KUBECONFIG = "/etc/knarr-intercept/config"

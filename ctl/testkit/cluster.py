@@ -13,9 +13,9 @@ from typing import Self
 
 from knarr.containers.leniencies import PortabilityWarning
 from knarr.ctl.client.context import RUNTIME_CHOICES
-from knarr.ctl.lib import defaults
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.testkit.environment import DOCKER_VARIABLES, cache_bytes_max, docker_variables, user_state_dir
 from knarr.ctl.testkit.keeper import CHECKED, POLL_S, PREFIX, WARNINGS, Keeper
 from knarr.ctl.testkit.namespace import Namespace
 from knarr.ctl.testkit.options import Options, resolve_options
@@ -30,7 +30,6 @@ WITHOUT_CONTAINERS = (
     "'ctl test-cluster --no-containers' or TemporaryCluster(containers=False)"
 )
 OVERRIDING_VARIABLES = ("KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT", *RUNTIME_CHOICES)
-DOCKER_VARIABLES = ("DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH")
 
 
 class TemporaryCluster:
@@ -112,10 +111,10 @@ class TemporaryCluster:
         """Start the cluster if it is not running yet, and wait until it is ready. Raises CtlError."""
         if self.containers and not portable.LINUX:
             raise CtlError(portable.needs_linux("a test cluster with containers"))
-        images = Path(os.environ.get("KNARR_STATE_DIR") or defaults.STATE_DIR).absolute()
+        cache_bytes_max()  # an invalid value is not a problem of the host
         options = Options(self.nodes, self.containers, self._node_specs, self._snapshot, **self._programs)
         try:
-            self._keeper.start(options, images)
+            self._keeper.start(options, user_state_dir())
         except CtlError as err:
             is_about_host = self.containers and not self._snapshot and (self._keeper.directory / CHECKED).exists()
             if is_about_host:
@@ -183,10 +182,7 @@ class TemporaryCluster:
         variables |= {"KUBECONFIG": str(self.kubeconfig), "KNARR_STATE_DIR": str(self.state_dir)}
         variables |= {"KNARR_KUBECONFIG": "no", "USE_EXISTING_CLUSTER": "true"}  # the latter is envtest's
         if self.containers:
-            variables["DOCKER_HOST"] = f"unix://{Layout(self.state_dir).engine_socket}"
-            variables["TESTCONTAINERS_RYUK_DISABLED"] = "true"  # the containers are removed with the cluster
-            variables["TESTCONTAINERS_HOST_OVERRIDE"] = "127.0.0.1"  # in a container, it would use a gateway
-            variables["TESTCONTAINERS_CONNECTION_MODE"] = "docker_host"
+            variables |= docker_variables(Layout(self.state_dir).engine_socket, self._keeper.directory)
         return variables
 
     @contextmanager

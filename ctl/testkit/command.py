@@ -5,9 +5,10 @@ import shlex
 import signal
 import tempfile
 import warnings
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import NoReturn
 
 from knarr.containers.leniencies import WARNING
 from knarr.ctl.client.context import Context
@@ -18,7 +19,8 @@ from knarr.ctl.lib.parsing.flags import refuse_with
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import flag
 from knarr.ctl.testkit.cluster import TemporaryCluster
-from knarr.ctl.testkit.environment import apply_variables
+from knarr.ctl.testkit.docker_run import DockerRun
+from knarr.ctl.testkit.environment import PROPERTIES, apply_variables, hide_other_daemon, selects_other_daemon
 from knarr.ctl.testkit.portability import recorded_leniencies
 from knarr.ctl.testkit.rest import RestClient
 from knarr.ctl.testkit.snapshots.metadata import check_destination
@@ -38,6 +40,9 @@ def test_cluster(
     node_specs: tuple[str, ...] | None,
     no_containers: bool = cli.option(
         "--no-containers", help="Simulate pods instead of running containers. This needs no privileges."
+    ),
+    docker_only: bool = cli.option(
+        "--docker-only", help="Provide only Docker's API, without Kubernetes. The engine starts when it is first used."
     ),
     nodes: int = cli.option(
         "--nodes", type=cli.at_least(1), default=1, metavar="N", help="Number of nodes; default 1."
@@ -75,6 +80,9 @@ def test_cluster(
     command = [*words[1:]] if [*words[:1]] == ["--"] else [*words]
     shaping = {"--nodes": nodes > 1, "--node-spec": node_specs, "--snapshot": snapshot, "--save": save}
     shaping["--kubernetes"] = bool(kubernetes)
+    if docker_only:
+        others = {"--no-containers": no_containers, "--envtest": envtest, "--remove": remove}
+        refuse_with("--docker-only", {**shaping, **others})
     if remove:
         refuse_with("--remove", {**shaping, "--no-containers": no_containers, "--envtest": envtest, "COMMAND": command})
         TemporaryCluster.remove(remove)
@@ -92,6 +100,8 @@ def test_cluster(
         if not no_containers and not os.path.lexists(context.state_dir):
             cli.echo(f"warning: the test cluster starts without your images: there is no {context.state_dir}", err=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if docker_only:
+        return _run_with_docker(command)
     cluster = TemporaryCluster(
         nodes, not no_containers, node_specs=node_specs or (), snapshot=snapshot, kubernetes=kubernetes
     )
@@ -103,6 +113,8 @@ def test_cluster(
         if command:
             api = RestClient(Layout(cluster.state_dir))
             apply_variables(os.environ, cluster.env)
+            if cluster.containers:
+                apply_variables(os.environ, hide_other_daemon(cluster.state_dir.parent))
             code = _run(command)
             for message in recorded_leniencies(api, set()):
                 cli.echo(WARNING + message, err=True)
@@ -112,12 +124,31 @@ def test_cluster(
                 cluster.save(save, resume=False)
                 cli.echo(f"saved the cluster in {save}", err=True)
             return code
-        lines = [f"export {name}={shlex.quote(value)}" for name, value in cluster.env.items() if value]
-        lines += [f"unset {name}" for name, value in cluster.env.items() if not value and name in os.environ]
-        print("\n".join(lines), flush=True)
-        cli.echo("The cluster is ready. Press Ctrl-C to remove it.", err=True)
-        while True:
-            signal.pause()
+        _print_and_wait(cluster.env, "cluster")
+
+
+def _run_with_docker(command: list[str]) -> int:
+    with closing(DockerRun.start()) as run:
+        if not command:
+            _print_and_wait(run.env, "Docker engine")
+        apply_variables(os.environ, run.env | hide_other_daemon(run.directory))
+        code = _run(command)
+        if code and (report := run.exited_containers()):
+            cli.echo(f"\n{report}", err=True)
+        for warning in run.warnings():
+            cli.echo(f"warning: {warning}", err=True)
+        return code
+
+
+def _print_and_wait(variables: Mapping[str, str | None], what: str) -> NoReturn:
+    lines = [f"export {name}={shlex.quote(value)}" for name, value in variables.items() if value]
+    lines += [f"unset {name}" for name, value in variables.items() if not value and name in os.environ]
+    print("\n".join(lines), flush=True)
+    if variables["DOCKER_HOST"] and selects_other_daemon():
+        cli.echo(f"warning: Testcontainers prefers the daemon in ~/{PROPERTIES}: remove tc.host there", err=True)
+    cli.echo(f"The {what} is ready. Press Ctrl-C to remove it.", err=True)
+    while True:
+        signal.pause()
 
 
 def _run_with_envtest(command: list[str]) -> int:

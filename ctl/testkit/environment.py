@@ -1,15 +1,95 @@
-"""Points the client libraries in this process to a test cluster."""
+"""The environment of a test run: what it reads from the user, and how it points clients to a test cluster."""
 
 import os
+import re
 import sys
 from collections.abc import Iterator, Mapping, MutableMapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from importlib import import_module
+from pathlib import Path
+
+from knarr.ctl.client.context import RUNTIME_CHOICES
+from knarr.ctl.lib import defaults
+from knarr.ctl.lib.errors import CtlError
 
 KUBERNETES_MODULES = tuple(
     f"{package}.config{module}" for package in ("kubernetes", "kubernetes_asyncio") for module in ("", ".kube_config")
 )
 """The Kubernetes client modules that read $KUBECONFIG at import time, and so must be patched for tests."""
 DEFAULT_LOCATION = "KUBE_CONFIG_DEFAULT_LOCATION"
+DOCKER_VARIABLES = ("DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH")
+DOCKER_OVERRIDES = ("BUILDX_BUILDER", "TC_HOST", "TESTCONTAINERS_DOCKER_SOCKET_OVERRIDE")
+"""Other variables that would lead a part of a test run to another daemon."""
+USER_STATE_VARIABLE = "_KNARR_USER_STATE_DIR"
+"""The variable with the user's state directory, while KNARR_STATE_DIR selects a run's Docker engine."""
+CACHE_SIZE_VARIABLE = "KNARR_TEST_IMAGES_MAX_SIZE"
+CACHE_BYTES_DEFAULT = 10 << 30
+PROPERTIES = ".testcontainers.properties"
+_DAEMON_PROPERTY = re.compile(rb"\s*(tc\.host|docker\.tls\.verify|docker\.cert\.path)\s*[=:\s]")
+"""Matches the settings of Testcontainers that no environment variable can undo."""
+
+
+def user_state_dir() -> Path:
+    """Return the state directory whose images a test run starts with."""
+    current = os.environ.get("KNARR_STATE_DIR")
+    if current == os.environ.get(defaults.TEST_ENGINE_VARIABLE):
+        current = os.environ.get(USER_STATE_VARIABLE)
+    return Path(current or defaults.STATE_DIR).absolute()
+
+
+def cache_bytes_max() -> int:
+    """Return the limit of the cache for pulled images. 0 means that the cache is off. Raises CtlError."""
+    if not (text := os.environ.get(CACHE_SIZE_VARIABLE)):
+        return CACHE_BYTES_DEFAULT
+    from knarr.formats.units import parse_size
+
+    try:
+        return parse_size(text)
+    except ValueError as err:
+        raise CtlError(f"{CACHE_SIZE_VARIABLE}={text} is invalid: {err}, or 0 for no cache") from err
+
+
+def docker_variables(socket: Path, directory: Path) -> dict[str, str | None]:
+    """Return the variables that point Docker's clients to ``socket``. ``directory`` is the run's temporary one."""
+    return {
+        **dict.fromkeys((*DOCKER_VARIABLES, *DOCKER_OVERRIDES, *RUNTIME_CHOICES)),
+        "DOCKER_HOST": f"unix://{socket}",
+        "BUILDX_CONFIG": str(directory / "buildx"),  # the user's default builder may be on another daemon
+        "TESTCONTAINERS_RYUK_DISABLED": "true",  # the containers are removed with the run
+        "TESTCONTAINERS_HOST_OVERRIDE": "127.0.0.1",  # in a container, it would use a gateway
+        "TESTCONTAINERS_CONNECTION_MODE": "docker_host",
+    }
+
+
+def selects_other_daemon() -> bool:
+    """Return whether the user's ~/.testcontainers.properties has settings that take precedence over DOCKER_HOST."""
+    with suppress(OSError, RuntimeError):  # there is no such file, or no home directory
+        return any(map(_DAEMON_PROPERTY.match, (Path.home() / PROPERTIES).read_bytes().splitlines()))
+    return False
+
+
+def hide_other_daemon(directory: Path) -> dict[str, str | None]:
+    """Return the variables that keep Testcontainers from using the daemon in its properties file, if there is one.
+
+    Testcontainers looks for that file only in the home directory. So this creates another home in ``directory``, with
+    an edited copy of the file, and with links to everything else. Raises CtlError.
+    """
+    if not selects_other_daemon():
+        return {}
+    original = Path.home().absolute()
+    home = directory / "home"
+    try:
+        home.mkdir(mode=0o700)
+        for entry in original.iterdir():
+            if entry.name != PROPERTIES:
+                (home / entry.name).symlink_to(entry)
+        lines = (original / PROPERTIES).read_bytes().splitlines(keepends=True)
+        (home / PROPERTIES).write_bytes(b"".join(line for line in lines if not _DAEMON_PROPERTY.match(line)))
+    except OSError as err:
+        raise CtlError(f"{original / PROPERTIES} selects another Docker daemon: remove tc.host there ({err})") from err
+    java_options = f'{os.environ.get("JAVA_TOOL_OPTIONS", "")} "-Duser.home={home}"'  # Java ignores HOME
+    cache = os.environ.get("XDG_CACHE_HOME") or str(original / ".cache")  # it may not exist yet
+    return {"HOME": str(home), "XDG_CACHE_HOME": cache, "JAVA_TOOL_OPTIONS": java_options.strip()}
 
 
 def apply_variables(environment: MutableMapping[str, str], variables: Mapping[str, str | None]) -> None:
@@ -24,6 +104,9 @@ def apply_variables(environment: MutableMapping[str, str], variables: Mapping[st
 @contextmanager
 def client_environment(variables: Mapping[str, str | None]) -> Iterator[None]:
     """Set environment variables during the block, and patch the libraries that have already read the old values."""
+    if variables.get("DOCKER_HOST") and "HOME" not in variables and selects_other_daemon():
+        with suppress(ImportError):  # if the block imported it, it would be too late to patch it
+            import_module("testcontainers.core.config")
     with ExitStack() as stack:
         stack.callback(_reload_libraries)
         stack.callback(apply_variables, os.environ, {name: os.environ.get(name) for name in variables})

@@ -15,16 +15,28 @@ from pathlib import Path
 
 from knarr.containers.image_names import familiar
 from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.sharing import Sharing
+from knarr.cri_runtime.images.transfer.cache import ImageCache
+from knarr.ctl.client.images.run_cache import cache_directory
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Damaged
-from knarr.ctl.local.backup.images import blob_path, read_catalog, share_images
+from knarr.ctl.local.backup.images import STORE, blob_path, read_catalog, share_images
+from knarr.ctl.testkit.environment import cache_bytes_max
+from knarr.storage.stored_records import NewerFormat
 
 USER_IMAGES = "user-images.json"
 """The name of the file that records which of the user's images a temporary cluster started with."""
 
 
 def add_user_images(user_dir: Path, targets: Sequence[Path], warn: Callable[[str], None]) -> dict[str, Digest]:
-    """Share the user's images with the nodes in ``targets``, and return their IDs by name. Raises CtlError, OSError."""
+    """Share the user's images, and the cache for pulled images, with the nodes in ``targets``.
+
+    Returns the IDs of the user's images by name. Raises CtlError, OSError.
+    """
+    bytes_max = cache_bytes_max()
+    sharing = Sharing(_usable_cache(bytes_max, warn), bytes_max, str(user_dir / STORE))
+    for target in targets:
+        sharing.write(target / STORE)
     try:
         read_catalog(user_dir)
     except OSError as err:
@@ -35,6 +47,18 @@ def add_user_images(user_dir: Path, targets: Sequence[Path], warn: Callable[[str
     for target in targets:
         share_images(user_dir, target)
     return _ids_by_name(targets[0])
+
+
+def _usable_cache(bytes_max: int, warn: Callable[[str], None]) -> str:
+    """Return the directory of the cache for pulled images, or an empty string if the run must do without it."""
+    if not bytes_max:
+        return ""
+    try:
+        ImageCache(cache_directory(), bytes_max).check()
+    except (OSError, RuntimeError, NewerFormat) as err:  # RuntimeError: the user has no home directory
+        warn(f"pulled images are not cached ({err}): set XDG_CACHE_HOME to a directory of your own")
+        return ""
+    return str(cache_directory())
 
 
 def add_snapshot_images(

@@ -1,8 +1,9 @@
 """The process that owns a test cluster: ``python -m knarr.ctl.testkit.keeper DIRECTORY ARGUMENTS``.
 
-It starts the cluster, or adopts a ``Cluster`` that its owner starts. It removes the cluster and DIRECTORY when the file
-``STOP`` appears there, after SIGTERM, or when the owner has exited and there is no file ``KEEP``. It runs in a session
-of its own, so neither Ctrl-C nor the owner's death interrupts the cleanup. :class:`Keeper` is the owner's side.
+It starts the cluster, adopts a ``Cluster`` that its owner starts, or serves only Docker's API on the socket that is its
+standard input. It removes the cluster and DIRECTORY when the file ``STOP`` appears there, after SIGTERM, or when the
+owner has exited and there is no file ``KEEP``. It runs in a session of its own, so neither Ctrl-C nor the owner's death
+interrupts the cleanup. :class:`Keeper` is the owner's side.
 
 Its standard output and error are files that were locked for it, so other processes can wait by taking the locks:
 
@@ -10,35 +11,37 @@ Its standard output and error are files that were locked for it, so other proces
 | --- | --- | --- |
 | standard output | ``READY``, or why the start failed | the start is over |
 | standard error | why the cleanup failed | this process exits |
+
+Many imports are inside functions, because a run that never uses its Docker engine must cost almost nothing.
 """
+
+from __future__ import annotations
 
 import fcntl
 import json
 import os
 import shutil
 import signal
+import socket
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.own_disk import check_own_disk
-from knarr.ctl.testkit.control_plane import control_plane
-from knarr.ctl.testkit.options import Options
 from knarr.ctl.testkit.remedies import ctl_command, shell_command
-from knarr.ctl.testkit.rest import RestClient
-from knarr.ctl.testkit.snapshots.metadata import read_metadata
-from knarr.ctl.testkit.snapshots.readiness import wait_for
-from knarr.ctl.testkit.snapshots.verify import verify_snapshot
 from knarr.installation import installed, portable
 from knarr.linux.compat import spawn_session
 from knarr.storage.temporary import plain_temp_dir
+
+if TYPE_CHECKING:
+    from knarr.ctl.testkit.options import Options
 
 PREFIX = "knarr-test-"
 READY = "ready"
@@ -48,6 +51,8 @@ STATE = "state"
 """The name of the cluster's state directory inside the test cluster's temporary directory."""
 WARNINGS = "warnings"
 """The name of the file that lists the warnings from a successful start, one per line."""
+SOCKET = "docker.sock"
+"""The name of the socket of a run that has only Docker's API."""
 CHECKED = "checked"
 """The name of the marker file that is created once the test cluster's options have been validated."""
 POLL_S = 0.05
@@ -84,6 +89,18 @@ class Keeper:
         self.state_dir = state_dir
         self._run({"adopted": str(state_dir), "machines": machines})
 
+    def serve_docker(self, images: Path) -> None:
+        """Listen on ``SOCKET``, and start a keeper that serves Docker's API there. This does not wait for the keeper.
+
+        The engine gets the images from the state directory ``images``. Raises OSError.
+        """
+        self.directory.mkdir(mode=0o711)
+        with socket.socket(socket.AF_UNIX) as listener, (self.directory / "status").open("ab") as status:
+            listener.bind(str(self.directory / SOCKET))
+            (self.directory / SOCKET).chmod(0o600)  # no client can connect before listen()
+            listener.listen(socket.SOMAXCONN)
+            self._spawn(status.fileno(), {"owner": self._owner, "docker_images": str(images)}, listener.fileno())
+
     def _run(self, arguments: Mapping[str, object]) -> None:
         self.directory.mkdir(mode=0o711, exist_ok=True)
         status_file = self.directory / "status"
@@ -97,15 +114,16 @@ class Keeper:
         if text != READY:
             raise CtlError(f"the test cluster did not start: {text}")
 
-    def _spawn(self, status: int, arguments: Mapping[str, object]) -> None:
+    def _spawn(self, status: int, arguments: Mapping[str, object], stdin: int | None = None) -> None:
         """Start the background process, passing it the locked status and log files as stdout and stderr."""
         argv = [installed.python, "-P", "-m", "knarr.ctl.testkit.keeper", str(self.directory), json.dumps(arguments)]
         with self.log.open("ab") as log:
             fcntl.flock(log, fcntl.LOCK_EX)
+            no_input = (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0)
             streams = [
+                no_input if stdin is None else (os.POSIX_SPAWN_DUP2, stdin, 0),
                 (os.POSIX_SPAWN_DUP2, status, 1),
                 (os.POSIX_SPAWN_DUP2, log.fileno(), 2),
-                (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
             ]
             self._pid = spawn_session(argv, os.environ, streams)
 
@@ -175,7 +193,11 @@ def main(directory: Path, arguments: Mapping[str, Any]) -> None:
         try:
             if "adopted" in arguments:
                 stack.callback(_remove_adopted, Path(arguments["adopted"]), arguments["machines"])
+            elif "docker_images" in arguments:
+                _serve_docker(stack, directory, Path(arguments["docker_images"]))
             else:
+                from knarr.ctl.testkit.options import Options
+
                 _start(stack, directory, Options(**arguments["options"]), Path(arguments["images"]), is_stopped)
             status.write(READY)
         except (CtlError, OSError) as err:
@@ -186,8 +208,25 @@ def main(directory: Path, arguments: Mapping[str, Any]) -> None:
     shutil.rmtree(directory)
 
 
+def _serve_docker(stack: ExitStack, directory: Path, images: Path) -> None:
+    """Serve Docker's API on standard input, until ``stack`` is closed."""
+    from knarr.ctl.testkit.on_demand import OnDemandEngine
+
+    def warn(text: str) -> None:
+        with (directory / WARNINGS).open("a") as file:
+            print(text, file=file)
+
+    stack.callback(OnDemandEngine(socket.socket(fileno=0), Layout(directory / STATE), images, warn).close)
+
+
 def _start(stack: ExitStack, directory: Path, options: Options, images: Path, is_stopped: Callable[[], bool]) -> None:
     """Start a cluster, which is removed when ``stack`` is closed. Raises CtlError, OSError."""
+    from knarr.ctl.testkit.control_plane import control_plane
+    from knarr.ctl.testkit.rest import RestClient
+    from knarr.ctl.testkit.snapshots.metadata import read_metadata
+    from knarr.ctl.testkit.snapshots.readiness import wait_for
+    from knarr.ctl.testkit.snapshots.verify import verify_snapshot
+
     layout = Layout(directory / STATE)
     warnings: list[str] = []
     options = _check_node_specs(options)
@@ -235,6 +274,7 @@ def _with_containers(layout: Layout, options: Options, images: Path, warn: Calla
     from knarr.ctl.local.state.settings import Settings
     from knarr.ctl.local.state.settings_file import read_settings
     from knarr.ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
+    from knarr.ctl.testkit.snapshots.metadata import read_metadata
     from knarr.linux.privileges import NO_CONTAINERS
 
     create_state_dir(layout.state_dir)
@@ -274,6 +314,7 @@ def _restore(layout: Layout, options: Options) -> list[str]:
     from knarr.ctl.local.state.resolution import check, resolve_settings
     from knarr.ctl.local.state.settings import Settings
     from knarr.ctl.local.state.settings_file import write_settings
+    from knarr.ctl.testkit.snapshots.metadata import read_metadata
     from knarr.ctl.testkit.snapshots.restore import restore_objects
 
     def choose(original: Settings) -> Settings:

@@ -21,7 +21,7 @@ The same goes for other names that resolve to 127.0.0.0/8, but they are tried wi
 import ssl
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote_plus, urlsplit, urlunsplit
@@ -34,7 +34,7 @@ from knarr.cri_runtime.images.client.certs import (
     read_directories,
     user_directories,
 )
-from knarr.cri_runtime.images.client.trust import MISSING_STAMP, RegistriesFileError, Trust, stamp
+from knarr.cri_runtime.images.client.trust import MISSING_STAMP, RegistriesFileError, Trust, client_certificates, stamp
 from knarr.formats.text import decode_text, reason
 from knarr.network.http_proxy import UrlLogin, is_loopback, split_login
 
@@ -121,6 +121,14 @@ class Endpoint:
         basic = UrlLogin(auth.username, auth.password).basic if auth.password else ""
         words = (value.rpartition(" ")[2] for value in (basic, *self.headers.values()))
         return [*secrets, *map(quote_plus, secrets), *words]
+
+    @property
+    def credentials(self) -> str:
+        """Everything with which requests identify the user, as one text. It is empty for anonymous access."""
+        certificates = [] if isinstance(self.tls, bool) else client_certificates.get(self.tls, [])
+        if not (self.auth or self.headers or certificates):
+            return ""
+        return repr((astuple(self.auth), sorted(self.headers.items()), certificates))
 
     def tls_to(self, url: str) -> ssl.SSLContext | bool:
         """Return the ``ssl`` argument for an aiohttp request to ``url``."""

@@ -4,6 +4,7 @@ import ssl
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
+from weakref import WeakKeyDictionary
 
 from knarr.formats.redaction import redact
 from knarr.formats.text import reason
@@ -55,6 +56,8 @@ def _system_stamps() -> tuple[tuple[int, int, int], ...]:
 
 
 MISSING_STAMP = (0, 0, 0)
+client_certificates: WeakKeyDictionary[ssl.SSLContext, list[str]] = WeakKeyDictionary()
+"""The files of the client certificates that each context presents, which the context itself cannot report."""
 
 
 def stamp(file: Path) -> tuple[int, int, int]:
@@ -84,4 +87,5 @@ def _context(trust: Trust, stamps: tuple[tuple[int, int, int], ...]) -> ssl.SSLC
         except (OSError, ValueError) as err:
             files = f"{certificate} and its key {key}" if key else str(certificate)
             raise RegistriesFileError(f"cannot use the client certificate {files}: {reason(err)}") from err
+    client_certificates[context] = [str(certificate) for certificate, _ in trust.clients]
     return context

@@ -12,15 +12,19 @@ On disk below ``root``::
 A snapshot is synced and then renamed into place, so it is complete or absent even after a power failure. Older releases
 did not sync. Their snapshots are checked by the size of their files before the first use, and compared with their blobs
 by the next pull. A pull checks the sizes in other snapshots too, once per process. Damage is repaired from the blob.
+
+The store of a test run borrows the snapshots of the user's store instead of unpacking those layers again. It never
+changes them, and holds a shared lock on each directory. A sweep keeps the snapshots that are locked.
 """
 
 import asyncio
+import fcntl
 import json
 import logging
 import os
 import secrets
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
@@ -38,13 +42,14 @@ from knarr.cri_runtime.images.progress import Progress, Report, ReportingReader,
 from knarr.cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
-from knarr.storage.files import make_directory, replace_file, sync_directory
+from knarr.storage.files import is_at, make_directory, replace_file, sync_directory
 from knarr.storage.stored_records import from_stored
 from knarr.trees.bulk_sync import sync_counted_tree, sync_tree
 
 log = logging.getLogger(__name__)
 
 _KEY_HEX_DIGITS = 32
+_LENDER_PATH_MAX = 100
 _WORKER_BYTES_MIN = 1 << 18
 """The minimum blob size for unpacking in a worker process. For smaller blobs, a thread is faster."""
 
@@ -97,6 +102,9 @@ class Snapshots:
         self._locks = KeyedLocks()
         self._known: dict[Digest, Snapshot] = {}
         self._checked: set[Digest] = set()  # those whose files this process has found to have the right size
+        self._lender: Path | None = None
+        self._borrowed: dict[Digest, Path] = {}
+        self._borrowed_locks = ExitStack()
         self.fresh: set[Digest] = set()
         """The chain IDs of recently unpacked layers, which garbage collection keeps until this set is cleared."""
         make_directory(self._dir, 0o700)
@@ -105,7 +113,36 @@ class Snapshots:
 
     def path(self, chain_id: Digest) -> Path:
         """The path of the snapshot, whether it exists or not."""
-        return self._dir / chain_id.hex[:_KEY_HEX_DIGITS]
+        return self._borrowed.get(chain_id) or self._dir / chain_id.hex[:_KEY_HEX_DIGITS]
+
+    def borrow_from(self, root: Path) -> None:
+        """Use the snapshots of the store in ``root`` where possible, until :meth:`close` is called."""
+        lender = root.resolve() / self._dir.name
+        # Another user's layers have other owners. Mount options must fit a page, and have special characters.
+        with suppress(OSError):
+            is_suitable = len(str(lender)) <= _LENDER_PATH_MAX and not set(",:\\") & set(str(lender))
+            if is_suitable and lender.stat().st_uid == os.geteuid():
+                self._lender = lender
+
+    def close(self) -> None:
+        """Allow the other store to remove the snapshots that this one has borrowed."""
+        self._borrowed_locks.close()
+
+    def _borrow(self, chain_id: Digest) -> bool:
+        """Borrow a snapshot that this store lacks, if the lender's is sound. Return whether it is borrowed."""
+        if self._lender is None or self.get(chain_id) or chain_id in self.fresh:
+            return chain_id in self._borrowed
+        path = self._lender / chain_id.hex[:_KEY_HEX_DIGITS]
+        with suppress(OSError), ExitStack() as stack:
+            is_locked = _try_lock(stack, path, fcntl.LOCK_SH)
+            snapshot = self._load(path) if is_locked else None
+            if snapshot is None or snapshot.chain_id != chain_id or not snapshot.is_synced:
+                return False
+            if snapshot.lacks_owners == PRIVILEGES.has_one_id and not snapshot.has_wrong_owners:
+                self._borrowed_locks.push(stack.pop_all())
+                self._borrowed[chain_id] = path
+                self._known[chain_id] = snapshot
+        return chain_id in self._borrowed
 
     def get(self, chain_id: Digest) -> Snapshot | None:
         """Return the snapshot for a chain ID, or None if the layer is not unpacked."""
@@ -121,12 +158,13 @@ class Snapshots:
 
         The chain ID alone is not enough, because a repair changes the files.
         """
-        if directory.parent != self._dir:
+        if directory.parent not in (self._dir, self._lender):
             return None
         return f"{directory.name} {directory.with_suffix('.json').stat().st_mtime_ns}"
 
     def is_usable(self, chain_id: Digest) -> bool:
         """Whether the snapshot exists and needs no check by :meth:`ensure`."""
+        self._borrow(chain_id)
         snapshot = self.get(chain_id)
         if snapshot is None or snapshot.has_wrong_owners:
             return False
@@ -187,8 +225,9 @@ class Snapshots:
         """
         chain_id = chain[-1]
         async with self._locks(chain_id):
+            is_borrowed = self._borrow(chain_id)
             snapshot = self.get(chain_id)
-            if snapshot is None or not await self._is_intact(snapshot, verify):
+            if snapshot is None or not (is_borrowed or await self._is_intact(snapshot, verify)):
                 self.fresh.add(chain_id)
                 async with self.scratch() as scratch:
                     size = self._blobs.size(layer)
@@ -301,17 +340,35 @@ class Snapshots:
     def sweep(self, keep: set[Digest]) -> int:
         """Remove the snapshots that are not in ``keep`` or ``self.fresh``, and return the number of bytes freed."""
         unused = [s for s in self.all(omit=keep) if s.chain_id not in self.fresh and not self._locks.held(s.chain_id)]
+        freed = 0
         for snapshot in unused:
-            self._known.pop(snapshot.chain_id, None)
-            self._checked.discard(snapshot.chain_id)
             path = self.path(snapshot.chain_id)
-            trees = (*self._dir.glob(f"{path.name}.*-*"), path)
-            renamed = [tree.rename(self._unpacking / secrets.token_hex(8)) for tree in trees]
+            with ExitStack() as stack:
+                if not _try_lock(stack, path, fcntl.LOCK_EX):  # a test run has borrowed it
+                    continue
+                self._known.pop(snapshot.chain_id, None)
+                self._checked.discard(snapshot.chain_id)
+                trees = (*self._dir.glob(f"{path.name}.*-*"), path)
+                renamed = [tree.rename(self._unpacking / secrets.token_hex(8)) for tree in trees]
+            freed += snapshot.size_bytes
             path.with_suffix(".json").unlink(missing_ok=True)
             owners_file(path).unlink(missing_ok=True)
             sync_directory(self._dir)  # so that a power failure cannot restore it without its files
             _remove_trees(renamed)
-        return sum(s.size_bytes for s in unused)
+        return freed
+
+
+def _try_lock(stack: ExitStack, directory: Path, mode: int) -> bool:
+    """Lock a snapshot until ``stack`` closes. Return False if a conflicting lock exists. Raises OSError."""
+    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    stack.callback(os.close, fd)
+    try:
+        fcntl.flock(fd, mode | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    except OSError:  # the file system has no such locks, so nothing can be borrowed from it
+        return mode == fcntl.LOCK_EX
+    return is_at(fd, directory)
 
 
 async def _unpack_in_thread(job: Job, below: Below, on_start: StartCallback) -> tuple[Usage, Digest]:

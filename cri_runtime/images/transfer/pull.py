@@ -2,10 +2,14 @@
 
 A blob that several images share is downloaded once, even by concurrent pulls: the second waits for the first. Every
 byte is hashed as it arrives, and the store never refers to unverified content.
+
+The runtime of a test run also has a cache (``cache.py``). A pull still asks the registry whether the name has changed,
+and takes the rest from the cache. If the registry does not respond, the pull uses the cached image.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
@@ -19,6 +23,7 @@ from knarr.cri_runtime.images.errors import (
     ContentMismatch,
     ImageError,
     InvalidManifest,
+    InvalidReference,
     NotAnImage,
     NotInRegistry,
     RegistryDenied,
@@ -43,6 +48,7 @@ from knarr.cri_runtime.images.oci.reference import Reference, normalize
 from knarr.cri_runtime.images.progress import Progress, Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Artifact, Image
 from knarr.cri_runtime.images.storage.store import Hold, ImageStore
+from knarr.cri_runtime.images.transfer.cache import Entry, ImageCache, hash_login, may_use_offline
 from knarr.cri_runtime.images.transfer.download import download
 from knarr.cri_runtime.images.transfer.referrers import list_referrers
 
@@ -68,16 +74,40 @@ class _Resolved:
     """The manifest or index that the image name points to in the registry."""
     manifest: Descriptor
     document: Manifest
+    platform: Platform | None = None
+    """The platform under which the image is added to the cache, or None if it is not to be added."""
+    warning: str = ""
 
 
 class Puller:
     """Pulls images into a store. There is one per store, so that concurrent pulls share downloads."""
 
-    def __init__(self, store: ImageStore, registries: Registries, session: Session) -> None:
+    def __init__(
+        self, store: ImageStore, registries: Registries, session: Session, cache: ImageCache | None = None
+    ) -> None:
         self._store = store
         self._registries = registries
         self._session = session
+        self._cache = cache
         self._locks = KeyedLocks()
+        self._seen: set[Reference] = set()  # the names that the store has had, which must not be restored again
+
+    async def restore(self, name: str) -> None:
+        """Add an image from the cache without asking its registry, as if it had stayed since an earlier test run.
+
+        This does nothing if the image needed a login, or if the store has or had the name. Raises as :meth:`pull`.
+        """
+        if self._cache is None:
+            return
+        with suppress(InvalidReference):  # it is an ID
+            reference = normalize(name)
+            async with self._locks(str(reference)), self._store.holding() as hold:
+                if reference in self._seen or self._store.target(_stored_name(reference)):
+                    self._seen.add(reference)
+                    return
+                remote = Remote(self._session, self._registries.endpoints(reference.domain)[-1], reference.path)
+                if resolved := await self._resolve_in_cache(remote, reference, Platform.host(), hold, []):
+                    await self._pull(reference, resolved, hold, ignore_progress, False, False)
 
     async def pull(
         self,
@@ -126,7 +156,7 @@ class Puller:
                 raise NotAnImage(reference.familiar, resolved.document.artifact_type)
             if resolved.target == resolved.manifest or (platform or host).fits(host):
                 return await self._pull(reference, resolved, hold, report, False, False)
-            platform_image = _Resolved(remote, resolved.manifest, resolved.manifest, resolved.document)
+            platform_image = replace(resolved, target=resolved.manifest)
             return await self._pull(
                 reference.by_digest(platform_image.manifest.digest), platform_image, hold, report, False, False
             )
@@ -171,6 +201,8 @@ class Puller:
         referrers: bool,
     ) -> Image:
         document = resolved.document
+        if resolved.warning:
+            report(Progress("", "waiting", text=resolved.warning))
         await hold([resolved.target.digest, resolved.manifest.digest, document.config.digest])
         await hold(layer.digest for layer in document.layers)
         await self._fetch_content(resolved, report)
@@ -178,10 +210,22 @@ class Puller:
             await self._fetch_below(resolved.remote, resolved.target, hold, report)
         report(Progress("", "unpacking"))
         image = await self._store.add(resolved.manifest, _names(reference, resolved.target))
+        if self._cache is not None:
+            self._seen.add(reference)
+            await in_thread(self._add_to_cache, self._cache, reference, resolved)
         if referrers:
             await self._fetch_referrers(resolved, hold, report)
         report(Progress("", "done"))
         return image
+
+    def _add_to_cache(self, cache: ImageCache, reference: Reference, resolved: _Resolved) -> None:
+        if resolved.platform is None:
+            return
+        blobs = self._store.blobs
+        sizes = {digest: blobs.size(digest) for digest in content_of(blobs, resolved.target).digests}
+        login = hash_login(resolved.remote.endpoint.credentials)
+        name = _stored_name(reference)
+        cache.add(Entry(name, str(resolved.platform), resolved.target, resolved.manifest, sizes, login), blobs)
 
     async def check_login(self, registry: str, auth: Auth) -> None:
         """Verify credentials with a registry such as ``docker.io``. Raises RegistryDenied if they are invalid."""
@@ -270,7 +314,41 @@ class Puller:
         raise _select_error(failures)
 
     async def _resolve_at(self, remote: Remote, reference: Reference, platform: Platform, hold: Hold) -> _Resolved:
-        known = await self._unchanged_digest(remote, reference, hold)
+        try:
+            return await self._resolve_online(remote, reference, platform, hold)
+        except RegistryUnavailable as err:
+            if remote.endpoint.is_mirror or self._cache is None:  # after a mirror, the registry itself is tried
+                raise
+            endpoints = (remote.endpoint, *self._registries.endpoints(reference.domain))
+            credentials = [endpoint.credentials for endpoint in endpoints]
+            if resolved := await self._resolve_in_cache(remote, reference, platform, hold, credentials):
+                return replace(resolved, warning=f"using the image that an earlier test run pulled: {err}")
+            raise
+
+    async def _resolve_in_cache(
+        self, remote: Remote, reference: Reference, platform: Platform, hold: Hold, credentials: Sequence[str]
+    ) -> _Resolved | None:
+        """Copy all blobs of an image from the cache, or return None if it lacks them or needs other credentials."""
+        assert self._cache is not None
+        entry = await asyncio.to_thread(self._cache.find, reference, str(platform))
+        if entry is None or not await asyncio.to_thread(may_use_offline, entry, credentials):
+            return None
+        await hold(entry.blobs)
+        if not await in_thread(self._cache.take, entry, self._store.blobs):
+            return None
+        document = parse_document(self._store.blobs.read(entry.manifest.digest), entry.manifest.media_type)
+        return _Resolved(remote, entry.target, entry.manifest, document) if isinstance(document, Manifest) else None
+
+    async def _has_blob(self, remote: Remote, digest: Digest) -> bool:
+        """Return whether the store has a blob, after taking it from the cache if possible."""
+        blobs = self._store.blobs
+        if digest in blobs or self._cache is None:
+            return digest in blobs
+        endpoint = remote.endpoint
+        return await in_thread(self._cache.take_blob, digest, blobs, endpoint.registry, bool(endpoint.credentials))
+
+    async def _resolve_online(self, remote: Remote, reference: Reference, platform: Platform, hold: Hold) -> _Resolved:
+        known = await self._unchanged_digest(remote, reference, platform, hold)
         expected = reference.digest or known
         await hold([expected] if expected else [])
         # Query the registry even for a digest that is in the store, because it controls access to the image.
@@ -279,28 +357,32 @@ class Puller:
         for _ in range(3):  # an index may contain an index; deeper nesting is not legitimate
             document = parse_document(data, manifest.media_type)
             if isinstance(document, Manifest):
-                return _Resolved(remote, target, manifest, document)
+                return _Resolved(remote, target, manifest, document, platform)
             manifest = await self._select_entry(remote, reference, document, platform, hold)
             await hold([manifest.digest])
             manifest, data = await self._manifest(remote, manifest.digest, reference.familiar, manifest.digest)
         raise InvalidManifest(f"{reference.familiar}: its indexes are nested too deeply")
 
-    async def _unchanged_digest(self, remote: Remote, reference: Reference, hold: Hold) -> Digest | None:
+    async def _unchanged_digest(
+        self, remote: Remote, reference: Reference, platform: Platform, hold: Hold
+    ) -> Digest | None:
         """Return the locally stored digest for ``reference`` if the registry reports the same digest, or else None.
 
         This uses HEAD, because Docker Hub counts each GET of a manifest against its rate limit.
         """
-        known = self._store.target(reference)
-        if known is None:
+        entry = await asyncio.to_thread(self._cache.find, reference, str(platform)) if self._cache else None
+        known = [target.digest for target in (self._store.target(reference), entry and entry.target) if target]
+        if not known:
             return None
-        await hold([known.digest])
+        await hold(known)
         url = remote.url(f"manifests/{reference.selector}")
         headers = {"Accept": _ACCEPT}
         async with remote.request(
             "HEAD", url, reference.familiar, headers=headers, accept_status=_HEAD_STATUSES
         ) as response:
-            same = response.status == 200 and response.headers.get("Docker-Content-Digest") == known.digest
-        return known.digest if same and known.digest in self._store.blobs else None
+            current = response.headers.get("Docker-Content-Digest") if response.status == 200 else None
+        same = next((digest for digest in known if digest == current), None)
+        return same if same and await self._has_blob(remote, same) else None
 
     async def _select_entry(
         self, remote: Remote, reference: Reference, index: Index, platform: Platform, hold: Hold
@@ -334,7 +416,7 @@ class Puller:
 
         If ``may_reuse`` is set, a stored copy of ``expected`` is used instead.
         """
-        if may_reuse and expected is not None and expected in self._store.blobs:
+        if may_reuse and expected is not None and await self._has_blob(remote, expected):
             data = await asyncio.to_thread(self._store.blobs.read, expected)
             return Descriptor(_media_type(data, ""), expected, len(data)), data
         data, content_type = await _read_manifest(remote, selector, what)
@@ -403,7 +485,7 @@ class Puller:
     async def blob(self, remote: Remote, descriptor: Descriptor, report: Report) -> None:
         """Download a blob unless it is already stored. Raises the same errors as :meth:`pull`."""
         async with self._locks(descriptor.digest):
-            if descriptor.digest in self._store.blobs:
+            if await self._has_blob(remote, descriptor.digest):
                 report(Progress(descriptor.digest, "exists", descriptor.size, descriptor.size))
                 return
             try:
@@ -444,6 +526,11 @@ async def _read_manifest(remote: Remote, selector: str, what: str) -> tuple[byte
 
 def _media_type(data: bytes, content_type: str) -> str:
     return parse_document(data, content_type).media_type
+
+
+def _stored_name(reference: Reference) -> Reference:
+    """Drop the tag of a reference that also has a digest, because the digest alone selects the image."""
+    return reference.by_digest(reference.digest) if reference.digest else reference
 
 
 def _names(reference: Reference, target: Descriptor) -> dict[str, Descriptor]:

@@ -1,0 +1,119 @@
+"""Docker's API for one test run, as ``pytest --knarr-docker`` and ``ctl test-cluster --docker-only`` provide it.
+
+This is the side of the process that runs the tests. Every such run imports it, so its imports must stay cheap.
+"""
+
+import os
+import shlex
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+from knarr.ctl.lib import defaults
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.testkit.environment import USER_STATE_VARIABLE, cache_bytes_max, docker_variables, user_state_dir
+from knarr.ctl.testkit.keeper import SOCKET, WARNINGS, Keeper
+from knarr.installation import installed, portable
+
+CONTAINERS_MAX = 8
+"""The number of containers whose logs a report shows."""
+
+
+class DockerRun:
+    """A Docker engine that starts when its first client connects, and is removed with all that it holds."""
+
+    def __init__(self, keeper: Keeper) -> None:
+        self._keeper = keeper
+        self.directory = keeper.directory
+        self.host = f"unix://{keeper.directory / SOCKET}"
+        """The value of DOCKER_HOST."""
+
+    @classmethod
+    def start(cls) -> Self:
+        """Listen for clients, without waiting for anything. Raises CtlError."""
+        if not portable.LINUX:
+            raise CtlError(portable.needs_linux("Docker's API for a test run"))
+        cache_bytes_max()  # an invalid value must fail now, and not in the first test
+        run = cls(Keeper.temporary())
+        try:
+            run._keeper.serve_docker(user_state_dir())
+            run._write_programs()
+        except OSError as err:
+            run.close()
+            raise CtlError(f"cannot provide Docker's API in {run.directory}: {err}; check TMPDIR") from err
+        return run
+
+    @classmethod
+    def inherited(cls) -> Self | None:
+        """Return the engine of a parent process, such as pytest-xdist's controller, unless a test has started us."""
+        state_dir = os.environ.get(defaults.TEST_ENGINE_VARIABLE)
+        if not state_dir or "PYTEST_CURRENT_TEST" in os.environ:
+            return None
+        run = cls(Keeper(Path(state_dir).parent, 0))
+        return run if os.environ.get("DOCKER_HOST") == run.host and run.directory.exists() else None
+
+    def close(self) -> None:
+        """Remove the engine with its containers, networks and volumes. Raises CtlError if anything remains."""
+        self._keeper.remove()
+
+    @property
+    def env(self) -> dict[str, str | None]:
+        """The environment variables that point clients to this engine. None means that a variable must be unset."""
+        variables = docker_variables(self.directory / SOCKET, self.directory)
+        variables["KNARR_STATE_DIR"] = variables[defaults.TEST_ENGINE_VARIABLE] = str(self._keeper.state_dir)
+        variables[USER_STATE_VARIABLE] = str(user_state_dir())
+        variables["PYTEST_CURRENT_TEST"] = None  # if a test has started this run, that was another run's test
+        if (self.directory / "bin").exists():
+            variables["PATH"] = os.pathsep.join([str(self.directory / "bin"), *os.get_exec_path()])
+        return variables
+
+    def _write_programs(self) -> None:
+        """Provide ``docker`` and ``docker-compose`` commands that call ctl, if the user has no real ones."""
+        if not _is_missing("docker"):
+            return
+        (self.directory / "bin").mkdir()
+        command = shlex.join(
+            [installed.python, "-P", "-m", "knarr.ctl.testkit.docker_cli", str(self._keeper.state_dir)]
+        )
+        for name, words in (("docker", command), ("docker-compose", f"{command} compose")):
+            if _is_missing(name):
+                script = self.directory / "bin" / name
+                script.write_bytes(os.fsencode(f'#!/bin/sh\nexec {words} "$@"\n'))
+                script.chmod(0o755)
+
+    def warnings(self) -> list[str]:
+        """Return what went wrong when the engine started."""
+        with suppress(FileNotFoundError):
+            return (self.directory / WARNINGS).read_text().splitlines()
+        return []
+
+    def exited_containers(self, since_ns: int = 0) -> str:
+        """Return the last log lines of the containers that have exited since a time, or that have not been removed."""
+        from knarr.containers.exit_records import read_exits
+
+        containers = Layout(self._keeper.state_dir).containers
+        records = read_exits(self._keeper.state_dir)
+        records = [record for record in records if record.finished_ns >= since_ns or (containers / record.id).exists()]
+        # Cleanup stops containers with a signal, so those that failed by themselves are the most interesting.
+        records.sort(key=lambda record: 0 < record.exit_code < 128)
+        sections = [
+            f"Container {record.name} ({record.image}) exited with code {record.exit_code}:\n"
+            + (record.log.rstrip() or "(no output)")
+            for record in reversed(records[-CONTAINERS_MAX:])
+        ]
+        if len(records) > CONTAINERS_MAX:
+            sections.append(f"{len(records) - CONTAINERS_MAX} more have exited.")
+        return "\n\n".join(sections)
+
+
+def _is_missing(program: str) -> bool:
+    """Return whether a program is missing, or calls Podman or another run's ctl, which have other engines."""
+    if (path := shutil.which(program)) is None:
+        return True
+    with suppress(OSError), Path(path).open("rb") as file:
+        head = file.read(1024)
+        is_alias = head.startswith(b"#!") and (b"podman" in head or b"testkit.docker_cli" in head)
+        return is_alias or Path(path).resolve().name.startswith("podman")
+    return False

@@ -1,0 +1,111 @@
+"""The keeper's side of a run with only Docker's API: it starts the container runtime when the first client connects.
+
+The keeper relays the connections that it has accepted. Once the runtime is up, a link to the engine's own socket
+replaces the keeper's socket, so that later clients connect directly. If the start fails, every request gets the reason.
+"""
+
+import json
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from knarr.ctl.client.context import environment_for
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.layout import Layout
+
+CHUNK_BYTES = 1 << 16
+
+
+class OnDemandEngine:
+    """Serves the clients of ``listener`` in threads, until :meth:`close` is called."""
+
+    def __init__(self, listener: socket.socket, layout: Layout, images: Path, warn: Callable[[str], None]) -> None:
+        self._listener = listener
+        self._layout = layout
+        self._images = images
+        self._warn = warn
+        self._starting = threading.Lock()
+        threading.Thread(target=self._serve, daemon=True).start()
+
+    def close(self) -> None:
+        """Remove the runtime with its containers, networks and volumes. Raises CtlError if anything remains."""
+        self._starting.acquire()  # a start in progress finishes first, and no other can begin
+        if self._layout.settings.exists() or self._layout.rootless.exists():
+            self._run("knarr.ctl", "down", "--purge")
+
+    def _serve(self) -> None:
+        client, _ = self._listener.accept()
+        with self._starting:
+            failure = self._start()
+        while True:
+            serve, argument = (_refuse, failure) if failure else (_relay, str(self._layout.engine_socket))
+            threading.Thread(target=serve, args=(client, argument), daemon=True).start()
+            client, _ = self._listener.accept()
+
+    def _start(self) -> str:
+        """Start the runtime, and return why that has failed, or an empty string."""
+        from knarr.containers import exit_records
+        from knarr.ctl.local.state.directory import create_state_dir
+        from knarr.ctl.local.state.own_disk import check_own_disk
+        from knarr.ctl.testkit.images import add_user_images
+
+        layout = self._layout
+        try:
+            if not layout.settings.exists():  # otherwise a test has run 'ctl up'
+                check_own_disk(layout.state_dir.parent, "TMPDIR")
+                create_state_dir(layout.state_dir)
+                layout.lock.touch()  # marks the directory as knarr's
+                add_user_images(self._images, [layout.state_dir], self._warn)
+            (layout.state_dir / exit_records.DIRECTORY).mkdir(mode=0o700)
+            self._run("knarr.ctl.local.service", "runtime", str(layout.state_dir))
+            path = Path(self._listener.getsockname())
+            link = path.with_suffix(".new")
+            link.symlink_to(layout.engine_socket)
+            link.replace(path)
+        except (CtlError, OSError) as err:
+            self._warn(failure := f"knarr's Docker engine did not start: {err}")
+            return failure
+        return ""
+
+    def _run(self, module: str, *words: str) -> None:
+        """Run one of knarr's programs for the run's state directory. Raises CtlError."""
+        argv = [sys.executable, "-P", "-m", module, *words]
+        env = environment_for(self._layout.state_dir)
+        result = subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise CtlError(result.stderr.strip().removeprefix("error: ") or f"exit code {result.returncode}")
+
+
+def _relay(client: socket.socket, path: str) -> None:
+    with client, socket.socket(socket.AF_UNIX) as engine, suppress(OSError):
+        engine.connect(path)
+        sending = threading.Thread(target=_copy, args=(client, engine), daemon=True)
+        sending.start()
+        _copy(engine, client)
+        with suppress(OSError):
+            client.shutdown(socket.SHUT_RDWR)  # the engine has finished, so no more input is needed
+        sending.join()
+
+
+def _copy(source: socket.socket, target: socket.socket) -> None:
+    """Copy until the end of the input, and pass that end on, because ``docker run -i`` relies on it."""
+    with suppress(OSError):
+        while data := source.recv(CHUNK_BYTES):
+            target.sendall(data)
+    with suppress(OSError):
+        target.shutdown(socket.SHUT_WR)
+
+
+def _refuse(client: socket.socket, reason: str) -> None:
+    body = json.dumps({"message": reason})
+    head = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nConnection: close"
+    with client, suppress(OSError):
+        client.recv(CHUNK_BYTES)
+        client.sendall(f"HTTP/1.1 500 Internal Server Error\r\n{head}\r\n\r\n{body}".encode())
+        client.shutdown(socket.SHUT_WR)
+        while client.recv(CHUNK_BYTES):  # closing with unread input would reset the connection
+            pass
