@@ -7,12 +7,12 @@ from pathlib import Path
 from knarr.cri_runtime.engine import SOCKET, arguments, own_socket
 from knarr.ctl.client.context import is_listening
 from knarr.ctl.lib.errors import unreachable
+from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.installation.aliases import python_command
 from knarr.processes.child import start_daemon
-from knarr.storage.files import make_directory
 
 TIMEOUT_S = 60.0
 
@@ -32,7 +32,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
         raise LocalClusterError(unreachable(endpoint, "nothing is listening there"))  # before creating anything
     try:
         check_unused(layout)
-        make_directory(layout.state_dir, 0o700)
+        create_state_dir(layout.state_dir)
         layout.logs.mkdir(exist_ok=True)
         log = layout.log("engine").open("ab")
     except OSError as err:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.errors import ClusterPurged, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.location import discard_copied_processes
@@ -23,7 +24,7 @@ from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.staging import roll_back
 from knarr.linux import locks
 from knarr.storage.disk_reserve import make_room
-from knarr.storage.files import is_at, make_directory
+from knarr.storage.files import is_at
 
 REMINDER_S = 25.0
 """The delay after which a command reports what it is waiting for."""
@@ -116,7 +117,7 @@ def locked_directory(directory: Path) -> Iterator[None]:
         yield
         return
     path = Layout(directory).lock
-    lock, is_new = acquire(directory, 0o755, path)
+    lock, is_new = acquire(directory, path)
     try:
         _held.add(key)
         yield
@@ -129,7 +130,7 @@ def locked_directory(directory: Path) -> Iterator[None]:
         os.close(lock)
 
 
-def acquire(directory: Path, mode: int, file: Path | None = None) -> tuple[int, bool]:
+def acquire(directory: Path, file: Path | None = None) -> tuple[int, bool]:
     """Lock a directory, or a ``file`` in it, and create them first if necessary. Raises NotWritable.
 
     Return the descriptor that holds the lock, and whether the directory was missing.
@@ -140,7 +141,7 @@ def acquire(directory: Path, mode: int, file: Path | None = None) -> tuple[int, 
         with ExitStack() as stack:
             try:
                 is_new |= not directory.exists()
-                make_directory(directory, mode)
+                create_state_dir(directory)
             except OSError as err:
                 raise NotWritable(directory, err) from err
             try:

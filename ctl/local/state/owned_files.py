@@ -19,6 +19,7 @@ NAMES = frozenset(
         *("config", "kubeconfig", "kubectl.json", "apiservers", "load-balancer-range", "registries.toml"),
         *("pki", "store", "store.before", "backups", "kubelet", "nodes", "logs", "run", "cri", "registry"),
         *("containers", "containers.lock", "containers.pending", "volumes", "networks", "events.jsonl", "docker-pki"),
+        "run-networks",  # until 0.7, any cluster could leave this in the default state directory
     )
 )
 """The names of the top-level files and directories that any version of knarr creates in a state directory."""
@@ -41,6 +42,8 @@ def _may_be_prepared(layout: Layout, path: Path) -> bool:
     """Return whether this entry may exist before the first start, such as an image store restored from a CI cache."""
     if path.name == "cri":
         return (path / "images" / "catalog.json").is_file() and [*path.iterdir()] == [path / "images"]
+    if path.name == "run-networks":
+        return layout.is_default
     return path == layout.registries or path.name == "demo"
 
 

@@ -1,25 +1,37 @@
 """Records which cluster on this host uses which network, even while the cluster is stopped.
 
-A reservation is a symlink from a bridge name to the cluster's settings file, and lasts until the next reboot. The
+A reservation is a symlink from a bridge name to the cluster's settings file, and may be lost at a reboot. The
 directory is kept even when empty, because another cluster may be adding a link, and lab machines have mounts on it.
 """
 
 import json
+import os
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.ctl.lib.defaults import RUN_DIR
+from knarr.ctl.lib.defaults import RUN_DIR, STATE_DIR
+from knarr.ctl.lib.directories import user_cache
 
-TABLE = Path(f"{RUN_DIR}-networks")
+_HAS_HOME = os.path.expanduser("~") != "~"  # noqa: PTH111 - Path would raise
+IS_IN_CACHE = _HAS_HOME and Path(RUN_DIR).parent == Path(STATE_DIR)
+"""Whether the user has no runtime directory, so that the default cluster's sockets are in its state directory.
+
+The table must not be there too, because every other cluster would create that directory, even after it was moved away.
+"""
+TABLE = user_cache() / "reserved-networks" if IS_IN_CACHE else Path(f"{RUN_DIR}-networks")
 
 
 def reserve(bridge: str, settings: Path) -> None:
     """Reserve ``bridge`` for the cluster with these settings. Raises OSError."""
-    TABLE.mkdir(mode=0o755, parents=True, exist_ok=True)
     fresh = TABLE / f"{bridge}.new"
-    fresh.unlink(missing_ok=True)
-    fresh.symlink_to(settings.absolute())
-    fresh.replace(TABLE / bridge)
+    try:
+        TABLE.mkdir(mode=0o755, parents=True, exist_ok=True)
+        fresh.unlink(missing_ok=True)
+        fresh.symlink_to(settings.absolute())
+        fresh.replace(TABLE / bridge)
+    except OSError:
+        if not IS_IN_CACHE:  # a cluster without root has a network of its own, and needs no writable home
+            raise
 
 
 def is_reserved(bridge: str) -> bool:
@@ -52,6 +64,6 @@ def release(settings: Path) -> None:
         with suppress(FileNotFoundError):
             if link.readlink() == settings.absolute():
                 link.unlink()
-    if TABLE.parent == settings.absolute().parent:  # without root and XDG_RUNTIME_DIR, it is in the state directory
+    if TABLE.parent == settings.absolute().parent:  # it would keep the state directory from being removed
         with suppress(OSError):  # other clusters have reservations
             TABLE.rmdir()

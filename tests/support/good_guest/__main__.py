@@ -14,7 +14,7 @@ from support.good_guest.host import Host
 from support.waiting import until
 
 INTERRUPT = shlex.quote(str(Path(__file__).parents[1] / "interrupt.py"))
-USER_RESERVATIONS = ".local/share/knarr/run-networks"
+USER_RESERVATIONS = ".cache/knarr/reserved-networks"
 
 
 class History:

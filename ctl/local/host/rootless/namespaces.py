@@ -166,7 +166,7 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
         try:
             with suppress(FileNotFoundError):  # a purge is removing it
                 check_unused(layout)
-            directory, is_new = acquire(layout.state_dir, 0o700)  # one command at a time starts or stops the keeper
+            directory, is_new = acquire(layout.state_dir)  # one command at a time starts or stops the keeper
             stack.callback(os.close, directory)
             file = stack.enter_context(Held(os.open(layout.rootless, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)))
         except OSError as err:
@@ -388,7 +388,7 @@ def without_keeper(layout: Layout) -> Iterator[None]:
     """Kill the process that keeps a stopped cluster's namespaces alive, and let no other start during the block."""
     with ExitStack() as stack:
         if layout.rootless.exists():
-            directory, _ = acquire(layout.state_dir, 0o700)
+            directory, _ = acquire(layout.state_dir)
             stack.callback(os.close, directory)
             asyncio.run(subprocesses.stop(read_record(layout).holder))
         yield
