@@ -2,14 +2,17 @@
 
 import os
 import shlex
+from collections.abc import Iterator
 from pathlib import Path
 
 from knarr import protos
-from knarr.ctl.client.context import Context
+from knarr.ctl.client.advice import flags_repeated, suggest
+from knarr.ctl.client.context import Context, is_listening
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host.clients import store_access
 from knarr.ctl.local.state.cluster import LocalCluster
+from knarr.ctl.local.state.directory import docker_problem, kubectl_problem
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings_file import read_settings
 
@@ -48,11 +51,37 @@ def env(
     if not docker:
         variables = _cluster_variables(context.layout) | variables
         cleared += sorted(name for name in os.environ if name.startswith(OTHER_OVERRIDES) and name.isidentifier())
+        for warning in _client_warnings(context):
+            cli.echo(f"Warning: {warning}", err=True)
     for name, value in variables.items():
         cli.echo(f"export {name}={shlex.quote(value)}")
     # An empty value would not do: Ansible rejects it in DOCKER_TLS. fish has 'set -e' in place of 'unset'.
     for name in cleared:
         cli.echo(f"command -v unset >/dev/null && unset {name} || set -e {name}")
+
+
+def _client_warnings(context: Context) -> Iterator[str]:
+    """Yield the reasons why docker or kubectl will fail with the printed variables."""
+    layout = context.layout
+    settings = read_settings(layout)
+    if settings.rest and (problem := kubectl_problem(layout)):
+        yield f"{problem}: move the state directory"
+    if problem := docker_problem(layout):
+        yield f"{problem}: move the state directory"
+    elif not settings.has_node:
+        yield "nothing listens at DOCKER_HOST, because this cluster cannot run containers"
+    elif _is_runtime_stopped(layout):
+        with flags_repeated(context):
+            engine = suggest("ctl container system info")
+            cluster = suggest("ctl up")
+        yield f"nothing listens at DOCKER_HOST: '{engine}' starts the Docker engine, and '{cluster}' the whole cluster"
+
+
+def _is_runtime_stopped(layout: Layout) -> bool:
+    """Check the runtime, which holds Docker's socket open. A connection to that socket would start the engine."""
+    socket = layout.runtime_socket
+    is_forbidden = os.access(socket, os.F_OK) and not os.access(socket, os.W_OK)  # it belongs to root
+    return not is_forbidden and not is_listening(str(socket))
 
 
 def _print_kind_variables() -> None:
