@@ -30,7 +30,7 @@ from knarr.ctl.local.backup.scratch import partial_directory, recover
 from knarr.ctl.local.backup.volumes import VolumeRelocation
 from knarr.ctl.local.external_etcd import flags as etcd
 from knarr.ctl.local.host import processes, supervisor_client
-from knarr.ctl.local.host.converge import check_socket_paths
+from knarr.ctl.local.host.converge import check_paths
 from knarr.ctl.local.host.rootless.namespaces import as_root
 from knarr.ctl.local.host.runtime import start_runtime
 from knarr.ctl.local.state import components, unfinished
@@ -300,7 +300,7 @@ def restore(
             metadata = unpack(file / full.OBJECTS if contents else file, unpacked)
             settings = settings_of(metadata, node_ip or node_address(), port_offset)
             settings = check(replace(settings, store=store or "", store_prefix=requested["store_prefix"] or ""))
-            check_socket_paths(LocalCluster(layout, settings))
+            check_paths(LocalCluster(layout, settings), needs_kubectl=True)
             if contents:
                 _restore_data(file, contents, stage)
             volumes = VolumeRelocation(layout, settings)

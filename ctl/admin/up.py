@@ -36,7 +36,7 @@ from knarr.ctl.local.external_etcd.control_planes import register
 from knarr.ctl.local.host import external_runtime, http_api, supervisor_client, systemd
 from knarr.ctl.local.host.certificates import overdue_files
 from knarr.ctl.local.host.clients import client_of
-from knarr.ctl.local.host.converge import HEALTH_DEADLINE_S, Reporter, check_socket_paths, converge, missing, prepare
+from knarr.ctl.local.host.converge import HEALTH_DEADLINE_S, Reporter, check_paths, converge, missing, prepare
 from knarr.ctl.local.host.firewall import firewall_warnings
 from knarr.ctl.local.host.node_marks import mark_nodes
 from knarr.ctl.local.host.node_readiness import wait_for_node
@@ -141,7 +141,8 @@ def up(
     etcd.check_choice(layout, requested["store"])
     selected = resolve_settings(layout, **requested)  # reports wrong flags before anything is created
     planned = LocalCluster(layout, selected)
-    check_socket_paths(planned)
+    needs_kubeconfig_variable = not (selected.cluster_name or selected.joined)  # 'ctl kind' writes the user's file
+    check_paths(planned, needs_kubectl=needs_kubeconfig_variable)
     check_move(planned)
     if reason := address_change.lan_range_error(planned):
         if requested["lan"] is not None:

@@ -9,6 +9,7 @@ import base64
 import json
 import os
 import pwd
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -261,7 +262,7 @@ def _context_message(config: Config, before: str, context_name: str, path: str) 
 
 
 def _kubeconfig_flag(layout: Layout) -> str:
-    return f"--kubeconfig={layout.kubeconfig}"
+    return f"--kubeconfig={shlex.quote(str(layout.kubeconfig))}"
 
 
 def release_context(layout: Layout, is_purged: bool) -> Iterator[str]:

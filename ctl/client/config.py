@@ -147,5 +147,7 @@ def _save_tokens(source: "Source", tokens: Mapping[str, str]) -> None:
 def _missing_config_message(context: "GlobalFlags", path: Path) -> str:
     if context.config is not None:
         return f"the config file {path} does not exist"
-    flag = "" if context.layout.is_default else f" --state-dir {context.state_dir}"
+    import shlex
+
+    flag = "" if context.layout.is_default else f" --state-dir {shlex.quote(str(context.state_dir))}"
     return f"no cluster is up: {path} does not exist; start one with 'ctl{flag} up', or specify one with --config"

@@ -128,9 +128,11 @@ def _select_from_variable(context: "GlobalFlags", has_pipe: bool) -> Source:
     if source.has_context:
         if context.context_name or _is_from_ctl_up(source) or _is_local_cluster(context, source):
             return source
+        import shlex
+
         error: CtlError = _external_cluster_error(source)
         reason = f"'ctl up' did not create the cluster of its context {source.name}"
-        remedy = f"choose with --context {source.name} or --state-dir {context.layout.state_dir}"
+        remedy = f"choose with --context {source.name} or --state-dir {shlex.quote(str(context.layout.state_dir))}"
     else:
         error = UnusableContext(f'$KUBECONFIG has no context "{source.name}"', source)
         reason = f'it has no context "{source.name}"'

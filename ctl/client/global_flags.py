@@ -34,6 +34,8 @@ class PathFlag:
             return value
         from pathlib import Path
 
+        if value and self._name == "state_dir":  # the components run in another working directory
+            return Path(value).absolute()
         return Path(value) if value or self._name != "config" else None  # as in kubectl, an empty one is not set
 
     def __set__(self, flags: object, value: Path | str | None) -> None:

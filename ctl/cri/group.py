@@ -2,6 +2,7 @@
 
 import math
 import os
+import shlex
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -66,7 +67,8 @@ def settings_of(context: Context) -> Settings:
         settings = read(file_of(context))
     except FileNotFoundError:
         if file is not None:
-            raise CtlError(f"{file} does not exist: write it with ctl cri --config {file} config --set ...") from None
+            command = f"ctl cri --config {shlex.quote(str(file))} config --set ..."
+            raise CtlError(f"{file} does not exist: write it with {command}") from None
         settings = Settings()
     has_target_flag = context.has_local_cluster_flag or context.runtime_flag or "runtime_endpoint" in flags
     if has_target_flag and "image_endpoint" not in context.given_options:

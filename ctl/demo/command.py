@@ -1,5 +1,6 @@
 """The ``ctl demo`` command, which creates a temporary cluster, runs the demo's steps, and cleans up."""
 
+import shlex
 import subprocess
 import sys
 import time
@@ -19,6 +20,7 @@ from knarr.ctl.local.doctor.checks import find_obstacles
 from knarr.ctl.local.host.port_offset import free_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
 from knarr.ctl.local.host.rootless.namespaces import inside
+from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.layout import Layout
 
 DEMO_STATE_DIR = Path(f"{STATE_DIR}-demo")
@@ -64,7 +66,7 @@ def _run_simulated(explanation: str, keep: bool) -> None:
     cli.inform(f"No container will run in this demo, because {explanation}")
     cli.inform("\n# Starting a real control plane with simulated nodes. Their pods become ready, but execute nothing.")
     with TemporaryCluster(NODES, containers=False) as cluster:
-        cli.echo(f"$ export KNARR_STATE_DIR={cluster.state_dir}")
+        cli.echo(f"$ export KNARR_STATE_DIR={shlex.quote(str(cluster.state_dir))}")
         if keep:
             cli.inform(f"# The cluster will keep running. These commands select it and remove it:\n{cluster.keep()}")
         summary = _run_steps(DemoRun(cluster.state_dir, port_offset=0, strict=False), SIMULATED_STEPS)
@@ -80,11 +82,11 @@ def _run_with_containers(state_dir: Path, port_offset: int | None, strict: bool,
     cli.inform(f"# The demo's cluster is created in {state_dir} and is removed at the end.")
     if stage.port_offset:
         cli.inform(f"# The default ports are in use: the demo's ports are shifted by {stage.port_offset}.")
-    cli.echo(f"$ export KNARR_STATE_DIR={state_dir}")
+    cli.echo(f"$ export KNARR_STATE_DIR={shlex.quote(str(state_dir))}")
     with inside(stage.layout, "ctl demo"):  # the steps connect to the addresses of pods
         try:
             before = leaks.take_snapshot(state_dir)
-            state_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
+            create_state_dir(state_dir)
             (state_dir / "demo").touch()
             summary = _run_steps(stage, demo_steps(before))
             cli.inform(f"\n{summary}.")

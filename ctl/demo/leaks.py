@@ -5,6 +5,7 @@ directories, cgroups, networks, or pod or sandbox IDs. A leaked network namespac
 that keeps it alive, because the kernel reuses namespace numbers. In strict mode, every new resource counts.
 """
 
+import asyncio
 import os
 import re
 import socket
@@ -15,7 +16,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import grpc
 from pyroute2 import IPRoute
 
 from knarr.ctl.local.host.processes import variable
@@ -24,6 +24,7 @@ from knarr.ctl.local.state.reservations import TABLE
 from knarr.linux import procfs
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.cri import runtime_pb2_grpc
+from knarr.rpc.serving import open_channel
 
 Resource = tuple[str, str]
 """A resource on the host, as a (kind, name) pair such as ``("file", "/tmp/x")``."""
@@ -68,11 +69,14 @@ class Markers:
 
     def learn(self, endpoint: str) -> None:
         """Add the IDs of the runtime's current sandboxes and of their pods."""
-        options = [("grpc.default_authority", "localhost"), ("grpc.enable_http_proxy", 0)]
-        with grpc.insecure_channel(endpoint, options) as channel:
-            stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
-            sandboxes = stub.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=10).items
-        for sandbox in sandboxes:
+
+        async def list_sandboxes() -> cri.ListPodSandboxResponse:
+            async with open_channel(endpoint) as channel:
+                call = runtime_pb2_grpc.RuntimeServiceStub(channel).ListPodSandbox
+                response: cri.ListPodSandboxResponse = await call(cri.ListPodSandboxRequest(), timeout=10)
+                return response
+
+        for sandbox in asyncio.run(list_sandboxes()).items:
             self.texts |= {sandbox.id[:ID_PREFIX_LENGTH], sandbox.metadata.uid}
 
     def matches(self, resource: Resource) -> bool:

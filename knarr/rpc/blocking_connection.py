@@ -14,6 +14,7 @@ from knarr.installation.portable import keepalive_options
 from knarr.rpc.headers import read_fields, write_fields
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.core import Core, Events, Stream
+from knarr.rpc.targets import SocketAlias
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -56,7 +57,8 @@ def _connect(endpoint: str, tls: ssl.SSLContext | None, timeout_s: float) -> Any
     if endpoint.startswith("unix:"):
         local = _socket.socket(_socket.AF_UNIX)
         try:
-            local.connect(endpoint.removeprefix("unix:").removeprefix("//"))
+            with SocketAlias(endpoint.removeprefix("unix:").removeprefix("//")) as path:
+                local.connect(path)
         except OSError:
             local.close()
             raise

@@ -12,6 +12,7 @@ Its ``main`` is ``run(serve(...))``. SIGTERM or SIGINT cancels the service; runn
 exits with 0.
 """
 
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -20,7 +21,7 @@ import grpc
 
 from knarr.processes.process import DRAIN_S, add_flags, configure_logging, require_root, run
 from knarr.rpc.reloading_channel import ReloadingChannel
-from knarr.rpc.targets import target_of
+from knarr.rpc.targets import SocketAlias, target_of
 from knarr.rpc.tls import TLS
 
 if TYPE_CHECKING:
@@ -118,6 +119,12 @@ def open_channel(
     each call tries to connect, so it reaches a server that has just restarted.
     """
     target = target_of(address)
+    # grpcio parses the target as a URI, and then splits its path at commas, even if they were escaped.
+    alias = SocketAlias(target.removeprefix("unix://"), avoided=",?#%") if target.startswith("unix://") else None
+    if alias is not None and alias.is_open:
+        target = f"unix://{alias.path}"
+        # A descriptor's number is reused for other directories, so channels must not share connections by address.
+        options = [*options, ("grpc.use_local_subchannel_pool", 1)]
     is_local = target.startswith(("unix:", "127.", "localhost:", "[::1]:"))
     timeout_ms = LOCAL_CONNECT_TIMEOUT_MS if is_local else CONNECT_TIMEOUT_MS
     # Despite its name, this option is the timeout of one attempt to connect.
@@ -136,6 +143,8 @@ def open_channel(
         return grpc.aio.secure_channel(target, credentials, merged)
 
     channel: Any = connect(None) if tls is None and backoff else ReloadingChannel(tls, connect, backoff)
+    if alias is not None and alias.is_open:
+        weakref.finalize(channel, alias.close)
     return channel
 
 

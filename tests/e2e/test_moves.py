@@ -256,3 +256,14 @@ def test_named_clusters_move_with_their_parent(user):
     assert mentions(user.state, first) == []
     user.ctl("kind", "delete", "cluster")
     assert "kind-kind" not in user.contexts() and not first.exists()
+
+
+@pytest.mark.parametrize("user", ["rootless"], indirect=True)
+def test_a_relative_path_with_a_comma_and_quotes_works(user):
+    user.state = user.home / 'Doe, Jane\'s "$état"'
+    relative = os.path.relpath(user.state, user.ctl("enter", "pwd").strip())
+    result = user.run("up", state=relative)
+    user.used.remove(relative)
+    assert result.returncode == 0, result.stderr
+    assert "Healthy" in user.ctl("status")
+    assert "Containers: 0" in user.ctl("container", "system", "info")

@@ -172,7 +172,7 @@ def _prepare(layout: Layout, settings: Settings, plan: Plan) -> None:
 
 
 def _start(layout: Layout, flags: Sequence[str], output: Output) -> None:
-    output.detail(f"ctl --state-dir {layout.state_dir} up {shlex.join(flags)}")
+    output.detail(shlex.join(["ctl", "--state-dir", str(layout.state_dir), "up", *flags]))
     try:
         run_command(up, layout, flags, output.detail)
     except AddressTaken as err:  # its remedy is a flag of 'ctl up'

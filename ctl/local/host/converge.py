@@ -1,7 +1,6 @@
 """Starts the components that are stopped, waits until they are healthy, and stops them again if one fails."""
 
 import asyncio
-import os
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
@@ -15,10 +14,12 @@ from knarr.ctl.local.host.relocation import check_move, relocate
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.component_pods import write_component_records
 from knarr.ctl.local.state.components import BORROWED_PORT_FILE, Component, audit_policy_file, components
+from knarr.ctl.local.state.directory import create_state_dir, docker_problem, kubectl_problem, length_problem
 from knarr.ctl.local.state.errors import ComponentFailed, LocalClusterError, NotWritable
 from knarr.ctl.local.state.kind_network import publish_nodes
 from knarr.ctl.local.state.kubeconfigs import write_kubeconfigs
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.location import read_location
 from knarr.ctl.local.state.mirror import write_registries
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import reserve
@@ -30,8 +31,6 @@ from knarr.storage.files import replace_file
 HEALTH_DEADLINE_S = 360.0
 """How long a component may take to become healthy, not counting time spent waiting for CPU or disk."""
 STOP_GRACE_S = 5.0
-SOCKET_PATH_MAX = 107
-"""The maximum length of a Unix socket's path in bytes, excluding the terminating NUL."""
 
 Reporter = Callable[[str], None]
 Launch = Callable[[Component, Layout], processes.Running]
@@ -44,10 +43,11 @@ def prepare(cluster: LocalCluster) -> None:
     layout = cluster.layout
     settings = cluster.settings
     node_layouts = [node.files(layout) for node in nodes(settings)]
-    check_socket_paths(cluster)
+    check_paths(cluster)
     check_move(cluster)
     try:
-        layout.logs.mkdir(mode=0o755, parents=True, exist_ok=True)
+        create_state_dir(layout.state_dir)
+        layout.logs.mkdir(mode=0o755, exist_ok=True)
         for files in node_layouts:
             _prepare_node(files)
         layout.stopping.unlink(missing_ok=True)  # what starts now is not part of an earlier stop
@@ -75,11 +75,19 @@ def prepare(cluster: LocalCluster) -> None:
         raise NotWritable(layout.state_dir, err) from err
 
 
-def check_socket_paths(cluster: LocalCluster) -> None:
-    """Raise LocalClusterError if the state directory's path is too long for the sockets in it."""
-    longest = nodes(cluster.settings)[-1].files(cluster.layout).runtime_socket
-    if len(os.fsencode(longest)) > SOCKET_PATH_MAX:
-        raise LocalClusterError(f"the path {longest} is too long for a socket: choose a shorter --state-dir")
+def check_paths(cluster: LocalCluster, needs_kubectl: bool = False) -> None:
+    """Raise LocalClusterError if the cluster or its clients cannot work with the path of the state directory.
+
+    What only the clients cannot use is accepted if the cluster has already run at this path, because it may hold data.
+    """
+    layout = cluster.layout
+    has_moved = read_location(layout).moved_from is not None
+    problem = docker_problem(layout) if has_moved or not layout.settings.exists() else ""
+    if needs_kubectl and (has_moved or not layout.config.exists()):
+        problem = problem or kubectl_problem(layout)
+    problem = problem or length_problem(nodes(cluster.settings)[-1].files(layout).runtime_socket)
+    if problem:
+        raise LocalClusterError(f"{problem}: choose another directory with --state-dir or KNARR_STATE_DIR")
 
 
 def _write_borrowed_port(cluster: LocalCluster) -> None:

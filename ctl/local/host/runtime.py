@@ -9,7 +9,7 @@ from knarr.concurrency.tasks import expected_errors
 from knarr.ctl.lib.errors import Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes, supervisor_client
-from knarr.ctl.local.host.converge import converge, prepare
+from knarr.ctl.local.host.converge import check_paths, converge, prepare
 from knarr.ctl.local.host.health import is_healthy
 from knarr.ctl.local.host.ports import check_network
 from knarr.ctl.local.host.rootless.namespaces import inside
@@ -27,9 +27,11 @@ ACTION = "using the node runtime"
 
 def ensure_runtime(layout: Layout) -> str:
     """Start the node runtime unless it is healthy, and return its CRI endpoint. Raises LocalClusterError."""
-    runtime = _runtime(LocalCluster(layout, resolve_settings(layout)))
+    cluster = LocalCluster(layout, resolve_settings(layout))
+    runtime = _runtime(cluster)
     if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):
         return layout.runtime_endpoint
+    check_paths(cluster)  # before creating anything
     if os.geteuid() != 0:
         return _start_in_namespaces(layout)
     with inside(layout, ACTION), exclusive(layout):

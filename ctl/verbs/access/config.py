@@ -1,5 +1,6 @@
 """``ctl config``: selects the cluster, user and namespace of commands, like ``kubectl config``."""
 
+import shlex
 from base64 import b64encode
 from collections.abc import Callable
 from pathlib import Path
@@ -232,7 +233,7 @@ def add_user(
     cli.echo(f"user {name} created: use --context={name}, or 'ctl config use-context {name}'")
     if layout.kubeconfig.exists():
         change_merged([layout.kubeconfig], change)
-        cli.echo(f"kubectl --kubeconfig={layout.kubeconfig} --context={name} get pods")
+        cli.echo(f"kubectl --kubeconfig={shlex.quote(str(layout.kubeconfig))} --context={shlex.quote(name)} get pods")
     for warning in cluster_kubeconfig.add_user(layout, name, tls):
         cli.echo(f"warning: {warning}", err=True)
 

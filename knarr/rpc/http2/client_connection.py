@@ -15,6 +15,7 @@ from knarr.rpc.http2.core import Events
 from knarr.rpc.http2.frames import FRAME_BYTES_MAX, WINDOW_MAX, ErrorCode, H2ConnectionError
 from knarr.rpc.http2.replies import Reply, status_of
 from knarr.rpc.http2.writer import DATA_HEAD, Writer
+from knarr.rpc.targets import SocketAlias
 
 WINDOW_BYTES = 1 << 30
 """The flow-control window for each call and for the connection."""
@@ -240,8 +241,8 @@ async def connect(target: str, tls: ssl.SSLContext | None, *options: Any) -> Cli
     """Connect to ``host:port`` or ``unix:///path``. ``options`` are passed to ClientConnection. Raises OSError."""
     loop = asyncio.get_running_loop()
     if target.startswith("unix:"):
-        path = target.removeprefix("unix:").replace("//", "", 1)
-        return (await loop.create_unix_connection(lambda: ClientConnection(*options), path))[1]
+        with SocketAlias(target.removeprefix("unix:").replace("//", "", 1)) as path:
+            return (await loop.create_unix_connection(lambda: ClientConnection(*options), path))[1]
     host, _, port = target.rpartition(":")
     host = host.strip("[]")
     name = host if tls is not None else None
