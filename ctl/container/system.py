@@ -171,8 +171,16 @@ def info(client: Client, form: str) -> None:
 def version(client: Client, form: str) -> None:
     """Show the versions of the engine and of its API."""
     document = client.get("/version")
-    if ".Server" in form:  # the name by which docker's templates read the versions of the engine
-        document["Server"] = {**document, "APIVersion": document["ApiVersion"]}
+    server = {**document, "APIVersion": document["ApiVersion"]}
+    client_keys = (
+        "Version",
+        "ApiVersion",
+        "APIVersion",
+        "GitCommit",
+        "Os",
+        "Arch",
+    )  # ctl is a part of the same release
+    document |= {"Server": server, "Client": {key: server[key] for key in client_keys}}  # as docker's templates expect
     _show(document, form)
 
 

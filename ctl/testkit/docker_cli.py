@@ -3,13 +3,18 @@
 It translates the name of the command, and leaves the rest to ctl, which has Docker's flags and output.
 """
 
+import io
 import json
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import redirect_stderr
 
+from knarr.ctl import main as ctl
 from knarr.ctl.lib import defaults
+from knarr.ctl.lib.parsing.cli import Group
 
 IMAGE_COMMANDS = ("build", "history", "import", "load", "login", "logout", "pull", "push", "save", "tag")
 COMMANDS = {
@@ -25,6 +30,8 @@ COMMANDS = {
 """The docker commands that are not subcommands of ``ctl container``."""
 BUILDER = {"Name": "default", "Driver": "docker", "Nodes": [{"Name": "default", "Status": "running"}]}
 """The engine's builder, as ``docker buildx ls`` describes it. python-on-whales asks for it before each build."""
+NO_IMAGE = re.compile(r'error: no image "(.*)" on this node.*')
+"""Matches ctl's error for a missing image. Clients recognize that case only by Docker's wording."""
 KINDS = ("container", "image", "network", "volume")
 REMEDY = "this test run's docker command calls ctl. For all of Docker's commands and options, install Docker's client"
 
@@ -68,8 +75,6 @@ def _inspect(words: list[str]) -> int:
 
 def main(own: str, words: list[str]) -> int | str:
     """Run a docker command line, and return its exit code or an error message."""
-    from knarr.ctl import main as ctl
-
     host = os.environ.get("DOCKER_HOST", "")
     state_dir = select_state_dir(own, host, os.environ.get("KNARR_STATE_DIR", ""))
     if state_dir is None:
@@ -87,10 +92,16 @@ def main(own: str, words: list[str]) -> int | str:
         return _inspect(words[1:])
     translated = translate(words or ["--help"])
     group = ctl.ROOT.find(translated[0])
-    is_known = translated[0] != "container" or translated[1:2] in ([], ["--help"]) or group.find(translated[1])  # type: ignore[union-attr]
-    if not is_known:
+    assert isinstance(group, Group)
+    is_known = translated[0] != "container" or translated[1:2] in ([], ["--help"]) or group.find(translated[1])
+    if not is_known or words[:1] in (["context"], ["socket"]):  # ctl's commands of these names have another meaning
         return f"error: 'docker {' '.join(words[:2])}' is not available, because {REMEDY}"
-    return ctl.exit_code_of(translated)
+    if translated[0] != "image" or {"build", "login", "pull"} & set(translated[1:2]):  # these report while they run
+        return ctl.exit_code_of(translated)
+    with redirect_stderr(io.StringIO()) as errors:
+        code = ctl.exit_code_of(translated)
+    sys.stderr.write(NO_IMAGE.sub(r"Error response from daemon: No such image: \1", errors.getvalue()))
+    return code
 
 
 if __name__ == "__main__":

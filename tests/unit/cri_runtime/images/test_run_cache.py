@@ -1,0 +1,252 @@
+"""What the stores of test runs share: the cache of pulled images, and the unpacked layers of the user's store."""
+
+import itertools
+import json
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import web
+
+from knarr.cri_runtime.images.client import remote
+from knarr.cri_runtime.images.client.auth import basic
+from knarr.cri_runtime.images.client.hosts import Auth, Registries
+from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.errors import ImageNotFound, NotInRegistry, RegistryDenied, RegistryUnavailable
+from knarr.cri_runtime.images.oci.digest import Digest
+from knarr.cri_runtime.images.oci.manifest import Descriptor
+from knarr.cri_runtime.images.oci.reference import normalize
+from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.cri_runtime.images.transfer import cache
+from knarr.cri_runtime.images.transfer.cache import Entry, ImageCache, may_use_blobs, with_entry
+from knarr.cri_runtime.images.transfer.pull import Puller
+from knarr.cri_runtime.images.transfer.push import Pusher
+from knarr.ctl.local.backup.images import STORE, share_images
+from knarr.storage.stored_records import NewerFormat
+
+LOGIN = Auth("me", "secret")
+
+
+@dataclass
+class World:
+    """A registry, and a cache for the runs that pull from it."""
+
+    directory: Path
+    publish: Callable[..., Any] = None
+    start_run: Callable[[], tuple[Puller, ImageStore]] = None
+    name: str = ""
+    status: int = 0
+    """The status with which the registry answers every request, if not 0."""
+    needs_login: bool = False
+    requests: list[str] = field(default_factory=list)
+
+
+@pytest.fixture
+async def world(tmp_path, store, add, tar, e, faulty, monkeypatch) -> AsyncIterator[World]:
+    monkeypatch.setattr(remote, "backoff_s", lambda _: 0)
+    monkeypatch.setattr(cache, "_HASH_ROUNDS", 1)
+    world = World(tmp_path / "cache")
+    numbers = itertools.count()
+
+    async def guard(request: web.Request, handler: Any) -> web.StreamResponse:
+        if "/app/" in request.path:
+            world.requests.append(f"{request.method} {request.path.split('/')[3]}")
+        if world.status:
+            return web.Response(status=world.status)
+        if world.needs_login and request.headers.get("Authorization") != basic(LOGIN):
+            return web.Response(status=401, headers={"Www-Authenticate": 'Basic realm="test"'})
+        return await handler(request)
+
+    async def publish() -> Digest:
+        image = await add(world.name, layers=[tar(e("version", b"%d" % next(numbers)))])
+        await Pusher(store, Registries(), session).push(world.name, "", LOGIN)
+        return image.id
+
+    def start_run() -> tuple[Puller, ImageStore]:
+        own = ImageStore(tmp_path / f"run{next(numbers)}")
+        world.requests.clear()
+        return Puller(own, Registries(), session, ImageCache(world.directory, 1 << 20)), own
+
+    async with faulty(tmp_path / "registry", guard) as address, Session() as session:
+        world.name = f"{address}/app:1"
+        world.publish = publish
+        world.start_run = start_run
+        yield world
+
+
+async def pull(world: World, auth: Auth | None = None, name: str = "") -> Digest:
+    """Pull the image in a new run, and return its ID."""
+    puller, _ = world.start_run()
+    return (await puller.pull(name or world.name, auth=auth)).id
+
+
+async def test_a_later_pull_only_asks_whether_the_name_has_changed(world: World) -> None:
+    first = await world.publish()
+    puller, _ = world.start_run()
+    (by_digest,) = (await puller.pull(world.name)).repo_digests
+    for name in (world.name, by_digest, f"{world.name}@{by_digest.partition('@')[2]}"):
+        assert await pull(world, name=name) == first
+        assert world.requests == ["HEAD manifests"]
+    second = await world.publish()
+    assert await pull(world) == second != first
+
+
+@pytest.mark.parametrize("status", [429, 503])
+async def test_a_pull_reports_that_it_uses_the_cache_while_the_registry_is_unavailable(world, status) -> None:
+    image_id = await world.publish()
+    await pull(world)
+    world.status = status
+    progress = []
+    puller, _ = world.start_run()
+    assert (await puller.pull(world.name, report=progress.append)).id == image_id
+    assert any("an earlier test run pulled" in step.text for step in progress)
+    with pytest.raises(RegistryUnavailable):
+        await pull(world, name=world.name.replace("app:1", "app:2"))
+
+
+async def test_the_cache_does_not_overrule_a_registry_that_answers(world: World) -> None:
+    await world.publish()
+    await pull(world)
+    world.needs_login = True
+    with pytest.raises(RegistryDenied):
+        await pull(world)
+    world.status = 404
+    with pytest.raises(NotInRegistry):
+        await pull(world)
+
+
+async def test_an_image_is_restored_without_a_request_and_stays_removed(world: World) -> None:
+    image_id = await world.publish()
+    await pull(world)
+    puller, own = world.start_run()
+    await puller.restore(world.name)
+    assert own.get(world.name).id == image_id
+    assert world.requests == []
+    await own.remove(world.name)
+    await puller.restore(world.name)
+    assert own.images() == []
+
+
+async def test_the_users_image_of_the_same_name_is_not_replaced(world: World, store: ImageStore) -> None:
+    await world.publish()
+    await pull(world)
+    mine = await world.publish()
+    async with Session() as session:
+        await Puller(store, Registries(), session, ImageCache(world.directory, 1 << 20)).restore(world.name)
+    assert store.get(world.name).id == mine
+
+
+async def test_an_image_that_needed_a_login_still_needs_it(world: World) -> None:
+    image_id = await world.publish()
+    world.needs_login = True
+    await pull(world, LOGIN)
+    assert await pull(world, LOGIN) == image_id
+    assert "GET blobs" not in world.requests
+    for status, error in ((0, RegistryDenied), (503, RegistryUnavailable)):
+        world.status = status
+        assert await pull(world, LOGIN) == image_id
+        for auth in (None, Auth("me", "wrong"), Auth("other", "secret")):
+            with pytest.raises(error):
+                await pull(world, auth)
+    puller, own = world.start_run()
+    await puller.restore(world.name)
+    with pytest.raises(ImageNotFound):
+        own.get(world.name)
+    assert "secret" not in (world.directory / "index.json").read_text()
+
+
+async def test_blobs_that_came_with_a_login_are_not_given_to_an_anonymous_pull(world: World) -> None:
+    await world.publish()
+    await pull(world, LOGIN)
+    await pull(world)
+    assert world.requests.count("GET blobs") == 2
+
+
+@pytest.mark.parametrize("pattern", ["blobs/*", "index.json"])
+async def test_a_damaged_cache_is_filled_again(world: World, pattern: str) -> None:
+    image_id = await world.publish()
+    await pull(world)
+    for path in world.directory.glob(pattern):
+        path.unlink()  # it is a link to a file of the first run
+        path.write_text("[damaged")
+    assert await pull(world) == image_id
+    assert await pull(world) == image_id
+    assert world.requests == ["HEAD manifests"]
+
+
+async def test_clearing_or_a_lower_limit_removes_only_the_caches_own_files(world: World) -> None:
+    await world.publish()
+    (world.directory.parent / "other").touch()
+    for empty in (ImageCache(world.directory, 0).clear, ImageCache(world.directory, 100).check):
+        puller, own = world.start_run()
+        image = await puller.pull(world.name)
+        assert world.requests.count("GET blobs") == 2
+        ImageCache(world.directory, 1 << 20).check()
+        assert len([*(world.directory / "blobs").iterdir()]) == 3
+        empty()
+        assert [*(world.directory / "blobs").iterdir()] == []
+        assert image.layers[0].descriptor.digest in own.blobs
+    assert (world.directory.parent / "other").exists()
+
+
+async def test_the_cache_of_a_newer_release_is_left_alone(world: World) -> None:
+    await world.publish()
+    await pull(world)
+    (world.directory / "index.json").write_text(json.dumps({"version": 2}))
+    before = {path: path.read_bytes() for path in world.directory.rglob("*") if path.is_file()}
+    await world.publish()
+    await pull(world)
+    assert ImageCache(world.directory, 0).clear() == 0
+    with pytest.raises(NewerFormat):
+        ImageCache(world.directory, 1).check()
+    assert {path: path.read_bytes() for path in world.directory.rglob("*") if path.is_file()} == before
+
+
+def entry(name: str, login: str = "", version: str = "", **sizes: int) -> Entry:
+    target = Descriptor("", Digest.of(f"{name}{version}".encode()), 0)
+    blobs = {Digest.of(key.encode()): size for key, size in sizes.items()}
+    return Entry(normalize(name), "linux/amd64", target, target, blobs, login)
+
+
+def test_the_least_recently_used_images_go_first_and_shared_blobs_count_once() -> None:
+    old = entry("old", a=4)
+    recent = entry("recent", base=4, b=1)
+    new = entry("new", base=4, c=1)
+    assert with_entry([recent, old], new, 10) == [new, recent, old]
+    assert with_entry([recent, old], new, 9) == [new, recent]
+    assert with_entry([recent, old], old, 10) == [old, recent]
+    assert with_entry([recent, old], entry("huge", d=11), 10) == [recent, old]
+
+
+def test_only_an_unchanged_public_image_stays_public_after_a_pull_with_a_login() -> None:
+    assert with_entry([entry("app")], entry("app", "x"), 1) == [entry("app")]
+    assert with_entry([entry("app")], entry("app", "x", "2"), 1) == [entry("app", "x", "2")]
+    assert with_entry([entry("app", "x")], entry("app", "y"), 1) == [entry("app", "y")]
+
+
+def test_a_login_opens_only_the_blobs_of_its_own_registry() -> None:
+    private = entry("a.test/app", "x")
+    assert may_use_blobs(private, "a.test", has_login=True)
+    assert not may_use_blobs(private, "b.test", has_login=True)
+    assert may_use_blobs(entry("a.test/app"), "b.test", has_login=False)
+
+
+async def test_a_borrowed_layer_is_removed_by_neither_store_until_it_is_returned(tmp_path, store, add) -> None:
+    name = "docker.io/library/app:1"
+    await add(name)
+    (layer,) = await store.lower_dirs(name)
+    (tmp_path / "user" / STORE).parent.mkdir(parents=True)
+    (tmp_path / "user" / STORE).symlink_to(store.root)
+    share_images(tmp_path / "user", tmp_path / "run")
+    borrower = ImageStore(tmp_path / "run" / STORE)
+    borrower.snapshots.borrow_from(store.root)
+    assert await borrower.lower_dirs(name) == [layer]
+
+    await borrower.remove(name)
+    await store.remove(name)
+    assert (layer / "hello").read_text() == "world"
+    borrower.snapshots.close()
+    await store.sweep()
+    assert not layer.exists()

@@ -1,0 +1,160 @@
+"""Docker's API for one test run: its environment, its docker command, and its reports. No engine starts here."""
+
+import json
+import os
+import socket
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from knarr.containers.exit_records import DIRECTORY, ExitRecord
+from knarr.cri_runtime.images.sharing import Sharing
+from knarr.ctl.client.images.run_cache import cache_directory, prune_cache
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.testkit import docker_cli
+from knarr.ctl.testkit.docker_run import DockerRun
+from knarr.ctl.testkit.environment import PROPERTIES, client_environment, hide_other_daemon, user_state_dir
+from knarr.ctl.testkit.keeper import Keeper
+
+
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (tmp_path / "user").mkdir()
+    monkeypatch.setenv("HOME", str(tmp_path / "user"))
+    monkeypatch.setenv("KNARR_STATE_DIR", str(tmp_path / "state"))
+    return tmp_path / "user"
+
+
+def test_a_run_that_never_connects_starts_nothing_and_leaves_nothing(home: Path) -> None:
+    with closing(DockerRun.start()) as run:
+        assert (run.directory / "docker.sock").stat().st_mode & 0o777 == 0o600
+        with client_environment(run.env):
+            assert user_state_dir() == home.with_name("state")
+            assert DockerRun.inherited().directory == run.directory
+            os.environ["PYTEST_CURRENT_TEST"] = "a test that runs pytest"
+            assert DockerRun.inherited() is None
+        assert not (run.directory / "state").exists()
+    assert not run.directory.exists()
+    assert [*home.iterdir()] == []
+
+
+def test_clients_learn_why_the_engine_did_not_start(home: Path) -> None:
+    catalog = home.with_name("state") / "cri/images/catalog.json"
+    catalog.parent.mkdir(parents=True)
+    catalog.write_text("damaged")
+    with closing(DockerRun.start()) as run:
+        for _ in range(2):
+            with socket.socket(socket.AF_UNIX) as client, client.makefile("rb") as response:
+                client.connect(run.host.removeprefix("unix://"))
+                client.sendall(b"GET /version HTTP/1.1\r\n\r\n")
+                head, body = response.read().split(b"\r\n\r\n")
+            assert head.startswith(b"HTTP/1.1 500")
+            assert "is not a valid catalog" in json.loads(body)["message"]
+        assert run.warnings() == [json.loads(body)["message"]]
+
+
+def test_an_invalid_limit_is_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KNARR_TEST_IMAGES_MAX_SIZE", "lots")
+    with pytest.raises(CtlError, match="KNARR_TEST_IMAGES_MAX_SIZE=lots is invalid: a size such as 512m"):
+        DockerRun.start()
+
+
+@pytest.mark.parametrize(
+    ("script", "is_replaced"), [(None, True), ('#!/bin/sh\nexec podman "$@"', True), ("#!/bin/sh\n", False)]
+)
+def test_only_a_missing_docker_command_is_provided(home, monkeypatch, script, is_replaced) -> None:
+    if script:
+        (home / "docker").write_text(script)
+        (home / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", str(home))
+    with closing(DockerRun.start()) as run:
+        assert run.env.get("PATH") == (f"{run.directory}/bin:{home}" if is_replaced else None)
+
+
+@pytest.mark.parametrize(
+    ("docker", "ctl"),
+    [
+        ("run --rm box run", "container run --rm box run"),
+        ("rmi box", "image rm box"),
+        ("buildx build .", "image build ."),
+        ("volume ls", "container volume ls"),
+        ("compose -f a.yml up", "compose --run-on=engine -f a.yml up"),
+    ],
+)
+def test_docker_commands_become_ctl_commands(docker: str, ctl: str) -> None:
+    assert docker_cli.translate(docker.split()) == ctl.split()
+
+
+@pytest.mark.parametrize(
+    ("host", "expected"),
+    [
+        ("", "/t/state"),
+        ("unix:///t/docker.sock", "/t/state"),
+        ("unix:///cluster/run/docker.sock", "/cluster"),
+        ("tcp://127.0.0.1:1", None),
+    ],
+)
+def test_the_docker_command_never_guesses_an_engine(host: str, expected: str | None) -> None:
+    assert docker_cli.select_state_dir("/t/state", host, "/cluster") == expected
+
+
+@pytest.mark.parametrize("line", ["tc.host=tcp://127.0.0.1:1", "  tc.host : tcp://127.0.0.1:1", "docker.tls.verify=1"])
+def test_testcontainers_gets_a_home_without_the_other_daemon(home: Path, tmp_path: Path, line: str) -> None:
+    (home / PROPERTIES).write_text("# tc.host=off\nhub.image.name.prefix=a/\n")
+    assert hide_other_daemon(tmp_path) == {}
+    (home / PROPERTIES).write_text(f"{line}\nhub.image.name.prefix=a/\n")
+    (home / ".docker").mkdir()
+    other = Path(hide_other_daemon(tmp_path)["HOME"])
+    assert (other / PROPERTIES).read_text() == "hub.image.name.prefix=a/\n"
+    assert (other / ".docker").samefile(home / ".docker")
+    assert line in (home / PROPERTIES).read_text()
+
+
+def test_a_report_omits_the_removed_containers_of_earlier_tests(tmp_path: Path) -> None:
+    state = tmp_path / "state"
+    (state / DIRECTORY).mkdir(parents=True)
+    (state / "containers/shared").mkdir(parents=True)
+    for name, code, finished_ns in (("earlier", 1, 1), ("shared", 2, 2), ("stopped", 137, 3)):
+        (state / DIRECTORY / f"{name}.json").write_text(
+            ExitRecord(name, name, "a:1", code, finished_ns, "x\n").encode()
+        )
+    assert DockerRun(Keeper(tmp_path, 0)).exited_containers(since_ns=3) == (
+        "Container shared (a:1) exited with code 2:\nx\n\nContainer stopped (a:1) exited with code 137:\nx"
+    )
+
+
+def test_pruning_empties_the_cache_unless_a_test_prunes_its_own_runtime(home: Path, monkeypatch) -> None:
+    blob = cache_directory() / "blobs/sha256-0"
+    blob.parent.mkdir(parents=True)
+    blob.write_text("data")
+    Sharing().write(home / "run/cri/images")
+    with monkeypatch.context() as patch:
+        patch.setenv("KNARR_STATE_DIR", str(home / "run"))
+        assert prune_cache() == 0
+    assert prune_cache() == 4
+    assert not blob.exists()
+
+
+CONNECT = "import docker; docker.DockerClient('unix://' + __file__ + '.sock')"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("file", "code", "hints"),
+    [
+        ("test_a.py", f"def test_a(): {CONNECT}\ndef test_b(): {CONNECT}", 1),
+        ("test_a.py", CONNECT, 1),
+        ("conftest.py", CONNECT, 1),
+        ("test_a.py", "def test_a():\n    'Cannot connect to the Docker daemon'\n    assert False", 0),
+    ],
+)
+def test_the_option_is_suggested_once_if_no_daemon_answers(tmp_path: Path, file: str, code: str, hints: int) -> None:
+    (tmp_path / file).write_text(code)
+    argv = [sys.executable, "-m", "pytest", "-p", "knarr.pytest_plugin"]
+    env = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    result = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+    assert result.returncode != 0
+    assert (result.stdout + result.stderr).count("--knarr-docker") == hints
