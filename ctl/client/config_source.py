@@ -99,7 +99,8 @@ def _select(context: "GlobalFlags") -> Source:
         if _is_local_cluster(context, source):
             return source  # the state directory's config would make the program an administrator
     has_pipe = any(map(is_pipe, files))  # unlike a file, it cannot be a leftover in the environment
-    is_own_file = files[:1] == [context.layout.kubeconfig] and not (context.context_name and files[1:])
+    starts_with_own = bool(files) and files[0].absolute() == context.layout.kubeconfig
+    is_own_file = starts_with_own and not (context.context_name and files[1:])
     if context.state_dir is None and (has_pipe or not is_own_file):
         return _select_from_variable(context, has_pipe)
     if has_pipe:

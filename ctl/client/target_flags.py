@@ -203,7 +203,8 @@ def _selects_local_cluster(context: Context) -> bool:
     The CA certificates are compared, because a cluster on another host may have the same directory and address.
     """
     layout = context.layout
-    if context.config in (layout.config, layout.kubeconfig) and not context.context_name:
+    is_own_file = context.config and context.config.absolute() in (layout.config, layout.kubeconfig)
+    if is_own_file and not context.context_name:
         return True  # even before 'ctl up' has written it
     try:
         target = context.target()
