@@ -272,5 +272,7 @@ def test_flags_that_cannot_select_the_wrong_data_cause_at_most_a_warning(run, ca
 def test_a_config_without_a_ca_does_not_select_the_local_cluster(run, tmp_path, ca):
     layout = Layout(tmp_path / "a")
     tls = {"own": layout.admin_tls(), "none": SimpleNamespace(ca=None), "no TLS": None}[ca]
-    context = SimpleNamespace(layout=layout, config="copy", target=lambda: SimpleNamespace(tls=tls, login=None))
+    context = SimpleNamespace(
+        layout=layout, config=tmp_path / "copy", target=lambda: SimpleNamespace(tls=tls, login=None)
+    )
     assert target_flags._selects_local_cluster(context) is (ca == "own")
