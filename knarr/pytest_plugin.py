@@ -12,6 +12,7 @@ pytest loads this module in every run, so the test kit is imported only when a f
 
 from __future__ import annotations
 
+import atexit
 import os
 import re
 import signal
@@ -124,7 +125,11 @@ def _provide_docker(config: pytest.Config, has_flag: bool) -> None:
     from knarr.ctl.testkit.environment import client_environment, hide_other_daemon
 
     stack = ExitStack()
-    config.add_cleanup(stack.close)
+    if _ends_process():  # the suite's own atexit functions run earlier, and may still use the engine
+        owner = os.getpid()
+        atexit.register(lambda: os.getpid() == owner and stack.close())
+    else:
+        config.add_cleanup(stack.close)
     try:
         run = DockerRun.inherited()
         if run is None:
@@ -134,6 +139,12 @@ def _provide_docker(config: pytest.Config, has_flag: bool) -> None:
     except api.CtlError as err:
         raise pytest.UsageError(f"--knarr-docker: {err}") from None
     config.stash[_DOCKER] = run
+
+
+def _ends_process() -> bool:
+    """Return whether this run is the ``pytest`` command, and not a call of ``pytest.main`` in another program."""
+    is_command = any(frame.f_code.co_name.endswith("console_main") for frame, _ in walk_stack(None))
+    return is_command and "PYTEST_CURRENT_TEST" not in os.environ
 
 
 def _close_docker(run: DockerRun) -> None:

@@ -138,6 +138,23 @@ def test_pruning_empties_the_cache_unless_a_test_prunes_its_own_runtime(home: Pa
     assert not blob.exists()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("start", "expected"),
+    [(["-m", "pytest"], "True"), (["-c", "import pytest, sys; pytest.main(sys.argv[1:])"], "False")],
+)
+def test_the_socket_outlasts_exit_handlers_only_in_the_pytest_command(tmp_path: Path, start, expected) -> None:
+    handler = "atexit.register(lambda: print(path, os.path.exists(path)))"
+    (tmp_path / "conftest.py").write_text(f"import atexit, os\npath = os.environ['DOCKER_HOST'][7:]\n{handler}")
+    argv = [sys.executable, *start, "-p", "knarr.pytest_plugin", "--knarr-docker"]
+    env = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    del env["PYTEST_CURRENT_TEST"]
+    output = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, check=False).stdout
+    path, existed = output.split()[-2:]
+    assert existed == expected
+    assert not Path(path).parent.exists()
+
+
 CONNECT = "import docker; docker.DockerClient('unix://' + __file__ + '.sock')"
 
 
