@@ -33,6 +33,7 @@ def installed(commit: str) -> Iterator[tuple[Path, Path]]:
         for tree in (ours, unpack(commit, theirs)):
             for directory in ("tests", "examples"):
                 shutil.copytree(PROJECT / directory, tree / directory)
+            (tree / ".cache").symlink_to(PROJECT / ".cache")  # it has the Debian roots, which take minutes to build
             _create_environment(tree)
         yield ours, theirs
 

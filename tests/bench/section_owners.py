@@ -1,0 +1,152 @@
+"""Build steps that create files or set their owners, on knarr with a single user ID and on dockerd."""
+
+import os
+import random
+import shutil
+import subprocess
+import time
+import zipfile
+from contextlib import ExitStack
+from pathlib import Path
+
+from bench.processes import folder, need, need_root, version
+from bench.report import Row, Section, Skip
+from bench.section_docker import Daemon, dockerd_name, start_dockerd
+from bench.section_images import SETTLE_S
+from bench.section_sizes import FILES, write_project
+from support.cache_lock import cache_lock
+from support.releases import PROJECT
+from support.rootless_host import Computer
+from versions.interpreters import Missing, bootstrap
+
+NAME = "owners"
+PACKAGES = ("git", "openssh-client", "redis-server")
+"""Git has many files, and the scripts of the other two packages create accounts and give files to them."""
+WHEEL = "dependencies-1-py3-none-any.whl"
+WHEEL_METADATA = {
+    "METADATA": "Metadata-Version: 2.1\nName: dependencies\nVersion: 1\n",
+    "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+    "RECORD": "",
+}
+BASE = f"""\
+FROM debian:bench
+ENV DEBIAN_FRONTEND=noninteractive
+COPY {WHEEL} /
+COPY packages /app
+"""
+STEPS = {
+    f"Time to build a step that installs {FILES:,} files with `pip install`, and sets no owner": (
+        f"pip install --no-index --break-system-packages /{WHEEL}"
+    ),
+    "Time to build a step that installs Debian packages with `dpkg -i`": "dpkg -i /debs/*.deb",
+    f"Time to build a step that runs `chown -R` on {FILES:,} files of an earlier layer": "chown -R 1000:1000 /app",
+}
+"""The command of each step, by the label of its row."""
+
+
+def run(rounds: int, seconds: float) -> Section:
+    """Time every step on both engines. Raises Skip."""
+    need_root()
+    need("docker", "dockerd", "containerd", "runc", "iptables", "setpriv")
+    if subprocess.run(["docker", "buildx", "version"], capture_output=True).returncode:
+        raise Skip("docker has no plugin buildx")
+    root = _debian_root()
+    with folder() as path, ExitStack() as stack:
+        (path / "project").mkdir()
+        knarr = _start_with_one_id(stack, path / "knarr")
+        dockerd = start_dockerd(stack, path / "docker", "--storage-driver=overlay2")
+        _create_base(root, path, (knarr, dockerd))
+        durations_s = {label: {knarr: [], dockerd: []} for label in STEPS}
+        for number in range(rounds):
+            for label, command in STEPS.items():
+                for daemon in (knarr, dockerd) if number % 2 == 0 else (dockerd, knarr):
+                    durations_s[label][daemon].append(_time_step(daemon, command, number))
+    peer = dockerd_name()
+    rows = [Row(label, "s", times[knarr], times[dockerd], peer, False) for label, times in durations_s.items()]
+    return Section(NAME, "Builds with a single user ID", rows, facts=_describe_method(root))
+
+
+def _describe_method(root: Path) -> str:
+    count = len(list(root.glob("debs/*.deb")))
+    return (
+        "knarr runs with its default settings as a user without subordinate IDs, so it has to emulate the owners of "
+        "files. dockerd runs as root with the overlay2 storage driver. Each figure is the time of a `docker build` "
+        "with one RUN step on a Debian 12 image that the engine has already unpacked, and includes writing the new "
+        f"layer. pip installs a local wheel of generated text files. dpkg installs {count} local packages, "
+        f"which are {', '.join(PACKAGES)} and their dependencies. The client is `docker` "
+        f"{version('docker', '--version')} with buildx {version('docker', 'buildx', 'version')}. The engines take "
+        "turns at going first, and pending writes are flushed to disk before each measurement."
+    )
+
+
+def _debian_root() -> Path:
+    """Return a Debian root that has pip, and the files of PACKAGES in /debs. It is built once in ``.cache``.
+
+    Raises Skip.
+    """
+    root = PROJECT / ".cache" / "bench-owners"
+    with cache_lock(root):
+        if not root.exists():
+            try:
+                bootstrap(root, "bookworm", "python3-pip")
+            except Missing as error:
+                raise Skip(str(error)) from error
+        if not (root / "debs").exists():
+            _download_packages(root)
+    return root
+
+
+def _download_packages(root: Path) -> None:
+    """Download PACKAGES, and those of their dependencies that ``root`` lacks, to its /debs. Raises Skip."""
+    apt = ["apt-get", "-qq", "-o", f"Dir={root}", "-o", f"Dir::State::status={root}/var/lib/dpkg/status"]
+    apt += ["-o", "APT::Sandbox::User=root"]
+    for words in (["clean"], ["update"], ["install", "--download-only", "--no-install-recommends", *PACKAGES]):
+        result = subprocess.run([*apt, *words], capture_output=True, text=True)
+        if result.returncode:
+            raise Skip(f"apt-get {words[0]}: {result.stderr}")
+    shutil.rmtree(root / "var/lib/apt/lists")
+    policy = root / "usr/sbin/policy-rc.d"  # as in Debian's own image, no package may start a service
+    policy.write_text("#!/bin/sh\nexit 101\n")
+    policy.chmod(0o755)
+    (root / "var/cache/apt/archives").rename(root / "debs")
+
+
+def _start_with_one_id(stack: ExitStack, base: Path) -> Daemon:
+    """Start the cluster of a user without subordinate IDs, and link its Docker socket into ``base``."""
+    computer = stack.enter_context(Computer(has_ids=False))
+    stack.callback(computer.run, "ctl", "down", "--purge", check=False)
+    computer.ctl("up")
+    host = computer.run("sh", "-c", 'eval "$(ctl env)"; printf %s "${DOCKER_HOST:?}"').stdout
+    base.mkdir()
+    (base / "docker.sock").symlink_to(host.removeprefix("unix://"))
+    return Daemon(base, "knarr.cri_runtime.engine")
+
+
+def _create_base(root: Path, path: Path, daemons: tuple[Daemon, Daemon]) -> None:
+    """Give each daemon the image ``base``, which has the inputs of all steps. Raises Skip."""
+    archive = path / "debian.tar"
+    subprocess.run(["tar", "-cf", archive, "-C", root, "--numeric-owner", "--exclude=./dev/*", "."], check=True)
+    context = path / "context"
+    write_project(context, random.Random(0))
+    _write_wheel(context / "packages", context / WHEEL)
+    (context / "Dockerfile").write_text(BASE)
+    for daemon in daemons:
+        daemon.run("docker", "import", archive, "debian:bench")
+        daemon.run("docker", "build", "--quiet", "--tag=base", context)
+        _time_step(daemon, "true", 0)  # an engine may unpack the layers only when a step needs them
+
+
+def _write_wheel(directory: Path, destination: Path) -> None:
+    with zipfile.ZipFile(destination, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as wheel:
+        for file in sorted(directory.rglob("*.js")):
+            wheel.write(file, file.relative_to(directory))
+        for name, text in WHEEL_METADATA.items():
+            wheel.writestr(f"dependencies-1.dist-info/{name}", text)
+
+
+def _time_step(daemon: Daemon, command: str, number: int) -> float:
+    """Build one RUN step, and return the seconds that it took. A new ``number`` avoids the build cache."""
+    (daemon.base.parent / "project/Dockerfile").write_text(f"FROM base\nRUN {command} && echo {number} >/round\n")
+    os.sync()  # otherwise, an engine that syncs would also pay for the other engine's writes
+    time.sleep(SETTLE_S)  # the previous build may have ended by deleting many files
+    return daemon.run("docker", "build", "--progress=plain", "--network=none", f"--tag=step{number}", ".") / 1e3
