@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import ssl
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -12,15 +13,23 @@ from aiohttp import web
 
 from knarr.cri_runtime.images.client import remote
 from knarr.cri_runtime.images.client.auth import basic
-from knarr.cri_runtime.images.client.hosts import Auth, Registries
+from knarr.cri_runtime.images.client.hosts import Auth, Endpoint, Registries
 from knarr.cri_runtime.images.client.remote import Session
+from knarr.cri_runtime.images.client.trust import client_certificates
 from knarr.cri_runtime.images.errors import ImageNotFound, NotInRegistry, RegistryDenied, RegistryUnavailable
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Descriptor
 from knarr.cri_runtime.images.oci.reference import normalize
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.transfer import cache
-from knarr.cri_runtime.images.transfer.cache import Entry, ImageCache, may_use_blobs, with_entry
+from knarr.cri_runtime.images.transfer.cache import (
+    Entry,
+    ImageCache,
+    hash_login,
+    may_use_blobs,
+    may_use_offline,
+    with_entry,
+)
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
 from knarr.ctl.local.backup.images import STORE, share_images
@@ -231,6 +240,33 @@ def test_a_login_opens_only_the_blobs_of_its_own_registry() -> None:
     assert may_use_blobs(private, "a.test", has_login=True)
     assert not may_use_blobs(private, "b.test", has_login=True)
     assert may_use_blobs(entry("a.test/app"), "b.test", has_login=False)
+
+
+def test_only_the_same_credentials_open_an_image_offline(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cache, "_HASH_ROUNDS", 1)
+    private = entry("app", hash_login("secret"))
+    assert may_use_offline(private, ["", "secret"])
+    assert not may_use_offline(private, ["", "other", private.login])
+    assert may_use_offline(entry("app"), [])
+
+
+def test_headers_and_client_certificates_count_as_a_login_but_a_ca_does_not() -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    assert not Endpoint("a.test", "", Auth(), context).credentials
+    assert Endpoint("a.test", "", Auth(), True, headers={"Authorization": "Bearer x"}).credentials
+    client_certificates[context] = ["client.cert"]
+    assert Endpoint("a.test", "", Auth(), context).credentials
+
+
+def test_the_cache_is_private_and_refuses_a_newer_format(tmp_path: Path) -> None:
+    directory = tmp_path / "knarr/images"
+    assert ImageCache(directory, 1).clear() == 0
+    assert not directory.exists()
+    ImageCache(directory, 1).check()
+    assert [path.stat().st_mode & 0o777 for path in (directory, directory / "blobs")] == [0o700, 0o700]
+    (directory / "index.json").write_text('{"version": 2, "entries": []}')
+    with pytest.raises(NewerFormat):
+        ImageCache(directory, 1).check()
 
 
 async def test_a_borrowed_layer_is_removed_by_neither_store_until_it_is_returned(tmp_path, store, add) -> None:
