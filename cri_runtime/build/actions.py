@@ -29,6 +29,7 @@ from knarr.cri_runtime.build.request import BuildRequest, BuildServices
 from knarr.cri_runtime.build.runner import RunError, RunResult
 from knarr.cri_runtime.build.ssh_agent import forward_agent
 from knarr.cri_runtime.build.state import Action, CopyFiles, MakeDirectory, RunCommand
+from knarr.cri_runtime.id_emulation.settings import STAT_VARIABLE
 from knarr.cri_runtime.images.layers.stack import Stack, open_layers
 from knarr.cri_runtime.images.layers.writer import WrittenLayer
 from knarr.cri_runtime.images.oci.digest import Digest
@@ -44,17 +45,14 @@ _FOREIGN_ARCHITECTURE = (
     "this node ({}) cannot run programs for {}: move RUN to a stage FROM --platform=$BUILDPLATFORM and COPY its "
     "output, or install a binfmt_misc emulator (Debian: qemu-user-static)"
 )
-_ONE_OWNER = (
-    "without subordinate IDs, any owner that a RUN command sets is lost, as with chown, useradd, su, tar or cp -a, "
-    "and so is that of a file that it both moves and changes; use COPY --chown or USER, "
-    "or run 'ctl doctor' to get such IDs"
-)
 _LAST_LINES = 10
 _LAYER_VERSION = 3
 """A version tag in the cache keys.
 
 Raise it whenever the builder starts to select different files, or to write different layers for the same files.
 """
+_RECORDED_OWNERS = {"recording of owners": "1"}
+"""An input of RUN on a node with a single ID. The layers that knarr 0.7 has cached without it may lack owners."""
 _FILE_DIGESTS_MAX = 2000
 
 T = TypeVar("T")
@@ -94,7 +92,6 @@ class ActionExecutor:
         self._now = now
         self._epoch = epoch
         self._source_chain = source
-        self._must_warn_of_owners = PRIVILEGES.has_one_id
         now_ns = time.time_ns() if epoch is None else epoch * 10**9
         self._files = Files(tools, context, now_ns, self._open_source)
 
@@ -206,9 +203,8 @@ class ActionExecutor:
     async def _run(self, step: Step, action: RunCommand, diff_ids: Sequence[Digest]) -> Record:
         chain = chain_ids(diff_ids)
         network = self._network(action)
-        if self._must_warn_of_owners:
-            self._must_warn_of_owners = False
-            step.report_status("warning", _ONE_OWNER)
+        if PRIVILEGES.has_one_id and (value := self._request.build_args.get(STAT_VARIABLE)):  # it needs no ARG
+            action = replace(action, environment={STAT_VARIABLE: value, **action.environment})
         async with AsyncExitStack() as used:
             mounts, marks, variables = await self._mounts(step, used, action)
             inputs = {
@@ -218,6 +214,7 @@ class ActionExecutor:
                 **{f"variable {name}": value for name, value in action.environment.items()},
                 **{f"mount {m.target or m.env}": mark for m, mark in zip(action.mounts, marks, strict=True)},
                 **({} if network == "default" else {"network": network}),
+                **(_RECORDED_OWNERS if PRIVILEGES.has_one_id else {}),
             }
             key = self._key("run", chain, sorted(inputs.items()))
             record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **inputs})
@@ -228,6 +225,8 @@ class ActionExecutor:
                 action = replace(action, network=network, environment=environment, hosts=hosts, shm_bytes=shm_bytes)
                 record = await self._run_uncached(step, action, chain, diff_ids, mounts)
                 await in_thread(self._tools.cache.put, key, record)
+            for warning in record.warnings:
+                step.report_status("warning", warning)
             return record
 
     def _network(self, action: RunCommand) -> str:
@@ -358,6 +357,7 @@ class ActionExecutor:
         if action.architecture and not can_run(action.architecture):
             raise StepFailed(action.line, _FOREIGN_ARCHITECTURE.format(Platform.host(), action.architecture))
         last: list[str] = []
+        warnings: list[str] = []
 
         def output(line: str, is_stderr: bool) -> None:
             last[:] = [*last[-_LAST_LINES + 1 :], line]
@@ -379,13 +379,13 @@ class ActionExecutor:
                 for path in result.changed_network_files:
                     step.report_status("warning", docker_warning(action.line, f"{path} is read-only there"))
                 targets = ["/etc/hosts", *(mount.target for mount in mounts)]  # it may be a link to the mount point
-                changes = changes_of(result.upper, lower, targets, result.user, warn=_warnings_of(step))
+                changes = changes_of(result.upper, lower, targets, result.user, warn=warnings.append)
                 await metered(
                     partial(layer.write_if_any, changes, donor=result.upper), _progress_of(step, "saving changes")
                 )
         except RunError as err:
             raise StepFailed(action.line, f"cannot run {_format_command(action)}: {err}") from err
-        return self._to_record(layer.written, diff_ids)
+        return replace(self._to_record(layer.written, diff_ids), warnings=tuple(warnings))
 
     async def _offer_debug_shell(self, step: Step, result: RunResult, failure: StepFailed) -> None:
         """Offer a shell in the container of a failed command, if the request asks for one."""

@@ -15,7 +15,7 @@ from typing import BinaryIO, cast
 from knarr.cri_runtime.build.meter import Count, counted
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer import LayerReader, decompressed_chunks
-from knarr.cri_runtime.images.layers.owners import LayerTree, owners_file
+from knarr.cri_runtime.images.layers.layer_tree import LayerTree, owners_file
 from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.linux.trees import remove_tree

@@ -36,6 +36,8 @@ def make_binds(mounts: Sequence[MountSource], home: Path, state: Path) -> list[M
                 "propagation": "private",
             }
         )
+        if bound.layers:
+            rows[-1]["shows"] = [str(layer) for layer in bound.layers], bound.inside
     return rows
 
 

@@ -38,6 +38,8 @@ class Record:
     layer: Descriptor | None = None
     diff_id: Digest | None = None
     chain_id: Digest | None = None
+    warnings: tuple[str, ...] = ()
+    """What the layer may lack. It is reported again whenever the record is used."""
 
 
 class BuildCache:
@@ -64,16 +66,19 @@ class BuildCache:
         """Return the record for a key, or None if the record is missing or unreadable."""
         try:
             body = json.loads((self._root / key).read_bytes())
+            warnings = tuple(body.get("warnings", ()))
             if "layer" not in body:
-                return Record(body["created"])
+                return Record(body["created"], warnings=warnings)
             layer = parse_descriptor(body["layer"])
-            return Record(body["created"], layer, Digest(body["diff_id"]), Digest(body["chain_id"]))
-        except (OSError, ValueError, KeyError, ImageError):
+            return Record(body["created"], layer, Digest(body["diff_id"]), Digest(body["chain_id"]), warnings)
+        except (OSError, ValueError, KeyError, AttributeError, ImageError):
             return None
 
     def put(self, key: str, record: Record) -> None:
         """Store a record. Raises OSError."""
         body: dict[str, Any] = {"created": record.created}
+        if record.warnings:
+            body["warnings"] = record.warnings
         if record.layer is not None:
             body |= {"layer": record.layer.to_json(), "diff_id": record.diff_id, "chain_id": record.chain_id}
         replace_file(self._root / key, dump(body), shared=True)

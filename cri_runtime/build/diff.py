@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
-from knarr.cri_runtime.build.run_owners import RunOwners
+from knarr.cri_runtime.id_emulation.exported_owners import ExportedOwners
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.stack import (
     LAYER_KEEPS,
@@ -79,7 +79,7 @@ class _Differ:
         self._lower = lower
         self._warn_once = cache(warn)
         self._reader = Reader(replace(LAYER_KEEPS, map_owner=swap, xattrs=self._keeps_xattr))
-        self._owners = RunOwners(upper, lower, user)
+        self._owners = ExportedOwners(str(upper.path), [str(tree.path) for tree in lower.trees], user)
         self._mount_points = MOUNT_POINTS | set(mounted)
         self._mount_paths = {rel[:depth] for rel in self._mount_points for depth in range(1, len(rel) + 1)}
 
@@ -92,6 +92,8 @@ class _Differ:
                     parents.add(entry)
                 else:
                     yield from parents.followed_by(entry)
+        for warning in self._owners.warnings():
+            self._warn_once(warning)
 
     def _entries(self, rel: Rel, st: os.stat_result, parent: int) -> Iterator[Entry]:
         name = "/".join(rel)
@@ -101,7 +103,7 @@ class _Differ:
             self._warn_once(RESERVED_NAME.format(name))
         elif not self._is_mount_point(rel, st):
             for entry in self._reader.read(rel[-1], name, st, parent):
-                self._owners.restore(entry, rel, st, parent)
+                entry.uid, entry.gid = self._owners.owner_of(name, (entry.uid, entry.gid))
                 yield entry
             if stat.S_ISDIR(st.st_mode):
                 _check_directory(rel, path := path_at(parent, rel[-1]))

@@ -293,6 +293,7 @@ class _Run:
             os.uname().machine,
             self._runtime.available_capabilities,
             self._runtime.emulates_ids,
+            is_build=True,
         )
         if "HOSTNAME" not in self._command.environment:  # BuildKit does not set it
             document["process"]["env"].remove(f"HOSTNAME={_HOSTNAME}")

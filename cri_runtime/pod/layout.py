@@ -4,6 +4,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.containers import single_id
+from knarr.cri_runtime.id_emulation.records import move_records
 from knarr.cri_runtime.pod.id_shifting import copy_atomically
 from knarr.cri_runtime.pod.keep_id.adoption import adopt_layer
 from knarr.cri_runtime.pod.spec_file import read_spec
@@ -48,6 +49,7 @@ def move_layer(source: Path, target: Path) -> None:
         user = spec["process"]["uid"], spec["process"]["gid"]
         adopt_layer(source / "upper", user, [*map(Path, spec["lower"])])
     _convert_layer(source, target)
+    move_records(str(source / "upper"), str(target / "upper"))
     with suppress(FileNotFoundError):
         (source / "upper").rename(target / "upper")  # over an empty directory
     sync_directory(target)

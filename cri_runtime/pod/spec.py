@@ -14,9 +14,11 @@ from typing import Literal
 
 from knarr.cri_runtime.cgroups import DeviceRule, Limits
 from knarr.cri_runtime.cgroups.base import CgroupError, Join
+from knarr.cri_runtime.id_emulation import filters as id_filters
+from knarr.cri_runtime.id_emulation.settings import STAT_VARIABLE
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.linux import bpf, seccomp_profiles
-from knarr.cri_runtime.pod import capabilities, extensions, id_filters
+from knarr.cri_runtime.pod import capabilities, extensions
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.system_paths import MASKED, READONLY
 from knarr.cri_runtime.pod.users import User, UserRequest, exists_in_layers
@@ -76,6 +78,7 @@ def build(
     machine: str,
     available: int,
     emulates_ids: bool = False,
+    is_build: bool = False,
 ) -> Spec:
     """Build the spec from which the shim starts a container. Raises InvalidConfig.
 
@@ -116,7 +119,7 @@ def build(
         "log_limits": extensions.log_limits(config.annotations),
         "log_exact": config.annotations.get(extensions.EXACT_LOG) == "true",
         "cgroup": {"tasks": [], "directory": "", "oom_file": ""},
-        "process": _process(config, sandbox, image, user, machine, available, emulates_ids),
+        "process": _process(config, sandbox, image, user, machine, available, emulates_ids, is_build),
     }
 
 
@@ -182,6 +185,7 @@ def _process(
     machine: str,
     available: int,
     emulates_ids: bool,
+    is_build: bool,
 ) -> Process:
     security = config.linux.security_context
     requested = security.capabilities
@@ -213,6 +217,10 @@ def _process(
     if emulates_ids:
         may_switch = profile[0] != cri.SecurityProfile.Localhost
         process["id_filters"] = id_filters.filters(names, may_switch, machine)
+        if "CHOWN" in names and not security.readonly_rootfs:
+            reports_to_all = any(f"{STAT_VARIABLE}={value}" in process["env"] for value in ("1", "true"))
+            recording = id_filters.recording(names, may_switch, machine, (user.uid, user.gid), is_build, reports_to_all)
+            process["id_filters"]["recording"] = recording
     return process
 
 

@@ -7,12 +7,12 @@ import socket
 import time
 from contextlib import ExitStack, suppress
 
+from knarr.cri_runtime.id_emulation.emulator import IdEmulator
 from knarr.cri_runtime.linux import apparmor
 from knarr.cri_runtime.linux.container_pids import signal_all
 from knarr.cri_runtime.linux.process import write
 from knarr.cri_runtime.shim import hooks, init, status_file, userns
 from knarr.cri_runtime.shim.failures import Failure, complete_error
-from knarr.cri_runtime.shim.id_emulation import IdEmulator
 from knarr.cri_runtime.shim.logs import Framer, LogFile
 from knarr.cri_runtime.shim.loop import Loop
 from knarr.cri_runtime.shim.spawn import (

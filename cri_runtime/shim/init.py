@@ -18,11 +18,12 @@ import signal
 import socket
 import sys
 
+from knarr.cri_runtime.id_emulation import emulator
 from knarr.cri_runtime.linux import apparmor
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.calls import REPORT_FD
 from knarr.cri_runtime.linux.namespace import fork_sibling, setns, unshare
-from knarr.cri_runtime.shim import id_emulation, messages, rootfs, volumes
+from knarr.cri_runtime.shim import messages, rootfs, volumes
 from knarr.cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure, Steps
 from knarr.cri_runtime.shim.rootfs import SYS_ADMIN
 from knarr.linux import constants as linux
@@ -35,6 +36,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from knarr.cri_runtime.id_emulation.settings import Origin
     from knarr.cri_runtime.shim.spec import Process, Spec
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -129,11 +131,11 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     _set_user(process["uid"], process["gid"], process["groups"])
     this.prctl(linux.PR_SET_KEEPCAPS, 0)
     _die_with_supervisor()  # a change of the user cancels it
+    will_be_traced = False
     if fds.emulator >= 0:
         step("set up ID emulation")
         with Held(fds.emulator):
-            if process["uid"] == 0:
-                id_emulation.install(process["id_filters"], fds.emulator)
+            will_be_traced = _emulate_ids(spec, fds.emulator)
 
     # 7. Capabilities are the parts of root's privileges, and seccomp filters system calls. A filter requires either
     # CAP_SYS_ADMIN or no_new_privs, so it is installed before the capabilities are dropped, or after.
@@ -161,6 +163,9 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     if not is_exec:
         step("wait for the start")
         _wait()
+    if will_be_traced:
+        step("set up ID emulation")
+        this.set_name("knarr-init")  # this call waits for the supervisor, which has time for it only now
     if fds.keeper >= 0:
         step("become the program's keeper")
         _execute_reaper(fds.keeper, process["args"])
@@ -260,6 +265,28 @@ def _rename_user(proc_self: int, uid: int, gid: int) -> None:
     for name, number in (("uid_map", uid), ("gid_map", gid)):
         with Held(os.open(name, os.O_WRONLY, dir_fd=proc_self)) as file:
             os.write(file, b"%d 0 1" % number)
+
+
+def _emulate_ids(spec: "Spec", supervisor: int) -> bool:
+    """Set up ID emulation if this process needs it. Return whether the supervisor will trace it."""
+    process = spec["process"]
+    filters = process["id_filters"]
+    ids = process["uid"], process["gid"]
+    recording = filters.get("recording")
+    if recording is None:
+        return ids[0] == 0 and emulator.install(filters, None, True, supervisor)
+    if ids[0] and ids == tuple(recording["user"]) and not (recording["is_build"] or recording["reports_to_all"]):
+        return False  # it cannot give files away, and those that it creates need no record
+    origin: Origin = {
+        "recording": recording,
+        "ids": ids,
+        "groups": process["groups"],
+        "device": os.stat("/").st_dev,
+        "upper": spec["upper"],
+        "lower": spec["lower"],
+        "mounts": {os.path.realpath(row["target"])[1:]: row["shows"] for row in spec["mounts"] if "shows" in row},
+    }
+    return emulator.install(filters, origin, ids[0] == 0, supervisor)
 
 
 def _enter_directory(path: str, make: bool) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Literal, NotRequired, TypedDict
 
 if TYPE_CHECKING:
     from knarr.containers.stop_plan import StopPlan
+    from knarr.cri_runtime.id_emulation.settings import IdFilters
 
 PidMode = Literal["container", "pod", "host", "target"]
 """Which PID namespace a container uses: its own, the pod's, the node's or another container's."""
@@ -41,6 +42,8 @@ class Mount(TypedDict):
     """The layers of an image volume, topmost first. They are merged in the directory ``source``."""
     sub_path: NotRequired[str]
     """The part of the image to mount."""
+    shows: NotRequired[tuple[list[str], str]]
+    """If ``source`` shows a part of a build stage, its layers and the path in them. They tell who owns the files."""
 
 
 class Cgroup(TypedDict):
@@ -49,15 +52,6 @@ class Cgroup(TypedDict):
     tasks: list[str]
     directory: str
     oom_file: str
-
-
-class IdFilters(TypedDict):
-    """The hex-encoded BPF programs for ID emulation (see ``id_emulation.py``). An unused filter is empty."""
-
-    faked: str
-    """The filter that makes system calls succeed without doing anything."""
-    notified: str
-    """The filter that forwards system calls to the supervisor."""
 
 
 class Process(TypedDict):
@@ -85,8 +79,8 @@ class Process(TypedDict):
     """The AppArmor profile name, or "" for no profile."""
     stays_out: NotRequired[bool]
     """If true, a missing working directory is not created."""
-    id_filters: NotRequired[IdFilters]
-    """The ID emulation filters, which only apply to a process that starts as root."""
+    id_filters: NotRequired["IdFilters"]
+    """The settings of ID emulation, on a node that has only one user ID."""
 
 
 class Hook(TypedDict):

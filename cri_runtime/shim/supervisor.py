@@ -11,13 +11,13 @@ import os
 import signal
 import socket
 
+from knarr.cri_runtime.id_emulation.emulator import IdEmulator
 from knarr.cri_runtime.linux.namespace import loopback_up, unshare
 from knarr.cri_runtime.linux.process import prctl, set_name
 from knarr.cri_runtime.shim import messages, pause, termination, userns
 from knarr.cri_runtime.shim.container import Container
 from knarr.cri_runtime.shim.execs import Exec
 from knarr.cri_runtime.shim.failures import Failure, Steps
-from knarr.cri_runtime.shim.id_emulation import IdEmulator
 from knarr.cri_runtime.shim.interception import Interceptions
 from knarr.cri_runtime.shim.loop import Channel, Loop, close_all
 from knarr.cri_runtime.shim.pod_setup import DEFAULT_SYSCTLS, apply_settings, enter_namespace, make_shm, write_sysctl
@@ -102,7 +102,7 @@ class Supervisor:
         self._empty_root = empty_root
         self._state = ""
         self._loop = Loop()
-        self._emulator = IdEmulator(self._loop)
+        self._emulator = IdEmulator(self._loop.watch, self._loop.forget)
         self._channel: Channel | None = None
         self._containers: dict[str, Container] = {}
         self._interceptions = Interceptions(self._loop, self._containers, self._prepare, self._send)
@@ -193,7 +193,7 @@ class Supervisor:
     def _listen_to_signals(self) -> None:
         self._wake, wake_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(wake_writer, warn_on_full_buffer=False)
-        for number in (signal.SIGCHLD, signal.SIGTERM):
+        for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGALRM):
             signal.signal(number, lambda *_: None)
         self._loop.watch(self._wake, self._on_signals)
 
@@ -425,6 +425,8 @@ class Supervisor:
         except BlockingIOError:
             numbers = b""
         self._reap()
+        if signal.SIGALRM in numbers:
+            self._emulator.tracer.on_alarm()
         if signal.SIGTERM in numbers and self._terminations is None:
             self._terminate()
 
@@ -454,7 +456,7 @@ class Supervisor:
                 return
             if pid == 0:
                 return
-            if self._emulator.on_status(pid, status):
+            if self._emulator.tracer.on_status(pid, status):
                 continue
             if os.WIFSTOPPED(status):
                 self._on_child_stop(pid)

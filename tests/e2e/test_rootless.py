@@ -22,7 +22,7 @@ from support.waiting import until
 from versions.__main__ import NO_SOURCE
 from versions.interpreters import debian_root
 
-from knarr.cri_runtime.shim.id_tracee import CALLS_MAX
+from knarr.cri_runtime.id_emulation.tracee import CALLS_MAX
 from knarr.ctl.local.host.processes import identify
 
 HERE = "here"
@@ -278,7 +278,7 @@ def test_with_one_id_programs_change_their_user_as_with_subordinate_ids(many: Us
     one.ctl("container", "rm", "-f", "idle")
     dockerfile = f"FROM python:host\nRUN {json.dumps(python)}"
     result = one.run("ctl", "image", "build", "-", input=dockerfile)
-    assert expected in result.stdout + result.stderr and "RUN command sets is lost" in result.stdout + result.stderr
+    assert expected in result.stdout + result.stderr and "warning" not in result.stdout + result.stderr
 
 
 def test_with_one_id_generated_set_id_calls_have_the_kernels_results(many: User, one: User) -> None:
@@ -496,8 +496,8 @@ def test_a_build_removes_directories_of_lower_layers_and_gives_files_to_any_user
         "COPY --chown=77 app.py /app",
         *(f"RUN {json.dumps(['python3', '-c', step])}" for step in steps),
     ]
-    for user, owner in ((many, 77), (one, 0)):
-        result = user.run("sh", "-c", 'ctl image build -f - "$(ctl example)"', input="\n".join(lines))
+    for user, flags, owner in ((many, "", 77), (one, "", 0), (one, "--build-arg KNARR_STAT_OWNERS=1", 77)):
+        result = user.run("sh", "-c", f'ctl image build {flags} -f - "$(ctl example)"', input="\n".join(lines))
         assert f"has ['new'] {owner}" in result.stdout + result.stderr
 
 

@@ -10,6 +10,10 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600), pytest.mark.needs("new
 
 DOCKERFILE = "FROM tools\nCOPY --chown=999:999 Dockerfile /db/settings\nRUN chown 7 /etc/group\n"
 APPEND = "umask 077; for file; do echo row >>$file; cat $file; done"
+GIVE_AWAY = """
+[ -e /new ] || { mkdir /new /new/roots; ln -s new /link; chown 5:6 /new; chown -h 7 /link; chown 0:0 /db/settings; }
+stat -c %u:%g /new /new/roots /link /db/settings
+"""
 CLAIM = {
     "apiVersion": "v1",
     "kind": "PersistentVolumeClaim",
@@ -40,11 +44,12 @@ def test_volumes_containers_and_images_stay_usable() -> None:
         run = ("container", "run", "--network=none")
         try:
             assert "usermod --add-subuids 100000-165535 --add-subgids 100000-165535 ada" in host.run("ctl", "up").stderr
-            host.ctl("image", "from-host", "sh", "cat", "chown", "stat", "--tag=tools")
+            host.ctl("image", "from-host", "sh", "cat", "chown", "stat", "mkdir", "ln", "--tag=tools")
             host.ctl(*build)
             append = ("sh", "-ec", APPEND, "sh", "/data/table", "/db/log")
             host.ctl(*run, "--name=db", "--user=999:999", "--volume=own:/data", "db:1", *append)
             host.ctl(*run, "--rm", "--volume=filled:/db", "db:1", "sh", "-c", ":")
+            host.ctl(*run, "--name=given", "db:1", "sh", "-ec", GIVE_AWAY)
             assert append_in_pod(host, "before") == "row\n"
             host.ctl("down")
 
@@ -53,10 +58,11 @@ def test_volumes_containers_and_images_stay_usable() -> None:
             host.hold(["nsenter", "-t", str(host.pid), "-m"], grant)
             assert "You now have subordinate IDs" in host.run("ctl", "up").stderr
             assert host.ctl("container", "start", "--attach", "db") == "row\n" * 4
+            assert host.ctl("container", "start", "--attach", "given").split() == ["5:6", "0:0", "7:0", "0:0"]
             assert append_in_pod(host, "after") == "row\n" * 2
             until(lambda: "now belong to 999:0" in host.ctl("describe", "pod/after"))
             owners = ("db:1", "stat", "-c%u", "/db", "/db/settings", "/etc/group")
-            assert host.ctl(*run, "--rm", *owners).split() == ["999", "999", "0"]
+            assert host.ctl(*run, "--rm", *owners).split() == ["999", "999", "7"]
             host.ctl(*build)
             result = host.run("ctl", *run, "--rm", "--volume=filled:/db", *owners)
             assert result.stdout.split() == ["999", "999", "7"] and "now belong to 999:999" in result.stderr

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from knarr.cri_runtime.engine.api.httputils import bool_param, container_of, engine_of, json_response
 from knarr.cri_runtime.engine.model.record import Container
-from knarr.cri_runtime.engine.streams.files import clean_path, stat_of, stream_archive
+from knarr.cri_runtime.engine.streams.files import clean_path, stat_of
 
 routes = web.RouteTableDef()
 
@@ -63,8 +63,7 @@ async def _send(
     request: web.Request, container: Container, root: int, path: str, name: str, headers: dict[str, str]
 ) -> web.StreamResponse:
     response = web.StreamResponse(headers={**headers, "Content-Type": "application/x-tar"})
-    swap = await engine_of(request).runtime.id_swap(container.cri_id)
-    async with aclosing(stream_archive(root, path, name, swap)) as chunks:
+    async with aclosing(engine_of(request).streams.files.get(container, root, path, name)) as chunks:
         async for chunk in chunks:
             await response.prepare(request)
             await response.write(chunk)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.owners import LayerTree
+from knarr.cri_runtime.images.layers.layer_tree import LayerTree
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.entry import BadArchive
 from knarr.trees.keep import Keep, is_portable_xattr

@@ -16,8 +16,11 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
+from knarr.cri_runtime.id_emulation import records
+from knarr.cri_runtime.id_emulation.image_owners import Owners
+from knarr.cri_runtime.id_emulation.owners import ORIGIN_XATTR
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.owners import Owners, write_owners
+from knarr.cri_runtime.images.layers.layer_tree import write_owners
 from knarr.cri_runtime.images.layers.stack import LAYER_KEEPS, Stack, StackEntry, check_depth, is_whiteout, open_layers
 from knarr.cri_runtime.images.layers.whiteouts import WHITEOUT_PREFIX, Whiteouts, make_opaque
 from knarr.linux.privileges import PRIVILEGES
@@ -31,6 +34,8 @@ from knarr.trees.validation import check_owner
 
 Below = Sequence[Path] | Callable[[], Sequence[Path]]
 """The lower layers' directories (topmost first), or a function that waits for them and then returns them."""
+_BOOKKEEPING_XATTRS = frozenset((ORIGIN_XATTR, records.XATTR))
+"""The attributes of a writable layer's file that are simply removed when the file is moved to an image."""
 
 
 @dataclass(frozen=True)
@@ -76,7 +81,7 @@ def unpack(
         implied_ns: the modification time of directories that have no entry of their own.
         donor: the directory from which the layer was packed, if the caller is about to remove it. Its files are
             then moved instead of being written again.
-        records_owners: whether to store the owners that this node cannot set (see :mod:`.owners`).
+        records_owners: whether to store the owners that this node cannot set (see :mod:`.layer_tree`).
 
     Reads the tar only up to its end marker; ``layer.diff_id()`` reads the rest. Blocks: call it in a thread.
     Raises UnsafeLayer with the entry's name, and OSError with the path. The caller then removes the partial ``target``.
@@ -204,11 +209,16 @@ class _LayerUnpacker(Unpacker):
         name = rel[-1]
         try:
             # The layer omits some extended attributes, such as ACLs and those of overlayfs.
-            if os.listxattr(path_at(source, name), follow_symlinks=False):
+            xattrs = os.listxattr(path_at(source, name), follow_symlinks=False)
+            if not _BOOKKEEPING_XATTRS.issuperset(xattrs):
+                return False
+            if xattrs and os.lstat(name, dir_fd=source).st_nlink > 1:  # its other names still need them
                 return False
             os.rename(name, name, src_dir_fd=source, dst_dir_fd=target)
         except OSError:  # for example, it is on another file system
             return False
+        for xattr in xattrs:
+            os.removexattr(path_at(target, name), xattr, follow_symlinks=False)
         if self.owners:  # a program must not become setuid for root in place of its owner
             os.chmod(name, entry.mode, dir_fd=target)
         os.utime(name, ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=target, follow_symlinks=False)

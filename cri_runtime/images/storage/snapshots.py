@@ -33,7 +33,7 @@ from knarr.cri_runtime.images.content import cleanup
 from knarr.cri_runtime.images.content.blobs import BlobStore
 from knarr.cri_runtime.images.errors import ContentMismatch
 from knarr.cri_runtime.images.layers.layer import LayerReader
-from knarr.cri_runtime.images.layers.owners import owners_file
+from knarr.cri_runtime.images.layers.layer_tree import owners_file
 from knarr.cri_runtime.images.layers.repair import file_bytes, repair
 from knarr.cri_runtime.images.layers.unpack import Limits, Usage, unpack
 from knarr.cri_runtime.images.locks import KeyedLocks

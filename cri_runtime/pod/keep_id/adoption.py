@@ -1,7 +1,7 @@
 """Assigns owners to the files in volumes and writable layers that were written on a node with a single user ID.
 
-``lost_owners.py`` chooses the owners, and ``volume_owners.py`` applies them in a way that survives a crash. The
-functions block, and may raise OSError.
+The records of ``id_emulation`` give the owners, or else its ``lost_owners.py`` chooses them. ``volume_owners.py``
+applies them in a way that survives a crash. The functions block, and may raise OSError.
 """
 
 import os
@@ -11,11 +11,12 @@ from collections.abc import Sequence
 from pathlib import Path, PurePath
 
 from knarr.containers.id_sharing import SharedVolume
-from knarr.cri_runtime.pod import lost_owners
+from knarr.cri_runtime.id_emulation import lost_owners
+from knarr.cri_runtime.id_emulation.image_owners import ROOT
+from knarr.cri_runtime.id_emulation.owners import ContainerOwners
 from knarr.cri_runtime.pod.keep_id import volume_owners
 from knarr.cri_runtime.pod.keep_id.choice import UNMAPPED, Ids
 from knarr.cri_runtime.pod.keep_id.volume_owners import Record
-from knarr.cri_runtime.pod.lost_owners import ROOT
 from knarr.cri_runtime.pod.users import open_entry, open_in_layers, owner_of
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.privileges import PRIVILEGES
@@ -48,18 +49,25 @@ def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping
 
 
 def adopt_layer(upper: Path, user: Ids, lower: Sequence[Path]) -> None:
-    """Infer and set the file owners in a stopped container's writable layer, unless that has already been done."""
+    """Set the file owners in a stopped container's writable layer, unless that has already been done."""
     if volume_owners.read(upper) is not None:
         return
     user = PRIVILEGES.owner(*user)
     owners = {".": ROOT}
+    recorded = ContainerOwners(str(upper), [str(layer) for layer in lower], user)
+    # Another user keeps the image's files that it has changed, which only a single ID has allowed.
+    is_complete = recorded.records.exist() and user == ROOT
 
     def choose(path: str, info: os.stat_result) -> Ids:
         owner = info.st_uid, info.st_gid
         if owner == ROOT and path != "." and not stat.S_ISCHR(info.st_mode):  # a device here marks a deleted file
-            in_image = owner_of(open_entry(lower, path))
-            parent = owners[str(PurePath(path).parent)]
-            owner = lost_owners.of_layer_entry(user, in_image, parent, stat.S_ISDIR(info.st_mode))
+            file = recorded.find(path)
+            if file and (file.record or is_complete):
+                owner = PRIVILEGES.owner(*recorded.owner_of_written(path, file))
+            else:
+                in_image = owner_of(open_entry(lower, path))
+                parent = owners[str(PurePath(path).parent)]
+                owner = lost_owners.of_layer_entry(user, in_image, parent, stat.S_ISDIR(info.st_mode))
         owners[path] = owner
         return owner
 

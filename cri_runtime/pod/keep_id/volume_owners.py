@@ -44,7 +44,7 @@ class Record:
     is_mixed: bool = False
     """Whether a container with a different ID mapping may also have written to the volume."""
     lacks_owners: bool = False
-    """Whether the volume was written on a node with a single user ID (see ``lost_owners.py``)."""
+    """Whether the volume was written on a node with a single user ID (see ``adoption.py``)."""
 
 
 class Change(NamedTuple):

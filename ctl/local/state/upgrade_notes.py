@@ -45,6 +45,10 @@ def _has_images(layout: Layout) -> bool:
     return (layout.runtime_root / "images" / "catalog.json").exists()
 
 
+def _has_rootless_images(layout: Layout) -> bool:
+    return _has_images(layout) and layout.rootless.exists()
+
+
 def _has_registry(layout: Layout) -> bool:
     return (layout.state_dir / "registry").is_dir()
 
@@ -243,6 +247,11 @@ NOTES = (
         "Images that knarr has built can fail on other engines",
         _has_images,
         "if you have pushed or saved such an image, build it again, starting with your own base images",
+    ),
+    Note(
+        "Images that were built without subordinate IDs can lack owners",
+        _has_rootless_images,
+        "if a RUN step has given files to another user, build the image again, starting with your own base images",
     ),
 )
 

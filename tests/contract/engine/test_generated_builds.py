@@ -1,7 +1,7 @@
 """``docker build`` creates the same image on our engine and on dockerd, for generated Dockerfiles and contexts.
 
 The images are read by containerd and by a second dockerd, which uses overlay2. KNARR_TEST_BUILDS=SEED:COUNT selects
-other cases than the sample.
+other cases than the sample, and SEED:COUNT:with_one_id delivers all images from that one of ``ACCOUNTS``.
 """
 
 import itertools
@@ -9,12 +9,13 @@ import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
 from pprint import pformat
 
 import docker
 import pytest
 from support import dockerd
-from support.builds import trees
+from support.builds import files, trees
 from support.builds.differences import for_docker, unexplained
 from support.builds.generator import Build, case_of, generate, generate_layers
 from support.builds.readers import registry, running_readers
@@ -24,10 +25,11 @@ from support.rootless_host import Computer
 pytestmark = [
     pytest.mark.timeout(300),
     pytest.mark.needs("containerd", "iptables", "git", "docker-registry", "skopeo", "setcap", "setfattr", "newuidmap"),
+    pytest.mark.needs("su", "gosu"),
 ]
 
 DOCKERD_VERSION = 28
-SEED, _, COUNT = os.environ.get("KNARR_TEST_BUILDS", "").partition(":")
+SEED, COUNT, ACCOUNT, *_ = f"{os.environ.get('KNARR_TEST_BUILDS', '')}::".split(":")
 RARE = {
     "wildcards": """FROM base
         COPY src/** /one/
@@ -76,10 +78,10 @@ def dockerfiles(seed, count):
 def deliveries(seed, count):
     if not SEED:
         yield case_of("rare-layers", RARE_LAYERS), "save", "with_one_id"
-    combinations = itertools.cycle(itertools.product(ROUTES, ACCOUNTS))
+    accounts = [ACCOUNT] if ACCOUNT else ACCOUNTS
+    combinations = itertools.cycle(itertools.product(ROUTES, accounts))
     for number, (route, account) in enumerate(itertools.islice(combinations, count)):
-        # With one ID, chown has no effect, and the build warns about that. Every other owner must be right.
-        yield generate_layers(f"layers-{seed}-{number}", may_chown=account != "with_one_id"), route, account
+        yield generate_layers(f"layers-{seed}-{number}"), route, account
 
 
 def tree_groups(seed, count):
@@ -118,9 +120,11 @@ def private_node(make_node):
 def prepared(readers, private_node, pushed, tmp_path_factory):
     """A context manager that gives an engine its base images and servers, and yields its runner."""
     node, _ = private_node
-    node.ctl("image", "from-host", "busybox", "setcap", "setfattr", "getfattr", "--tag", "programs")
+    node.ctl("image", "from-host", "busybox", "setcap", "setfattr", "getfattr", "su", "gosu", "--tag", "programs")
     with docker.APIClient(node.host) as api:
         programs = b"".join(api.export(api.create_container("programs", "true")))
+    pam_module = next(Path("/usr/lib").glob("*/security/pam_permit.so"))
+    programs = files.archive({files.PAM_MODULE: files.File(pam_module.read_bytes())}, programs)
 
     @contextmanager
     def prepared(host, host_pid):
@@ -196,11 +200,6 @@ def test_other_programs_see_the_same_files_as_in_the_image_of_buildkit(request, 
     assert expected.facts, expected.output
     found = unexplained(actual, expected)
     assert not found, f"{pformat(found, width=200)}\n{case.builds[0].dockerfile}\nbefore a commit: {case.script}"
-
-
-def test_a_build_with_one_id_warns_that_chown_is_lost(with_one_id):
-    result = with_one_id.build("chown", Build("FROM base\nRUN chown app /tmp", {}), "--network=none")
-    assert "any owner that a RUN command sets is lost" in result.stderr
 
 
 @pytest.mark.parametrize(("seed", "account"), sample(tree_groups, len(ACCOUNTS)))

@@ -66,11 +66,17 @@ def archive(files: Mapping[str, File], below: bytes = b"") -> bytes:
 _NET_RAW = {"security.capability": struct.pack("<5I", 0x02000001, 1 << 13, 0, 0, 0)}
 """The attribute that ``setcap cap_net_raw+ep`` writes."""
 _NOTE = {"user.note": b"kept"}
+PAM_MODULE = "usr/pam_permit.so"
+"""The path of the module that lets ``su`` succeed. It comes with the programs."""
 BASE_IMAGE = {
     **{name: directory() for name in ("dev", "etc", "home", "proc", "root", "run", "sys", "var")},
     "etc/passwd": File(b"root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\nweb:x:33:33::/home/web:\n"),
     "etc/group": File(b"root:x:0:\nstaff:x:50:app\napp:x:1001:\nweb:x:33:\n"),
     "etc/motd": File(b"welcome\n", 0o640, owner=7),
+    "etc/pam.d": directory(),
+    "etc/pam.d/su": File(
+        "".join(f"{kind} required /{PAM_MODULE}\n" for kind in ("auth", "account", "session")).encode()
+    ),
     "etc/issue": symlink("motd"),
     "home/app": directory(0o750, 1000),
     "home/app/.cache": replace(directory(0o700, 1000), xattrs=_NOTE),

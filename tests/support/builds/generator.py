@@ -10,7 +10,6 @@ from support.builds.grammar import LAYER_RULES, RULES
 STAMP = "tmp/stamp"
 """A file with random content. If it is the same after a second build, its step came from the cache."""
 _RARE_WEIGHT = 0.04
-_RECREATED_FILE = re.compile(r"(?:rm -rf|mv) (/[^\s;*]+)[ ;*].*(?:p=|touch |mkfifo )\1")
 _SYMBOLS = str.maketrans({"¶": "\n", "→": "\t", "∅": ""})
 
 
@@ -37,17 +36,9 @@ def generate(seed: int, count: int) -> list[Case]:
     return [_Generator(f"{seed}-{number}").case() for number in range(count)]
 
 
-def generate_layers(name: str, may_chown: bool) -> Case:
-    """Generate a valid build that only changes files. ``may_chown`` says whether its commands may change owners.
-
-    A command also changes an owner if it removes a file and creates it again. With a single ID, that looks like
-    ``sed -i``, which keeps the owner.
-    """
-    generator = _Generator(name, LAYER_RULES if may_chown else {**LAYER_RULES, "chown": "«move»"})
-    while True:
-        case = generator.layer_case()
-        if may_chown or not _RECREATED_FILE.search(f"{case.builds[0].dockerfile}\n{case.script}"):
-            return case
+def generate_layers(name: str) -> Case:
+    """Generate a valid build that only changes files and their owners."""
+    return _Generator(name, LAYER_RULES).layer_case()
 
 
 def case_of(name: str, dockerfile: str) -> Case:
@@ -86,7 +77,9 @@ class _Generator:
 
     def layer_case(self) -> Case:
         files = {**generate_context(self._rng, self._name), **MARKED_FILES, "marked.tar": File(archive(MARKED_FILES))}
-        return Case(self._name, (Build(self._text("dockerfile"), files, ("--network=none",)),), self._text("script"))
+        return Case(
+            self._name, (Build(self._text("dockerfile"), files, ("--network=none",)),), self._text("container's script")
+        )
 
     def _chance(self, probability: float) -> bool:
         return self._rng.random() < probability

@@ -156,14 +156,22 @@ LAYER_RULES = {
     "write": "chmod ug-s $p; echo more >>$p",
     "permissions": "700 | 755 | 1777 | 2750 | 4711",
     "move": "mv «file» «directory»/renamed | mv «directory» /moved | sed -i s/e/E/ «file»",
-    "chown": "chown -h «owner» «path» | chown -R «owner» «directory» | cp -a «directory» /copied",
+    "chown": """chown -h «owner» «path» | chown -R «owner» «directory» | cp -a «directory» /copied
+        | chgrp staff «path» | mkdir -p /unpacked; tar -c «directory»|tar -x -C /unpacked
+        | «open directory»; «switch» '«creation»; «creation»'; cd /""",
+    "open directory": "rm -rf /open; mkdir -m «open mode» /open; chgrp staff /open; cd /open",
+    "open mode": "777 | 2777",
+    "switch": "su app -c | gosu web sh -c | gosu 5:6 sh -c",
+    "creation": """mkdir -p a/b | echo new >a.txt | echo new >b.txt; mv b.txt a.txt | ln -sf a.txt soft | mkfifo pipe
+        | cp -a /etc/passwd . | touch a.txt; ln -f a.txt hard""",
     "script": "«change»; «change»; «change»; true",
+    "container's script": "«script» | «chown»; «script» | «move»; «script»",
     "user's script": "mkdir -p /mine/a/b | echo new >/mine/a.txt | ln -sf a.txt /mine/soft",
     "step": """COPY «flags»«source» «directory»/ | COPY «flags»«source» «directory»/ | COPY «flags»a.txt «file»
         | ADD «flags»«archive» «directory»/ | COPY --from=base «flags»«staged» «directory»/ | WORKDIR «directory»
         | USER «owner»¶WORKDIR «directory»/work¶USER root | COPY «flags»<<EOF «directory»/text¶text¶EOF
         | COPY a.txt /var/run/app/ | RUN «script» | RUN «script» | «step with owners» | «step with owners»""",
-    "step with owners": """RUN «move»; «script» | RUN «chown»; «script»
+    "step with owners": """RUN «move»; «script» | RUN «chown»; «script» | RUN «script»; «chown»; «move»; true
         | COPY --chown=app empty /mine¶USER app¶RUN «user's script»¶USER root""",
     "archive": "pkg.tar | pkg.tgz | lib.tar.xz | marked.tar",
     "staged": "/home | /home/app | /home/web | /home/web/ping | /srv | /etc/motd",

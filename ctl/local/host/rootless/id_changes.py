@@ -1,7 +1,7 @@
 """Keeps a rootless cluster's data usable when its user gets subordinate IDs, and warns if those IDs change.
 
 With a single ID, all stored files belong to root. This module only marks that data. The runtime gives it owners when a
-container next uses it (``cri_runtime/pod/lost_owners.py``). The marks are written before the new IDs are recorded, and
+container next uses it (``cri_runtime/id_emulation``). The marks are written before the new IDs are recorded, and
 so before any container can use those IDs. After an interruption, the next command writes the marks again.
 """
 

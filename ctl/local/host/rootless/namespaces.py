@@ -464,8 +464,8 @@ def print_limitations(layout: Layout, emulates_ids: bool = True) -> None:
         lines.append(f"All containers and files share one user ID. For more, {id_mapping.remedy()}.")
     if not record.ranges and emulates_ids:
         lines.append(
-            "Changes of users and owners in containers are faked: a container's users are not separated, and built "
-            "images lack the owners that RUN sets. 'ctl up --no-id-emulation' lets such changes fail instead."
+            "Changes of users and owners in containers are faked, so a container's users are not separated. "
+            "'ctl up --no-id-emulation' lets such changes fail instead."
         )
     if not record.has_cgroup:
         lines.append(f"Limits are best effort: memory is monitored, CPU is not limited. For cgroups, {cgroup.REMEDY}.")

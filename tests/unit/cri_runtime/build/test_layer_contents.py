@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from support.abilities import require_containers
 
+from knarr.cri_runtime.build import actions
 from knarr.cri_runtime.build.errors import StepFailed
 from knarr.cri_runtime.build.execute import Builder
 from knarr.cri_runtime.build.request import BuildRequest
@@ -41,7 +42,7 @@ FROM_BASE = "FROM scratch AS base\nADD base.tar /\n"
 
 
 class HostRunner:
-    """Runs the host's programs in the directory where the layers are mounted."""
+    """Runs the host's programs in the directory where the layers are mounted. No supervisor records owners."""
 
     def __init__(self, directory):
         self._directory = directory
@@ -129,7 +130,6 @@ async def test_a_directory_can_be_a_change_although_its_mode_and_owner_are_the_s
         "RUN cd home/app; echo >>own; touch tool new ../../srv/new",
         "RUN sed -i s/x/y/ home/app/own",
         "RUN cd home/app; mv own moved; mv tool shared",
-        "RUN mv home/app moved",
         "RUN cp -a tmp copy; rm -r home/app",
         "RUN find . -type f -perm /6000 -exec chmod a-s {} +",
         "RUN ln home/app/own first",
@@ -164,10 +164,10 @@ async def test_the_owners_of_a_layer_that_an_older_release_unpacked_are_recovere
     assert not any((store.root / "snapshots").iterdir())
 
 
-async def test_a_single_id_is_reported_even_for_a_cached_command(build, monkeypatch):
+async def test_a_command_without_records_is_reported_even_if_it_is_cached(build, monkeypatch):
     keep_one_id(monkeypatch)
     for _ in range(2):
-        assert any("is lost" in text for text in warnings(await build(f"{FROM_BASE}RUN touch new", context())))
+        assert any("may be lost" in text for text in warnings(await build(f"{FROM_BASE}RUN touch new", context())))
 
 
 @pytest.mark.parametrize("step", ["RUN touch home/app/.wh.own", "COPY file /home/app/.wh.own"])
@@ -195,3 +195,13 @@ async def test_a_failed_step_keeps_no_removed_file_open(build, monkeypatch, tmp_
         await build(FROM_BASE + step, context() | {"large": bytes(9_000_000)})
     assert "No space left" in str(failure.value)
     assert not [path for fd in Path("/proc/self/fd").iterdir() if (path := fd.resolve()).is_relative_to(tmp_path)]
+
+
+async def test_a_single_id_reuses_no_command_that_was_cached_without_records(build, monkeypatch):
+    dockerfile = f"{FROM_BASE}RUN cat /proc/sys/kernel/random/uuid >stamp"
+    keep_one_id(monkeypatch)
+    with monkeypatch.context() as older:
+        older.setattr(actions, "_RECORDED_OWNERS", {})
+        old = (await build(dockerfile, context())).image
+    new, repeated = [(await build(dockerfile, context())).image for _ in range(2)]
+    assert old.id != new.id == repeated.id

@@ -1,15 +1,15 @@
 """Chooses owners for the files that containers wrote while their rootless node had a single user ID.
 
 On such a node, every file belongs to root, and yet every user of a container can use it. When the node gets subordinate
-IDs, the other users would lose that access. Nothing has recorded who wrote a file, so the owner is inferred from the
-container and its image. Only files of root get a new owner, so a wrong choice cannot create a setuid-root program.
+IDs, the other users would lose that access. Owners are not recorded in volumes, nor by knarr 0.7 and earlier, so they
+are inferred from the container and its image. Only files of root get a new owner, so a wrong choice cannot create
+a setuid-root program.
 
 ``ctl/local/host/rootless/id_changes.py`` marks the affected data. All IDs here are those inside the container. This
 module is pure (it does no I/O).
 """
 
 Ids = tuple[int, int]
-ROOT: Ids = (0, 0)
 
 
 def of_volume(user: Ids, mount_point: Ids | None, is_readonly: bool) -> Ids | None:

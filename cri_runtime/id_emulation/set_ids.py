@@ -32,6 +32,11 @@ class Credentials:
         return cls((uid, uid, uid), (gid, gid, gid))
 
     @property
+    def effective(self) -> tuple[int, int]:
+        """The effective user and group ID."""
+        return self.users[EFFECTIVE], self.groups[EFFECTIVE]
+
+    @property
     def has_left_root(self) -> bool:
         """Whether the thread has permanently switched to a non-root user."""
         may_still_set_group = self.keeps_capabilities and not any(self.groups)  # setpriv sets the user first

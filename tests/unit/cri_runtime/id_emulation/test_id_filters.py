@@ -4,8 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from knarr.cri_runtime.id_emulation import filters as id_filters
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
-from knarr.cri_runtime.pod import id_filters, spec
+from knarr.cri_runtime.pod import spec
 from knarr.cri_runtime.pod.users import User
 from knarr.protos.cri import runtime_pb2 as cri
 

@@ -7,10 +7,11 @@ from unittest.mock import Mock
 import pytest
 
 from knarr.containers.id_sharing import SharedVolume
-from knarr.cri_runtime.pod import lost_owners
+from knarr.cri_runtime.id_emulation import lost_owners
+from knarr.cri_runtime.id_emulation.image_owners import ROOT
+from knarr.cri_runtime.id_emulation.lost_owners import Ids
 from knarr.cri_runtime.pod.keep_id import adoption, volume_owners
 from knarr.cri_runtime.pod.keep_id.volume_owners import Record
-from knarr.cri_runtime.pod.lost_owners import ROOT, Ids
 
 APP = (1000, 2000)
 DATABASE = (999, 998)

@@ -1,8 +1,4 @@
-"""Remembers the owners that an unpacked layer cannot have on disk, because a rootless node lacks their IDs.
-
-Such files belong to root on disk. Their real owners are stored beside the layer's directory, in ``<directory>.owners``.
-That file is a JSON object that maps each path to its user, group and mode, and exists only if the layer needs it.
-"""
+"""Reads an unpacked layer with the owners that a rootless node cannot give to its files on disk."""
 
 import json
 import os
@@ -10,15 +6,14 @@ import stat
 from functools import cached_property
 from pathlib import Path
 
+from knarr.cri_runtime.id_emulation.image_owners import SUFFIX, Owners, read_owners
 from knarr.storage.files import replace_file
 from knarr.trees.tree import Rel, Tree
-
-Owners = dict[str, list[int]]
 
 
 def owners_file(layer: Path) -> Path:
     """Return the path of the file that records a layer's file owners. Move or remove it together with the layer."""
-    return layer.with_name(f"{layer.name}.owners")
+    return layer.with_name(layer.name + SUFFIX)
 
 
 def write_owners(layer: Path, owners: Owners) -> None:
@@ -33,10 +28,7 @@ class LayerTree(Tree):
     @cached_property
     def owners(self) -> Owners:
         """The owner and mode in the image of each file that has a different owner on disk, by path."""
-        try:
-            return dict(json.loads(owners_file(self.path).read_bytes()))
-        except FileNotFoundError:
-            return {}
+        return read_owners(str(self.path))
 
     def lstat_in(self, parent: int, rel: Rel) -> os.stat_result:
         st = super().lstat_in(parent, rel)

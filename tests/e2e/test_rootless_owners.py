@@ -1,0 +1,236 @@
+"""With a single ID, files get the owners that the kernel gives them for a user with subordinate IDs.
+
+The programs are the host's, so this complements the generated builds, which use BusyBox.
+"""
+
+import io
+import json
+import os
+import subprocess
+import tarfile
+from contextlib import contextmanager
+
+import pytest
+from support.rootless_host import USER, Computer
+from support.waiting import until
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.timeout(600),
+    pytest.mark.needs("newuidmap", "gosu", "setpriv", "getfattr"),
+]
+
+PROGRAMS = "python3 sh cp mv ln tar sed chown chgrp chmod install mkdir mkfifo rm stat touch gosu setpriv getfattr"
+BASE = """FROM tools
+RUN mkdir -p /w/home/db /w/shared /w/open && cd /w && echo a >home/a && echo b >home/b && ln -s a home/link \\
+    && echo c >home/db/c && mkfifo home/pipe && chown -hR 1000:1001 home && chown 0:50 shared \\
+    && chmod 2777 shared && chmod 1777 open && echo tool >tool && chown 33:33 tool && chmod 4755 tool
+WORKDIR /w
+"""
+CHANGES = {
+    "forms of chown": """touch a b c d e; ln -s a link; mkfifo pipe; chown 1:2 a; chown 3 b; chgrp 4 b
+        chown -h 5:6 link pipe; chown 7 link; chown --reference=home/a c; chown 0:0 home/b; chgrp 8 home/link tool
+        chown -hR 9 home/db; python3 -c 'import os; os.fchown(os.open("d", 0), 10, 11)'
+        python3 -c 'import os; os.chown("c", 12, -1, dir_fd=os.open("/w/home/db", 0))'
+        chown 13:14 /proc/self/fd/3 3<e; cd home/db; chown 15:16 ../../open""",
+    "renames and links": """touch a; ln -s a link; mkfifo pipe; chown -h 1:2 a link pipe; echo >>a; ln a hard; mkdir new
+        mv a link pipe new; mv new renamed; mv home/a home/link .; echo more >>a; ln home/b b; mv home/db db
+        python3 -c 'import os; os.rename("tool", "open/tool")'""",
+    "replaced files": """sed -i s/a/b/ home/a; rm home/b home/link; echo new >home/b; ln -s a home/link
+        rm -r home/db; mkdir home/db; touch home/db/c; ln -s x l; chown -h 5 l; rm l; ln -s x l""",
+    "copies": """cp -a home kept; cp -r --preserve=xattr home plain; mkdir tar; tar -c home tool | tar -C tar -x
+        install -o 5 -g 6 home/a installed; install -d -o 7 made; cp --preserve=xattr installed home/b""",
+    "setgid directories": """mkdir shared/a shared/a/b late; touch shared/a/b/c shared/moved late/early
+        mv shared/moved .; chgrp 60 late shared/a; chmod g+s late; touch late/late shared/a/late
+        chmod g-s shared; touch shared/plain""",
+    "other users": """gosu 5:6 sh -ec 'mkdir open/a shared/a; echo >open/a/f; ln -s f open/a/l; cp -a tool open'
+        setpriv --reuid 7 --regid 8 --clear-groups mkfifo open/pipe; touch open/roots
+        python3 -c 'import os; os.setegid(9); os.seteuid(10); open("open/b", "w"); os.seteuid(0); os.mkdir("c")'""",
+}
+SIGNALS = """
+import os, signal
+signal.signal(signal.SIGALRM, lambda *_: signals.append(1))
+signals, failures = [], []
+signal.setitimer(signal.ITIMER_REAL, 0.0002, 0.0005)
+for number in range(1000):
+    try:
+        os.chown("/w/home/a", number, 0), os.stat("/w/home/a"), os.setresgid(0, 0, 0)
+    except OSError as err:
+        failures.append(err)
+signal.setitimer(signal.ITIMER_REAL, 0)
+print("failures:", failures[:3], len(signals) > 10)
+"""
+DEBUGGER = """
+import ctypes, os, time
+ptrace = ctypes.CDLL(None).ptrace
+if not (child := os.fork()):
+    os._exit(-ptrace(0, 0, 0, 0))
+print(os.wait()[1])
+if not (child := os.fork()):
+    time.sleep(999)
+print(ptrace(16, child, 0, 0))
+"""
+SERVER = """
+import socket
+def is_traced(): return "TracerPid:\\t0" not in open("/proc/self/status").read()
+socket.socket().listen()
+print(is_traced())
+"""
+RUN = ("container", "run", "--network=none")
+
+
+class Host(Computer):
+    """A host whose user has a cluster, and the image ``base``."""
+
+    def build(self, steps: str, *flags: str) -> str:
+        """Build the image ``result`` on ``base``, and return the output."""
+        command = ("ctl", "image", "build", "--network=none", "--tag=result", *flags, "-")
+        result = self.run(*command, input=f"FROM base\n{steps}")
+        return result.stdout + result.stderr
+
+    def archive(self, *words: str) -> tarfile.TarFile:
+        return tarfile.open(fileobj=io.BytesIO(subprocess.check_output([*self.as_user, "ctl", *words])))
+
+    def last_layer(self, image: str) -> dict:
+        with self.archive("image", "save", image) as saved:
+            layer = json.load(saved.extractfile("manifest.json"))[0]["Layers"][-1]
+            return listing(tarfile.open(fileobj=saved.extractfile(layer)))
+
+
+def listing(archive: tarfile.TarFile) -> dict:
+    with archive:
+        entries = [entry for entry in archive if entry.name.startswith("w/")]
+    return {
+        entry.name: (entry.uid, entry.gid, oct(entry.mode), entry.pax_headers.keys() - {"mtime"}) for entry in entries
+    }
+
+
+def step(*argv: str) -> str:
+    return f"RUN {json.dumps(argv)}\n"
+
+
+@contextmanager
+def cluster(has_ids: bool):
+    with Host(has_ids=has_ids) as host:
+        try:
+            host.ctl("up")
+            host.ctl("image", "from-host", *PROGRAMS.split(), "--tag=tools")
+            host.run("ctl", "image", "build", "--network=none", "--tag=base", "-", input=BASE)
+            yield host
+        finally:
+            host.ctl("down", "--purge")
+
+
+@pytest.fixture(scope="module")
+def many():
+    with cluster(has_ids=True) as host:
+        yield host
+
+
+@pytest.fixture(scope="module")
+def one():
+    with cluster(has_ids=False) as host:
+        yield host
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_a_layer_has_the_owners_that_its_step_set(many, one, name):
+    many.build(step("sh", "-ec", CHANGES[name]))
+    assert "warning" not in one.build(step("sh", "-ec", CHANGES[name]))
+    expected = many.last_layer("result")
+    assert any(uid or gid for uid, gid, *_ in expected.values())
+    assert one.last_layer("result") == expected
+
+
+@pytest.mark.parametrize("name", ["renames and links", "other users"])
+def test_commit_export_and_cp_have_the_owners_that_a_container_set(many, one, name):
+    results = []
+    for host in (many, one):
+        host.ctl(*RUN, "--name=changed", "base", "sh", "-ec", f"[ ! -e done ] || exit 0; touch done\n{CHANGES[name]}")
+        host.ctl("container", "start", "--attach", "changed")  # this moves the layer to a new container
+        host.ctl("container", "commit", "changed", "committed")
+        exported = listing(host.archive("container", "export", "changed"))
+        copied = listing(host.archive("container", "cp", "changed:/w", "-"))
+        results.append((host.last_layer("committed"), exported, copied))
+        host.ctl("container", "rm", "changed")
+    for expected, actual in zip(*results, strict=True):
+        assert actual == expected
+
+
+def test_execs_and_copied_archives_keep_their_users_in_a_running_container(many, one):
+    results = []
+    for host in (many, one):
+        host.ctl(*RUN, "-d", "--name=idle", "-u5:6", "base", "python3", "-c", "import signal; signal.pause()")
+        for user in ("5:6", "0:0", "7:8"):
+            host.ctl("container", "exec", "-u", user, "idle", "touch", f"open/by-{user}")
+        packed = subprocess.check_output(["tar", "-c", "--owner=9", "--group=10", "-C", "/etc", "passwd"])
+        subprocess.run([*host.as_user, "ctl", "container", "cp", "-", "idle:/w"], input=packed, check=True)
+        results.append(listing(host.archive("container", "cp", "idle:/w", "-")))
+        host.ctl("container", "rm", "-f", "idle")
+    assert results[1] == results[0] and results[0]["w/open/by-7:8"][:2] == (7, 8)
+
+
+def test_a_server_that_has_switched_users_owns_the_files_in_its_directories(one):
+    server = f"{SERVER}\nopen('home/db/table', 'w')"
+    assert one.ctl(*RUN, "--name=server", "base", "gosu", "1000:1001", "python3", "-c", server) == "False\n"
+    assert listing(one.archive("container", "export", "server"))["w/home/db/table"][:2] == (1000, 1001)
+    one.ctl("container", "rm", "server")
+
+
+def test_later_steps_and_stages_see_the_recorded_owners(many, one):
+    steps = "RUN chown 5:6 open\nFROM base\nCOPY --from=0 /w /w/copied\n"
+    steps += "RUN --mount=from=base,source=/w,target=/mnt cp -a /mnt/home mounted; cp -a copied again\n"
+    for host in (many, one, one):  # the last build is cached
+        assert "warning" not in host.build(steps)
+    assert one.last_layer("result") == many.last_layer("result")
+
+
+def test_a_record_is_hidden_and_never_written_to_a_mount(one):
+    (shared := one.home / "shared").mkdir()
+    (shared / "file").write_text("text")
+    for path in (shared, shared / "file"):
+        os.chown(path, USER, USER)
+    (shared / "file").chmod(0o4755)
+    before = (shared / "file").stat()
+    script = "chown 5 home/a; getfattr -m - home/a; cp -a home/a /mnt; chown -R 6 /mnt /dev/stdout"
+    script += "; ln -s /mnt/file link; chown 7 link /proc/self/fd/3 3</mnt/file"
+    assert one.ctl(*RUN, "--rm", f"--volume={shared}:/mnt", "base", "sh", "-ec", script) == ""
+    assert (shared / "file").stat().st_ctime_ns == before.st_ctime_ns
+    assert [os.listxattr(path) for path in (shared, *shared.iterdir())] == [[], [], []]
+
+
+def test_a_blind_copy_gets_a_warning_that_names_the_setting(many, one):
+    program = "import os, shutil; shutil.copy('home/a', 'a'); st = os.stat('home/a'); os.chown('a', *st[4:6])"
+    steps = step("python3", "-c", program)
+    for _ in range(2):  # the second build is cached
+        assert "--build-arg KNARR_STAT_OWNERS=1" in one.build(steps)
+    many.build(steps)
+    assert "warning" not in one.build(steps, "--build-arg=KNARR_STAT_OWNERS=1")
+    assert one.last_layer("result") == many.last_layer("result")
+
+
+def test_frequent_signals_make_no_call_fail(one):
+    expected = "failures: [] True"
+    assert expected in one.build(step("python3", "-c", SIGNALS), "--build-arg=KNARR_STAT_OWNERS=1")
+    assert expected in one.ctl(*RUN, "--rm", "base", "python3", "-c", SIGNALS)
+
+
+@pytest.mark.parametrize(
+    "program", [DEBUGGER, SERVER, "import ctypes; ctypes.string_at(0)"], ids=["debug", "serve", "crash"]
+)
+def test_tracing_does_not_show(many, one, program):
+    expected, actual = (
+        host.run("ctl", *RUN, "--rm", "base", "python3", "-c", program, check=False) for host in (many, one)
+    )
+    assert (actual.returncode, actual.stdout) == (expected.returncode, expected.stdout)
+    assert expected.stdout or expected.returncode == 139
+
+
+def test_a_traced_container_pauses_and_gets_its_stop_signal(one):
+    program = "import signal, sys; signal.signal(15, lambda *_: sys.exit(3)); print('up', flush=True); signal.pause()"
+    one.ctl(*RUN, "-d", "--name=paused", "base", "python3", "-c", program)
+    until(lambda: one.ctl("container", "logs", "paused"))
+    for verb in ("pause", "unpause", "stop"):
+        one.ctl("container", verb, "paused")
+    assert one.ctl("container", "wait", "paused") == "3\n"
+    one.ctl("container", "rm", "paused")

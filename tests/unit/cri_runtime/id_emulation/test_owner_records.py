@@ -1,0 +1,46 @@
+"""Records stay inside the writable layer, whatever links a container creates there."""
+
+import os
+from contextlib import suppress
+
+import pytest
+
+from knarr.cri_runtime.id_emulation.owners import ContainerOwners
+from knarr.linux.paths import Held
+
+
+@pytest.fixture
+def owners(tmp_path):
+    (tmp_path / "upper").mkdir()
+    try:
+        os.setxattr(tmp_path, "user.supported", b"")
+    except OSError:
+        pytest.skip("needs ext4 or XFS")
+    owners = ContainerOwners(str(tmp_path / "upper"), [], (0, 0))
+    owners.records.begin()
+    return owners
+
+
+@pytest.mark.parametrize("path", ["directory/file", "file", "../outside/file"])
+def test_no_link_leads_a_record_out_of_the_layer(owners, tmp_path, path):
+    (outside := tmp_path / "outside").mkdir()
+    (outside / "file").touch()
+    (tmp_path / "upper/directory").symlink_to(outside)
+    (tmp_path / "upper/file").symlink_to(outside / "file")
+    with suppress(OSError):
+        owners.record(path, (5, 6))
+    assert os.listxattr(outside / "file") == os.listxattr(outside) == []
+
+
+def test_a_record_follows_its_file_below_a_path_that_is_too_long_for_one_call(owners, tmp_path):
+    names = ["d" * 255] * 20
+    fd = os.open(tmp_path / "upper", os.O_RDONLY)
+    for name in names:
+        os.mkdir(name, dir_fd=fd)
+        with Held(fd) as parent:
+            fd = os.open(name, os.O_RDONLY, dir_fd=parent)
+    os.close(fd)
+    owners.record("/".join(names), (5, 6))
+    (tmp_path / "upper" / names[0]).rename(tmp_path / "upper/renamed")
+    assert owners.owner_of("/".join(["renamed", *names[1:]])) == (5, 6)
+    assert owners.owner_of("/".join(["renamed", *names[2:]])) == (0, 0)
