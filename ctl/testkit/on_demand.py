@@ -87,7 +87,7 @@ def _relay(client: socket.socket, path: str) -> None:
         sending.start()
         _copy(engine, client)
         with suppress(OSError):
-            client.shutdown(socket.SHUT_RDWR)  # the engine has finished, so no more input is needed
+            client.shutdown(socket.SHUT_RD)  # the engine has finished, so no more input is needed
         sending.join()
 
 

@@ -22,7 +22,7 @@ OLD, NEW = "docker.io/library/web:old", "docker.io/library/web:new"
 @pytest.fixture
 async def engine(store, tmp_path):
     """An engine whose image calls reach ``store``."""
-    service = Images(store, None, None, AsyncMock())
+    service = Images(store, AsyncMock(), None, AsyncMock())
     async with serve_node(tmp_path) as node:
         node.engine.images.Inspect = lambda request: service.Inspect(request, None)
         node.engine.images.Remove = lambda request: service.Remove(request, None)
