@@ -69,6 +69,8 @@ async def _serve(args: argparse.Namespace) -> None:
 def main() -> None:
     """Parse the flags and serve."""
     args = parser().parse_args()
+    import knarr.network.aiohttp_without_cas  # noqa: F401 - a client is waiting, and the engine is only a server
+
     configure_logging("engine", args.log_format, args.log_level)
     os.umask(0o022)  # containers' users must be able to read their volumes
     full_disk.set_data_directory(args.state_dir)

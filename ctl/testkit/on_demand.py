@@ -5,6 +5,7 @@ replaces the keeper's socket, so that later clients connect directly. If the sta
 """
 
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -14,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.ctl.client.context import environment_for
-from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.lib.errors import CtlError, report
 from knarr.ctl.local.state.layout import Layout
 
 CHUNK_BYTES = 1 << 16
@@ -48,20 +49,10 @@ class OnDemandEngine:
 
     def _start(self) -> str:
         """Start the runtime, and return why that has failed, or an empty string."""
-        from knarr.containers import exit_records
-        from knarr.ctl.local.state.directory import create_state_dir
-        from knarr.ctl.local.state.own_disk import check_own_disk
-        from knarr.ctl.testkit.images import add_user_images
-
         layout = self._layout
         try:
-            if not layout.settings.exists():  # otherwise a test has run 'ctl up'
-                check_own_disk(layout.state_dir.parent, "TMPDIR")
-                create_state_dir(layout.state_dir)
-                layout.lock.touch()  # marks the directory as knarr's
-                add_user_images(self._images, [layout.state_dir], self._warn)
-            (layout.state_dir / exit_records.DIRECTORY).mkdir(mode=0o700)
-            self._run("knarr.ctl.local.service", "runtime", str(layout.state_dir))
+            for warning in self._run(__name__, str(layout.state_dir), str(self._images)).splitlines():
+                self._warn(warning)
             path = Path(self._listener.getsockname())
             link = path.with_suffix(".new")
             link.symlink_to(layout.engine_socket)
@@ -71,13 +62,36 @@ class OnDemandEngine:
             return failure
         return ""
 
-    def _run(self, module: str, *words: str) -> None:
-        """Run one of knarr's programs for the run's state directory. Raises CtlError."""
+    def _run(self, module: str, *words: str) -> str:
+        """Run one of knarr's programs for the run's state directory, and return its output. Raises CtlError."""
         argv = [sys.executable, "-P", "-m", module, *words]
         env = environment_for(self._layout.state_dir)
         result = subprocess.run(argv, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
         if result.returncode:
             raise CtlError(result.stderr.strip().removeprefix("error: ") or f"exit code {result.returncode}")
+        return result.stdout
+
+
+def start_runtime(layout: Layout, images: Path) -> None:
+    """Start the runtime with the images from the state directory ``images``, and print warnings. Raises CtlError.
+
+    This enters the runtime's namespaces, so it runs in a process of its own.
+    """
+    from knarr.containers import exit_records
+    from knarr.ctl.local.host.rootless.namespaces import inside
+    from knarr.ctl.local.host.runtime import ACTION, ensure_runtime
+    from knarr.ctl.local.state.directory import create_state_dir
+    from knarr.ctl.local.state.own_disk import check_own_disk
+    from knarr.ctl.testkit.images import add_user_images
+
+    if not layout.settings.exists():  # otherwise a test has run 'ctl up'
+        check_own_disk(layout.state_dir.parent, "TMPDIR")
+        create_state_dir(layout.state_dir)
+        layout.lock.touch()  # marks the directory as knarr's
+        add_user_images(images, [layout.state_dir], print)
+    (layout.state_dir / exit_records.DIRECTORY).mkdir(mode=0o700)
+    with inside(layout, ACTION):
+        ensure_runtime(layout)
 
 
 def _relay(client: socket.socket, path: str) -> None:
@@ -109,3 +123,12 @@ def _refuse(client: socket.socket, reason: str) -> None:
         client.shutdown(socket.SHUT_WR)
         while client.recv(CHUNK_BYTES):  # closing with unread input would reset the connection
             pass
+
+
+if __name__ == "__main__":
+    try:
+        start_runtime(Layout(Path(sys.argv[1])), Path(sys.argv[2]))
+    except BaseException as error:  # top level: every failure becomes one line and an exit code
+        sys.exit(report(error))
+    sys.stdout.flush()
+    os._exit(0)  # a client is waiting, and the interpreter's shutdown is slow
