@@ -167,6 +167,8 @@ class Tracee:
 
     def _on_entry(self, stop: ptrace.SyscallStop) -> None:
         if stop.architecture != ptrace.ARCHITECTURE:  # a 32-bit program numbers its calls differently
+            if self.recorder and "stat" in self._missing_filters():
+                self.recorder.owners.records.note_incomplete()
             self.emulated = self.actual
             self.calls_left = 0
             self._tried_filters = frozenset(calls.TRACED)

@@ -9,6 +9,7 @@ import os
 import subprocess
 import tarfile
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from support.rootless_host import USER, Computer
@@ -47,19 +48,7 @@ CHANGES = {
         setpriv --reuid 7 --regid 8 --clear-groups mkfifo open/pipe; touch open/roots
         python3 -c 'import os; os.setegid(9); os.seteuid(10); open("open/b", "w"); os.seteuid(0); os.mkdir("c")'""",
 }
-SIGNALS = """
-import os, signal
-signal.signal(signal.SIGALRM, lambda *_: signals.append(1))
-signals, failures = [], []
-signal.setitimer(signal.ITIMER_REAL, 0.0002, 0.0005)
-for number in range(1000):
-    try:
-        os.chown("/w/home/a", number, 0), os.stat("/w/home/a"), os.setresgid(0, 0, 0)
-    except OSError as err:
-        failures.append(err)
-signal.setitimer(signal.ITIMER_REAL, 0)
-print("failures:", failures[:3], len(signals) > 10)
-"""
+SIGNALS = (Path(__file__).parents[1] / "support/chown_with_signals.py").read_text()
 DEBUGGER = """
 import ctypes, os, time
 ptrace = ctypes.CDLL(None).ptrace
@@ -210,7 +199,7 @@ def test_a_blind_copy_gets_a_warning_that_names_the_setting(many, one):
 
 
 def test_frequent_signals_make_no_call_fail(one):
-    expected = "failures: [] True"
+    expected = "failures: []\n"
     assert expected in one.build(step("python3", "-c", SIGNALS), "--build-arg=KNARR_STAT_OWNERS=1")
     assert expected in one.ctl(*RUN, "--rm", "base", "python3", "-c", SIGNALS)
 

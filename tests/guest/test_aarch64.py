@@ -3,6 +3,7 @@
 The steps build on each other.
 """
 
+import json
 import re
 import shlex
 from collections.abc import Iterator
@@ -52,9 +53,21 @@ def test_a_user_follows_the_quick_start(shell: Shell) -> None:
 
 
 def test_a_build_step_runs_a_32_bit_program(shell: Shell) -> None:
-    dockerfile = 'FROM scratch\nCOPY busybox /\nRUN ["/busybox", "sh", "-c", "echo computed $((6 * 7))"]\n'
+    script = "/busybox chown 5 /busybox && echo computed $((6 * 7))"
+    dockerfile = f'FROM scratch\nCOPY busybox /\nRUN ["/busybox", "sh", "-c", "{script}"]\n'
     as_user(shell, f"mkdir arm; cp /{BUSYBOX_32} arm; printf %s {shlex.quote(dockerfile)} >arm/Dockerfile")
     assert "computed 42" in as_user(shell, "ctl image build --platform linux/arm/v7 -t arm:v7 arm")
+
+
+def test_a_build_records_owners_while_signals_arrive(shell: Shell) -> None:
+    program = (PROJECT / "tests/support/chown_with_signals.py").read_text()
+    dockerfile = f"""FROM tools
+        RUN {json.dumps(["python3", "-c", program])}
+        RUN mkdir /a && chown 5:6 /a && setpriv --reuid 7 --regid 8 --clear-groups mkdir /a/b && cp -a /a /c
+        RUN echo owners $(stat -c %u:%g /a /a/b /c /c/b /)"""
+    as_user(shell, "ctl image from-host python3 sh mkdir chown setpriv cp stat --tag tools")
+    output = as_user(shell, f"printf %s {shlex.quote(dockerfile)} | ctl image build - 2>&1")
+    assert "failures: []" in output and "owners 5:6 7:8 5:6 7:8 0:0" in output
 
 
 def test_down_leaves_no_process(shell: Shell) -> None:
