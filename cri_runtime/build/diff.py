@@ -103,7 +103,7 @@ class _Differ:
             self._warn_once(RESERVED_NAME.format(name))
         elif not self._is_mount_point(rel, st):
             for entry in self._reader.read(rel[-1], name, st, parent):
-                entry.uid, entry.gid = self._owners.owner_of(name, (entry.uid, entry.gid))
+                entry.uid, entry.gid = self._owners.owner_of(name, (entry.uid, entry.gid), parent)
                 yield entry
             if stat.S_ISDIR(st.st_mode):
                 _check_directory(rel, path := path_at(parent, rel[-1]))

@@ -10,11 +10,13 @@
 import os
 import stat
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cached_property, lru_cache
 
 from knarr.cri_runtime.id_emulation.image_owners import ROOT, ImageFile, Owner
 from knarr.cri_runtime.id_emulation.owners import ContainerOwners, WrittenFile
 from knarr.cri_runtime.id_emulation.settings import STAT_VARIABLE
+from knarr.linux.constants import O_PATH
+from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES
 
 _BLIND_COPY = (
@@ -39,22 +41,38 @@ class ExportedOwners:
         self._image = self._owners.image
         self._is_needed = PRIVILEGES.has_one_id or (PRIVILEGES.is_confined and any(self._image.records))
         self._is_recorded = self._owners.records.exist()
+        self._owner_of_new = lru_cache(maxsize=1)(self._owners.owner_of_new)  # consecutive files share a directory
         self._blind: list[tuple[str, os.stat_result]] = []
         self._originals: set[tuple[int, object]] = set()
         """The traits of the files in this layer that do not belong to root."""
         self._warnings: list[str] = []
 
-    def owner_of(self, path: str, on_disk: Owner) -> Owner:
-        """Return the owner of a file in the container's layers. That is ``on_disk`` if the node has those IDs."""
+    def owner_of(self, path: str, on_disk: Owner, parent: int | None = None) -> Owner:
+        """Return the owner of a file in the container's layers. That is ``on_disk`` if the node has those IDs.
+
+        ``parent`` may be a descriptor of the file's directory in the writable layer, which saves looking it up.
+        """
         if not self._is_needed:
             return on_disk
-        file = self._owners.find(path)
+        file: WrittenFile | None
+        if parent is None:
+            file = self._owners.find(path)
+        else:
+            try:
+                fd = os.open(os.path.basename(path), O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+            except FileNotFoundError:  # a container that is not paused has removed it
+                return on_disk
+            with Held(fd):
+                file = self._owners.examine(fd)
         owner = self._owner_of(path, file) if file else self._image.owner_of(path)
         if file and owner != ROOT:
             self._originals.update(_traits_of_copies(path, file.st))
         return owner if PRIVILEGES.owner(*owner) == on_disk else on_disk
 
     def _owner_of(self, path: str, file: WrittenFile) -> Owner:
+        is_plain = stat.S_ISREG(file.st.st_mode) and not (file.record or file.has_origin)
+        if is_plain and not self._image.find(path):  # most files are new
+            return self._owner_of_new(os.path.dirname(path))
         if file.record and file.record.is_blind:
             if before := self._image.find(path):  # the program has replaced the file, and meant to keep its owner
                 self._warnings.append(_BLIND_COPY.format(path))
@@ -73,7 +91,9 @@ class ExportedOwners:
         if before and _identity(before.st) == _identity(file.st):
             return before.owner
         if not is_copy:
-            if self._owners.is_from_image(path, file):  # it may just as well have been removed and created again
+            # A file with several names may have been overwritten, or removed and created again.
+            has_several_names = before and stat.S_ISREG(before.st.st_mode) and before.st.st_nlink > 1
+            if before and has_several_names and not self._owners.starts_like(path, before):
                 self._warnings.append(_UNRECOGNIZED.format(path))
             return None
         owners = self._touched.get(_identity(file.st), set())

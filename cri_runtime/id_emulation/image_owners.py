@@ -52,10 +52,11 @@ def open_in_layer(layer: str, path: str) -> int | None:
 
 
 class ImageFile:
-    """A file of an image, with its owner in the image and its status on disk."""
+    """A file of an image, with its owner in the image, its status on disk, and the layer that has it."""
 
-    def __init__(self, owner: Owner, st: os.stat_result) -> None:
+    def __init__(self, owner: Owner, st: os.stat_result, layer: str) -> None:
         self.owner = owner
+        self.layer = layer
         self.st = st
 
 
@@ -92,7 +93,7 @@ class ImageOwners:
                 with Held(fd):
                     st = os.fstat(fd)
                 uid, gid, *_ = owners.get(path, (st.st_uid, st.st_gid))
-                return ImageFile((uid, gid), st)
+                return ImageFile((uid, gid), st, layer)
         return None
 
     def owner_of(self, path: str) -> Owner:

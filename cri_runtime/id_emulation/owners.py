@@ -12,13 +12,14 @@ import os
 import stat
 from collections.abc import Sequence
 
-from knarr.cri_runtime.id_emulation.image_owners import ImageOwners, Owner, open_in_layer
+from knarr.cri_runtime.id_emulation.image_owners import ImageFile, ImageOwners, Owner, open_in_layer
 from knarr.cri_runtime.id_emulation.records import Record, Records, fd_path
 from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES
 
 ORIGIN_XATTR = f"{PRIVILEGES.overlay_marks}origin"
 """The xattr that overlayfs sets on a file or directory that it has copied from the image, unless it has hard links."""
+_START_BYTES = 4096
 
 
 class WrittenFile:
@@ -50,8 +51,13 @@ class ContainerOwners:
         if (fd := open_in_layer(self.upper, path)) is None:
             return None
         with Held(fd):
-            st = os.fstat(fd)
-            return WrittenFile(st, self.records.read(fd, st), ORIGIN_XATTR in os.listxattr(fd_path(fd)))
+            return self.examine(fd)
+
+    def examine(self, fd: int) -> WrittenFile:
+        """Like :meth:`find`, for an open file of the writable layer."""
+        st = os.fstat(fd)
+        xattrs = os.listxattr(fd_path(fd))
+        return WrittenFile(st, self.records.read(fd, st, xattrs), ORIGIN_XATTR in xattrs)
 
     def owner_of_written(self, path: str, file: WrittenFile) -> Owner:
         """Like :meth:`owner_of`, for a result of :meth:`find`."""
@@ -59,7 +65,7 @@ class ContainerOwners:
             return file.record.owner
         if self.is_from_image(path, file):
             return self.image.owner_of(path)
-        return self.owner_of_new(path, self._creator_in(os.path.dirname(path)))
+        return self.owner_of_new(os.path.dirname(path))
 
     def is_from_image(self, path: str, file: WrittenFile) -> bool:
         """Return whether overlayfs has copied a file from the image."""
@@ -68,21 +74,25 @@ class ContainerOwners:
         before = self.image.find(path)
         if before is None or stat.S_ISDIR(file.st.st_mode) or stat.S_IFMT(before.st.st_mode ^ file.st.st_mode):
             return False
-        # Links, pipes and files with several names get no mark. Only a write to a regular file changes its time.
+        # Links, pipes and files with several names get no mark, so they must be recognized by what they have kept.
+        if before.st.st_mtime_ns == file.st.st_mtime_ns:
+            return True
         has_several_names = stat.S_ISREG(before.st.st_mode) and before.st.st_nlink > 1
-        return has_several_names or before.st.st_mtime_ns == file.st.st_mtime_ns
+        return has_several_names and (before.st.st_mode == file.st.st_mode or self.starts_like(path, before))
 
-    def owner_of_new(self, path: str, creator: Owner) -> Owner:
-        """Return the owner that the kernel would give to a file that ``creator`` creates at ``path``."""
-        directory = os.path.dirname(path)
+    def starts_like(self, path: str, before: ImageFile) -> bool:
+        """Return whether a regular file in the writable layer still starts with its content in the image."""
+        start = _read_start(before.layer, path)
+        return bool(start) and _read_start(self.upper, path).startswith(start)
+
+    def owner_of_new(self, directory: str, creator: Owner | None = None) -> Owner:
+        """Return the owner that the kernel would give to a file that ``creator`` creates in ``directory``."""
+        if creator is None:  # a server that was not observed usually owns its directories
+            creator = self._unobserved.get(self.owner_of(directory)[0], self.user) if self._unobserved else self.user
         parent = self.find(directory)
         if parent and parent.st.st_mode & stat.S_ISGID:
             return creator[0], self.owner_of_written(directory, parent)[1]
         return creator
-
-    def _creator_in(self, directory: str) -> Owner:
-        """Return the user who has probably created an unrecorded file. A server usually owns its directories."""
-        return self._unobserved.get(self.owner_of(directory)[0], self.user) if self._unobserved else self.user
 
     def record(self, path: str, owner: Owner, is_blind: bool = False) -> None:
         """Record the owner of a file, unless it is no longer in the writable layer."""
@@ -100,3 +110,13 @@ class ContainerOwners:
             file = self.find(path)
             if file and not (file.record or file.has_origin or stat.S_ISCHR(file.st.st_mode)):  # a device is a whiteout
                 self.record(path, self.owner_of_written(path, file))
+
+
+def _read_start(layer: str, path: str) -> bytes:
+    if (fd := open_in_layer(layer, path)) is None:
+        return b""
+    with Held(fd):
+        if not stat.S_ISREG(os.fstat(fd).st_mode):  # the container may have replaced it with a pipe
+            return b""
+        with open(fd_path(fd), "rb", buffering=0) as file:
+            return file.read(_START_BYTES)

@@ -9,6 +9,7 @@ import os
 import stat
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation import calls
 from knarr.cri_runtime.id_emulation.caller import Caller
@@ -57,7 +58,7 @@ class Recorder:
         file, index = calls.CHOWN[name]
         requested = caller.args[index] & UNCHANGED, caller.args[index + 1] & UNCHANGED
         try:
-            fd = caller.open(file)
+            fd = self._open_for_chown(caller, file)
         except OSError as err:
             if err.errno not in (errno.EXDEV, *_PATH_ERRORS):
                 self.owners.records.note_incomplete()
@@ -72,6 +73,16 @@ class Recorder:
                     return err.errno
                 self.owners.records.note_incomplete()
         return 0
+
+    def _open_for_chown(self, caller: Caller, file: FileArgs) -> int:
+        try:
+            return caller.open(file)
+        except OSError as err:
+            # The path may lead back out of the mount. A container's volumes are not entered, because they could hang.
+            if err.errno == errno.EXDEV and self.settings["is_build"]:
+                with suppress(OSError):  # /proc/self, for example, does not exist for the supervisor
+                    return caller.open(file, crosses_mounts=True)
+            raise
 
     def _chown(self, fd: int, requested: Owner, uid: int, groups: list[int], is_blind: bool) -> bool:
         """Record the owner of an open file. Return False if the user may not change it."""
@@ -165,7 +176,7 @@ class Recorder:
 
         def record() -> None:
             if (path := self._locate(caller, file)) is not None:
-                self.owners.record(path, self.owners.owner_of_new(path, user))
+                self.owners.record(path, self.owners.owner_of_new(os.path.dirname(path), user))
 
         return record
 

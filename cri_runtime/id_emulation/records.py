@@ -51,8 +51,10 @@ class Records:
         with suppress(FileExistsError):
             os.mkdir(self._directory)
 
-    def read(self, fd: int, st: os.stat_result) -> Record | None:
-        """Return the record of a file, whose status is ``st``."""
+    def read(self, fd: int, st: os.stat_result, xattrs: list[str]) -> Record | None:
+        """Return the record of a file, given its status and the names of its extended attributes."""
+        if _has_xattrs(st) and XATTR not in xattrs:
+            return None
         try:
             text = os.getxattr(fd_path(fd), XATTR).decode() if _has_xattrs(st) else os.readlink(self._link_of(fd))
         except OSError as err:

@@ -4,6 +4,7 @@ import os
 import struct
 import sys
 from collections.abc import Generator
+from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation import calls
 from knarr.cri_runtime.id_emulation.caller import Caller
@@ -24,8 +25,8 @@ CAPABILITY_SETS = ("Eff", "Prm", "Inh", "Bnd")
 PR_GET_SECUREBITS = 27
 KEEPING_BITS = 0x4 | 0x10
 """The securebits that preserve capabilities across a user change (SECBIT_NO_SETUID_FIXUP and SECBIT_KEEP_CAPS)."""
-
-
+FILTER_HEADER = struct.Struct("=QQ")
+"""``struct sock_fprog``, with the number of instructions and their address."""
 Steps = Generator[None, None, None]
 """Work that makes a thread execute system calls. It yields whenever the thread must run to its next stop."""
 
@@ -220,11 +221,11 @@ class Tracee:
         if procfs.status(self._tid)["Threads"] != "1":  # another thread could read the borrowed part of the stack
             return
         yield from self._call("prctl", PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-        address = ptrace.SyscallStop(self._tid).stack
         for group in groups:
             program = bytes.fromhex(self.recorder.settings["traced"][group])
-            header = struct.pack("=QQ", len(program) // 8, address + 16)
-            if (yield from self._call_with(header + program, "seccomp", SECCOMP_SET_MODE_FILTER, 0, address)) == 0:
+            address = self._borrow_stack(FILTER_HEADER.size + len(program))
+            data = FILTER_HEADER.pack(len(program) // 8, address + FILTER_HEADER.size) + program
+            if (yield from self._call_with(address, data, "seccomp", SECCOMP_SET_MODE_FILTER, 0, address)) == 0:
                 self._filters |= {group}
             else:
                 self.recorder.owners.records.note_incomplete()
@@ -257,13 +258,20 @@ class Tracee:
         for number in CAPABILITIES:
             if not bounding >> number & 1:
                 yield from self._call("prctl", PR_CAPBSET_DROP, number)
-        address = ptrace.SyscallStop(self._tid).stack
         data = CAPABILITY_VERSION + pack_capabilities(effective, permitted, inheritable)
-        yield from self._call_with(data, "capset", address, address + len(CAPABILITY_VERSION))
+        address = self._borrow_stack(len(data))
+        yield from self._call_with(address, data, "capset", address, address + len(CAPABILITY_VERSION))
 
-    def _call_with(self, data: bytes, name: str, *args: int) -> Generator[None, None, int]:
-        """Like :meth:`_call`, while ``data`` is temporarily stored at the thread's stack pointer."""
-        address = ptrace.SyscallStop(self._tid).stack
+    def _borrow_stack(self, size: int) -> int:
+        """Return an address at which ``size`` bytes of the thread's stack can be replaced while it is stopped."""
+        stop = ptrace.SyscallStop(self._tid)
+        with suppress(OSError):
+            if len(Caller(self._tid, []).read(stop.stack, size)) < size:  # a new program has used little of it
+                return stop.stack - size
+        return stop.stack
+
+    def _call_with(self, address: int, data: bytes, name: str, *args: int) -> Generator[None, None, int]:
+        """Like :meth:`_call`, while ``data`` is temporarily stored at ``address``."""
         try:
             saved = self._swap_memory(address, data)
         except OSError as err:

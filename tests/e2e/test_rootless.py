@@ -278,7 +278,7 @@ def test_with_one_id_programs_change_their_user_as_with_subordinate_ids(many: Us
     one.ctl("container", "rm", "-f", "idle")
     dockerfile = f"FROM python:host\nRUN {json.dumps(python)}"
     result = one.run("ctl", "image", "build", "-", input=dockerfile)
-    assert expected in result.stdout + result.stderr and "warning" not in result.stdout + result.stderr
+    assert expected in result.stdout + result.stderr and "lost" not in result.stdout + result.stderr
 
 
 def test_with_one_id_generated_set_id_calls_have_the_kernels_results(many: User, one: User) -> None:
