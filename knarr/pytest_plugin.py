@@ -127,7 +127,7 @@ def _provide_docker(config: pytest.Config, has_flag: bool) -> None:
     stack = ExitStack()
     if _ends_process():  # the suite's own atexit functions run earlier, and may still use the engine
         owner = os.getpid()
-        atexit.register(lambda: os.getpid() == owner and stack.close())
+        atexit.register(lambda: stack.close() if os.getpid() == owner else None)  # and not in a forked child
     else:
         config.add_cleanup(stack.close)
     try:
