@@ -52,9 +52,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from knarr.cri_runtime.id_emulation.settings import IdFilters, Origin
 
-NOTIFIED_CALLS = ptrace.names_by_number(
-    (*USER_CALLS, *GROUP_CALLS, *calls.CHOWN, "setgroups", "prctl", "ptrace", "listen")
-)
+NOTIFIED_CALLS = ptrace.names_by_number((*USER_CALLS, *GROUP_CALLS, *calls.CHOWN, "setgroups", "prctl", "ptrace"))
 _MESSAGE_BYTES_MAX = 1 << 18
 _GROUPS_MAX = 65536
 
@@ -144,8 +142,6 @@ class IdEmulator:
             self._on_setgroups(call)
         elif name == "ptrace":
             self.tracer.give_way(call)
-        elif name == "listen":
-            self.tracer.release_server(call)
         elif name in (*USER_CALLS, *GROUP_CALLS, "prctl"):
             self._on_id_call(call, name, recorder)
         else:

@@ -52,8 +52,7 @@ TRACING = (
     Rule(("prctl",), bpf.USER_NOTIF, (Arg(0, Op.MASKED_EQ, INT, PR_SET_NAME),)),
     *(Rule(("ptrace",), bpf.USER_NOTIF, (Arg(0, Op.EQ, kind),)) for kind in _ATTACHING),
 )
-LISTEN = Rule(("listen",), bpf.USER_NOTIF)
-"""This rule and ``TRACING`` select the calls at which the supervisor starts or stops tracing a process."""
+"""The rules for the calls at which the supervisor starts or stops tracing a process."""
 
 SWITCH = Rule(("unshare",), args=(Arg(0, Op.EQ, CLONE_NEWUSER),))
 """The ``unshare`` call that a container's seccomp profile must allow so that user changes can be emulated."""
@@ -78,7 +77,7 @@ def recording(
         notified += (Rule(SETGROUPS.names, bpf.USER_NOTIF),)
     traced = {}
     if may_switch:
-        notified += (*_rules(NOTIFIED, capabilities), *TRACING, *(() if is_build else (LISTEN,)))
+        notified += (*_rules(NOTIFIED, capabilities), *TRACING)
         traced = {group: _traced_program(group, machine) for group in calls.TRACED}
     compat = numbers_of(bpf.COMPAT_ABIS[machine][0])
     return {

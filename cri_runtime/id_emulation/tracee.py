@@ -21,6 +21,7 @@ CALLS_MAX = 10_000
 """The maximum number of system calls to trace after an ID change. Permanent tracing would make servers too slow."""
 GETTERS = ptrace.names_by_number(("getuid", "geteuid", "getresuid", "getgid", "getegid", "getresgid"))
 FILE_CALLS = ptrace.names_by_number(name for group in calls.TRACED.values() for name in group)
+LISTEN = ptrace.names_by_number(["listen"])
 CAPABILITY_SETS = ("Eff", "Prm", "Inh", "Bnd")
 PR_GET_SECUREBITS = 27
 KEEPING_BITS = 0x4 | 0x10
@@ -175,6 +176,8 @@ class Tracee:
             self._tried_filters = frozenset(calls.TRACED)
             return
         self._entry = stop
+        if stop.number in LISTEN and self.recorder and self._watches_creations():  # a server must not be slowed down
+            self.recorder.watched_calls_left = 0
         name = FILE_CALLS.get(stop.number)
         if name and self.recorder and (name not in calls.STAT or "stat" in self._filters):
             caller = Caller(self._tid, stop.args)

@@ -58,17 +58,7 @@ class Tracer:
             ptrace.request(ptrace.INTERRUPT, tid)
         return True
 
-    # --- releasing threads
-
-    def release_server(self, call: Notification) -> None:
-        """Handle listen(2). A server is no longer traced, because that would delay its signals and its forks."""
-        threads = []
-        with suppress(OSError):
-            if call.tid in self.tracees:
-                threads = [int(tid) for tid in os.listdir(f"/proc/{call.tid}/task")]
-        released = [tid for tid in threads if self._release(tid)]
-        if call.tid not in released:
-            call.execute()
+    # --- debuggers
 
     def give_way(self, call: Notification) -> None:
         """Handle a debugger's request to trace a thread, which can have only one tracer."""

@@ -15,6 +15,8 @@ import pytest
 from support.rootless_host import USER, Computer
 from support.waiting import until
 
+from knarr.linux import procfs
+
 pytestmark = [
     pytest.mark.root,
     pytest.mark.timeout(600),
@@ -58,12 +60,6 @@ print(os.wait()[1])
 if not (child := os.fork()):
     time.sleep(999)
 print(ptrace(16, child, 0, 0))
-"""
-SERVER = """
-import socket
-def is_traced(): return "TracerPid:\\t0" not in open("/proc/self/status").read()
-socket.socket().listen()
-print(is_traced())
 """
 RUN = ("container", "run", "--network=none")
 
@@ -160,8 +156,8 @@ def test_execs_and_copied_archives_keep_their_users_in_a_running_container(many,
 
 
 def test_a_server_that_has_switched_users_owns_the_files_in_its_directories(one):
-    server = f"{SERVER}\nopen('home/db/table', 'w')"
-    assert one.ctl(*RUN, "--name=server", "base", "gosu", "1000:1001", "python3", "-c", server) == "False\n"
+    server = "import socket; socket.socket().listen(); open('home/db/table', 'w')"
+    one.ctl(*RUN, "--name=server", "base", "gosu", "1000:1001", "python3", "-c", server)
     assert listing(one.archive("container", "export", "server"))["w/home/db/table"][:2] == (1000, 1001)
     one.ctl("container", "rm", "server")
 
@@ -204,15 +200,21 @@ def test_frequent_signals_make_no_call_fail(one):
     assert expected in one.ctl(*RUN, "--rm", "base", "python3", "-c", SIGNALS)
 
 
-@pytest.mark.parametrize(
-    "program", [DEBUGGER, SERVER, "import ctypes; ctypes.string_at(0)"], ids=["debug", "serve", "crash"]
-)
+@pytest.mark.parametrize("program", [DEBUGGER, "import ctypes; ctypes.string_at(0)"], ids=["debug", "crash"])
 def test_tracing_does_not_show(many, one, program):
     expected, actual = (
         host.run("ctl", *RUN, "--rm", "base", "python3", "-c", program, check=False) for host in (many, one)
     )
     assert (actual.returncode, actual.stdout) == (expected.returncode, expected.stdout)
     assert expected.stdout or expected.returncode == 139
+
+
+@pytest.mark.parametrize("flags", [[], ["--cap-drop=CHOWN"], ["--read-only"], ["--user=5"]], ids=str)
+def test_only_a_container_that_can_change_owners_is_traced(one, flags):
+    name = one.ctl(*RUN, "-d", *flags, "base", "python3", "-c", "import signal; signal.pause()").strip()
+    pid = one.ctl("container", "inspect", "--format={{.State.Pid}}", name).strip()
+    assert (procfs.status(pid)["TracerPid"] == "0") == bool(flags)
+    one.ctl("container", "rm", "-f", name)
 
 
 def test_a_traced_container_pauses_and_gets_its_stop_signal(one):
