@@ -2,7 +2,13 @@
 
 fsync(2) of each file waits only for these files. syncfs(2) waits for everything that any process has written to the
 file system, but is about three times as fast for thousands of small files. So syncfs is used only for large trees, and
-only while little other data is waiting for the disk. docs/reference/durability.md has the measurements.
+only while little other data is waiting for the disk. These times were measured for 12 kB files on ext4::
+
+    files   other unwritten data   one syncfs   fsync of each file
+      100                   none         8 ms                18 ms
+      100                 300 MB       461 ms                19 ms
+    3,000                   none       180 ms               447 ms
+    3,000                 300 MB       621 ms               272 ms
 """
 
 import errno
