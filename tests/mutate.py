@@ -3,6 +3,14 @@
 The tests run once to record which mutants each of them could notice. Each mutant then runs in a forked process,
 against those tests, until one fails. Functions are replaced in memory, so no source file changes.
 
+A mutant ignores a condition, an argument or a check, exchanges ``all`` and ``any``, or moves a boundary. It runs
+against the fastest tests that reach it, for the time that ``--seconds`` allows. It counts as caught if a test fails
+that passes without it, or if it loops endlessly. A timeout does not count, because a busy host can cause one. Programs
+that a test starts run the unchanged code.
+
+``--ownership`` selects the functions that docs/internals/ownership.md lists, the functions of the same file that they
+use, and the unit tests in the same rows.
+
 A mutant may delete files that the real code would spare, so run this script through ``tests/read_only.sh``.
 """
 

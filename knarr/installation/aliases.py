@@ -2,7 +2,14 @@
 
 A stub package for each short name sits at the end of ``sys.path`` and calls :func:`resolve`. Any other installed
 package with that name takes precedence. knarr's own code never uses the short names. docs/internals/packages.md
-explains the design.
+describes the layout.
+
+Being last on ``sys.path`` is not enough to give other packages precedence. Python would still prefer a stub to a
+directory without ``__init__.py``, and to a project that is installed in editable mode through an import hook. For the
+same reason, ``importlib.util.find_spec("protos")`` can return the stub even if ``import protos`` loads another project.
+
+If no other package has the name, ``control.client`` becomes the same module object as ``knarr.control.client``, so no
+class is defined twice.
 """
 # ruff: noqa: PTH118, PTH120 -- pathlib takes long to load
 
