@@ -14,6 +14,7 @@ from functools import cached_property, lru_cache
 
 from knarr.cri_runtime.id_emulation.image_owners import ROOT, ImageFile, Owner
 from knarr.cri_runtime.id_emulation.owners import ContainerOwners, WrittenFile
+from knarr.cri_runtime.id_emulation.records import Records
 from knarr.cri_runtime.id_emulation.settings import STAT_VARIABLE
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
@@ -37,10 +38,12 @@ class ExportedOwners:
     """The owners of a container's files, for one layer or archive. The methods block, and raise OSError."""
 
     def __init__(self, upper: str, lower: Sequence[str], user: Owner) -> None:
-        self._owners = ContainerOwners(upper, lower, user if PRIVILEGES.has_one_id else ROOT)
+        self._is_recorded = Records(upper).exist()
+        # A node that has got subordinate IDs gives a layer's files their owners only when the container starts again.
+        self._had_one_id = PRIVILEGES.has_one_id or self._is_recorded
+        self._owners = ContainerOwners(upper, lower, user if self._had_one_id else ROOT)
         self._image = self._owners.image
-        self._is_needed = PRIVILEGES.has_one_id or (PRIVILEGES.is_confined and any(self._image.records))
-        self._is_recorded = self._owners.records.exist()
+        self._is_needed = self._had_one_id or (PRIVILEGES.is_confined and any(self._image.records))
         self._owner_of_new = lru_cache(maxsize=1)(self._owners.owner_of_new)  # consecutive files share a directory
         self._blind: list[tuple[str, os.stat_result]] = []
         self._originals: set[tuple[int, object]] = set()
@@ -67,7 +70,8 @@ class ExportedOwners:
         owner = self._owner_of(path, file) if file else self._image.owner_of(path)
         if file and owner != ROOT:
             self._originals.update(_traits_of_copies(path, file.st))
-        return owner if PRIVILEGES.owner(*owner) == on_disk else on_disk
+        stored = ROOT if self._had_one_id else PRIVILEGES.owner(*owner)
+        return owner if on_disk == stored else on_disk
 
     def _owner_of(self, path: str, file: WrittenFile) -> Owner:
         is_plain = stat.S_ISREG(file.st.st_mode) and not (file.record or file.has_origin)

@@ -10,6 +10,7 @@ from knarr.cri_runtime.pod.keep_id.adoption import adopt_layer
 from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.shim.spec import Spec
 from knarr.linux.id_swap import IdSwap
+from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 from knarr.storage.files import sync_directory
 
@@ -49,7 +50,8 @@ def move_layer(source: Path, target: Path) -> None:
         user = spec["process"]["uid"], spec["process"]["gid"]
         adopt_layer(source / "upper", user, [*map(Path, spec["lower"])])
     _convert_layer(source, target)
-    move_records(str(source / "upper"), str(target / "upper"))
+    if PRIVILEGES.has_one_id:  # otherwise the files have their owners now
+        move_records(str(source / "upper"), str(target / "upper"))
     with suppress(FileNotFoundError):
         (source / "upper").rename(target / "upper")  # over an empty directory
     sync_directory(target)

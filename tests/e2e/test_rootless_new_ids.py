@@ -14,6 +14,7 @@ GIVE_AWAY = """
 [ -e /new ] || { mkdir /new /new/roots; ln -s new /link; chown 5:6 /new; chown -h 7 /link; chown 0:0 /db/settings; }
 stat -c %u:%g /new /new/roots /link /db/settings
 """
+GIVEN = ["5:6", "0:0", "7:0", "0:0"]
 CLAIM = {
     "apiVersion": "v1",
     "kind": "PersistentVolumeClaim",
@@ -58,7 +59,9 @@ def test_volumes_containers_and_images_stay_usable() -> None:
             host.hold(["nsenter", "-t", str(host.pid), "-m"], grant)
             assert "You now have subordinate IDs" in host.run("ctl", "up").stderr
             assert host.ctl("container", "start", "--attach", "db") == "row\n" * 4
-            assert host.ctl("container", "start", "--attach", "given").split() == ["5:6", "0:0", "7:0", "0:0"]
+            host.ctl("container", "commit", "given", "committed")
+            assert host.ctl(*run, "--rm", "committed", "sh", "-ec", GIVE_AWAY).split() == GIVEN
+            assert host.ctl("container", "start", "--attach", "given").split() == GIVEN
             assert append_in_pod(host, "after") == "row\n" * 2
             until(lambda: "now belong to 999:0" in host.ctl("describe", "pod/after"))
             owners = ("db:1", "stat", "-c%u", "/db", "/db/settings", "/etc/group")
