@@ -39,6 +39,8 @@ def config(
     quiet: bool = cli.option("-q", "--quiet", help="Only validate the files."),
     no_interpolate: bool = cli.option("--no-interpolate", help="Merge the files, but leave their variables in place."),
     no_env_resolution: bool = cli.option("--no-env-resolution", help="Do not read the env files of the services."),
+    no_path_resolution: bool = cli.option("--no-path-resolution", help="Do not make relative paths absolute."),
+    no_normalize: bool = cli.option("--no-normalize", help="Do not add implied settings, such as the default network."),
     no_consistency: bool = cli.option(
         "--no-consistency", help="Skip consistency checks, such as for undefined volumes."
     ),
@@ -53,7 +55,8 @@ def config(
         warn_ignored(f"with --{listed}", {f"--{kind}": True for kind in others} | ignored)
     if listed == "variables" or no_interpolate:
         warn_ignored("without interpolation", {"SERVICE": names})
-        model = printed_template(session.uninterpolated())
+        template = session.uninterpolated(resolves_paths=not no_path_resolution, normalizes=not no_normalize)
+        model = printed_template(template)
         if listed:
             _list_template(model, listed, form)
         elif not quiet:
@@ -64,6 +67,8 @@ def config(
         is_for_printing=True,
         reads_env_files=not (no_env_resolution or listed),
         checks_consistency=not no_consistency,
+        resolves_paths=not no_path_resolution,
+        normalizes=not no_normalize,
     )
     project = project.choose(names) if names else project
     model = printed_project(project, form == "json", session.has_all_resources)

@@ -225,11 +225,12 @@ class Session:
         if self.pods:
             self.pods.refuse(advice.format(dev=self.pods.copy.dev_command))
 
-    def uninterpolated(self) -> dict[str, Any]:
-        """Return the merged files with their variables left in place."""
+    def uninterpolated(self, **options: Any) -> dict[str, Any]:
+        """Return the merged files with their variables left in place. ``options`` are passed to the loader."""
         from knarr.ctl.projects.compose.loader import Options, load_uninterpolated
 
-        return load_uninterpolated(Options(**self._flags, is_for_printing=True), Path.cwd(), os.environ, self._warn)
+        all_options = Options(**self._flags, **options, is_for_printing=True)
+        return load_uninterpolated(all_options, Path.cwd(), os.environ, self._warn)
 
     def existing(self, names: Sequence[str] = ()) -> tuple[str, Project | None, list[Container]]:
         """Return the project's name, the loaded project, and its containers. Raises CtlError for unknown services.

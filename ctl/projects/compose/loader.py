@@ -17,7 +17,7 @@ from knarr.ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
 from knarr.ctl.projects.compose.merge import KeyPath, merge
 from knarr.ctl.projects.compose.portability import portability_warnings
 from knarr.ctl.projects.compose.project import RESOURCES, Project, apply_defaults, check, is_true
-from knarr.ctl.projects.compose.schema import FILE, Data, Expander
+from knarr.ctl.projects.compose.schema import FILE, Data, Expander, SpelledPath
 from knarr.formats import yaml_reader
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
@@ -52,6 +52,10 @@ class Options:
     """Whether to replace the ``env_file`` of each service with its variables."""
     checks_consistency: bool = True
     """Whether to refuse a project that cannot run, for example because it uses an undefined volume."""
+    resolves_paths: bool = True
+    """Whether the result has absolute paths. A project without them can only be printed."""
+    normalizes: bool = True
+    """Whether to add what the files imply, such as the default network. A project without it can only be printed."""
 
 
 @dataclass(frozen=True)
@@ -85,7 +89,7 @@ def load(
     merged = reader.merged(documents)
     for warning in portability_warnings(merged):
         warn(warning)
-    model = apply_defaults(merged, name)
+    model = apply_defaults(merged, name, options.normalizes)
     profiles = {*(options.profiles or map(str.strip, variables.get("COMPOSE_PROFILES", "").split(",")))}
     inactive = {
         key: model["services"].pop(key)
@@ -103,7 +107,7 @@ def load(
             with _error_context(f'service "{key}"'):
                 for container in (untyped, *untyped.get("pre_start", ())):
                     _read_environment(key, container, own_reader)
-    return selected
+    return selected if options.resolves_paths else replace(selected, model=_with_spellings(selected.model))
 
 
 def load_uninterpolated(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn) -> Data:
@@ -112,7 +116,17 @@ def load_uninterpolated(options: Options, cwd: Path, environment: Mapping[str, s
     model = replace(reader, interpolates=False).merged(documents)
     for service in model["services"].values():
         service.pop(_READER, None)
-    return {"name": reader.variables["COMPOSE_PROJECT_NAME"], **model}
+    name = {"name": reader.variables["COMPOSE_PROJECT_NAME"]} if options.normalizes else {}
+    return {**name, **_with_spellings(model)}
+
+
+def _with_spellings(value: Any) -> Any:
+    """Return a copy of a model in which each SpelledPath is replaced by its spelling."""
+    if isinstance(value, dict):
+        return {key: _with_spellings(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_with_spellings(item) for item in value]
+    return value.spelling if isinstance(value, SpelledPath) else value
 
 
 def _open(
@@ -219,7 +233,7 @@ def _read_environment(key: str, service: Data, reader: "_Reader") -> None:
         service["labels"] = labels | service.get("labels", {})
     if not reader.options.is_for_printing:
         service.pop("label_file", None)
-    if arguments := service.get("build", {}).get("args"):
+    if reader.options.normalizes and (arguments := service.get("build", {}).get("args")):
         values = {name: variables.get(name) if value is None else value for name, value in arguments.items()}
         service["build"]["args"] = {name: value for name, value in values.items() if value is not None}
     reader.budget.charge(inline, service.get("build", {}).get("args"))
@@ -238,6 +252,8 @@ class _Reader:
     """The chain of ``include`` files that led to the files being read."""
     options: Options = field(default_factory=Options)
     interpolates: bool = True
+    project_directory: Path | None = None
+    """The directory of the main project, if ``include`` or ``extends`` led to the files being read."""
     _bases: dict[Path, tuple[Data, list[KeyPath]]] = field(default_factory=dict)
     """Cache of the parsed files that ``extends`` refers to."""
 
@@ -305,21 +321,24 @@ class _Reader:
                 model = self._merge(model, later, resets)
         for service in model["services"].values():
             if "build" in service:
-                service["build"].setdefault("context", str(self.directory))
+                service["build"].setdefault("context", self._expander(self.warn).expand(".", scalars.path))
             if self.including:
                 service.setdefault(_READER, self)
         for key in filter(model.get, ("models", "jobs")):
             self.warn(f"ctl compose ignores the unsupported top-level key {key}")
         for key, volume in model.get("volumes", {}).items():
             options = volume.get("driver_opts", {})
-            if options.get("o") == "bind" and "device" in options:
+            if options.get("o") == "bind" and "device" in options and not isinstance(options["device"], SpelledPath):
                 if volume.get("driver") != "local" and not options["device"].startswith(("/", "$")):
                     self.warn(f"volumes.{key}: add 'driver: local', or Docker Compose will not resolve the device")
                 options["device"] = self._expander(self.warn).expand(options["device"], scalars.path)
         return {key: value for key, value in model.items() if key not in ("name", "version")}
 
     def _expander(self, warn: Warn) -> Expander:
-        return Expander(self.directory, warn, self.options.is_for_printing, keeps_variables=not self.interpolates)
+        base = None
+        if not self.options.resolves_paths:
+            base = os.path.relpath(self.directory, self.project_directory) if self.project_directory else ""
+        return Expander(self.directory, warn, self.options.is_for_printing, not self.interpolates, base)
 
     def _merge(self, base: Data, later: Data, resets: Sequence[KeyPath] = (), at: KeyPath = ()) -> Data:
         self.budget.charge(base, later)
@@ -369,7 +388,7 @@ class _Reader:
         reader = self
         if "file" in extends:
             file = Path(extends["file"])
-            reader = replace(self, directory=file.parent)
+            reader = replace(self, directory=file.parent, project_directory=self.project_directory or self.directory)
             if file not in self._bases:
                 self._bases[file] = reader.parse(*reader.documents([file])[0])
             model, resets = self._bases[file]
@@ -389,7 +408,8 @@ class _Reader:
                 f"{chain[0]}: include is nested more than {DEPTH_MAX} levels deep: look for a file that includes itself"
             )
         directory = Path(include.get("project_directory", files[0].parent))
-        reader = replace(self.with_env_files(directory, [*map(Path, include.get("env_file", ()))]), including=chain)
+        reader = self.with_env_files(directory, [*map(Path, include.get("env_file", ()))])
+        reader = replace(reader, including=chain, project_directory=self.project_directory or self.directory)
         included = reader.merged(reader.documents(files))
         for kind in ("services", *RESOURCES):
             imported = included.get(kind, {})

@@ -204,19 +204,25 @@ def is_declared_one_shot(service: Service) -> bool:
     return may_be_one_shot(service) and restart_policy_of(service)[0] == "no"
 
 
-def apply_defaults(model: Data, name: str) -> Model:
-    """Fill in default values in the merged Compose model of the project ``name``, and check it. Raises CtlError."""
+def apply_defaults(model: Data, name: str, normalizes: bool = True) -> Model:
+    """Fill in default values in the merged Compose model of the project ``name``, and check it. Raises CtlError.
+
+    Unless ``normalizes`` is true, this omits the values that ``docker compose config --no-normalize`` omits.
+    """
     for kind in ("services", *RESOURCES):
         for key in model.setdefault(kind, {}):
             if not re.fullmatch(r"[a-zA-Z0-9._-]+", key):
                 fail(f"{kind}.{key}: a name may contain only letters, digits, '.', '_' and '-'")
     for service in model["services"].values():
+        if normalizes:
+            _normalize_service(service)
+            if any("default" in item.get("networks", ()) for item in (service, *service.get("pre_start", ()))):
+                model["networks"].setdefault("default", {})
         _complete_service(service)
-        if any("default" in item.get("networks", ()) for item in (service, *service.get("pre_start", ()))):
-            model["networks"].setdefault("default", {})
     for kind in RESOURCES:
         for key, resource in model[kind].items():
-            resource.setdefault("name", key if resource.get("external") else f"{name}_{key}")
+            if normalizes:
+                resource.setdefault("name", key if resource.get("external") else f"{name}_{key}")
             if kind in ("secrets", "configs") and not resource.keys() & {"file", "environment", "content", "external"}:
                 fail(f"{kind}.{key} has no source: specify a file or an environment variable")
     try:
@@ -227,12 +233,18 @@ def apply_defaults(model: Data, name: str) -> Model:
 
 
 def _complete_service(service: Data) -> None:
+    for secret in service.get("secrets", ()):
+        secret.setdefault("target", f"/run/secrets/{secret.get('source')}")
+    if dependencies := service.get("depends_on"):
+        defaults = {"condition": "service_started", "required": True}
+        service["depends_on"] = {name: defaults | dependency for name, dependency in dependencies.items()}
+
+
+def _normalize_service(service: Data) -> None:
     if not any(map(service.get, ("network_mode", "networks", "provider"))):
         service["networks"] = {"default": {}}
     if "build" in service and "dockerfile_inline" not in service["build"]:
         service["build"].setdefault("dockerfile", "Dockerfile")
-    for secret in service.get("secrets", ()):
-        secret.setdefault("target", f"/run/secrets/{secret.get('source')}")
     for mount in service.get("volumes", ()):
         mount["target"] = clean_path(mount["target"])
     implied: Data = {link.partition(":")[0]: {"restart": True} for link in service.get("links", ())}
@@ -243,8 +255,7 @@ def _complete_service(service: Data) -> None:
         if not source.startswith("container:"):
             implied.setdefault(source.partition(":")[0], {})
     if dependencies := implied | service.get("depends_on", {}):
-        defaults = {"condition": "service_started", "required": True}
-        service["depends_on"] = {name: defaults | dependency for name, dependency in dependencies.items()}
+        service["depends_on"] = dependencies
 
 
 def check(project: Project) -> None:

@@ -43,6 +43,12 @@ _MAY_BE_NULL = ("deploy", "develop", "pid", "include", "umask")
 """The keys that Docker Compose allows to be null, and that are then ignored."""
 
 
+class SpelledPath(str):
+    """An absolute path that remembers how ``config --no-path-resolution`` prints it."""
+
+    spelling: str
+
+
 @dataclass(frozen=True)
 class Expander:
     """Converts the content of a Compose file to its long form. Relative paths are resolved against ``directory``."""
@@ -53,6 +59,11 @@ class Expander:
     """Whether an absolute path stays as it was written, for example with a final slash."""
     keeps_variables: bool = False
     """Whether to leave values that contain ``$`` unchecked and unchanged, because interpolation was skipped."""
+    spelling_base: str | None = None
+    """If not None, each path becomes a SpelledPath, whose spelling is relative to the project's directory.
+
+    The value is the way from there to ``directory``, or an empty string to keep the spelling of the file.
+    """
 
     def expand(self, value: object, shape: Any, at: str = "") -> Any:
         """Return ``value`` in its long form. Raises ValueError with the path of the invalid field below ``at``."""
@@ -74,7 +85,14 @@ class Expander:
         if self.keeps_absolute_paths and host_path.startswith("/"):
             return str(host_path)
         expanded = os.path.expanduser(host_path)  # noqa: PTH111 (pathlib fails for an unknown user)
-        return short_syntax.clean_path(str(self.directory / expanded))
+        absolute = short_syntax.clean_path(str(self.directory / expanded))
+        if self.spelling_base is None:
+            return absolute
+        spelled = SpelledPath(absolute)
+        spelled.spelling = str(host_path)
+        if self.spelling_base:
+            spelled.spelling = short_syntax.clean_path(str(Path(self.spelling_base, expanded)))
+        return spelled
 
     def _call(self, function: Callable[[Any], Any], value: object, at: str) -> object:
         try:

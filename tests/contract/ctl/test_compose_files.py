@@ -33,6 +33,16 @@ services:
     volumes: ["${DATA:-./data}:/data"]
     mem_limit: ${MEMORY:-1g}
 """
+PATHS_AND_DEFAULTS = """
+include: [sub/included.yaml]
+services:
+  db: {image: db, env_file: ./a.env, volumes: ["./d/:/d", "~/h:/h", "../u:/u", "data:/data"], secrets: [key]}
+  web: {build: {args: [HOME, UNSET]}, network_mode: "service:db", environment: [HOME]}
+  job: {extends: {file: sub/included.yaml, service: tool}, depends_on: [db]}
+volumes: {data: {driver: local, driver_opts: {o: bind, device: ./data}}}
+secrets: {key: {file: ./a.env}}
+"""
+RAW = "services: {web: {build: ./web, image: 'app:${TAG}', volumes: ['./d/:/d'], links: [db]}, db: {image: db}}"
 
 
 @pytest.mark.timeout(3600)
@@ -75,12 +85,18 @@ def test_a_project_that_is_printed_without_interpolation_keeps_its_meaning(tmp_p
         ("--variables --format=yaml", TEMPLATE),
         ("--no-consistency", "services: {web: {volumes: ['data:/data']}}"),
         ("--no-env-resolution", "services: {web: {image: app, env_file: a.env}}"),
+        ("--no-path-resolution", PATHS_AND_DEFAULTS),
+        ("--no-normalize", PATHS_AND_DEFAULTS),
+        ("--format=json --no-path-resolution --no-normalize", PATHS_AND_DEFAULTS),
+        ("--format=json --no-path-resolution --no-normalize --no-interpolate", RAW),
     ],
     ids=lambda value: value if value.startswith("--") else "",
 )
 def test_the_flags_of_config_have_the_same_effect(tmp_path, flags, text):
     (tmp_path / "compose.yaml").write_text(text)
     (tmp_path / "a.env").write_text("A=b\n")
+    (tmp_path / "sub").mkdir()
+    (tmp_path / "sub/included.yaml").write_text("services: {tool: {build: ./tool, volumes: ['./v:/v', '~/h:/h']}}")
     arguments = (tmp_path, ["config", *flags.split()], {"HOME": str(tmp_path)})
     reference = run_reference(*arguments)
     assert reference.code == 0, reference.stderr
