@@ -1,11 +1,12 @@
 """The keeper's side of a run with only Docker's API: it starts the container runtime when the first client connects.
 
 The keeper relays the connections that it has accepted. Once the runtime is up, a link to the engine's own socket
-replaces the keeper's socket, so that later clients connect directly. If the start fails, every request gets the reason.
+replaces the keeper's socket, so that later clients connect directly. If the start fails, every response has the reason.
 """
 
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -19,6 +20,7 @@ from knarr.ctl.lib.errors import CtlError, report
 from knarr.ctl.local.state.layout import Layout
 
 CHUNK_BYTES = 1 << 16
+_INFO_REQUEST = re.compile(rb"GET (/v[\d.]+)?/info[ ?]")
 
 
 class OnDemandEngine:
@@ -115,11 +117,18 @@ def _copy(source: socket.socket, target: socket.socket) -> None:
 
 
 def _refuse(client: socket.socket, reason: str) -> None:
-    body = json.dumps({"message": reason})
-    head = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nConnection: close"
+    """Answer one request with the reason why the engine did not start.
+
+    Testcontainers for Node.js tries the host's other Docker sockets if ``GET /info`` fails. That request therefore
+    succeeds, with the reason as a warning, so that the client stays with this socket and fails at its next request.
+    """
     with client, suppress(OSError):
-        client.recv(CHUNK_BYTES)
-        client.sendall(f"HTTP/1.1 500 Internal Server Error\r\n{head}\r\n\r\n{body}".encode())
+        with client.makefile("rb") as request:
+            is_info = _INFO_REQUEST.match(request.readline(CHUNK_BYTES))
+        status = "200 OK" if is_info else "500 Internal Server Error"
+        body = json.dumps({"OSType": "linux", "Warnings": [reason]} if is_info else {"message": reason})
+        head = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nConnection: close"
+        client.sendall(f"HTTP/1.1 {status}\r\n{head}\r\n\r\n{body}".encode())
         client.shutdown(socket.SHUT_WR)
         while client.recv(CHUNK_BYTES):  # closing with unread input would reset the connection
             pass

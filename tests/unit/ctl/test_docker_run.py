@@ -41,19 +41,27 @@ def test_a_run_that_never_connects_starts_nothing_and_leaves_nothing(home: Path)
     assert [*home.iterdir()] == []
 
 
-def test_clients_learn_why_the_engine_did_not_start(home: Path) -> None:
+def ask(run: DockerRun, request: str) -> tuple[int, dict[str, object]]:
+    """Send a request to the run's socket, and return the status and the body of the response."""
+    with socket.socket(socket.AF_UNIX) as client, client.makefile("rb") as response:
+        client.connect(run.host.removeprefix("unix://"))
+        client.sendall(f"{request} HTTP/1.1\r\n\r\n".encode())
+        head, body = response.read().split(b"\r\n\r\n")
+    return int(head.split()[1]), json.loads(body)
+
+
+def test_clients_learn_why_the_engine_did_not_start_and_seek_no_other(home: Path) -> None:
     catalog = home.with_name("state") / "cri/images/catalog.json"
     catalog.parent.mkdir(parents=True)
     catalog.write_text("damaged")
     with closing(DockerRun.start()) as run:
-        for _ in range(2):
-            with socket.socket(socket.AF_UNIX) as client, client.makefile("rb") as response:
-                client.connect(run.host.removeprefix("unix://"))
-                client.sendall(b"GET /version HTTP/1.1\r\n\r\n")
-                head, body = response.read().split(b"\r\n\r\n")
-            assert head.startswith(b"HTTP/1.1 500")
-            assert "is not a valid catalog" in json.loads(body)["message"]
-        assert run.warnings() == [json.loads(body)["message"]]
+        # If this probe fails, Testcontainers for Node.js goes on to /var/run/docker.sock.
+        probes = [ask(run, request) for request in ("GET /info", "GET /v1.44/info")]
+        (reason,) = run.warnings()
+        assert "is not a valid catalog" in reason
+        assert [(status, body["Warnings"]) for status, body in probes] == [(200, [reason])] * 2
+        for request in ("GET /version", "GET /images/info/json", "POST /containers/create"):
+            assert ask(run, request) == (500, {"message": reason})
 
 
 def test_an_invalid_limit_is_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -134,8 +142,19 @@ def test_pruning_empties_the_cache_unless_a_test_prunes_its_own_runtime(home: Pa
     with monkeypatch.context() as patch:
         patch.setenv("KNARR_STATE_DIR", str(home / "run"))
         assert prune_cache() == 0
+    assert blob.exists()
     assert prune_cache() == 4
     assert not blob.exists()
+    blob.write_text("other")
+    monkeypatch.delenv("KNARR_STATE_DIR")
+    assert prune_cache() == 5
+
+
+def test_pruning_warns_if_it_cannot_empty_the_cache(home: Path, capsys) -> None:
+    (cache_directory() / "blobs").mkdir(parents=True)
+    (cache_directory() / "lock").mkdir()
+    assert prune_cache() == 0
+    assert "cannot empty the image cache" in capsys.readouterr().err
 
 
 @pytest.mark.slow
