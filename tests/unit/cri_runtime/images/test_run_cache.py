@@ -2,9 +2,10 @@
 
 import itertools
 import json
+import os
 import ssl
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -171,6 +172,52 @@ async def test_blobs_that_came_with_a_login_are_not_given_to_an_anonymous_pull(w
     await pull(world, LOGIN)
     await pull(world)
     assert world.requests.count("GET blobs") == 2
+
+
+async def test_a_blob_is_opened_only_by_the_entries_that_contain_it(world: World) -> None:
+    await world.publish()
+    puller, own = world.start_run()
+    blob = (await puller.pull(world.name, auth=LOGIN)).layers[0].descriptor.digest
+    registry = normalize(world.name).domain
+    shared = ImageCache(world.directory, 1 << 20)
+    _, later = world.start_run()
+    shared.add(entry("unrelated"), own.blobs)
+    assert not shared.take_blob(blob, later.blobs, registry, has_login=False)
+    assert not shared.take_blob(blob, later.blobs, "other.test", has_login=True)
+    assert blob not in later.blobs
+    assert shared.take_blob(blob, later.blobs, registry, has_login=True)
+    shared.add(replace(entry("public"), blobs={blob: 1}), own.blobs)
+    assert shared.take_blob(blob, world.start_run()[1].blobs, "other.test", has_login=False)
+
+
+async def test_adding_applies_the_limit_and_using_an_image_keeps_it(tmp_path: Path, store: ImageStore) -> None:
+    shared = ImageCache(tmp_path / "cache", 2)
+    a, b, c = (entry(name, **{name: 1}) for name in "abc")
+    for name in (b"a", b"b", b"c"):
+        (draft := store.blobs.scratch()).write_bytes(name)
+        store.blobs.adopt(draft, Digest.of(name))
+    shared.add(a, store.blobs)
+    shared.add(b, store.blobs)
+    assert shared.take(a, store.blobs)
+    shared.add(c, store.blobs)
+    assert [bool(shared.find(item.reference, item.platform)) for item in (a, b, c)] == [True, False, True]
+    assert sorted(path.read_text() for path in (tmp_path / "cache/blobs").iterdir()) == ["a", "c"]
+    assert not shared.take(b, ImageStore(tmp_path / "later").blobs)
+
+
+def test_an_entry_serves_only_its_own_repository_and_platform() -> None:
+    app = entry("app")
+    assert app.provides(normalize(f"app@{app.target.digest}"), "linux/amd64")
+    assert not app.provides(normalize(f"other@{app.target.digest}"), "linux/amd64")
+    assert not app.provides(app.reference, "linux/arm64")
+
+
+@pytest.mark.root(privileged=False)
+def test_a_cache_in_the_directory_of_another_user_is_refused(tmp_path: Path) -> None:
+    os.chown(tmp_path, 1, -1)
+    with pytest.raises(PermissionError, match="belongs to another user"):
+        ImageCache(tmp_path / "cache", 1).check()
+    assert not (tmp_path / "cache").exists()
 
 
 @pytest.mark.parametrize("pattern", ["blobs/*", "index.json"])
