@@ -9,7 +9,7 @@
 
 import os
 import stat
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property, lru_cache
 
 from knarr.cri_runtime.id_emulation.image_owners import ROOT, ImageFile, Owner
@@ -45,9 +45,10 @@ class ExportedOwners:
         self._image = self._owners.image
         self._is_needed = self._had_one_id or (PRIVILEGES.is_confined and any(self._image.records))
         self._owner_of_new = lru_cache(maxsize=1)(self._owners.owner_of_new)  # consecutive files share a directory
+        self._find_directory = lru_cache(maxsize=256)(self._owners.find)
         self._blind: list[tuple[str, os.stat_result]] = []
-        self._originals: set[tuple[int, object]] = set()
-        """The traits of the files in this layer that do not belong to root."""
+        self._originals: set[int] = set()
+        """The traits of the files that were given to another owner than root."""
         self._warnings: list[str] = []
 
     def owner_of(self, path: str, on_disk: Owner, parent: int | None = None) -> Owner:
@@ -68,7 +69,7 @@ class ExportedOwners:
             with Held(fd):
                 file = self._owners.examine(fd)
         owner = self._owner_of(path, file) if file else self._image.owner_of(path)
-        if file and owner != ROOT:
+        if file and file.record and owner != ROOT:
             self._originals.update(_traits_of_copies(path, file.st))
         stored = ROOT if self._had_one_id else PRIVILEGES.owner(*owner)
         return owner if on_disk == stored else on_disk
@@ -101,7 +102,8 @@ class ExportedOwners:
                 self._warnings.append(_UNRECOGNIZED.format(path))
             return None
         owners = self._touched.get(_identity(file.st), set())
-        is_lost = is_regular and not before and not owners and self._touched
+        is_written = file.st.st_mtime_ns % 10**9 != 0  # the times in a layer are whole seconds
+        is_lost = is_regular and is_written and not before and not owners and self._touched
         if is_lost or len(owners) > 1:
             self._warnings.append(_UNRECOGNIZED.format(path))
         return min(owners, default=None)
@@ -117,34 +119,35 @@ class ExportedOwners:
         parent = self._owners.find(directory)
         return before.owner if parent and self._owners.is_from_image(directory, parent) else None
 
-    @cached_property
-    def _foreign(self) -> dict[str, ImageFile]:
-        """The files of the image that do not belong to root, without the directories."""
-        found = {path: self._image.find(path) for path in self._image.paths()}
-        return {path: file for path, file in found.items() if file and not stat.S_ISDIR(file.st.st_mode)}
+    def _foreign_files(self, paths: Iterable[str]) -> Iterator[tuple[str, ImageFile]]:
+        """Yield those of the image's files that do not belong to root, without the directories."""
+        for path in paths:
+            if (file := self._image.find(path)) and not stat.S_ISDIR(file.st.st_mode):
+                yield path, file
 
     @cached_property
     def _touched(self) -> dict[tuple[int, int], set[Owner]]:
-        """The owners of those ``_foreign`` files that may have got another name, by their identity."""
+        """The owners of the image's files that may have got another name, by their identity. Root is left out."""
         touched: dict[tuple[int, int], set[Owner]] = {}
-        for path, file in self._foreign.items():
-            if self._may_be_renamed(path):
-                touched.setdefault(_identity(file.st), set()).add(file.owner)
+        for _, file in self._foreign_files(filter(self._may_be_renamed, self._image.paths())):
+            touched.setdefault(_identity(file.st), set()).add(file.owner)
         return touched
 
     def _may_be_renamed(self, path: str) -> bool:
         """Return whether the image's file at ``path`` was removed or replaced, or has got a hard link."""
-        if file := self._owners.find(path):
+        directory = os.path.dirname(path)
+        if self._find_directory(directory) and (file := self._owners.find(path)):
             return not file.has_origin or file.st.st_nlink > 1
-        while path := os.path.dirname(path):
-            if parent := self._owners.find(path):
+        while directory:
+            if parent := self._find_directory(directory):
                 return not (stat.S_ISDIR(parent.st.st_mode) and parent.has_origin)
+            directory = os.path.dirname(directory)
         return False
 
     def warnings(self) -> list[str]:
         """Return at most one warning about lost owners. Call it after :meth:`owner_of` has seen all files."""
         if self._blind:
-            for path, file in self._foreign.items():
+            for path, file in self._foreign_files(self._image.paths()):
                 self._originals.update(_traits_of_copies(path, file.st))
         copies = [path for path, st in self._blind if self._originals.intersection(_traits_of_copies(path, st))]
         warnings = [*map(_BLIND_COPY.format, copies), *self._warnings]
@@ -159,8 +162,8 @@ def _identity(st: os.stat_result) -> tuple[int, int]:
     return st.st_size, st.st_mtime_ns
 
 
-def _traits_of_copies(path: str, st: os.stat_result) -> list[tuple[int, object]]:
-    """Return the properties of which a copy has at least one: the same size, with the same name or the same time."""
+def _traits_of_copies(path: str, st: os.stat_result) -> list[int]:
+    """Return hashes of the size with the name, and of the size with the time. A copy usually has one of them."""
     if stat.S_ISDIR(st.st_mode):
         return []
-    return [(st.st_size, os.path.basename(path)), (st.st_size, int(st.st_mtime))]
+    return [hash((st.st_size, os.path.basename(path))), hash((st.st_size, int(st.st_mtime)))]

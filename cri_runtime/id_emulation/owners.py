@@ -87,12 +87,23 @@ class ContainerOwners:
 
     def owner_of_new(self, directory: str, creator: Owner | None = None) -> Owner:
         """Return the owner that the kernel would give to a file that ``creator`` creates in ``directory``."""
-        if creator is None:  # a server that was not observed usually owns its directories
-            creator = self._unobserved.get(self.owner_of(directory)[0], self.user) if self._unobserved else self.user
-        parent = self.find(directory)
-        if parent and parent.st.st_mode & stat.S_ISGID:
-            return creator[0], self.owner_of_written(directory, parent)[1]
-        return creator
+        # The directory's owner may matter. If the directory is new too, that owner follows from the one above.
+        setgid_bits = []
+        while True:
+            parent = self.find(directory)
+            setgid_bits.append(bool(parent and parent.st.st_mode & stat.S_ISGID))
+            if not (setgid_bits[-1] or self._unobserved):
+                owner = self.user
+                break
+            if parent is None or parent.record or self.is_from_image(directory, parent):
+                owner = self.owner_of(directory)
+                break
+            directory = os.path.dirname(directory)
+        for level, is_setgid in reversed([*enumerate(setgid_bits)]):
+            # A server that was not observed usually owns the directories in which it creates files.
+            user = creator if creator and level == 0 else self._unobserved.get(owner[0], self.user)
+            owner = user[0], (owner if is_setgid else user)[1]
+        return owner
 
     def record(self, path: str, owner: Owner, is_blind: bool = False) -> None:
         """Record the owner of a file, unless it is no longer in the writable layer."""

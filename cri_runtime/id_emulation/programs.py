@@ -44,10 +44,11 @@ class Program:
 
 def _split(argv: list[str]) -> tuple[str, list[str]]:
     """Return the name of the program, and its arguments. BusyBox and QEMU get that name as their first argument."""
-    name = argv[0].rpartition("/")[2] if argv else ""
-    if name in _MULTI_CALL or name.startswith("qemu-"):
-        return _split(argv[1:])
-    return name, argv[1:]
+    for index, word in enumerate(argv):
+        name = word.rpartition("/")[2]
+        if not (name in _MULTI_CALL or name.startswith("qemu-")):
+            return name, argv[index + 1 :]
+    return "", []
 
 
 def _has_option(name: str, args: list[str]) -> bool:

@@ -38,7 +38,7 @@ CHANGES = {
         chown 13:14 /proc/self/fd/3 3<e; cd home/db; chown 15:16 ../../open""",
     "renames and links": """touch a; ln -s a link; mkfifo pipe; chown -h 1:2 a link pipe; echo >>a; ln a hard; mkdir new
         mv a link pipe new; mv new renamed; mv home/a home/link .; echo more >>a; ln home/b b; mv home/db db
-        python3 -c 'import os; os.rename("tool", "open/tool")'""",
+        python3 -c 'import os; os.rename("tool", "open/tool"); os.link("/etc/passwd", "roots")'""",
     "replaced files": """sed -i s/a/b/ home/a; rm home/b home/link; echo new >home/b; ln -s a home/link
         rm -r home/db; mkdir home/db; touch home/db/c; ln -s x l; chown -h 5 l; rm l; ln -s x l""",
     "copies": """cp -a home kept; cp -r --preserve=xattr home plain; mkdir tar; tar -c home tool | tar -C tar -x

@@ -44,3 +44,15 @@ def test_a_record_follows_its_file_below_a_path_that_is_too_long_for_one_call(ow
     (tmp_path / "upper" / names[0]).rename(tmp_path / "upper/renamed")
     assert owners.owner_of("/".join(["renamed", *names[1:]])) == (5, 6)
     assert owners.owner_of("/".join(["renamed", *names[2:]])) == (0, 0)
+
+
+def test_a_group_is_inherited_through_many_directories(owners, tmp_path):
+    owners.records.note_unobserved((5, 6))
+    path = tmp_path / "upper"
+    for _ in range(400):
+        (path := path / "d").mkdir()
+        path.chmod(0o2755)
+    owners.record("d", (5, 50))
+    deepest = str(path.relative_to(tmp_path / "upper"))
+    assert owners.owner_of(deepest) == (0, 50)
+    assert ContainerOwners(owners.upper, [], (0, 0)).owner_of(deepest) == (5, 50)
