@@ -76,8 +76,8 @@ class ExportedOwners:
 
     def _owner_of(self, path: str, file: WrittenFile) -> Owner:
         is_plain = stat.S_ISREG(file.st.st_mode) and not (file.record or file.has_origin)
-        if is_plain and not self._image.find(path):  # most files are new
-            return self._owner_of_new(os.path.dirname(path))
+        if is_plain and not self._image.find(path) and self._owner_of_new(os.path.dirname(path)) == self._owners.user:
+            return self._owners.user  # most files end here
         if file.record and file.record.is_blind:
             if before := self._image.find(path):  # the program has replaced the file, and meant to keep its owner
                 self._warnings.append(_BLIND_COPY.format(path))

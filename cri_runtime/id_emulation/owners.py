@@ -12,7 +12,7 @@ import os
 import stat
 from collections.abc import Sequence
 
-from knarr.cri_runtime.id_emulation.image_owners import ImageFile, ImageOwners, Owner, open_in_layer
+from knarr.cri_runtime.id_emulation.image_owners import ROOT, ImageFile, ImageOwners, Owner, open_in_layer
 from knarr.cri_runtime.id_emulation.records import Record, Records, fd_path
 from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES
@@ -65,13 +65,17 @@ class ContainerOwners:
             return file.record.owner
         if self.is_from_image(path, file):
             return self.image.owner_of(path)
-        return self.owner_of_new(os.path.dirname(path))
+        owner = self.owner_of_new(os.path.dirname(path))
+        # Looking up a file of root is slow, so it is done only where a new file would inherit another owner.
+        if owner != self.user and self._is_copy_of(self.image.topmost(path), path, file):
+            return ROOT
+        return owner
 
     def is_from_image(self, path: str, file: WrittenFile) -> bool:
         """Return whether overlayfs has copied a file from the image."""
-        if file.has_origin or not path:
-            return True
-        before = self.image.find(path)
+        return file.has_origin or not path or self._is_copy_of(self.image.find(path), path, file)
+
+    def _is_copy_of(self, before: ImageFile | None, path: str, file: WrittenFile) -> bool:
         if before is None or stat.S_ISDIR(file.st.st_mode) or stat.S_IFMT(before.st.st_mode ^ file.st.st_mode):
             return False
         # Links, pipes and files with several names get no mark, so they must be recognized by what they have kept.

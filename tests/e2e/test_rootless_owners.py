@@ -27,7 +27,8 @@ PROGRAMS = "python3 sh cp mv ln tar sed chown chgrp chmod install mkdir mkfifo r
 BASE = """FROM tools
 RUN mkdir -p /w/home/db /w/shared /w/open && cd /w && echo a >home/a && echo b >home/b && ln -s a home/link \\
     && echo c >home/db/c && mkfifo home/pipe && chown -hR 1000:1001 home && chown 0:50 shared \\
-    && chmod 2777 shared && chmod 1777 open && echo tool >tool && chown 33:33 tool && chmod 4755 tool
+    && chmod 2777 shared && chmod 1777 open && echo tool >tool && chown 33:33 tool && chmod 4755 tool \\
+    && echo >roots && ln roots shared/linked
 WORKDIR /w
 """
 CHANGES = {
@@ -38,12 +39,13 @@ CHANGES = {
         chown 13:14 /proc/self/fd/3 3<e; cd home/db; chown 15:16 ../../open""",
     "renames and links": """touch a; ln -s a link; mkfifo pipe; chown -h 1:2 a link pipe; echo >>a; ln a hard; mkdir new
         mv a link pipe new; mv new renamed; mv home/a home/link .; echo more >>a; ln home/b b; mv home/db db
-        python3 -c 'import os; os.rename("tool", "open/tool"); os.link("/etc/passwd", "roots")'""",
+        python3 -c 'import os; os.rename("tool", "open/tool"); os.link("/etc/passwd", "passwd")'""",
     "replaced files": """sed -i s/a/b/ home/a; rm home/b home/link; echo new >home/b; ln -s a home/link
         rm -r home/db; mkdir home/db; touch home/db/c; ln -s x l; chown -h 5 l; rm l; ln -s x l""",
     "copies": """cp -a home kept; cp -r --preserve=xattr home plain; mkdir tar; tar -c home tool | tar -C tar -x
         install -o 5 -g 6 home/a installed; install -d -o 7 made; cp --preserve=xattr installed home/b""",
     "setgid directories": """mkdir shared/a shared/a/b late; touch shared/a/b/c shared/moved late/early
+        echo more >>shared/linked
         mv shared/moved .; chgrp 60 late shared/a; chmod g+s late; touch late/late shared/a/late
         chmod g-s shared; touch shared/plain""",
     "other users": """gosu 5:6 sh -ec 'mkdir open/a shared/a; echo >open/a/f; ln -s f open/a/l; cp -a tool open'
