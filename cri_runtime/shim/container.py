@@ -13,7 +13,7 @@ from knarr.cri_runtime.linux.container_pids import signal_all
 from knarr.cri_runtime.linux.process import write
 from knarr.cri_runtime.shim import hooks, init, status_file, userns
 from knarr.cri_runtime.shim.failures import Failure, complete_error
-from knarr.cri_runtime.shim.logs import Framer, LogFile
+from knarr.cri_runtime.shim.logs import Clock, Framer, LogFile
 from knarr.cri_runtime.shim.loop import Loop
 from knarr.cri_runtime.shim.spawn import (
     STOPPED,
@@ -255,11 +255,12 @@ class Container:
         self._on_started = on_started
         self.on_exited = on_exited
         self.stdin = ends[0]
+        clock = Clock()
         for name, fd in zip(("stdout", "stderr"), ends[1:], strict=False):
             if fd >= 0:
                 # With stdin_once ('run -i') there is one client. It attaches when the program is already running, and
                 # expects all output.
-                framer = Framer(name, self.spec.get("log_exact", False))
+                framer = Framer(name, clock, self.spec.get("log_exact", False))
                 self._outputs[name] = Output(self._loop, framer, fd, self._log, keep=self.spec["stdin_once"])
         self._attach_early()
         self._status_pipe = StatusPipe(self._loop, sock, self._on_status_eof)

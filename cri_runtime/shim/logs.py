@@ -9,47 +9,85 @@ import errno
 import os
 import stat
 import time
+from collections.abc import Callable
 
 CONTENT_MAX = 16 << 10
 """Bytes of content per entry, as in containerd."""
+SECOND_NS = 10**9
+STEP_NS = 1000
+"""The time between entries that were read together. Many clients keep only microseconds."""
+LEAD_NS_MAX = 10_000_000
+"""How far the times may run ahead of the clock. In a longer burst, entries are only a nanosecond apart."""
+
+
+class Clock:
+    """Gives each entry of one log a later time than the previous entry, because clients resume reading by time."""
+
+    def __init__(self, now_ns: Callable[[], int] = time.time_ns) -> None:
+        self._now_ns = now_ns
+        self._last_ns = 0
+
+    def take(self, count: int) -> tuple[int, range]:
+        """Return the times of the next ``count`` entries, as their common second and the nanoseconds of each."""
+        now_ns = self._now_ns()
+        lead_ns = max(self._last_ns + STEP_NS - now_ns, 0)
+        if lead_ns > SECOND_NS:  # the host's clock has been set back
+            lead_ns = 0
+        step_ns = STEP_NS if lead_ns + count * STEP_NS <= LEAD_NS_MAX else 1
+        second, first_ns = divmod(now_ns + lead_ns, SECOND_NS)
+        if first_ns + count * step_ns > SECOND_NS:
+            second += 1
+            first_ns = 0
+        nanoseconds = range(first_ns, first_ns + count * step_ns, step_ns)
+        self._last_ns = second * SECOND_NS + nanoseconds[-1]
+        return second, nanoseconds
 
 
 class Framer:
     """Converts a stream of output to CRI log entries, buffering an incomplete line of up to 16 KiB."""
 
-    def __init__(self, stream: str, exact: bool = False) -> None:
+    def __init__(self, stream: str, clock: Clock, exact: bool = False) -> None:
         """If ``exact`` is true, carriage returns at the ends of lines are kept."""
         self._stream = stream.encode()
-        self._dropped = b"" if exact else b"\r"
+        self._clock = clock
+        self._is_exact = exact
         self._rest = b""
 
-    def feed(self, data: bytes, stamp: bytes) -> bytes:
+    def feed(self, data: bytes) -> bytes:
         """Add output, and return any completed log entries."""
-        full, partial = (b"%s %s %s " % (stamp, self._stream, tag) for tag in (b"F", b"P"))
-        lines = (self._rest + data).split(b"\n")
+        text = self._rest + data
+        lines = (text if self._is_exact else text.replace(b"\r\n", b"\n")).split(b"\n")
         self._rest = lines.pop()
-        entries = []
-        for line in lines:
-            while len(line) > CONTENT_MAX:
-                entries.append(partial + line[:CONTENT_MAX])
-                line = line[CONTENT_MAX:]
-            entries.append(full + line.removesuffix(self._dropped))
+        if max(map(len, lines), default=0) <= CONTENT_MAX:
+            entries = [self._format(b"F", lines)]
+        else:
+            entries = [self._format_long(line) for line in lines]
         while len(self._rest) >= CONTENT_MAX:
-            entries.append(partial + self._rest[:CONTENT_MAX])
+            entries.append(self._format(b"P", [self._rest[:CONTENT_MAX]]))
             self._rest = self._rest[CONTENT_MAX:]
-        return b"\n".join(entries) + b"\n" if entries else b""
+        return b"".join(entries)
 
-    def finish(self, stamp: bytes) -> bytes:
+    def finish(self) -> bytes:
         """Return any buffered incomplete line as a partial log entry."""
         rest, self._rest = self._rest, b""
-        return b"%s %s P %s\n" % (stamp, self._stream, rest) if rest else b""
+        return self._format(b"P", [rest] if rest else [])
 
+    def _format_long(self, line: bytes) -> bytes:
+        parts = [line[start : start + CONTENT_MAX] for start in range(0, len(line), CONTENT_MAX)] or [b""]
+        return self._format(b"P", parts[:-1]) + self._format(b"F", parts[-1:])
 
-def timestamp(now_ns: int) -> bytes:
-    """Format a time as RFC 3339 in UTC. The fixed width of nine decimals makes timestamps sortable as text."""
-    seconds, nanoseconds = divmod(now_ns, 1_000_000_000)
-    t = time.gmtime(seconds)
-    return b"%04d-%02d-%02dT%02d:%02d:%02d.%09dZ" % (*t[:6], nanoseconds)
+    def _format(self, tag: bytes, contents: list[bytes]) -> bytes:
+        """Return an entry for each content. The fixed nine decimals make the times sortable as text."""
+        if not contents:
+            return b""
+        second, nanoseconds = self._clock.take(len(contents))
+        date = b"%04d-%02d-%02dT%02d:%02d:%02d" % time.gmtime(second)[:6]
+        template = b"%s.%%09dZ %s %s %%s\n" % (date, self._stream, tag)
+        # Formatting all entries in one operation takes half as long as a loop.
+        values: list[int | bytes] = [0] * (2 * len(contents))
+        values[::2] = nanoseconds
+        values[1::2] = contents
+        return template * len(contents) % tuple(values)
 
 
 class LogFile:

@@ -3,9 +3,8 @@
 import errno
 import fcntl
 import os
-import time
 
-from knarr.cri_runtime.shim.logs import Framer, LogFile, timestamp
+from knarr.cri_runtime.shim.logs import Framer, LogFile
 from knarr.cri_runtime.shim.loop import WRITE, Loop
 from knarr.linux.constants import F_GETPIPE_SZ, F_SETPIPE_SZ
 
@@ -78,7 +77,7 @@ class Output:
             self._close()
             return 0
         if self._log:
-            entries = self._framer.feed(data, timestamp(time.time_ns()))
+            entries = self._framer.feed(data)
             if entries:
                 self._log.append(entries)
         if self._missed is not None:
@@ -129,7 +128,7 @@ class Output:
         os.close(self._fd)
         self._fd = -1
         if self._log:
-            tail = self._framer.finish(timestamp(time.time_ns()))
+            tail = self._framer.finish()
             if tail:
                 self._log.append(tail)
         self._drop_finished()

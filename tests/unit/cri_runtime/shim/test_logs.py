@@ -7,8 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from knarr.cri_runtime.shim.logs import CONTENT_MAX, Framer, LogFile, timestamp
+from knarr.cri_runtime.shim.logs import CONTENT_MAX, Clock, Framer, LogFile
 
+NOW_NS = 1767323045000000006
 STAMP = b"2026-01-02T03:04:05.000000006Z"
 
 
@@ -17,35 +18,55 @@ def read_back(log: bytes) -> bytes:
     text = b""
     for line in log.split(b"\n")[:-1]:
         stamp, stream, tag, content = line.split(b" ", 3)
-        assert stamp == STAMP and stream == b"stdout" and tag in (b"P", b"F")
+        assert len(stamp) == len(STAMP) and stream == b"stdout" and tag in (b"P", b"F")
         assert len(content) <= CONTENT_MAX
         text += content + (b"\n" if tag == b"F" else b"")
     return text
 
 
-def test_timestamps_have_nine_decimals() -> None:
-    assert timestamp(1767323045000000006) == STAMP
+def stopped_clock() -> Clock:
+    return Clock(lambda: NOW_NS)
 
 
 def test_full_and_partial_lines() -> None:
-    framer = Framer("stderr")
-    assert framer.feed(b"one\ntw", STAMP) == STAMP + b" stderr F one\n"
-    assert framer.feed(b"o\n\n", STAMP) == STAMP + b" stderr F two\n" + STAMP + b" stderr F \n"
-    assert framer.feed(b"no newline", STAMP) == b""
-    assert framer.finish(STAMP) == STAMP + b" stderr P no newline\n"
-    assert framer.finish(STAMP) == b""
+    framer = Framer("stderr", stopped_clock())
+    second, third, fourth = (b"2026-01-02T03:04:05.00000%d006Z" % number for number in (1, 2, 3))
+    assert framer.feed(b"%s\ntw") == STAMP + b" stderr F %s\n"
+    assert framer.feed(b"o\n\n") == second + b" stderr F two\n" + third + b" stderr F \n"
+    assert framer.feed(b"no newline") == b""
+    assert framer.finish() == fourth + b" stderr P no newline\n"
+    assert framer.finish() == b""
 
 
 def test_a_carriage_return_before_the_newline_is_stripped() -> None:
-    assert Framer("stdout").feed(b"dos\r\n", STAMP) == STAMP + b" stdout F dos\n"
-    assert Framer("stdout", exact=True).feed(b"dos\r\n", STAMP) == STAMP + b" stdout F dos\r\n"
+    assert Framer("stdout", stopped_clock()).feed(b"dos\r\n") == STAMP + b" stdout F dos\n"
+    assert Framer("stdout", stopped_clock(), exact=True).feed(b"dos\r\n") == STAMP + b" stdout F dos\r\n"
 
 
 @given(st.lists(st.binary(max_size=3 * CONTENT_MAX).map(lambda b: b.replace(b"\r", b"")), max_size=6))
 def test_any_output_is_read_back_unchanged(chunks: list[bytes]) -> None:
-    framer = Framer("stdout")
-    log = b"".join(framer.feed(chunk, STAMP) for chunk in chunks) + framer.finish(STAMP)
+    framer = Framer("stdout", Clock())
+    log = b"".join(framer.feed(chunk) for chunk in chunks) + framer.finish()
     assert read_back(log) == b"".join(chunks)
+
+
+@given(st.integers(0, 10**9), st.lists(st.tuples(st.integers(0, 10**8), st.integers(1, 65536)), max_size=20))
+def test_times_rise_and_stay_close_to_the_clock(now_ns: int, reads: list[tuple[int, int]]) -> None:
+    clock = Clock(lambda: now_ns)
+    last_ns = -1
+    for delay_ns, count in reads:
+        now_ns += delay_ns
+        second, nanoseconds = clock.take(count)
+        assert len(nanoseconds) == count and nanoseconds[-1] < 10**9
+        assert second * 10**9 + nanoseconds[0] >= max(now_ns, last_ns + 1)
+        last_ns = second * 10**9 + nanoseconds[-1]
+        assert last_ns - now_ns < 25 * 10**6
+
+
+def test_times_follow_a_clock_that_is_set_back() -> None:
+    clock = Clock(iter([NOW_NS, 5 * 10**9]).__next__)
+    clock.take(1)
+    assert clock.take(2) == (5, range(0, 2000, 1000))
 
 
 def test_a_log_continues_in_a_new_file_after_reopen(tmp_path: Path) -> None:
