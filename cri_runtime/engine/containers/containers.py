@@ -120,11 +120,12 @@ class Containers(Lifecycle):
         container = Container(id, "", time.time_ns(), image_id, config, host, endpoints, [], self._directory / id)
         warnings += self._attempts.networks.check(container)
         if container.joined:
-            container.host["NetworkMode"] = f"container:{(other := self.find(container.joined)).id}"
-            config = {**config, "Hostname": other.config["Hostname"]}
+            with suppress(NotFound):  # as in Docker, the other container must exist only at the start
+                container.host["NetworkMode"] = f"container:{(other := self.find(container.joined)).id}"
+                config = {**config, "Hostname": other.config["Hostname"]}
         for mode in settings.SHARED_MODES:
             if donor := container.donor(mode):
-                host[mode] = f"container:{self.find(donor).id}"
+                host[mode] = f"container:{self._find_donor(donor).id}"
         if config["Domainname"] and host["UTSMode"]:
             warnings.append("Domainname does not change the host's UTS namespace, and is used only in /etc/hosts.")
         if host["NetworkMode"] == "host":
@@ -132,7 +133,7 @@ class Containers(Lifecycle):
         container.config = settings.merge_image_config(config, image.get("config") or {}, id)
         if keep_id.is_requested(host) and not container.config["User"]:
             container.config["User"] = keep_id.requested_user(host, host_ids())
-        mounts = [*map(_with_volume_name, requested_mounts(container.config, host, self.find))]
+        mounts = [*map(_with_volume_name, requested_mounts(container.config, host, self._find_donor))]
         container.mounts = [request.mount for request in mounts]  # this protects the volumes from removal
         container.name = name.removeprefix("/") or random_name(self._names(), random.SystemRandom())
         check_name(container.name, self._names())
@@ -140,6 +141,13 @@ class Containers(Lifecycle):
         async with container.lock:  # no other request can take it first
             await shielded(self._make(container, mounts))
         return container, warnings + await self._keep_id_warnings(container)
+
+    def _find_donor(self, name: str) -> Container:
+        """Look up a container that a new one refers to. Raises BadRequest, as clients take 404 for a missing image."""
+        try:
+            return self.find(name)
+        except NotFound as err:
+            raise BadRequest(str(err)) from None
 
     async def _keep_id_warnings(self, container: Container) -> list[str]:
         host = container.host

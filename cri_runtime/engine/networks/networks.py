@@ -126,10 +126,10 @@ class Networks:
     async def sandbox_connections(self, container: Container) -> SandboxConnections:
         """Return the network configuration for the container's next sandbox."""
         if container.joined:
-            target = self.require_running(container.joined, "cannot join network namespace of a non running container")
-            while target.joined:
-                target = self.require_running(target.joined, "cannot join network namespace of a non running container")
-            return SandboxConnections(target.sandbox_id, files=_etc_mounts(target))
+            target = self._network_donor(container)
+            container.config["Hostname"] = target.config["Hostname"]
+            network = HOST if HOST in target.endpoints else target.sandbox_id
+            return SandboxConnections(network, files=_etc_mounts(target))
         for name in files.NAMES:
             (container.directory / name).touch(0o644)
         hostname = container.directory / "hostname"  # programs find their id in its path
@@ -151,6 +151,17 @@ class Networks:
         return SandboxConnections(
             network, ports.nat_ports(container.state.ports), files=_etc_mounts(container), env=env
         )
+
+    def _network_donor(self, container: Container) -> Container:
+        """Return the container that has created the network namespace which ``container`` joins. Raises EngineError."""
+        try:
+            while name := container.joined:
+                donor = self.require_running(name, "cannot join network namespace of a non running container")
+                container.host["NetworkMode"] = f"container:{donor.id}"  # a name could later mean another container
+                container = donor
+        except NotFound as err:
+            raise EngineError(f"joining network namespace of container: {err}") from None
+        return container
 
     async def attach(self, container: Container) -> None:
         """Connect the sandbox of a container that is about to start."""

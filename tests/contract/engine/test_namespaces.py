@@ -34,8 +34,32 @@ def test_a_private_ipc_namespace_cannot_be_joined(client):
     donor = client.containers.run("busybox", SLEEP, detach=True)
     with pytest.raises(APIError, match="non-shareable IPC"):
         run(client, "true", ipc_mode=f"container:{donor.id}")
-    with pytest.raises(APIError, match="No such container: absent"):
-        client.containers.create("busybox", "true", pid_mode="container:absent")
+
+
+@pytest.mark.parametrize(
+    "option",
+    [{"pid_mode": "container:absent"}, {"ipc_mode": "container:absent"}, {"volumes_from": ["absent"]}],
+    ids=str,
+)
+def test_a_missing_container_does_not_look_like_a_missing_image(client, option):
+    with pytest.raises(APIError, match="No such container: absent") as refusal:
+        client.containers.create("busybox", "true", **option)
+    assert refusal.value.status_code == 400  # as with dockerd 28.5.2
+
+
+def test_a_container_joins_one_in_the_hosts_namespaces_that_is_created_later(client):
+    guest = client.containers.create("busybox", SLEEP, network_mode="container:late")
+    with pytest.raises(APIError, match="joining network namespace of container: No such container: late") as refusal:
+        guest.start()
+    assert refusal.value.status_code == 500
+    modes = dict.fromkeys(("network_mode", "pid_mode", "ipc_mode"), "host")
+    donor = client.containers.run("busybox", SLEEP, name="late", hostname="job", detach=True, **modes)
+    show = "readlink /proc/self/ns/net; hostname; cat /etc/hosts"
+    guest.start()
+    assert guest.exec_run(["sh", "-c", show]).output == donor.exec_run(["sh", "-c", show]).output
+    show += "; readlink /proc/self/ns/pid; readlink /proc/self/ns/ipc"
+    expected = donor.exec_run(["sh", "-c", show]).output.decode()
+    assert run(client, show, **dict.fromkeys(modes, "container:late")) == expected
 
 
 def test_names_and_files_match_docker(client, remove_added_images):
