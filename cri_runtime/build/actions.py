@@ -320,7 +320,7 @@ class ActionExecutor:
     async def _bind(self, step: Step, mount: RunMount, line: int) -> tuple[MountSource, str]:
         """Prepare the mount of a path in the context, a stage or an image.
 
-        For the cache, paths in the context are identified by their content, others by the chain id of the source.
+        For the build cache, a bind mount is identified by its content, and the seed of a cache mount by its chain id.
         """
         with ExitStack() as opened:
             chain: Sequence[Digest] = ()
@@ -335,7 +335,7 @@ class ActionExecutor:
             if stack.lookup(place) is None and place:
                 raise StepFailed(line, f'--mount: "{mount.source}" is not in {mount.from_ or "the build context"}')
             mark = f"{''.join(chain[-1:])} {mount.source}"
-            if not mount.from_:
+            if not mount.from_ or mount.kind == "bind":
                 source_key = self._source_key("bind", [Origin(stack, place)])
                 mark = await self._fingerprint(step, source_key, partial(fingerprint_of, stack, place))
             return MountSource(mount.target, layers=layers, inside="/".join(place), readonly=mount.readonly), mark

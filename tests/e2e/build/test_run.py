@@ -142,6 +142,14 @@ RUN --mount=type=cache,from=begin,source=/d,target=/c ls /c
     assert lines == ["old", "new", "old"]
 
 
+async def test_a_mount_from_a_stage_is_cached_by_the_content_that_it_shows(build: Build) -> None:
+    lines: list[str] = []
+    text = "FROM scratch AS project\nCOPY . /\nFROM base\nRUN --mount=from=project,source=lock,target=/lock cat /lock"
+    for lock, source in (("1", "a"), ("1", "b"), ("2", "b")):
+        await build(text, {"lock": f"{lock}\n", "source": source}, lines)
+    assert lines == ["1", "cached", "2"]
+
+
 async def test_the_cache_key_includes_the_content_of_mounts(build: Build) -> None:
     lines: list[str] = []
     text = "FROM base\nRUN --mount=target=/c,source=a --mount=type=secret,id=s cat /c"
