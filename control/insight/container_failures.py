@@ -19,6 +19,7 @@ from knarr.control.insight.probes import RECENT_S
 from knarr.control.insight.shared.programs import shell_script
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
+from knarr.protos.knarr.node_pb2 import InspectResponse
 
 SIGNALS = {
     1: "SIGHUP",
@@ -40,11 +41,14 @@ def last_termination(status: core.ContainerStatus) -> core.ContainerStateTermina
     return status.state.terminated if status.state.HasField("terminated") else status.lastState.terminated
 
 
-def describe_exit(last: core.ContainerStateTerminated) -> str:
-    """Describe the meaning of an exit code."""
+def describe_exit(last: core.ContainerStateTerminated, facts: InspectResponse | None = None) -> str:
+    """Describe the meaning of an exit code. ``facts`` about the container show who enforces its memory limit."""
     prefix = f"The container exited with code {last.exitCode}"
     if last.reason == "OOMKilled":
-        return f"{prefix}: the kernel killed it, because it ran out of memory."
+        if facts is None:
+            return f"{prefix}: it was killed, because it ran out of memory."
+        killer = hidden_limits.KILLER if facts.lacks_cgroups else "the kernel"
+        return f"{prefix}: {killer} killed it, because it ran out of memory."
     if last.message:
         return f"{prefix}: {sentence(last.message)}"
     if last.exitCode == 0:
@@ -69,7 +73,7 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
     logs.check_log(checks, pod, status.name, cluster, previous)
     configuration.check_optional(checks, pod, spec, cluster)
 
-    reasons = [describe_exit(last)]
+    reasons = [describe_exit(last, cluster.container(pod, status.name) if last.reason == "OOMKilled" else None)]
     steps = [remedies.logs(pod, status.name, "show the logs of the terminated container", previous)]
     # A kill comes first, because it is certain, whatever the log suggests.
     if kill := _why_killed(pod, status, start, cluster):
@@ -117,7 +121,7 @@ def _why_killed(
 
     def with_heap_advice(text: str, step: Step, limit_bytes: int) -> tuple[str, list[Step]]:
         facts = cluster.container(pod, status.name)
-        if facts is None or not facts.lacks_cgroups:
+        if facts is None or not facts.has_sized_heap:
             return text, [step]
         set_heap = remedies.manifest(pod, cluster, hidden_limits.remedy(limit_bytes))
         return f"{text} {hidden_limits.CAUSE}", [step, set_heap, hidden_limits.GET_CGROUPS]

@@ -144,6 +144,8 @@ def _failure(container: Container) -> tuple[str, list[Step]]:
         text = f"was killed, because it exceeded its memory limit of {amount('memory', limit)}"
         fixes = [container.edit("raise its memory limit")]
         if container.facts is not None and container.facts.lacks_cgroups:
+            text += ", which knarr enforces itself on a node without cgroups"
+        if container.facts is not None and container.facts.has_sized_heap:
             text += f". {hidden_limits.CAUSE.removesuffix('.')}"
             fixes = [
                 container.edit(f"raise its memory limit, or {hidden_limits.remedy(limit)}"),

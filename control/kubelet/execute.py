@@ -245,7 +245,7 @@ class Executor:
         request = cri.ContainerStatusRequest(container_id=container_id, verbose=True)
         response = await self.services.runtime.call("ContainerStatus", request)
         runtime_spec = json.loads(response.info.get("info", "{}")).get("spec") or {}
-        if runtime_spec.get("cgroup_mounts") == []:
+        if runtime_spec.get(hidden_limits.SPEC_KEY):
             self.subject.event("Warning", "MemoryLimitHidden", hidden_limits.warning(limit_bytes), name)
 
     async def _report_id_warnings(self, container_id: str, name: str) -> None:

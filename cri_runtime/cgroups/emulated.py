@@ -9,18 +9,35 @@ import shutil
 import signal
 import time
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
-from knarr.concurrency.clock import until_tick
+from knarr.concurrency.clock import EARLY_S, until_tick
+from knarr.cri_runtime.cgroups import oom
 from knarr.cri_runtime.cgroups.base import Join, Usage
-from knarr.cri_runtime.cgroups.files import ancestors, read, read_int, subdirectory_names
+from knarr.cri_runtime.cgroups.files import ancestors, read, read_int, read_table, subdirectory_names
 from knarr.cri_runtime.cgroups.limits import Limits
 from knarr.cri_runtime.linux.container_pids import pids_by_container, signal_all
 from knarr.linux import procfs
+from knarr.linux.libc import syscall
+from knarr.storage.files import replace_file
 
-WATCH_S = 1.0
-"""How often memory is compared with the limits. A container can exceed its limit for that long."""
+CACHE_S = 0.5
+"""How long a scan of /proc is used for statistics."""
+BUSY_SHARE_MAX = 0.1
+"""The share of the time that checks may take. They are less frequent for containers that are costly to measure."""
+KCMP_VM = 1
+OOM_GROUP = "memory.oom.group"
 TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
+
+
+@dataclass
+class _Watch:
+    """The state of the checks of one memory limit. The times are on the monotonic clock."""
+
+    started_at: float = -oom.YOUNG_S
+    due_at: float = 0.0
+    resident_bytes: int = 0
 
 
 class EmulatedCgroups:
@@ -30,8 +47,10 @@ class EmulatedCgroups:
 
     def __init__(self, top: Path) -> None:
         self._top = top
-        self._limited = {file.parent for file in top.rglob("memory.max")}
-        self._limit_added = asyncio.Event()
+        self._limited = {file.parent: _Watch() for file in top.rglob("memory.max")}
+        self._changed = asyncio.Event()
+        self._killed: set[int] = set()
+        """The killed processes that still exist. Their memory no longer counts, or a second one would be killed."""
         self._foreign: set[tuple[str, int]] = set()
         self._seen: dict[str, list[int]] = {}
         self._seen_at = 0.0
@@ -41,30 +60,69 @@ class EmulatedCgroups:
         """
 
     async def watch(self) -> None:
-        """Kill containers that use more memory than their limit, as the kernel would. Runs until canceled."""
+        """Kill processes in cgroups that exceed their memory limit, as the kernel would. Runs until canceled."""
         while True:
-            if not self._limited:
-                self._limit_added.clear()
-                await self._limit_added.wait()
-            await asyncio.sleep(until_tick(WATCH_S))
-            for directory in self._limited:
-                self._enforce(directory)
+            due_at = min((watch.due_at for watch in self._limited.values()), default=None)
+            self._changed.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if due_at is None else due_at - time.monotonic()):
+                    await self._changed.wait()
+            self._check_due_limits()
 
-    def _enforce(self, directory: Path) -> None:
-        """Kill a container that exceeds its memory limit.
+    def on_start(self, container: str) -> None:
+        """Check the limits of a container and of its pod frequently for a while, because its program has started."""
+        for directory, watch in self._limited.items():
+            if directory.name == container or (directory / container).exists():
+                watch.started_at = watch.due_at = time.monotonic()
+                self._changed.set()
 
-        For a pod's limit, kill the container that uses the most memory.
-        """
+    def _check_due_limits(self) -> None:
+        now = time.monotonic()
+        due = {directory: watch for directory, watch in self._limited.items() if watch.due_at <= now + EARLY_S}
+        if not due:
+            return
+        cpu_s = time.thread_time()
+        self._scan()
+        delays_s = [self._check(directory, watch, now) for directory, watch in due.items()]
+        delay_s_min = min((time.thread_time() - cpu_s) / BUSY_SHARE_MAX, oom.IDLE_S)
+        for watch, delay_s in zip(due.values(), delays_s, strict=True):
+            is_idle = delay_s >= oom.IDLE_S
+            watch.due_at = time.monotonic() + (until_tick(delay_s) if is_idle else max(delay_s, delay_s_min))
+
+    def _check(self, directory: Path, watch: _Watch, now: float) -> float:
+        """Enforce the limit of a container or a pod, and return the time until its next check."""
         limit = read_int(directory / "memory.max") or 0
         cgroups = [directory, *(directory / name for name in subdirectory_names(directory))]
-        pids = {cgroup: self._recent(cgroup.name) for cgroup in cgroups}
+        members = {
+            pid: cgroup for cgroup in cgroups for pid in self._seen.get(cgroup.name, ()) if pid not in self._killed
+        }
         # The resident size is cheap to read, but counts a shared page for each process.
-        if limit < sum(_memory(own, "status", "Rss") for own in pids.values()):
-            used = {cgroup: _memory(own, "smaps_rollup", "Pss_") for cgroup, own in pids.items()}
-            if limit < sum(used.values()):
-                victim = max(used, key=used.__getitem__)
-                (victim / "memory.events").write_text("oom_kill 1\n")
-                signal_all(victim.name, signal.SIGKILL)
+        used = resident = _memory(list(members), "status", "Rss")
+        if resident > 0.9 * limit:
+            used = _used_bytes(list(members))
+        # A process that exits during the measurement leaves its share of the pages to the others, who are read later.
+        if used > limit and _used_bytes(list(members)) > limit:
+            self._kill_one(members, limit)
+        growth = resident - watch.resident_bytes
+        watch.resident_bytes = resident
+        return oom.next_check_s(now - watch.started_at, growth, used, limit)
+
+    def _kill_one(self, members: dict[int, Path], limit: int) -> None:
+        """Kill the process that the kernel would choose, or its whole container if ``memory.oom.group`` is set."""
+        victim = oom.choose_victim(filter(None, map(_candidate, members)), limit)
+        if victim is None:
+            return
+        cgroup = members[victim.pid]
+        events = cgroup / "memory.events"
+        replace_file(events, f"oom_kill {read_table(events).get('oom_kill', 0) + 1}\n", durable=False)
+        if read(cgroup / OOM_GROUP) == "1":
+            self._killed.update(pid for pid in members if members[pid] == cgroup)
+            signal_all(cgroup.name, signal.SIGKILL)
+            return
+        for pid in [pid for pid in members if pid == victim.pid or _share_memory(pid, victim.pid)]:
+            self._killed.add(pid)
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
 
     def missing_ancestors(self, path: str) -> list[str]:
         return [above for above in ancestors(path) if not self._dir(above).exists()]
@@ -77,13 +135,15 @@ class EmulatedCgroups:
 
     def apply(self, path: str, limits: Limits) -> None:
         directory = self._dir(path)
+        if OOM_GROUP in limits.unified:
+            (directory / OOM_GROUP).write_text(limits.unified[OOM_GROUP])
         if limits.memory_bytes > 0:
             (directory / "memory.max").write_text(str(limits.memory_bytes))
-            self._limited.add(directory)
-            self._limit_added.set()
+            self._limited.setdefault(directory, _Watch()).due_at = 0.0
+            self._changed.set()
         elif limits.memory_bytes < 0:
             (directory / "memory.max").unlink(missing_ok=True)
-            self._limited.discard(directory)
+            self._limited.pop(directory, None)
 
     def join(self, path: str) -> Join:
         return Join((), "", str(self._dir(path) / "memory.events"))
@@ -107,7 +167,7 @@ class EmulatedCgroups:
             if self.pids(path) or not all(self.remove(f"{path}/{name}") for name in self.children(path)):
                 return False
             shutil.rmtree(directory)
-        self._limited.discard(directory)
+        self._limited.pop(directory, None)
         self._cpu_ns.pop(directory.name, None)
         return True
 
@@ -124,7 +184,7 @@ class EmulatedCgroups:
         name = directory.name
         pids = self._recent(directory.name)
         self._cpu_ns[name] = max(self._cpu_ns.get(name, 0), sum(map(_ticks, pids)) * TICK_NS)
-        used = _memory(pids, "smaps_rollup", "Pss_")
+        used = _used_bytes(pids)
         limit = read_int(directory / "memory.max")
         return Usage(self._cpu_ns[name], used, used, used, memory_limit_bytes=limit, pids=len(pids))
 
@@ -136,10 +196,42 @@ class EmulatedCgroups:
 
     def _recent(self, container: str) -> list[int]:
         """Return a container's pids from a briefly cached scan of /proc."""
-        if time.monotonic() > self._seen_at + WATCH_S / 2:
-            self._seen = pids_by_container(self._foreign)
-            self._seen_at = time.monotonic()
+        if time.monotonic() > self._seen_at + CACHE_S:
+            self._scan()
         return self._seen.get(container, [])
+
+    def _scan(self) -> None:
+        self._seen = pids_by_container(self._foreign)
+        self._seen_at = time.monotonic()
+        self._killed.intersection_update(pid for pids in self._seen.values() for pid in pids)
+
+
+def _used_bytes(pids: list[int]) -> int:
+    """Return the memory of the processes, counting each page once."""
+    # Between vfork(2) and exec, a child has its parent's address space, and each of them reports all of it.
+    known = set(pids)
+    owners = [pid for pid in pids if not ((parent := _parent_of(pid)) in known and _share_memory(pid, parent))]
+    return _memory(owners, "smaps_rollup", "Pss_")
+
+
+def _parent_of(pid: int) -> int:
+    with suppress(OSError):  # it has exited
+        return procfs.Stat(pid).parent
+    return 0
+
+
+def _share_memory(pid: int, other: int) -> bool:
+    with suppress(OSError):  # one of them has exited, or the kernel lacks this call
+        return syscall("kcmp", pid, other, KCMP_VM) == 0
+    return False
+
+
+def _candidate(pid: int) -> oom.Candidate | None:
+    with suppress(OSError):  # it has exited
+        sizes = procfs.sizes(pid, "status")
+        resident = sum(sizes.get(name, 0) for name in ("VmRSS", "VmSwap", "VmPTE"))
+        return oom.Candidate(pid, resident, int(procfs.read(pid, "oom_score_adj"))) if resident else None
+    return None
 
 
 def _memory(pids: list[int], file: str, prefix: str) -> int:

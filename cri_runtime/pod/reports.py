@@ -3,6 +3,7 @@
 import time
 from typing import Any
 
+from knarr.cri_runtime.cgroups.emulated import EmulatedCgroups
 from knarr.cri_runtime.cgroups.removal import remove_cgroup
 from knarr.cri_runtime.pod import lifecycle
 from knarr.cri_runtime.pod.events import Kind
@@ -36,6 +37,8 @@ def apply(runtime: RuntimeState, container: Container, report: dict[str, Any]) -
     if before == "created" != after and not report.get("error"):
         runtime.events.publish(container.record.id, container.record.sandbox_id, Kind.STARTED)
         runtime.hooks.started(container.record)
+        if isinstance(runtime.cgroups, EmulatedCgroups):
+            runtime.cgroups.on_start(container.record.id)
     if before != "exited" == after:
         runtime.events.publish(container.record.id, container.record.sandbox_id, Kind.STOPPED)
         runtime.hooks.stopped(container.record)

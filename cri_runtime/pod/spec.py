@@ -9,9 +9,10 @@ import re
 import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Literal
 
+from knarr.containers import hidden_limits
 from knarr.cri_runtime.cgroups import DeviceRule, Limits
 from knarr.cri_runtime.cgroups.base import CgroupError, Join
 from knarr.cri_runtime.id_emulation import filters as id_filters
@@ -23,6 +24,7 @@ from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.system_paths import MASKED, READONLY
 from knarr.cri_runtime.pod.users import User, UserRequest, exists_in_layers
 from knarr.cri_runtime.pod.validate import has_user_namespace
+from knarr.cri_runtime.shim.init import environment_of
 from knarr.cri_runtime.shim.spec import Cgroup, Device, Mount, PidMode, Process, Propagation, Spec, UserNamespace
 from knarr.formats.text import decode_text, reason
 from knarr.linux import procfs
@@ -90,6 +92,7 @@ def build(
     resources = config.linux.resources
     # A request without paths means no masking (procMount: Unmasked). That is safe only in a user namespace.
     bare = has_user_namespace(options)
+    process = _process(config, sandbox, image, user, machine, available, emulates_ids, is_build)
     return {
         "container": name,
         "pid": _pid_mode(security.namespace_options, options),
@@ -106,6 +109,7 @@ def build(
         "userns": user_namespace(options),
         "shm": os.path.realpath("/dev/shm") if options.ipc == cri.NODE else f"{paths.shared}/shm",
         "cgroup_mounts": list(paths.cgroup_mounts),
+        "has_sized_heap": not (paths.cgroup_mounts or is_build) and _has_sized_heap(process, paths.lower),
         "writable_cgroups": extensions.has_writable_cgroups(config, sandbox),
         "masked": [] if security.privileged else list(security.masked_paths or (() if bare else MASKED)),
         "readonly": [] if security.privileged else list(security.readonly_paths or (() if bare else READONLY)),
@@ -119,8 +123,17 @@ def build(
         "log_limits": extensions.log_limits(config.annotations),
         "log_exact": config.annotations.get(extensions.EXACT_LOG) == "true",
         "cgroup": {"tasks": [], "directory": "", "oom_file": ""},
-        "process": _process(config, sandbox, image, user, machine, available, emulates_ids, is_build),
+        "process": process,
     }
+
+
+def _has_sized_heap(process: Process, lower: Sequence[Path]) -> bool:
+    """Return whether a container runs Java or Node.js, or has one of them on its PATH or in JAVA_HOME."""
+    variables = environment_of(process)
+    if "JAVA_HOME" in variables or PurePath(process["args"][0]).name in hidden_limits.PROGRAMS:
+        return True
+    directories = variables.get("PATH", "").split(":")
+    return any(exists_in_layers(lower, f"{top}/{name}") for top in directories for name in hidden_limits.PROGRAMS)
 
 
 def cgroup_spec(cgroup: Join) -> Cgroup:

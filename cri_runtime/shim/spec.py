@@ -141,6 +141,8 @@ class Spec(TypedDict):
     """The directory to mount on /dev/shm."""
     cgroup_mounts: list[tuple[str, str, str]]
     """The cgroup file systems to mount, as (type, options, directory under /sys/fs/cgroup)."""
+    has_sized_heap: NotRequired[bool]
+    """Whether the container has Java or Node.js, and no cgroups. Only used for diagnostics."""
     writable_cgroups: NotRequired[bool]
     """Whether the cgroup mounts are writable. Defaults to the value of ``privileged``."""
     masked: list[str]

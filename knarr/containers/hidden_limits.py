@@ -4,6 +4,12 @@ Files that imitate a cgroup would not help, because Java looks for a real cgroup
 This module is pure (it does no I/O).
 """
 
+PROGRAMS = ("java", "node", "nodejs")
+"""The programs that size their heap from the memory limit. Only containers that have one of them get the advice."""
+SPEC_KEY = "has_sized_heap"
+"""The key in a container's spec that is true if the container has such a program, and cannot read its limit."""
+APPROXIMATE = "WARNING: Without cgroups, memory limits are only approximate, and CPU and process limits have no effect."
+KILLER = "knarr, which enforces memory limits on a node without cgroups,"
 CAUSE = (
     "Without cgroups, the container cannot read its memory limit, so Java and Node.js size their heaps for the host."
 )

@@ -30,6 +30,7 @@ DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
 ONLY_HERE = "does not apply: the test uses a program of this host"
 CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 10"
 STATE = ".local/share/knarr"
+JAVA_HOME = {"name": "JAVA_HOME", "value": "/opt/java"}
 TOKEN = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 
 pytestmark = [
@@ -448,15 +449,22 @@ def test_a_container_above_its_memory_limit_is_killed(one: User) -> None:
     one.output("greedy", "import time; data = b'x' * 100_000_000; time.sleep(999)", limits)
     pods = one.ctl("get", "pods")
     assert re.search(r"greedy +0/1 +OOMKilled", pods) and not re.search("modest.*OOMKilled", pods)
-    assert "-Xmx30m" in one.why("greedy")
-    until(lambda: "MemoryLimitHidden" in one.ctl("describe", "pod/modest"))
+    said = " ".join(one.why("greedy").split())
+    assert "knarr, which enforces" in said and "-Xmx" not in said
+    one.output("java", "import time; data = b'x' * 100_000_000; time.sleep(999)", limits | {"env": [JAVA_HOME]})
+    assert "-Xmx30m" in one.why("java")
+    until(lambda: "MemoryLimitHidden" in one.ctl("describe", "pod/java"))
+    assert "MemoryLimitHidden" not in one.ctl("describe", "pod/modest")
 
 
 def test_a_docker_container_that_cannot_read_its_memory_limit_gets_advice(one: User) -> None:
     python = ("python3", "-c", "import time; data = b'x' * 100_000_000; time.sleep(999)")
-    result = one.run("ctl", "container", "run", "--name=greedy", "-m60m", "python:host", *python, check=False)
-    assert "-Xmx30m" in result.stderr and "-Xmx30m" in one.run("ctl", "why", "container/greedy", check=False).stdout
-    one.ctl("container", "rm", "greedy")
+    one.run("ctl", "image", "build", "--tag=node:1", "-", input="FROM python:host\nCOPY <<EOF /usr/bin/node\nEOF")
+    for image, has_heap in (("python:host", False), ("node:1", True)):
+        result = one.run("ctl", "container", "run", "--name=greedy", "-m60m", image, *python, check=False)
+        said = " ".join(one.run("ctl", "why", "container/greedy", check=False).stdout.split())
+        assert ["-Xmx30m" in result.stderr, "-Xmx30m" in said] == [has_heap] * 2 and "knarr enforces" in said
+        one.ctl("container", "rm", "greedy")
 
 
 def test_the_containers_of_a_pod_share_its_memory_limit(one: User) -> None:

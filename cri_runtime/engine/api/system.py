@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from knarr.containers import single_id
+from knarr.containers import hidden_limits, single_id
 from knarr.containers.docker_responses import BuildCacheRecord
 from knarr.cri_runtime.cgroups.detect import detect, host_version
 from knarr.cri_runtime.engine.api.containers import sizes
@@ -106,7 +106,7 @@ async def _info(request: web.Request) -> web.Response:
             "Debug": False,
             "ExperimentalBuild": False,
             "Labels": [],
-            "Warnings": engine.warnings or None,
+            "Warnings": [*engine.warnings, *_limit_warnings()] or None,
             **_host_info(),
             **_limits(),
         }
@@ -130,6 +130,10 @@ def _host_info() -> JsonObject:
         "IPv4Forwarding": forwarding.IPV4.is_set("lo"),
         "SystemTime": views.timestamp(time.time_ns()),
     }
+
+
+def _limit_warnings() -> list[str]:
+    return [hidden_limits.APPROXIMATE] if detect().version == "none" else []
 
 
 def _limits() -> JsonObject:

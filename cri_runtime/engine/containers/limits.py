@@ -5,7 +5,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Self
 
-from knarr.containers import hidden_limits
 from knarr.cri_runtime.cgroups.detect import TOP
 from knarr.linux import procfs
 from knarr.linux.constants import RLIMITS
@@ -57,8 +56,6 @@ class NodeLimits:
             for field, (option, controller) in CGROUP_LIMITS.items()
             if controller not in self.controllers and _is_requested(host, field)
         ]
-        if _is_requested(host, "Memory") and not self.controllers:
-            warnings.append(hidden_limits.warning(host["Memory"]))
         if host.get("CgroupParent") and not self.controllers:
             warnings.append("--cgroup-parent (CgroupParent) has no effect, because no cgroups are available.")
         if not self.is_rootless:

@@ -19,7 +19,6 @@ USER = NodeLimits(available_controllers("none"), True, ULIMITS, 0)
         ({"CpusetCpus": "0"}, "--cpuset-cpus"),
         ({"PidsLimit": 5}, "--pids-limit"),
         ({"MemorySwap": 2**30}, "--memory-swap"),
-        ({"Memory": 2**30, "MemorySwap": 2**31}, "-Xmx512m"),
         ({"CgroupParent": "/shop"}, "--cgroup-parent"),
         ({"OomScoreAdj": -500}, "--oom-score-adj"),
         ({"DeviceCgroupRules": ["c 1:3 r"]}, "--device-cgroup-rule"),

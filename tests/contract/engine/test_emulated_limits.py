@@ -1,0 +1,98 @@
+"""Without cgroups, a memory limit has the same effect as on the kernel, which enforces it for the engine of root."""
+
+import json
+import random
+from contextlib import closing
+
+import docker
+import pytest
+from support.rootless_host import Computer
+
+pytestmark = pytest.mark.timeout(300)
+
+TREE = """
+import json, os, signal, sys
+def start(index, size_mib, adjustment, is_grandchild):
+    reader, writer = os.pipe()
+    if not os.fork():
+        if is_grandchild and os.fork():
+            os._exit(0)
+        os.write(writer, b"%10d" % os.getpid())
+        with open("/proc/self/oom_score_adj", "w") as file:
+            file.write(str(adjustment))
+        data = b"x" * (size_mib << 20)
+        os.close(writer), signal.pause()
+    os.close(writer)
+    with open(reader) as ready:
+        return int(ready.read()), index
+indexes = dict(start(index, *row) for index, row in enumerate(json.loads(sys.argv[1])))
+while (ended := os.wait())[1] != 9:
+    pass
+print("killed", indexes.pop(ended[0]), flush=True)
+os.system("sleep 0.3")
+print("alive", sum(os.waitpid(pid, os.WNOHANG)[0] == 0 for pid in indexes))
+"""
+SPAWN = """
+import os, subprocess
+os.mkfifo("/dev/shm/gate")
+subprocess.Popen(["sh", "-c", "read line; sleep 2; : >/dev/shm/gate"], stdin=(pipe := os.pipe())[0])
+data = b"x" * (150 << 20)
+os.write(pipe[1], b"\\n")
+child = os.posix_spawn("/bin/sh", ["sh", "-c", ":"], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, "/dev/shm/gate", 0, 0)])
+print("finished", os.waitpid(child, 0)[1])
+"""
+FROM_HOST = ("image", "from-host", "python3", "sh", "sleep", "--tag=limits")
+
+
+@pytest.fixture(scope="module")
+def engines(make_node):
+    with closing(make_node()) as node, Computer(has_ids=False) as computer, docker.APIClient(node.host) as with_cgroups:
+        node.ctl(*FROM_HOST)
+        try:
+            computer.ctl("up")
+            computer.ctl(*FROM_HOST)
+            host = computer.run("sh", "-c", 'eval "$(ctl env)"; printf %s "${DOCKER_HOST:?}"').stdout
+            with docker.APIClient(host) as emulated:
+                yield with_cgroups, emulated
+        finally:
+            computer.run("ctl", "down", "--purge", check=False)
+
+
+def outcome(api, limit_mib, *argv):
+    limits = api.create_host_config(mem_limit=f"{limit_mib}m", memswap_limit=f"{limit_mib}m", network_mode="none")
+    container = api.create_container("limits", ["python3", "-c", *argv], host_config=limits)["Id"]
+    try:
+        api.start(container)
+        code = api.wait(container)["StatusCode"]
+        return code, api.logs(container).decode(), api.inspect_container(container)["State"]["OOMKilled"]
+    finally:
+        api.remove_container(container, force=True)
+
+
+def generate_tree(seed):
+    """Return processes of which only the last one exceeds the limit, and whose two highest scores are far apart."""
+    rng = random.Random(seed)
+    while True:
+        rows = [
+            (rng.randint(45, 110), rng.choice((0, 0, 200, 600)), rng.random() < 0.3) for _ in range(rng.randint(2, 4))
+        ]
+        limit_mib = sum(size for size, _, _ in rows) + 30
+        scores = sorted(size + adjustment * limit_mib / 1000 for size, adjustment, _ in rows)
+        if scores[-1] - scores[-2] > 10 and scores[-1] > 60:
+            return [*rows, (40, 0, False)], limit_mib
+
+
+@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 40))])
+def test_the_same_process_is_killed(engines, seed):
+    rows, limit_mib = generate_tree(seed)
+    expected, actual = (outcome(api, limit_mib, TREE, json.dumps(rows)) for api in engines)
+    assert expected[1].endswith(f"alive {len(rows) - 1}\n")
+    assert actual == expected
+
+
+def test_a_child_that_shares_its_parents_memory_counts_once(engines):
+    assert [outcome(api, 256, SPAWN) for api in engines] == [(0, "finished 0\n", False)] * 2
+
+
+def test_info_warns_that_limits_are_approximate(engines):
+    assert ["approximate" in str(api.info()["Warnings"]) for api in engines] == [False, True]

@@ -1,0 +1,49 @@
+"""When emulated memory limits are checked. tests/contract/engine/test_emulated_limits.py compares the victims."""
+
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from knarr.cri_runtime.cgroups import Limits, emulated, oom
+from knarr.cri_runtime.linux import container_pids
+
+MIB = 1 << 20
+
+
+@pytest.mark.parametrize(
+    ("age_s", "growth_mib", "used_mib", "expected_s"),
+    [
+        (60, 0, 100, 1),
+        (60, -50, 100, 1),
+        (1, 0, 100, 0.025),
+        (60, 5, 100, 0.025),
+        (60, 0, 250, 0.2),
+        (60, 0, 300, 0.025),
+    ],
+)
+def test_only_a_steady_container_is_checked_rarely(age_s, growth_mib, used_mib, expected_s):
+    assert oom.next_check_s(age_s, growth_mib * MIB, used_mib * MIB, 256 * MIB) == expected_s
+
+
+def test_a_process_with_the_lowest_adjustment_is_never_killed():
+    immune, small = oom.Candidate(1, 900 * MIB, -1000), oom.Candidate(2, MIB, -999)
+    assert oom.choose_victim([immune, small], 64 * MIB) == small
+    assert oom.choose_victim([immune], 64 * MIB) is None
+
+
+@pytest.mark.parametrize(("unified", "killed"), [({}, [False, True]), ({"memory.oom.group": "1"}, [True, True])])
+def test_the_kubelets_setting_kills_the_whole_container(tmp_path, monkeypatch, unified, killed):
+    program = "import sys; data = b'x' * (int(sys.argv[1]) << 20); print(flush=True); sys.stdin.read()"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with ExitStack() as stack:
+        argvs = ([sys.executable, "-c", program, size_mib] for size_mib in ("1", "40"))
+        processes = [stack.enter_context(subprocess.Popen(argv, **pipes)) for argv in argvs]
+        assert all(process.stdout.readline() for process in processes)
+        for module in (emulated, container_pids):
+            monkeypatch.setattr(module, "pids_by_container", lambda *_: {"c": [process.pid for process in processes]})
+        cgroups = emulated.EmulatedCgroups(tmp_path)
+        cgroups.create("/c", Limits(memory_bytes=30 * MIB, unified=unified))
+        cgroups._check_due_limits()
+    assert [process.returncode == -9 for process in processes] == killed
