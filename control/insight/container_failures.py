@@ -45,9 +45,7 @@ def describe_exit(last: core.ContainerStateTerminated, facts: InspectResponse | 
     """Describe the meaning of an exit code. ``facts`` about the container show who enforces its memory limit."""
     prefix = f"The container exited with code {last.exitCode}"
     if last.reason == "OOMKilled":
-        if facts is None:
-            return f"{prefix}: it was killed, because it ran out of memory."
-        killer = hidden_limits.KILLER if facts.lacks_cgroups else "the kernel"
+        killer = "its node" if facts is None else hidden_limits.KILLER if facts.lacks_cgroups else "the kernel"
         return f"{prefix}: {killer} killed it, because it ran out of memory."
     if last.message:
         return f"{prefix}: {sentence(last.message)}"

@@ -28,6 +28,7 @@ def test_a_start_is_announced_before_the_exit(reports: list[dict[str, Any]], ann
     kinds: list[Kind] = []
     hooks: list[str] = []
     state: Any = SimpleNamespace(
+        cgroups=None,
         events=SimpleNamespace(publish=lambda _id, _sandbox, kind: kinds.append(kind)),
         hooks=SimpleNamespace(started=lambda _: hooks.append("started"), stopped=lambda _: hooks.append("stopped")),
     )
