@@ -38,9 +38,10 @@ class ExportedOwners:
     """The owners of a container's files, for one layer or archive. The methods block, and raise OSError."""
 
     def __init__(self, upper: str, lower: Sequence[str], user: Owner) -> None:
-        self._is_recorded = Records(upper).exist()
+        records = Records(upper)
+        self._is_recorded = records.cover_all_writes()
         # A node that has got subordinate IDs gives a layer's files their owners only when the container starts again.
-        self._had_one_id = PRIVILEGES.has_one_id or self._is_recorded
+        self._had_one_id = PRIVILEGES.has_one_id or records.exist()
         self._owners = ContainerOwners(upper, lower, user if self._had_one_id else ROOT)
         self._image = self._owners.image
         self._is_needed = self._had_one_id or (PRIVILEGES.is_confined and any(self._image.records))

@@ -25,6 +25,7 @@ _DIRECTORY = "owners"
 _BLIND = "?"
 _HANDLE_BYTES_MAX = 128
 _INCOMPLETE = "incomplete"
+_UNRECORDED_PAST = "unrecorded-past"
 _UNOBSERVED = "unobserved-"
 
 
@@ -89,6 +90,15 @@ class Records:
     def is_incomplete(self) -> bool:
         """Return whether :meth:`note_incomplete` was called."""
         return os.path.exists(f"{self._directory}/{_INCOMPLETE}")
+
+    def note_unrecorded_past(self) -> None:
+        """Note that a container has written to the layer before owners were recorded."""
+        self.begin()
+        self._note(_UNRECORDED_PAST)
+
+    def cover_all_writes(self) -> bool:
+        """Return whether owners have been recorded since the layer was created."""
+        return self.exist() and not os.path.exists(f"{self._directory}/{_UNRECORDED_PAST}")
 
     def note_unobserved(self, user: Owner) -> None:
         """Note that ``user`` may create files without a record."""

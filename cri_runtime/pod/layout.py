@@ -4,7 +4,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.containers import single_id
-from knarr.cri_runtime.id_emulation.records import move_records
+from knarr.cri_runtime.id_emulation.records import Records, move_records
 from knarr.cri_runtime.pod.id_shifting import copy_atomically
 from knarr.cri_runtime.pod.keep_id.adoption import adopt_layer
 from knarr.cri_runtime.pod.spec_file import read_spec
@@ -51,12 +51,20 @@ def move_layer(source: Path, target: Path) -> None:
         adopt_layer(source / "upper", user, [*map(Path, spec["lower"])])
     _convert_layer(source, target)
     if PRIVILEGES.has_one_id:  # otherwise the files have their owners now
-        move_records(str(source / "upper"), str(target / "upper"))
+        _move_records(source, target)
     with suppress(FileNotFoundError):
         (source / "upper").rename(target / "upper")  # over an empty directory
     sync_directory(target)
     with suppress(FileNotFoundError):
         sync_directory(source)
+
+
+def _move_records(source: Path, target: Path) -> None:
+    """Move the records of file owners that belong to a writable layer."""
+    move_records(str(source / "upper"), str(target / "upper"))
+    spec = read_spec(source) if has_layer(source) else None
+    if spec and "recording" not in spec["process"].get("id_filters", {}):  # as for a container of knarr 0.7
+        Records(str(target / "upper")).note_unrecorded_past()
 
 
 def _convert_layer(source: Path, target: Path) -> None:

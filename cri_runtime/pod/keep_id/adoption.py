@@ -56,7 +56,7 @@ def adopt_layer(upper: Path, user: Ids, lower: Sequence[Path]) -> None:
     owners = {".": ROOT}
     recorded = ContainerOwners(str(upper), [str(layer) for layer in lower], user)
     # Another user keeps the image's files that it has changed, which only a single ID has allowed.
-    is_complete = recorded.records.exist() and user == ROOT
+    is_complete = recorded.records.cover_all_writes() and user == ROOT
 
     def choose(path: str, info: os.stat_result) -> Ids:
         owner = info.st_uid, info.st_gid

@@ -1,12 +1,17 @@
 """Records stay inside the writable layer, whatever links a container creates there."""
 
+import json
 import os
 from contextlib import suppress
 
 import pytest
 
+from knarr.cri_runtime.id_emulation.exported_owners import ExportedOwners
 from knarr.cri_runtime.id_emulation.owners import ContainerOwners
+from knarr.cri_runtime.id_emulation.records import Records
+from knarr.cri_runtime.pod.layout import move_layer
 from knarr.linux.paths import Held
+from knarr.linux.privileges import PRIVILEGES
 
 
 @pytest.fixture
@@ -56,3 +61,20 @@ def test_a_group_is_inherited_through_many_directories(owners, tmp_path):
     deepest = str(path.relative_to(tmp_path / "upper"))
     assert owners.owner_of(deepest) == (0, 50)
     assert ContainerOwners(owners.upper, [], (0, 0)).owner_of(deepest) == (5, 50)
+
+
+@pytest.mark.parametrize(("filters", "owner"), [({}, (0, 42)), ({"recording": {}}, (0, 0))])
+def test_a_file_that_was_replaced_without_records_keeps_its_owner_after_a_restart(
+    tmp_path, monkeypatch, filters, owner
+):
+    monkeypatch.setattr(PRIVILEGES, "has_one_id", True)
+    for path in ("image/shadow", "old/upper/shadow", "new/work/unused"):
+        (tmp_path / path).parent.mkdir(parents=True)
+        (tmp_path / path).write_text(path)
+    os.utime(tmp_path / "image/shadow", (0, 0))
+    (tmp_path / "image.owners").write_text('{"shadow": [0, 42, 416]}')
+    (tmp_path / "old/spec.json").write_text(json.dumps({"process": {"id_filters": filters}}))
+    move_layer(tmp_path / "old", tmp_path / "new")
+    upper = str(tmp_path / "new/upper")
+    Records(upper).begin()
+    assert ExportedOwners(upper, [str(tmp_path / "image")], (0, 0)).owner_of("shadow", (0, 0)) == owner
