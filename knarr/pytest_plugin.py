@@ -41,6 +41,7 @@ __all__ = [
     "knarr_cluster",
     "knarr_env",
     "knarr_session",
+    "pytest_addhooks",
     "pytest_addoption",
     "pytest_configure",
     "pytest_configure_node",
@@ -86,9 +87,13 @@ class _PlainImports:
 sys.meta_path.insert(0, _PlainImports())  # before pytest's hook, and before a conftest.py imports anything
 
 
-def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    """Register knarr's command-line options and ini settings."""
+def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
+    """Register the plugin that starts the engine for ``--knarr-docker``."""
     pluginmanager.register(_EarlyDocker())
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Register knarr's command-line options and ini settings."""
     parser.addini("knarr_nodes", "number of nodes in knarr's clusters (default 1)", default="")
     parser.addini("knarr_node_specs", "their sizes, labels and taints, as for 'ctl up --node-spec'", type="linelist")
     parser.addini("knarr_machines", "number of machines in the knarr_cluster fixture", default="0")

@@ -194,3 +194,11 @@ def test_the_option_is_suggested_once_if_no_daemon_answers(tmp_path: Path, file:
     result = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
     assert result.returncode != 0
     assert (result.stdout + result.stderr).count("--knarr-docker") == hints
+
+
+def test_a_conftest_can_add_the_options_with_only_a_parser():
+    from knarr.ctl.fixture import pytest_addoption
+
+    parser = pytest.Parser(_ispytest=True)
+    pytest_addoption(parser)
+    assert parser.parse(["--knarr-docker"]).knarr_docker is True
