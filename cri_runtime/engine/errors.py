@@ -1,5 +1,7 @@
 """The engine's errors and their HTTP statuses. Clients match on the messages, so they follow Docker's if possible."""
 
+from knarr.cri_runtime.pod import extensions
+from knarr.formats.go_json import WrongType
 from knarr.rpc.blocking_client import CallFailed
 from knarr.storage import full_disk
 
@@ -71,7 +73,22 @@ _UNKNOWN_SERVICE = "unknown service knarr."
 The status code alone does not distinguish these runtimes from an older version of knarr.
 """
 
-EXPECTED_ERRORS = (EngineError, CallFailed, OSError)
+_FLAGS = {
+    extensions.BIND_SOURCES: "--volume",
+    extensions.CGROUPNS: "--cgroupns",
+    extensions.DEVICE_RULES: "--device-cgroup-rule",
+    extensions.INIT: "--init",
+    extensions.IPC: "--ipc",
+    extensions.KEEP_ID: "--userns",
+    extensions.LOG_LIMITS: "--log-opt",
+    extensions.NETWORK: "--network",
+    extensions.SHM_SIZE: "--shm-size",
+    extensions.SUBMOUNTS: "--mount",
+    extensions.ULIMITS: "--ulimit",
+}
+"""The flag of ``docker run`` behind each annotation that the runtime can refuse. Users never see the annotations."""
+
+EXPECTED_ERRORS = (EngineError, CallFailed, OSError, WrongType)
 """Errors that callers are expected to handle."""
 
 
@@ -85,8 +102,16 @@ def to_engine_error(err: Exception) -> EngineError:
     if isinstance(err, CallFailed):
         if err.code == "UNIMPLEMENTED":
             return Unsupported(f"{err.details}: if the runtime is older than the installed knarr, run 'ctl upgrade'")
-        return _BY_CODE.get(err.code, EngineError)(err.details)
+        return _BY_CODE.get(err.code, EngineError)(_with_flags(err.details))
+    if isinstance(err, WrongType):
+        return BadRequest(f"invalid JSON: {err}")
     return err if isinstance(err, EngineError) else EngineError(full_disk.explain(err))
+
+
+def _with_flags(message: str) -> str:
+    for annotation, flag in _FLAGS.items():
+        message = message.replace(f'config.annotations["{annotation}"]', flag)
+    return message
 
 
 def discard_warning(name: str) -> str:

@@ -8,12 +8,12 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from knarr.cri_runtime.engine.api import app
 from knarr.cri_runtime.engine.engine import Engine
-from knarr.cri_runtime.engine.go_json import conform, decode
 from knarr.cri_runtime.engine.model import settings
 from knarr.cri_runtime.engine.model.docker_types import Config
 from knarr.cri_runtime.engine.model.record import Attempt, Container, Mount, State
 from knarr.cri_runtime.engine.runtime import Process
 from knarr.cri_runtime.engine.volumes import ANONYMOUS
+from knarr.formats.go_json import conform, decode
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2 as pb
 

@@ -1,7 +1,6 @@
 """The build routes. Handlers import their modules lazily, so an engine that never builds uses less memory."""
 
 import asyncio
-import json
 import re
 from collections.abc import AsyncIterator
 from typing import TypeVar
@@ -23,12 +22,12 @@ from knarr.cri_runtime.engine.api.httputils import (
     warnings_of,
 )
 from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
-from knarr.cri_runtime.engine.go_json import decode
 from knarr.cri_runtime.engine.images.names import new_name
 from knarr.cri_runtime.engine.images.registries import decode_auth_header, logins_of
 from knarr.cri_runtime.engine.model.platforms import platform_of
 from knarr.cri_runtime.engine.model.request_types import BuildOutput
 from knarr.cri_runtime.images.errors import ImageError
+from knarr.formats.go_json import decode, loads
 from knarr.formats.redaction import redact
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.storage import full_disk
@@ -114,8 +113,8 @@ def _start_of(request: web.Request) -> pb.BuildStart:
 
 def _json(request: web.Request, name: str, kind: type[T]) -> T | None:
     try:
-        return decode(json.loads(request.query.get(name) or "null"), kind, name)
-    except (ValueError, RecursionError) as err:
+        return decode(loads(request.query.get(name) or "null"), kind, name)
+    except ValueError as err:
         raise BadRequest(f"error reading {name}: {err}") from None
 
 

@@ -23,7 +23,6 @@ from knarr.cri_runtime.engine.api.httputils import (
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict, NotFound, Unsupported
 from knarr.cri_runtime.engine.filters import Filters, parse_time
-from knarr.cri_runtime.engine.go_json import decode
 from knarr.cri_runtime.engine.model import settings, views
 from knarr.cri_runtime.engine.model.docker_types import Config
 from knarr.cri_runtime.engine.model.record import Container
@@ -32,6 +31,7 @@ from knarr.cri_runtime.engine.model.response_types import ListEntry
 from knarr.cri_runtime.engine.networks.endpoints import unsupported_options
 from knarr.cri_runtime.engine.networks.ports import wait_until_forwarded
 from knarr.cri_runtime.engine.second_copies import second_copy_warnings
+from knarr.formats.go_json import decode
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2
 from knarr.protos.knarr.pods_pb2 import ContainerLayout, InspectContainerRequest

@@ -11,9 +11,9 @@ from aiohttp import web
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import BadRequest, NotFound, discard_warning
 from knarr.cri_runtime.engine.filters import Filters
-from knarr.cri_runtime.engine.go_json import decode, discarded_fields
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.second_copies import missing_container_advice
+from knarr.formats.go_json import decode, discarded_fields, loads
 from knarr.rpc.request_keys import request_key
 from knarr.streams.transport import LosslessProtocol, send_nowait
 
@@ -96,9 +96,9 @@ async def body_of(request: web.Request, kind: type[T]) -> T:
     An empty body counts as null. Unknown fields are recorded so that the client gets a warning.
     """
     try:
-        document = json.loads((await request.read()).strip() or b"null")
+        document = loads((await request.read()).strip() or b"null")
         body = decode(document, kind)
-    except (ValueError, RecursionError) as err:
+    except ValueError as err:
         raise BadRequest(f"invalid JSON: {err}") from None
     names = discarded_input(request)
     names[:] = [name for name in names if name not in (document or ())]  # dockerode repeats the body in the query

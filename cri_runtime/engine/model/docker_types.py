@@ -9,7 +9,7 @@ This module is pure (it does no I/O).
 
 from typing import Annotated, NotRequired, TypedDict
 
-from knarr.cri_runtime.engine.go_json import NoAction, StringOrList
+from knarr.formats.go_json import NoAction, StringOrList
 
 Strings = list[str] | None
 StringMap = dict[str, str] | None

@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
-from knarr.cri_runtime.engine.go_json import decode, zero_value
 from knarr.cri_runtime.engine.model import settings
 from knarr.cri_runtime.engine.model.docker_types import (
     Config,
@@ -18,6 +17,7 @@ from knarr.cri_runtime.engine.model.docker_types import (
     HostConfig,
 )
 from knarr.cri_runtime.engine.model.record import Container, Document, Mount, Port, State
+from knarr.formats.go_json import decode, zero_value
 from knarr.storage.stored_records import from_stored
 
 _CONFIG = {

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from knarr.cri_runtime.engine.errors import BadRequest, NotFound, Unsupported
-from knarr.cri_runtime.engine.go_json import zero_value
 from knarr.cri_runtime.engine.model.docker_types import (
     BindOptions,
     Config,
@@ -18,6 +17,7 @@ from knarr.cri_runtime.engine.model.docker_types import (
 )
 from knarr.cri_runtime.engine.model.record import Container, Mount
 from knarr.cri_runtime.engine.model.settings import SHM_BYTES, clean_path
+from knarr.formats.go_json import zero_value
 
 ENGINE_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 """Bind mount sources that are redirected to the engine's actual socket, as in Docker Desktop."""

@@ -11,7 +11,6 @@ from typing import Final
 
 from knarr.cri_runtime.cgroups.limits import DeviceRule
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict
-from knarr.cri_runtime.engine.go_json import decode, schema_of
 from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     HealthConfig,
@@ -22,6 +21,7 @@ from knarr.cri_runtime.engine.model.restarts import check_policy, has_policy
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.extensions import LIMITS
 from knarr.cri_runtime.pod.signals import number_of
+from knarr.formats.go_json import decode, schema_of
 from knarr.formats.units import parse_size
 
 MEMORY_MIN = 6 << 20

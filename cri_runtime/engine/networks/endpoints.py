@@ -10,7 +10,6 @@ from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 
 from knarr.cri_runtime.engine.errors import BadRequest
-from knarr.cri_runtime.engine.go_json import decode, zero_value
 from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     Endpoint,
@@ -22,6 +21,7 @@ from knarr.cri_runtime.engine.model.record import Container, Port
 from knarr.cri_runtime.engine.model.response_types import Addresses, EndpointSettings, NetworkSettings
 from knarr.cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, join_errors, try_parse
 from knarr.cri_runtime.linux.links import Address, mac_of
+from knarr.formats.go_json import decode, zero_value
 
 IFNAME = "com.docker.network.endpoint.ifname"
 SYSCTLS = "com.docker.network.endpoint.sysctls"

@@ -6,7 +6,6 @@ from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
-from knarr.cri_runtime.engine.go_json import zero_value
 from knarr.cri_runtime.engine.model.docker_types import (
     Endpoint,
     EndpointIPAMConfig,
@@ -19,6 +18,7 @@ from knarr.cri_runtime.engine.networks.definition import BRIDGE, POD_NETWORKS, N
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.linux import links
 from knarr.cri_runtime.network.bridge import EXISTS, GONE, INTERFACE, device_of
+from knarr.formats.go_json import zero_value
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
 from knarr.linux.netlink import Netlink
 from knarr.linux.netns import entered

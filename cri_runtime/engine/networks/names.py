@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from knarr.cri_runtime.engine.errors import (
     EngineError,
 )
-from knarr.cri_runtime.engine.go_json import zero_value
 from knarr.cri_runtime.engine.model.docker_types import Endpoint
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.networks import endpoints, files
@@ -22,6 +21,7 @@ from knarr.cri_runtime.engine.networks.definition import (
 from knarr.cri_runtime.engine.networks.member import Member
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.pod.files import LOCALHOST
+from knarr.formats.go_json import zero_value
 from knarr.linux import host_access, resolver
 from knarr.linux.addresses import source_address
 

@@ -20,7 +20,6 @@ from knarr.cri_runtime.engine.errors import (
     Unsupported,
 )
 from knarr.cri_runtime.engine.events import Events
-from knarr.cri_runtime.engine.go_json import decode
 from knarr.cri_runtime.engine.model.docker_types import Endpoint
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import NetworkSettings
@@ -41,6 +40,7 @@ from knarr.cri_runtime.engine.programs import find_program
 from knarr.cri_runtime.engine.retries import Retries
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
+from knarr.formats.go_json import decode
 from knarr.linux import host_access, resolver
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import overwrite_file

@@ -19,7 +19,6 @@ from pathlib import Path
 
 from knarr.containers.port_users import find_pod, find_user
 from knarr.cri_runtime.engine.errors import BadRequest, EngineError
-from knarr.cri_runtime.engine.go_json import zero_value
 from knarr.cri_runtime.engine.model.docker_types import Config, HostConfig, PortBinding
 from knarr.cri_runtime.engine.model.record import Container, Port
 from knarr.cri_runtime.engine.model.settings import parse_port
@@ -29,6 +28,7 @@ from knarr.cri_runtime.network import hostports
 from knarr.cri_runtime.network.hostports import HostPort
 from knarr.cri_runtime.network.relay import Hop, Relay, Side
 from knarr.cri_runtime.network.reservation import SOCKETS_MAX, ReservedPort
+from knarr.formats.go_json import zero_value
 from knarr.linux import host_access
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import Holder, find_holder, servers

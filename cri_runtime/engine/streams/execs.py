@@ -12,7 +12,6 @@ from pathlib import Path
 from knarr.concurrency.tasks import TaskSet, in_thread, race
 from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle
 from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, NotFound, to_engine_error
-from knarr.cri_runtime.engine.go_json import decode
 from knarr.cri_runtime.engine.model.docker_types import (
     ExecConfig,
 )
@@ -24,6 +23,7 @@ from knarr.cri_runtime.engine.streams.client_io import Client, OutputBuffer, for
 from knarr.cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, StreamConnection, open_connection
 from knarr.cri_runtime.pod import users
 from knarr.cri_runtime.pod.errors import InvalidConfig, UnknownUser
+from knarr.formats.go_json import decode
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.streams.transport import in_background

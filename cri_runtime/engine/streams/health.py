@@ -11,7 +11,6 @@ from typing import Self
 from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.engine.containers.lifecycle import Lifecycle
 from knarr.cri_runtime.engine.errors import Conflict
-from knarr.cri_runtime.engine.go_json import zero_value
 from knarr.cri_runtime.engine.model.docker_types import (
     Config,
     Health,
@@ -22,6 +21,7 @@ from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.views import timestamp
 from knarr.cri_runtime.engine.streams.client_io import OutputBuffer
 from knarr.cri_runtime.engine.streams.execs import Execs
+from knarr.formats.go_json import zero_value
 from knarr.formats.units import format_duration
 from knarr.streams.channels import STDERR, STDOUT
 

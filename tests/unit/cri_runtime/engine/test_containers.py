@@ -6,12 +6,12 @@ import random
 import pytest
 
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict
-from knarr.cri_runtime.engine.go_json import conform, decode
 from knarr.cri_runtime.engine.model import legacy_format, names, record, restarts, settings, translate
 from knarr.cri_runtime.engine.model.docker_types import Config
 from knarr.cri_runtime.engine.model.mounts import requested_mounts
 from knarr.cri_runtime.engine.model.platforms import matches_platform
 from knarr.cri_runtime.engine.model.record import Container, Mount, Port, State
+from knarr.formats.go_json import conform, decode
 
 IMAGE = {"Entrypoint": ["entry"], "Cmd": ["cmd"], "Env": ["A=image", "B=image"], "Labels": {"from": "image"}}
 S = 10**9

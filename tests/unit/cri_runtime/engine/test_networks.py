@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from knarr.cri_runtime.engine.errors import BadRequest, EngineError
-from knarr.cri_runtime.engine.go_json import conform, decode
 from knarr.cri_runtime.engine.model import request_types, settings
 from knarr.cri_runtime.engine.model.docker_types import Config, Endpoint
 from knarr.cri_runtime.engine.model.record import Container, Port
@@ -17,6 +16,7 @@ from knarr.cri_runtime.engine.networks import bridges, definition, endpoints, fi
 from knarr.cri_runtime.engine.networks.definition import Network
 from knarr.ctl.container.network import pools
 from knarr.ctl.lib.errors import CtlError
+from knarr.formats.go_json import conform, decode
 from knarr.linux.port_holder import Holder
 
 ID = "0123456789ab" * 5 + "cdef"

@@ -13,7 +13,6 @@ from support.waiting import run_ready_tasks, until_async
 from knarr.cri_runtime.engine.containers import attempts, lifecycle
 from knarr.cri_runtime.engine.errors import Conflict, EngineError, Forbidden
 from knarr.cri_runtime.engine.filters import Filters
-from knarr.cri_runtime.engine.go_json import decode
 from knarr.cri_runtime.engine.model.docker_types import Config, Endpoint
 from knarr.cri_runtime.engine.model.record import Port
 from knarr.cri_runtime.engine.model.request_types import ContainerUpdate, NetworkCreate
@@ -22,6 +21,7 @@ from knarr.cri_runtime.engine.networks.definition import from_request
 from knarr.cri_runtime.engine.networks.member import Member
 from knarr.cri_runtime.engine.runtime import Process
 from knarr.cri_runtime.engine.volumes import Volume
+from knarr.formats.go_json import decode
 from knarr.linux import host_access
 from knarr.protos.cri import runtime_pb2 as cri
 

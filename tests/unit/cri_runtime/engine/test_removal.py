@@ -13,7 +13,6 @@ from knarr.cri_runtime.engine.containers.journal import JournalEntry
 from knarr.cri_runtime.engine.containers.removals import anonymous_volumes
 from knarr.cri_runtime.engine.errors import Conflict, NotFound
 from knarr.cri_runtime.engine.filters import Filters
-from knarr.cri_runtime.engine.go_json import decode
 from knarr.cri_runtime.engine.images import listing
 from knarr.cri_runtime.engine.images.names import plan_removal
 from knarr.cri_runtime.engine.model.docker_types import Config
@@ -22,6 +21,7 @@ from knarr.cri_runtime.engine.model.request_types import NetworkCreate
 from knarr.cri_runtime.engine.networks.definition import from_request
 from knarr.cri_runtime.engine.volumes import ANONYMOUS, Volume
 from knarr.cri_runtime.pod.extensions import CONTAINER
+from knarr.formats.go_json import decode
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2 as pb
 

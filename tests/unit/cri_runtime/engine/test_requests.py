@@ -9,11 +9,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from knarr.cri_runtime.engine import events
-from knarr.cri_runtime.engine.errors import BadRequest, Unavailable
+from knarr.cri_runtime.engine.errors import BadRequest, Unavailable, to_engine_error
 from knarr.cri_runtime.engine.filters import Filters, parse_time
-from knarr.cri_runtime.engine.go_json import Map, Pointer, StringOrList, conform, schema_of
 from knarr.cri_runtime.engine.images.registries import logins_of
 from knarr.cri_runtime.engine.model.request_types import ContainerCreate
+from knarr.formats.go_json import Map, Pointer, StringOrList, WrongType, conform, schema_of
 
 CREATE_REQUEST = schema_of(ContainerCreate)
 
@@ -34,8 +34,9 @@ def test_field_names_are_case_insensitive_and_unknown_ones_are_ignored():
     [({"Count": "1"}, "Count"), ({"Count": True}, "Count"), ({"Count": 1 << 63}, "Count"), ({"Cmd": [1]}, "Cmd")],
 )
 def test_a_value_of_the_wrong_type_is_refused_with_its_field(body, field):
-    with pytest.raises(BadRequest, match=f"{field} must be"):
+    with pytest.raises(WrongType, match=f"{field} must be") as caught:
         conform(body, SHAPE)
+    assert isinstance(to_engine_error(caught.value), BadRequest)
 
 
 def test_a_lone_surrogate_is_replaced():
@@ -54,7 +55,7 @@ VALUES = st.recursive(
 def test_any_json_is_refused_or_read_to_a_fixed_point(value):
     try:
         read = conform(value, CREATE_REQUEST)
-    except BadRequest:
+    except WrongType:
         return
     assert conform(read, CREATE_REQUEST) == read
 

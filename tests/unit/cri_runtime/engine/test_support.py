@@ -18,12 +18,12 @@ from knarr.cri_runtime.engine.build.buildkit import support as buildkit
 from knarr.cri_runtime.engine.build.buildkit.progress import Feed
 from knarr.cri_runtime.engine.containers.tmpfs import tmpfs_flags
 from knarr.cri_runtime.engine.errors import BadRequest, Unsupported
-from knarr.cri_runtime.engine.go_json import Map, NoAction, Pointer, conform, decode, schema_of, unknown_fields
 from knarr.cri_runtime.engine.model import request_types, settings, support, translate
 from knarr.cri_runtime.engine.model.docker_types import Config, ExecConfig
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.networks import definition
 from knarr.cri_runtime.pod import capabilities, extensions
+from knarr.formats.go_json import Map, NoAction, Pointer, conform, decode, schema_of, unknown_fields
 from knarr.linux.constants import MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.protos.cri import runtime_pb2 as cri
