@@ -4,10 +4,13 @@ import logging
 import ssl
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from knarr.rpc.client_trust import ClientChain, ServerConnection
+from knarr.rpc.handshake import peer_chain
+from knarr.rpc.x509.certificate import read_validity
 
 log = logging.getLogger(__name__)
 
@@ -89,21 +92,17 @@ class ReloadingServerContext(ssl.SSLContext):
             return None
         chain = self._chains.pop(leaf, None) or ClientChain([leaf])
         if not connection.session_reused:
-            native = connection._sslobj  # its chains are public only from Python 3.13 on
-            presented = [ssl.PEM_cert_to_DER_cert(member.public_bytes()) for member in native.get_unverified_chain()]
+            presented = peer_chain(connection)
             if presented != chain.presented:
                 chain = ClientChain(presented)
             if isinstance(connection.context, ReloadingServerContext):  # with Go's rules, OpenSSL has not seen the CAs
-                periods = [_validity(member.get_info()) for member in native.get_verified_chain()]
-                chain.record_verified(connection.context._bundle, periods)
+                with suppress(ValueError):  # the first request then verifies the chain again
+                    periods = [*map(read_validity, peer_chain(connection, "verified"))]
+                    chain.record_verified(connection.context._bundle, periods)
         self._chains[leaf] = chain
         if len(self._chains) > CHAINS_MAX:
             del self._chains[next(iter(self._chains))]
         return chain
-
-
-def _validity(fields: dict[str, str]) -> tuple[float, float]:
-    return ssl.cert_time_to_seconds(fields["notBefore"]), ssl.cert_time_to_seconds(fields["notAfter"])
 
 
 def _select_context(connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:

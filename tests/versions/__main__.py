@@ -1,8 +1,9 @@
 """``python -m tests.versions``: check that an installed knarr runs with each supported Python and dependency version.
 
 Builds the wheel and installs it outside the checkout: for each Python with the newest dependencies, and also with the
-oldest dependencies for the oldest Python, the only one that all of them support. Then it imports every module and,
-unless ``--quick`` is set, runs the demo. ``--quick`` tries only the oldest combination, and conda-forge's Python.
+oldest dependencies for the oldest Python, the only one that all of them support. Then it imports every module, checks
+that untrusted certificates are refused and, unless ``--quick`` is set, runs the demo. ``--quick`` tries only the oldest
+combination, and conda-forge's Python.
 """
 
 import argparse
@@ -19,11 +20,13 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parent.parent))  # tests/ is not a package: import this directory as ``versions``
 
 from support import skips
-from versions.interpreters import Interpreter, Missing, find
+from versions.interpreters import STANDALONE, Interpreter, Missing, find
 from versions.requirements import PROJECT, oldest
 
 PYTHONS = ("3.11", "3.12", "3.13", "3.14")
 PORTABLE = "conda-3.14"
+NEWEST = "conda-3.15"
+"""It needs a C compiler, because lmdb has no wheel for it."""
 LOAD = """
 import importlib, pkgutil, sys, warnings
 warnings.simplefilter("error", SyntaxWarning)
@@ -58,9 +61,12 @@ def main() -> int:
         # A build leaves files beside its source.
         source = shutil.copytree(PROJECT, workdir / "source", symlinks=True, ignore=NO_SOURCE)
         shutil.rmtree(source / "build", ignore_errors=True)  # left by an earlier build in the checkout
+        shutil.copytree(PROJECT / "tests/support", workdir / "support")  # a separate root does not have the checkout
         _run([sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(workdir), str(source)], workdir)
         rounds: list[tuple[str, Sequence[str]]] = []
-        for version in options.versions or ((PYTHONS[0], PORTABLE) if options.quick else (*PYTHONS, PORTABLE)):
+        for version in options.versions or (
+            (PYTHONS[0], PORTABLE) if options.quick else (*PYTHONS, PORTABLE, NEWEST, STANDALONE)
+        ):
             kinds = [[], oldest()] if version == PYTHONS[0] else [[]]
             rounds += [(version, constraints) for constraints in (kinds[-1:] if options.quick else kinds)]
         with ThreadPoolExecutor(2 if options.quick else 1) as threads:  # the demo needs the machine's default ports
@@ -94,8 +100,12 @@ def _try(workdir: Path, python: Interpreter, constraints: Sequence[str], quick: 
     without = [] if python.prefix else ["--without-pip"]
     _run([*python.prefix, python.path, "-m", "venv", *without, str(home)], workdir)
     install = ["install", "-q", "--no-compile", "--only-binary=:all:", "-c", str(constraints_file), wheel]
+    if python.version == NEWEST:
+        install.append("--no-binary=lmdb")
     _run([*python.prefix, *pip, *install], workdir)
     summary = _run([*python.prefix, str(home / "bin/python"), "-c", LOAD, *NOT_INSTALLED], workdir).strip()
+    trust = [*python.prefix, "env", f"PYTHONPATH={workdir}", str(home / "bin/python"), "-m", "support.tls_peers"]
+    summary += ", " + _run(trust, workdir).strip()
     _run([*python.prefix, str(home / "bin/ctl"), "version", "--client"], workdir)
     _run([*python.prefix, str(home / "bin/ctl"), "example", "learn/claim.yaml"], workdir)
     if quick:

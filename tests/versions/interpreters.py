@@ -9,12 +9,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from support.cache_lock import cache_lock
-from versions.downloads import CONDA_PREFIX
+from versions.downloads import CONDA_PREFIX, standalone_python
 
 SUITE = "forky"
 """The Debian release whose packages have the Pythons that this machine lacks."""
 CONDA = "conda-"
 """The name prefix of a conda-forge Python, which is built for old systems and lacks some functions of ``os``."""
+STANDALONE = "standalone"
+"""The name of a Python from python-build-standalone, whose builds uv installs. They have their own OpenSSL."""
 
 ENTER = """
 root=$1; shift
@@ -41,10 +43,14 @@ class Interpreter:
 
 
 def find(version: str, shared: Path) -> Interpreter:
-    """Find the Python ``version``, such as 3.12 or conda-3.14. ``shared`` is also mounted in a separate root.
+    """Find the Python ``version``, such as 3.12, conda-3.14 or standalone.
 
-    Raises Missing.
+    ``shared`` is also mounted in a separate root. Raises Missing.
     """
+    if version == STANDALONE:
+        if python := standalone_python():
+            return Interpreter(version, str(python))
+        raise Missing("install one with 'uv python install'")
     if version.startswith(CONDA):
         return Interpreter(version, str(_conda_python(version.removeprefix(CONDA), shared / f"{version}-prefix")))
     pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")) / "versions"

@@ -8,7 +8,6 @@ import ssl
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -28,6 +27,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import Node, nodes
 from knarr.ctl.local.state.pki import LEAF_LIFETIME, write_private
 from knarr.ctl.local.state.settings import PORTS
+from knarr.rpc.handshake import peer_chain
 from knarr.rpc.tls import TLS, default_context
 
 RETRY_S = 2.0
@@ -154,5 +154,4 @@ def _chain_of(server: str) -> list[str]:
         socket.create_connection(discovery.split_address(server), discovery.TIMEOUT_S) as plain,
         context.wrap_socket(plain) as secure,
     ):
-        connection: Any = secure  # get_unverified_chain is public only from Python 3.13 on
-        return [certificate.public_bytes() for certificate in connection._sslobj.get_unverified_chain() or ()]
+        return [*map(ssl.DER_cert_to_PEM_cert, peer_chain(secure))]

@@ -163,6 +163,13 @@ class Certificate:
         return all(name.tag in NAME_TYPES for name in (*permitted, *excluded))
 
 
+def read_validity(raw: bytes) -> tuple[float, float]:
+    """Return the Unix times at which a DER certificate begins and ends to be valid. Raises ValueError."""
+    fields = der.read(raw).children()[0].children()
+    start, end = map(_read_time, fields[4 if fields[0].tag == der.EXPLICIT else 3].children())
+    return start.timestamp(), end.timestamp()
+
+
 def read_bundle(pem: bytes) -> Iterator[Certificate]:
     """Yield the certificates in a PEM bundle. As in Go, comments, keys and malformed certificates are skipped."""
     for text in dict.fromkeys(PEM.findall(pem)):

@@ -9,18 +9,56 @@ client's chain just before the verifier does, and can swap the connection's cont
 
 OpenSSL still rejects RSA keys under 2048 bits, and key usages that do not explicitly allow a client signature. The new
 context has no callback, so the rest of the connection runs at full speed.
+
+The callback is private to Python, which has no public replacement. If Python does not call it, the context is not
+swapped, and the server refuses the client before it reads any data.
 """
 
+import logging
 import ssl
 from datetime import UTC, datetime
 from functools import lru_cache, partial
 from typing import Any
 
+from knarr.rpc.client_trust import ServerConnection
+from knarr.rpc.handshake import VerifyingObject, VerifyingSocket, unsupported_python
 from knarr.rpc.x509.certificate import Certificate, read_bundle
 from knarr.rpc.x509.chains import CLIENT_AUTH, UntrustedError, verify
 
+log = logging.getLogger(__name__)
+
 HANDSHAKE, CERTIFICATE, FINISHED = 22, 11, 20
 OP_NO_RX_CERTIFICATE_COMPRESSION = 1 << 34
+NOT_CALLED = "did not call its TLS message callback"
+
+
+class _Verdict(ssl.SSLContext):
+    """A context that the callback has given to a connection, which shows that Go's rules were applied."""
+
+
+class _FromClient:
+    def do_handshake(self: Any, *args: Any) -> None:
+        try:
+            super().do_handshake(*args)  # type: ignore[misc]
+        except ssl.SSLCertVerificationError:
+            if isinstance(self.context, _Verdict):
+                raise
+            error = unsupported_python(NOT_CALLED)
+            log.error("refused a client", extra={"cause": error.verify_message})  # event loops do not log the exception
+            raise error from None
+
+    def verify_peer(self: Any) -> None:
+        """Raises SSLCertVerificationError unless the callback has seen the handshake."""
+        if not isinstance(self.context, _Verdict):
+            raise unsupported_python(NOT_CALLED)
+
+
+class _Object(_FromClient, ServerConnection, VerifyingObject):
+    pass
+
+
+class _Socket(_FromClient, VerifyingSocket):
+    pass
 
 
 def verify_clients(context: ssl.SSLContext, bundle: bytes) -> None:
@@ -28,15 +66,18 @@ def verify_clients(context: ssl.SSLContext, bundle: bytes) -> None:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if ssl.OPENSSL_VERSION_INFO >= (3, 2):  # a compressed chain would be a different message
         context.options |= OP_NO_RX_CERTIFICATE_COMPRESSION
+    context.sslobject_class = _Object
+    context.sslsocket_class = _Socket
     context._msg_callback = partial(_on_message, [*read_bundle(bundle)])  # type: ignore[attr-defined]
 
 
 def _on_message(
     roots: list[Certificate], connection: Any, direction: str, version: int, content: int, type_: int, data: bytes
 ) -> None:
-    if direction != "read" or content != HANDSHAKE or type_ not in (CERTIFICATE, FINISHED):
+    awaited = FINISHED if connection.session_reused else CERTIFICATE  # a resumed session has no chain
+    if direction != "read" or content != HANDSHAKE or type_ != awaited:
         return
-    presented = _read_chain(data, version) if type_ == CERTIFICATE else []  # a resumed session has no chain
+    presented = _read_chain(data, version) if type_ == CERTIFICATE else []
     try:
         verify(presented, roots, datetime.now(UTC), CLIENT_AUTH)
         trusted = presented[0]
@@ -47,7 +88,7 @@ def _on_message(
 
 @lru_cache(maxsize=64)
 def _context_trusting(certificate: bytes, mode: ssl.VerifyMode) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = _Verdict(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = mode
     if certificate:
         context.load_verify_locations(cadata=certificate)

@@ -9,46 +9,25 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Self
 
+from knarr.rpc.handshake import VerifyingObject, VerifyingSocket, peer_chain, verification_error
 from knarr.rpc.x509.certificate import Certificate, read_bundle
 from knarr.rpc.x509.chains import SERVER_AUTH, UntrustedError, verify
 from knarr.rpc.x509.system_cas import read_system_cas
 
 
-class _Verifying:
-    """A mixin for SSLSocket and SSLObject that verifies the server's certificate before any read or write.
-
-    Without it, OpenSSL would perform the handshake implicitly and skip that verification.
-    """
-
-    _is_verified = False
-
-    def do_handshake(self: Any, *args: Any) -> None:
-        super().do_handshake(*args)  # type: ignore[misc]
-        chain = self._sslobj.get_unverified_chain() or ()  # public only from Python 3.13 on
-        presented = [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain]
-        self.context.verify_server(presented, self.server_hostname)
-        self._is_verified = True
-
-    def read(self: Any, *args: Any) -> Any:
-        if not self._is_verified:
-            self.do_handshake()
-        return super().read(*args)  # type: ignore[misc]
-
-    def write(self: Any, data: Any) -> Any:
-        if not self._is_verified:
-            self.do_handshake()
-        return super().write(data)  # type: ignore[misc]
+class _ToServer:
+    def verify_peer(self: Any) -> None:
+        """Raises SSLCertVerificationError unless the context trusts the server, or is set to verify nothing."""
+        if self.context.verify_mode != ssl.CERT_NONE:
+            self.context.verify_server(peer_chain(self), self.server_hostname)
 
 
-class _Object(_Verifying, ssl.SSLObject):
+class _Object(_ToServer, VerifyingObject):
     pass
 
 
-class _Socket(_Verifying, ssl.SSLSocket):
-    def send(self, data: Any, flags: int = 0) -> int:
-        if not self._is_verified:
-            self.do_handshake()
-        return super().send(data, flags)
+class _Socket(_ToServer, VerifyingSocket):
+    pass
 
 
 class ClientContext(ssl.SSLContext):
@@ -62,8 +41,8 @@ class ClientContext(ssl.SSLContext):
 
     def __new__(cls, *_: object) -> Self:
         context = super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
-        vars(ssl.SSLContext.__base__)["check_hostname"].__set__(context, False)
-        vars(ssl.SSLContext.__base__)["verify_mode"].__set__(context, ssl.CERT_NONE)
+        ssl.SSLContext.check_hostname.__set__(context, False)  # type: ignore[attr-defined]
+        ssl.SSLContext.verify_mode.__set__(context, ssl.CERT_NONE)  # type: ignore[attr-defined]
         return context
 
     def __init__(self) -> None:
@@ -87,15 +66,8 @@ class ClientContext(ssl.SSLContext):
 
     def verify_server(self, presented: list[bytes], host: str | None) -> None:
         """Raises SSLCertVerificationError unless these certificates are trusted for the host."""
-        if self.verify_mode == ssl.CERT_NONE:
-            return
         name = (host or "") if self.check_hostname else None
         try:
             verify(presented, self._roots, datetime.now(UTC), SERVER_AUTH, name)
         except UntrustedError as err:
-            error = ssl.SSLCertVerificationError(int(ssl.SSL_ERROR_SSL), f"certificate verify failed: {err}")
-            error.library = "SSL"
-            error.reason = "CERTIFICATE_VERIFY_FAILED"
-            error.verify_message = str(err)
-            error.verify_code = 1  # X509_V_ERR_UNSPECIFIED
-            raise error from None
+            raise verification_error(str(err)) from None
