@@ -20,11 +20,12 @@ from knarr.cri_runtime.build.attributes import Attributes, CopyFlags, EntryRole,
 from knarr.cri_runtime.build.context.ignore import Ignore, IgnoreError
 from knarr.cri_runtime.build.errors import StepFailed, docker_warning
 from knarr.cri_runtime.build.items import Item, Items, Stream
-from knarr.cri_runtime.build.matching import has_glob, is_malformed, matches_name
 from knarr.cri_runtime.build.parser import Heredoc
 from knarr.cri_runtime.build.state import CopyFiles
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.stack import Stack, StackEntry
+from knarr.formats import wildcards
+from knarr.formats.patterns import PatternError
 from knarr.trees.tree import Rel, resolve, split
 
 
@@ -232,7 +233,7 @@ class _SourceReader:
         """Find the files that a source argument refers to. A wildcard may match nothing, as in ``yarn.lock*``."""
         stack = self._source.stack
         pattern = resolve(split(text), lambda _: None)  # ".." is removed before any link is followed
-        is_glob = any(map(has_glob, pattern))
+        is_glob = any(map(wildcards.has_glob, pattern))
         if self._action.exclude and not pattern:
             self._check_links_in_root()
         for named in self._expand_glob(pattern) if is_glob else [pattern]:
@@ -275,18 +276,24 @@ class _SourceReader:
 
     def _expand_glob(self, pattern: Rel) -> Iterator[Rel]:
         stack = self._source.stack
-        first_glob = next(at for at, name in enumerate(pattern) if has_glob(name))
+        first_glob = next(at for at, name in enumerate(pattern) if wildcards.has_glob(name))
         directory = pattern[:first_glob]
         place = stack.resolve(directory, follow_last=True)
-        if any(map(is_malformed, pattern)):
+        if not all(map(_is_valid, pattern)):
             self._warn(f'"{"/".join(pattern)}" is not a valid pattern')
         elif place and stack.lookup(place) is None:
             self._warn(f'the directory of "{"/".join(pattern)}" is not in {self._source.title}')
-        for found in self._glob(place, pattern[first_glob:]):
+        for found in self._glob(place, pattern[first_glob:], set()):
             yield (*directory, *found[len(place) :])
 
-    def _glob(self, at: Rel, pattern: Sequence[str]) -> Iterator[Rel]:
-        """Find the matches below ``at``, without following links. ``**`` spans directories only with --parents."""
+    def _glob(self, at: Rel, pattern: Sequence[str], seen: set[tuple[Rel, int]]) -> Iterator[Rel]:
+        """Find the matches below ``at``, without following links. ``**`` spans directories only with --parents.
+
+        Several ``**`` reach a path in exponentially many ways, so ``seen`` records the calls that were already made.
+        """
+        if (at, len(pattern)) in seen:
+            return
+        seen.add((at, len(pattern)))
         if not pattern:
             yield at
             return
@@ -295,12 +302,12 @@ class _SourceReader:
             return
         is_recursive = pattern[0] == "**" and self._action.parents
         if is_recursive:
-            yield from self._glob(at, pattern[1:])
+            yield from self._glob(at, pattern[1:], seen)
         for name in self._source.stack.listdir(at):
             if is_recursive:
-                yield from self._glob((*at, name), pattern)
-            elif matches_name(pattern[0], name):
-                yield from self._glob((*at, name), pattern[1:])
+                yield from self._glob((*at, name), pattern, seen)
+            elif wildcards.matches(pattern[0], name):
+                yield from self._glob((*at, name), pattern[1:], seen)
 
     def _with_parents(self, match: _Match) -> Iterator[Item]:
         """Copy a matched path into the target directory, preserving its parent directories."""
@@ -388,3 +395,12 @@ def plan_directory(target: str, stage: Stack, flags: CopyFlags) -> list[Item]:
         elif not existing.is_dir:
             raise UnsafeLayer(f'"/{"/".join(place[:depth])}" is not a directory in the image')
     return items
+
+
+def _is_valid(pattern: str) -> bool:
+    """Whether BuildKit accepts a wildcard, which it reads both with ``filepath.Match`` and as in ``.dockerignore``."""
+    try:
+        wildcards.docker_expression(pattern)
+    except PatternError:
+        return False
+    return not wildcards.is_malformed(pattern)

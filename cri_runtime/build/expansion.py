@@ -8,8 +8,9 @@ This module is pure (it does no I/O).
 
 import re
 from collections.abc import Mapping
+from typing import Any
 
-from knarr.cri_runtime.build.matching import join_with_stars
+from knarr.formats import patterns
 
 _NAME = re.compile(r"\d+|\w+|[@*#?$!-]")
 _OPERATORS = ("##", "%%", "//", ":-", ":+", ":?", "#", "%", "/", "-", "+", "?")
@@ -166,32 +167,26 @@ class _Expander:
 
 def _trim(value: str, pattern: str, operator: str) -> str:
     """Remove the shortest or longest prefix (``#``) or suffix (``%``) that matches the glob."""
-    _check_match_length(value)
-    ends = range(len(value) + 1)
-    cuts = ends if operator in ("#", "%%") else reversed(ends)
-    regex = _compile(pattern)
-    for cut in cuts:
-        part = value[:cut] if operator.startswith("#") else value[cut:]
-        if regex.fullmatch(part):
-            return value[cut:] if operator.startswith("#") else value[:cut]
-    return value
+    is_suffix = operator.startswith("%")
+    step = -1 if is_suffix else 1  # a suffix is a prefix of the reversed value
+    parts = _translate(pattern, ".*" if len(operator) == 2 else ".*?")[::step]
+    match = _compile(parts, value).match(patterns.to_unicode(value)[::step])
+    return value[::step][match.end() :][::step] if match else value
 
 
 def _replace(value: str, pattern: str, new: str, all_of_it: bool) -> str:
-    _check_match_length(value)
-    regex = _compile(pattern)
     if all_of_it:
         # BuildKit passes the text to Go's regexp package, for which $name is a group of the match. There are no groups.
         new = re.sub(r"\$(?:(\$)|\w+|\{\w+\})", r"\1", new)
-        _check_length(len(value) + len(new) * sum(1 for _ in regex.finditer(value)))
-    matches_everything = set(pattern) == {"*"}  # Python would also replace the empty text after that match
-    return regex.sub(lambda _: new, value, count=0 if all_of_it and not matches_everything else 1)
-
-
-def _check_match_length(value: str) -> None:
-    """Limit the length of a value to match, since matching takes quadratic time."""
-    if len(value) > _MATCH_LENGTH_MAX:
-        raise WordError(f"a value of more than {_MATCH_LENGTH_MAX} characters cannot be matched with a pattern")
+    pieces: list[str] = []
+    end = 0
+    for match in _compile(_translate(pattern, ".*"), value).finditer(patterns.to_unicode(value)):
+        if pieces and (not all_of_it or match.end() == end):  # Go skips an empty match directly after another match
+            break
+        pieces.append(value[end : match.start()])
+        end = match.end()
+    _check_length(len(value) + len(new) * len(pieces))
+    return new.join([*pieces, value[end:]])
 
 
 def _check_length(length: int) -> None:
@@ -199,14 +194,21 @@ def _check_length(length: int) -> None:
         raise WordError(f"the expanded text is longer than {LENGTH_MAX} characters")
 
 
-def _compile(pattern: str) -> re.Pattern[str]:
-    """Compile the pattern in an expansion such as ``${v#pattern}``. Only ``*`` and ``?`` are wildcards, not ``[``."""
-    parts = [""]
+def _translate(pattern: str, star: str) -> list[str]:
+    """Return a regular expression for each token of a pattern. Only ``*`` and ``?`` are wildcards, not ``[``."""
+    parts = []
     for token in re.findall(r"\\?.", pattern, re.DOTALL):
         if token[0] == "\\" and token[1:] not in ("*", "?", "\\", "/", "}"):
             raise WordError(f'the pattern "{pattern}" has the invalid escape {token}: remove the backslash')
-        if token == "*":
-            parts.append("")
-        else:
-            parts[-1] += "." if token == "?" else re.escape(token[-1])
-    return re.compile(join_with_stars(parts), re.DOTALL)
+        parts.append({"*": star, "?": "."}.get(token) or re.escape(token[-1]))
+    return parts
+
+
+def _compile(parts: list[str], value: str) -> Any:
+    """Compile the result of :func:`_translate`, unless matching it against ``value`` could take too long."""
+    if max(len(parts), len(value)) > _MATCH_LENGTH_MAX:
+        raise WordError(f"a value of more than {_MATCH_LENGTH_MAX} characters cannot be matched with a pattern")
+    try:
+        return patterns.regex("(?s)" + "".join(parts))
+    except patterns.PatternError as err:
+        raise WordError(str(err)) from None

@@ -1,12 +1,12 @@
 """Parse and evaluate the filters and timestamps in list, prune and event requests."""
 
-import json
 import re
 import time
 from collections.abc import Callable, Collection, Mapping
 from datetime import datetime
 
 from knarr.cri_runtime.engine.errors import BadRequest
+from knarr.formats import go_json, patterns
 from knarr.formats.units import parse_duration
 
 
@@ -20,7 +20,7 @@ class Filters:
     def parse(cls, text: str, allowed: Collection[str], ignores_others: bool = False) -> "Filters":
         """Read ``{"name": ["value"]}`` or ``{"name": {"value": true}}``. Raises BadRequest."""
         try:
-            document = json.loads(text or "{}") or {}
+            document = go_json.loads(text or "{}") or {}
             values = {name: list(items or ()) for name, items in document.items() if not isinstance(items, str)}
         except (ValueError, TypeError, AttributeError):
             raise BadRequest("invalid filter") from None
@@ -72,15 +72,9 @@ class Filters:
 
 def regex_search(pattern: str, text: str) -> bool:
     """Return whether a regular expression matches in ``text``. An invalid expression is compared literally."""
-    if re.fullmatch(r"[\w/-]*", pattern):
-        return pattern in text
-    import re2  # runs in linear time for any pattern
-
-    options = re2.Options()
-    options.log_errors = False
     try:
-        return re2.search(pattern, text, options) is not None
-    except re2.error:
+        return patterns.search(pattern, text)
+    except patterns.PatternError:
         return pattern == text
 
 

@@ -1,13 +1,13 @@
 """Implements Docker's image filters and inspect format for ``ctl image`` and the Docker API."""
 
 import json
-import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from knarr.cri_runtime.images.errors import ImageInputError
 from knarr.cri_runtime.images.oci.reference import parse
+from knarr.formats import wildcards
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2 import HistoryEntry, Image, InspectResponse
@@ -32,7 +32,9 @@ async def filter_images(
         is_close = any(abs(image.created_s - bound) < 1 for bound in (*starts, *ends))
         created[image.id] = _created_s(await inspect(image.id)) if is_close else image.created_s
     dangling = {_parse_bool(value) for value in filters.get("dangling", ())}
-    patterns = [_regex(pattern) for pattern in filters.get("reference", ())]
+    patterns = filters.get("reference", ())
+    if malformed := next(filter(wildcards.is_malformed, patterns), ""):
+        raise ImageInputError(f"invalid filter 'reference={malformed}': syntax error in pattern")
 
     def is_match(image: "Image") -> bool:
         labels = {text for name, value in dict(image.labels).items() for text in (name, f"{name}={value}")}
@@ -61,25 +63,17 @@ def _parse_bool(value: str) -> bool:
     return value.lower() in ("true", "1")
 
 
-def _keep_names(image: "Image", patterns: Sequence[re.Pattern[str]]) -> bool:
+def _keep_names(image: "Image", patterns: Sequence[str]) -> bool:
     """Remove the image's tags and digests that match no pattern, and return whether any remain."""
 
     def is_match(name: str) -> bool:
-        return any(pattern.fullmatch(text) for pattern in patterns for text in (familiar(name), repository(name)))
+        texts = (familiar(name), repository(name))
+        return any(wildcards.matches(pattern, text) for pattern in patterns for text in texts)
 
     for names in (image.repo_tags, image.repo_digests):
         if names:
             names[:] = [*filter(is_match, names)]
     return bool(image.repo_tags or image.repo_digests)
-
-
-def _regex(pattern: str) -> re.Pattern[str]:
-    """The regular expression for a glob of Go's ``path.Match``, in which no wildcard matches a slash."""
-    pieces = re.findall(r"\*|\?|\[[^\]]+\]|.", pattern)
-    try:
-        return re.compile("".join({"*": "[^/]*", "?": "[^/]"}.get(p, p if p[1:] else re.escape(p)) for p in pieces))
-    except re.error as err:
-        raise ImageInputError(f"invalid filter 'reference={pattern}': syntax error in pattern") from err
 
 
 def familiar(name: str) -> str:

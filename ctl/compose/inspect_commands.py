@@ -1,7 +1,6 @@
 """Read-only commands: ps, ls, logs, port and version."""
 
 import json
-import re
 from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, cast
@@ -20,6 +19,7 @@ from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.engine.containers import Container
 from knarr.ctl.projects.engine.logs import Logs
 from knarr.ctl.projects.names import object_name
+from knarr.formats import patterns
 
 if TYPE_CHECKING:
     from knarr.ctl.compose.pods.containers import PodContainer
@@ -108,13 +108,16 @@ def ls(
 ) -> None:
     """List the projects that have containers."""
     warn_ignored("with --quiet", {"--format": quiet and form})
+    wanted = parse_filters(filters, ("name",)).get("name") or [""]
     try:
-        pattern = re.compile("|".join(parse_filters(filters, ("name",)).get("name", ())))
-    except re.error as err:
-        fail(f"--filter: the name is not a valid regular expression: {err}")
+        for pattern in wanted:
+            patterns.search(pattern, "")
+    except patterns.PatternError as err:
+        fail(f"--filter: the name is not a valid regular expression in Go's syntax: {err}")
     containers = [container for container in session.all_containers() if every or container.is_up]
     records = []
-    for name in sorted(filter(pattern.search, {container.labels[PROJECT] for container in containers})):
+    names = {container.labels[PROJECT] for container in containers}
+    for name in sorted(name for name in names if any(patterns.search(pattern, name) for pattern in wanted)):
         members = [container for container in containers if container.labels[PROJECT] == name]
         counts = sorted(Counter(container.summary["State"] for container in members).items())
         status = ", ".join(f"{state}({count})" for state, count in counts)

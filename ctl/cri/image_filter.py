@@ -6,12 +6,12 @@ images listed below it. This module is pure (it does no I/O).
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from knarr.ctl.lib.errors import CtlError
+from knarr.formats import patterns
 
 if TYPE_CHECKING:
     from knarr.protos.cri import runtime_pb2 as pb
@@ -34,10 +34,10 @@ def _filter_dangling(images: list[pb.Image], value: str) -> list[pb.Image]:
 
 def _reference(images: list[pb.Image], value: str) -> list[pb.Image]:
     try:
-        pattern = re.compile(value)
-    except re.error as err:
+        pattern = patterns.regex(value)
+    except patterns.PatternError as err:
         raise CtlError(f"reference={value}: {err}") from err
-    return [image for image in images if pattern.search(_name(image))]
+    return [image for image in images if patterns.has_match(pattern, _name(image))]
 
 
 def _since(images: list[pb.Image], value: str) -> list[pb.Image]:

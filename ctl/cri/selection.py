@@ -3,14 +3,15 @@
 The runtime filters by ID, state and label, and this module applies the remaining filters.
 """
 
-import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from knarr.ctl.cri.client import Cri
 from knarr.ctl.cri.config import labels_of
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing.flags import warn_ignored
+from knarr.formats import patterns
 
 if TYPE_CHECKING:
     from knarr.protos.cri.runtime_pb2 import Container, PodSandbox
@@ -39,8 +40,8 @@ async def find_pods(
     if state:
         pod_filter.state.MergeFrom(pb.PodSandboxStateValue(state=f"SANDBOX_{state.upper()}"))
     response = await cri.call(cri.runtime.ListPodSandbox(pb.ListPodSandboxRequest(filter=pod_filter)), "listing pods")
-    name_re, namespace_re = _regex(name), _regex(namespace)
-    pods = [p for p in response.items if name_re.search(p.metadata.name) and namespace_re.search(p.metadata.namespace)]
+    has_name, has_namespace = _matcher(name), _matcher(namespace)
+    pods = [p for p in response.items if has_name(p.metadata.name) and has_namespace(p.metadata.namespace)]
     return _newest(pods, latest, last)
 
 
@@ -71,10 +72,8 @@ async def find_containers(
     response = await cri.call(
         cri.runtime.ListContainers(pb.ListContainersRequest(filter=container_filter)), "listing containers"
     )
-    name_re, namespace_re = _regex(name), _regex(namespace)
-    containers = [
-        c for c in response.containers if name_re.search(c.metadata.name) and namespace_re.search(namespace_of(c))
-    ]
+    has_name, has_namespace = _matcher(name), _matcher(namespace)
+    containers = [c for c in response.containers if has_name(c.metadata.name) and has_namespace(namespace_of(c))]
     if image:
         image_id = await id_of_image(cri, image)
         containers = [c for c in containers if image_id in (c.image_id, await id_of_image(cri, c.image.image))]
@@ -102,11 +101,12 @@ def pod_name_of(container: "Container") -> str:
     return container.labels.get(POD_NAME, "unknown")
 
 
-def _regex(pattern: str) -> re.Pattern[str]:
+def _matcher(pattern: str) -> Callable[[str], bool]:
     try:
-        return re.compile(pattern)
-    except re.error as err:
+        patterns.search(pattern, "")  # reports a mistake even if there is nothing to list
+    except patterns.PatternError as err:
         raise CtlError(f'invalid regular expression "{pattern}": {err}') from err
+    return partial(patterns.search, pattern)
 
 
 def _newest(items: Iterable[T], latest: bool, last: int) -> list[T]:

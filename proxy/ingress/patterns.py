@@ -13,8 +13,8 @@ from collections.abc import Callable
 from functools import lru_cache
 from types import FrameType
 
-from knarr.control.api.formats.patterns import PatternError
 from knarr.control.api.networking.route_patterns import compile_route_pattern
+from knarr.formats.patterns import PatternError, to_unicode
 
 log = logging.getLogger("knarr.proxy.ingress")
 
@@ -65,7 +65,7 @@ class Pattern:
         if self._re2_size:
             if self._re2_size * len(path) > STEPS_MAX:
                 raise MatchTimeout
-            return self._match(path if path.isascii() else path.encode(errors="replace").decode())  # it needs UTF-8
+            return self._match(to_unicode(path))
         if (
             self._is_quick and len(path) <= UNTIMED_LENGTH_MAX
         ) or threading.current_thread() is not threading.main_thread():

@@ -24,7 +24,7 @@ from knarr.control.api.cel.types import (
     substitute,
 )
 from knarr.control.api.cel.values import TYPE_NAMES, TYPE_VALUES
-from knarr.control.api.formats import patterns
+from knarr.formats import patterns
 
 Scope = Mapping[str, Type]
 

@@ -10,7 +10,8 @@ from contextlib import suppress
 from urllib.parse import SplitResult, urlsplit
 
 from knarr.control.api.checks import names
-from knarr.control.api.formats import patterns, times
+from knarr.control.api.formats import times
+from knarr.formats import patterns
 from knarr.formats.units import parse_duration
 
 UUID = "(?i)[0-9a-f]{8}-?[0-9a-f]{4}-?%s[0-9a-f]{3}-?%s[0-9a-f]{3}-?[0-9a-f]{12}"

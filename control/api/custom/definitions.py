@@ -9,11 +9,11 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from knarr.control.api.formats.patterns import PatternError, regex
 from knarr.control.api.kind import Kind
 from knarr.control.api.meta import condition_is
 from knarr.control.api.serialization.custom_objects import PACKAGE, message_class, message_name
 from knarr.control.api.serialization.encode import encode
+from knarr.formats.patterns import PatternError, regex
 from knarr.protos.k8s.apiextensions_v1_pb2 import (
     CustomResourceDefinition,
     CustomResourceDefinitionVersion,

@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api import meta
-from knarr.control.api.formats.patterns import PatternError
 from knarr.control.api.formats.selectors import SelectorError, from_message
 from knarr.control.api.gateway import fields, names
 from knarr.control.api.gateway.gateways import Gateway, Listener, describe_unsupported
 from knarr.control.api.gateway.references import Cluster, Problem, Reference, check_grant, intersect
 from knarr.control.api.networking.route_patterns import compile_route_pattern
+from knarr.formats.patterns import PatternError
 from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
 if TYPE_CHECKING:

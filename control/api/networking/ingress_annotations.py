@@ -11,8 +11,8 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from knarr.control.api.formats.patterns import PatternError
 from knarr.control.api.networking.route_patterns import EXPRESSION, compile_route_pattern
+from knarr.formats.patterns import PatternError
 from knarr.protos.k8s.core_v1_pb2 import Secret
 from knarr.protos.k8s.networking_v1_pb2 import Ingress
 

@@ -10,7 +10,7 @@ import re
 import warnings
 from typing import Any
 
-from knarr.control.api.formats.patterns import PatternError, regex
+from knarr.formats.patterns import PatternError, regex
 
 EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
 """Matches the characters that have a special meaning in a regular expression, apart from the dot."""

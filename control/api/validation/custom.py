@@ -14,10 +14,10 @@ from knarr.control.api.checks.field_errors import ROOT, FieldErrors
 from knarr.control.api.checks.string_formats import FORMATS, has_format
 from knarr.control.api.custom.correlation import ABSENT, LIST_KEYS, LIST_TYPE, is_unchanged, old_items, old_member
 from knarr.control.api.errors import Cause
-from knarr.control.api.formats import patterns
 from knarr.control.api.serialization.pruning import EMBEDDED, INT_OR_STRING
 from knarr.control.api.serialization.scalars import JSON, canonical
 from knarr.control.api.validation.embedded import validate_embedded
+from knarr.formats import patterns
 
 NUMBER_FORMATS = {"integer": ("int32", "int64"), "number": ("float", "double")}
 GO_FORMATS = {"integer": "int64", "number": "float64"}

@@ -11,10 +11,10 @@ from typing import Any
 from knarr.control.api.checks.field_errors import NULL, FieldErrors
 from knarr.control.api.custom.correlation import LIST_KEYS, LIST_TYPE
 from knarr.control.api.custom.definitions import child_schemas
-from knarr.control.api.formats.patterns import PatternError, regex
 from knarr.control.api.serialization.fields import enum_of
 from knarr.control.api.serialization.pruning import EMBEDDED, INT_OR_STRING, META, PRESERVE, prune
 from knarr.control.api.validation.custom import check_part, known_format
+from knarr.formats.patterns import PatternError, regex
 from knarr.protos.k8s.apiextensions_v1_pb2 import JSONSchemaProps, ValidationRule
 
 Schema = dict[str, Any]

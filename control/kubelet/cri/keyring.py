@@ -6,17 +6,19 @@ parts, a path is a prefix, ``/v1/`` and ``/v2/`` do not count as a path. All mat
 This module is pure (it does no I/O).
 """
 
-import json
 import logging
 from collections.abc import Iterable, Mapping
-from fnmatch import fnmatchcase
 from typing import Any
 
 from knarr.containers.image_names import decode_auth, login_host, repository_of
+from knarr.formats import wildcards
+from knarr.formats import go_json
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
+
+_LOGINS = go_json.Map(dict.fromkeys(("username", "password", "auth", "identitytoken", "registrytoken"), str))
 
 
 def credentials(image: str, secrets: Iterable[core.Secret]) -> list[cri.AuthConfig]:
@@ -54,7 +56,7 @@ def matches(scope: str, repository: str) -> bool:
         scope_port == port
         and len(patterns) == len(names)
         and path.startswith(scope_path)
-        and all(map(fnmatchcase, names, patterns))
+        and all(map(wildcards.matches, patterns, names))
     )
 
 
@@ -67,9 +69,9 @@ def _entries(secret: core.Secret) -> Mapping[str, cri.AuthConfig]:
     """Return a pull secret's credentials by server. Malformed entries are logged and skipped."""
     try:
         if ".dockerconfigjson" in secret.data:
-            entries = json.loads(secret.data[".dockerconfigjson"]).get("auths") or {}
+            entries = go_json.loads(secret.data[".dockerconfigjson"], {"auths": _LOGINS}).get("auths") or {}
         else:
-            entries = json.loads(secret.data.get(".dockercfg", b"{}"))
+            entries = go_json.loads(secret.data.get(".dockercfg", b"{}"), _LOGINS)
         entries = {server: entry for server, entry in entries.items() if isinstance(entry, dict)}
     except (ValueError, AttributeError, TypeError):
         log.warning("cannot parse pull secret", extra={"secret": secret.metadata.name})
@@ -85,7 +87,7 @@ def _entries(secret: core.Secret) -> Mapping[str, cri.AuthConfig]:
 
 def _auth(server: str, entry: Mapping[str, Any]) -> cri.AuthConfig:
     auth = cri.AuthConfig(server_address=server, username=entry.get("username", ""), password=entry.get("password", ""))
-    if entry.get("auth") and not auth.username:
+    if entry.get("auth"):
         auth.username, auth.password = decode_auth(entry["auth"])
     auth.identity_token = entry.get("identitytoken") or ""
     auth.registry_token = entry.get("registrytoken") or ""

@@ -5,7 +5,6 @@ wait forever, for example for a host port. This module is pure (it does no I/O).
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from knarr.control.api.admission.podsecurity import SAFE_SYSCTLS
@@ -14,6 +13,7 @@ from knarr.control.kubelet.decisions.eviction.ranking import is_critical
 from knarr.control.kubelet.decisions.resize import PendingResize
 from knarr.control.scheduler.cache import NodeInfo, record_of
 from knarr.control.scheduler.filters import node_ports
+from knarr.formats import wildcards
 from knarr.protos.k8s import core_v1_pb2 as core
 
 OS_LABEL = "kubernetes.io/os"
@@ -40,7 +40,7 @@ def check_supported(pod: core.Pod, unsafe_sysctls: Collection[str]) -> Rejection
     for sysctl in pod.spec.securityContext.sysctls:
         name = sysctl.name.replace("/", ".")
         if name not in SAFE_SYSCTLS and not any(
-            fnmatchcase(name, pattern.replace("/", ".")) for pattern in unsafe_sysctls
+            wildcards.matches(pattern.replace("/", "."), name) for pattern in unsafe_sysctls
         ):
             remedy = "add it to allowedUnsafeSysctls of the kubelet"
             return Rejection("SysctlForbidden", f'forbidden sysctl: "{sysctl.name}" not allowlisted: {remedy}')

@@ -8,17 +8,15 @@ Source: the Dockerfile reference, ".dockerignore file". This module is pure (it 
 """
 
 import posixpath
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from knarr.cri_runtime.build.errors import BuildError
+from knarr.formats import wildcards
+from knarr.formats.patterns import PatternError, compile_set
 from knarr.formats.text import decode_text
 
 DOCKERIGNORE = ".dockerignore"
-_CHAR = r"(?:\\.|[^\\\]-])"
-_PART = re.compile(rf"\*\*/?|\[\^?+(?:{_CHAR}(?:-{_CHAR})?)++\]|\\.|.", re.DOTALL)
-"""Matches one token of a pattern: ``**``, a character class, an escaped character or a plain character."""
 
 
 class IgnoreError(ValueError):
@@ -27,7 +25,7 @@ class IgnoreError(ValueError):
 
 @dataclass(frozen=True)
 class _Rule:
-    regex: re.Pattern[str]
+    expression: str
     names: tuple[str, ...]
     keeps: bool
 
@@ -38,6 +36,10 @@ class Ignore:
     def __init__(self, lines: Iterable[str] = ()) -> None:
         """Read the file's lines. Raises IgnoreError."""
         self._rules = [rule for number, line in enumerate(lines, 1) if (rule := _rule(number, line))]
+        try:
+            self._matching = compile_set(rule.expression for rule in self._rules) if self._rules else None
+        except PatternError as err:
+            raise IgnoreError(f"line {len(self._rules)}: {err}") from None
         self._last_directory = "", frozenset[int]()
         """The last result of :meth:`_applied_to`, because consecutive files usually share their directory."""
 
@@ -81,8 +83,9 @@ class Ignore:
     def _decide(self, path: str, applied: frozenset[int]) -> tuple[bool, frozenset[int]]:
         """Return whether ``path`` is excluded, and ``applied`` plus the rules that excluded or re-included it."""
         verdict = False
-        for index, rule in enumerate(self._rules):
-            if index in applied or (rule.keeps == verdict and rule.regex.fullmatch(path)):
+        for index in sorted(applied.union(self._matching(path) if self._matching else ())):
+            rule = self._rules[index]
+            if index in applied or rule.keeps == verdict:
                 applied |= {index}
                 verdict = not rule.keeps
         return verdict, applied
@@ -104,9 +107,9 @@ def _rule(number: int, line: str) -> _Rule | None:
         raise IgnoreError(f'line {number}: "!" needs a pattern after it')
     pattern = posixpath.normpath(text.removeprefix("!").strip()).lstrip("/")
     try:
-        return _Rule(_compile(pattern), tuple(pattern.split("/")), keeps)
-    except re.error as err:
-        raise IgnoreError(f'line {number}: syntax error in pattern "{text}": {err.msg}') from err
+        return _Rule(wildcards.docker_expression(pattern), tuple(pattern.split("/")), keeps)
+    except PatternError as err:
+        raise IgnoreError(f'line {number}: syntax error in pattern "{text}": {err}') from err
 
 
 def _parents(path: str) -> Sequence[str]:
@@ -116,28 +119,11 @@ def _parents(path: str) -> Sequence[str]:
 
 def _may_be_below(pattern: Sequence[str], names: Sequence[str]) -> bool:
     """Whether a pattern can match something below a directory."""
+    if any(char in "|^{" for char in "".join(pattern)):  # see docker_expression()
+        return True
     for component, name in zip(pattern, names, strict=False):
         if "**" in component or "[" in component or "\\" in component:  # these may stand for a slash
             return True
-        if not _compile(component).fullmatch(name):
+        if not wildcards.matches(component, name):
             return False
     return len(pattern) > len(names)
-
-
-def _compile(pattern: str) -> re.Pattern[str]:
-    """Compile an ignore pattern to a regular expression. Raises re.error."""
-    if re.fullmatch(r"\*\*[^/*?\[\]\\][^*?\[\]\\]*", pattern):  # such as **.md: every path with this suffix
-        return re.compile(".*" + re.escape(pattern[2:]), re.DOTALL)
-    return re.compile(_PART.sub(_translate, pattern), re.DOTALL)
-
-
-def _translate(part: re.Match[str]) -> str:
-    """The regular expression for one part of a pattern. Raises re.error."""
-    text = part[0]
-    if text.startswith("**"):
-        return ".*" if part.end() == len(part.string) else "(?:.*/)?"
-    if text in ("[", "\\"):
-        raise re.error(f'"{text}" is not complete; write "\\{text}" for the character itself')
-    if text.startswith("["):
-        return "[" + re.sub(r"\\(.)|[\[&~|]", lambda char: re.escape(char[1] or char[0]), text[1:])
-    return {"*": "[^/]*", "?": "[^/]"}.get(text) or re.escape(text[-1])

@@ -17,6 +17,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.state import named_clusters
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.nodes import Node, nodes
+from knarr.formats.patterns import PatternError, search
 
 CLUSTER_LABEL = "io.x-k8s.kind.cluster"
 ROLE_LABEL = "io.x-k8s.kind.role"
@@ -133,10 +134,10 @@ def _report_unlisted(patterns: Sequence[str]) -> None:
     clusters = named_clusters.find_all()
     if clusters and not patterns:
         cli.echo(f"Note: {text}", err=True)
-    with suppress(re.error):  # docker reports an invalid pattern
+    with suppress(PatternError):  # docker reports an invalid pattern
         for cluster in clusters:
             for node in nodes(cluster.settings):
-                if any(re.search(pattern, name) for pattern in patterns for name in (node.name, f"/{node.name}")):
+                if any(search(pattern, name) for pattern in patterns for name in (node.name, f"/{node.name}")):
                     report(cluster, node, [text])
                     return
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from glob import glob
 from pathlib import Path
 from typing import Any
 
@@ -122,8 +121,11 @@ def _texts(files: Sequence[str], recursive: bool, sources: set[Path]) -> Iterato
 
 def _paths(path: Path, recursive: bool) -> list[Path]:
     if not path.exists():
-        if matches := sorted(glob(str(path))):  # noqa: PTH207 (a quoted pattern, which the shell did not expand)
-            return [file for match in matches for file in _paths(Path(match), recursive)]
+        from knarr.ctl.lib.globs import glob
+
+        # This is a quoted pattern, which the shell did not expand. Unlike in kubectl, [!a] negates a class as well.
+        if matches := glob(str(path).replace("[!", "[^")):
+            return [file for match in matches for file in _paths(match, recursive)]
         raise CtlError(f'the path "{path}" does not exist')
     if not path.is_dir():
         return [path]

@@ -27,6 +27,7 @@ from knarr.ctl.client.urls.model import (
 from knarr.ctl.client.urls.published import HOST_PORTS
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_forwarder.plan import ANY
+from knarr.formats.patterns import PatternError, fullmatch
 from knarr.network.local_domains import is_local_pattern
 from knarr.protos.k8s.core_v1_pb2 import Node, Service
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend
@@ -83,10 +84,8 @@ def _literal_path(pattern: str) -> str:
 
 
 def _matches(pattern: str, path: str) -> bool:
-    from knarr.control.api.formats.patterns import PatternError, regex  # imported late: few Ingresses need it
-
     with suppress(PatternError):
-        return regex(pattern).fullmatch(path) is not None
+        return fullmatch(pattern, path)
     return False
 
 

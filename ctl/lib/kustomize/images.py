@@ -1,12 +1,12 @@
 """Changes the names and versions of images. This module is pure (it does no I/O)."""
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from knarr.containers.image_names import split_name
 from knarr.ctl.lib.kustomize.field_specs import FieldSpec, Location, locate
 from knarr.ctl.lib.kustomize.resource import KustomizeError, Resources
+from knarr.formats import patterns
 
 _REST = r"(:[a-zA-Z0-9_.{}-]*)?(@[a-zA-Z0-9]+([.+_-][a-zA-Z0-9]+)*:[a-zA-Z0-9_.{}-]*)?"
 
@@ -24,12 +24,12 @@ def set_images(resources: Resources, overrides: Sequence[Mapping[str, Any]], spe
     ]
     for override in overrides:
         try:
-            pattern = re.compile(f"{override.get('name') or ''}{_REST}")
-        except re.error as err:
+            pattern = patterns.regex(f"^{override.get('name') or ''}{_REST}$")
+            matches = [(parent, key) for parent, key in locations if patterns.has_match(pattern, parent[key])]
+        except patterns.PatternError as err:
             raise KustomizeError(f"images: {override.get('name')!r} is not a valid regular expression: {err}") from err
-        for parent, key in locations:
-            if pattern.fullmatch(parent[key]):
-                parent[key] = _new_image(parent[key], override)
+        for parent, key in matches:
+            parent[key] = _new_image(parent[key], override)
 
 
 def _in_containers(node: object) -> Iterator[Location]:

@@ -31,7 +31,6 @@ class Difference(Enum):
     FLOW_PATCH = "refuses a patch that starts with [ and is not JSON", "quote its strings"
     EMPTY_PATCH = "refuses patchesStrategicMerge without any patch", "remove the field"
     JSON_6902 = "refuses patchesJson6902 without operations or a target name", "use the patches field instead"
-    PATTERN = "refuses lookaround and backreferences in a target", "use a labelSelector"
     KEY_TYPE = "refuses a key that is a number or a boolean", "quote it"
     DATE = "turns a date into a timestamp", "quote it"
     SEPARATOR = "drops or refuses a document that starts on the line of its ---", "start the document on the next line"
@@ -70,9 +69,6 @@ def in_patch(target: Mapping[str, str], text: str, documents: Sequence[Any], is_
         obj.get("kind") and isinstance(obj.get("metadata"), dict) and "name" in obj["metadata"] for obj in objects
     ):
         yield Difference.UNNAMED_PATCH
-    # Go's regular expressions lack these features of Python's.
-    if any(re.search(r"\(\?<?[=!]|\\[1-9]", pattern) for pattern in target.values()):
-        yield Difference.PATTERN
     if text.startswith("["):
         try:
             json.loads(text)

@@ -8,7 +8,7 @@ from typing import Any
 from knarr.ctl.lib.kustomize.configuration import selected_type
 from knarr.ctl.lib.kustomize.resource import DEFAULT_NAMESPACE, KustomizeError, Resource, Resources
 from knarr.ctl.lib.kustomize.scalars import as_text, is_null, spelled, to_json
-from knarr.ctl.lib.kustomize.selectors import candidates, has_any_field, matches_metadata, selects
+from knarr.ctl.lib.kustomize.selectors import candidates, has_any_field, matches_metadata, matches_regex, selects
 from knarr.formats.yaml_reader import GO_YAML_3
 from knarr.formats.yaml_reader.scalars import resolve
 
@@ -173,7 +173,7 @@ def _elements(items: list[Any], name: str, empty: object) -> list[int]:
         return [int(name)] if int(name) < len(items) else []
     field, _, pattern = name.strip("[]").partition("=")
     values = [item.get(field) if field and isinstance(item, dict) else item for item in items]
-    indexes = [at for at, value in enumerate(values) if value is not None and re.search(pattern, as_text(value))]
+    indexes = [at for at, value in enumerate(values) if value is not None and matches_regex(pattern, as_text(value))]
     if not indexes and empty is not None:
         items.append({field: pattern} if field else pattern)
         return [len(items) - 1]

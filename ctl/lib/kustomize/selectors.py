@@ -1,12 +1,13 @@
 """Finds the objects that a ``target`` or ``select`` matches. This module is pure (it does no I/O)."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from knarr.control.api.formats.selectors import SelectorError, parse_labels
 from knarr.ctl.lib.kustomize.resource import KustomizeError, Resource, Resources, Type
 from knarr.ctl.lib.kustomize.scalars import as_text
+from knarr.formats import patterns
 
 
 def candidates(resources: Resources, target: Mapping[str, Any]) -> list[Resource]:
@@ -60,9 +61,12 @@ def has_any_field(target: Mapping[str, Any], members: Sequence[str] = (*Type._fi
 
 
 def _matches(pattern: str | None, text: str) -> bool:
-    if not pattern:
-        return True
+    return not pattern or matches_regex(pattern, text, patterns.fullmatch)
+
+
+def matches_regex(pattern: str, text: str, match: Callable[[str, str], bool] = patterns.search) -> bool:
+    """Whether a regular expression in Go's syntax matches ``text``. Raises KustomizeError if it is invalid."""
     try:
-        return re.fullmatch(pattern, text) is not None
-    except re.error as err:
-        raise KustomizeError(f"{pattern!r} is not a valid regular expression: {err}") from err
+        return match(pattern, text)
+    except patterns.PatternError as err:
+        raise KustomizeError(f"{pattern[:200]!r} is not a valid regular expression in Go's syntax: {err}") from err

@@ -6,7 +6,6 @@ can build such projects, because BuildKit reads only the files that the Dockerfi
 
 from __future__ import annotations
 
-from glob import glob
 from os.path import realpath, relpath
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING
@@ -15,10 +14,11 @@ from knarr.cri_runtime.build import parser
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.inputs import BuildInputs
 from knarr.cri_runtime.build.instructions import read
-from knarr.cri_runtime.build.matching import matches_name
 from knarr.cri_runtime.build.plan import plan_build
 from knarr.cri_runtime.images.oci.manifest import Platform
+from knarr.ctl.lib.globs import glob
 from knarr.ctl.lib.parsing import cli
+from knarr.formats import wildcards
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2 import BuildStart
@@ -30,11 +30,11 @@ def require_unused(context: Path, start: BuildStart, name: str) -> None:
     The warning is needed because base images may not have been pulled yet, so their ONBUILD instructions are unknown.
     """
     sources = _list_sources(start)
-    sources |= {match for source in sources for match in glob(source, root_dir=context, include_hidden=True)}  # noqa: PTH207
+    sources |= {relpath(match, context) for source in sources for match in glob(source, context)}
     sources |= {relpath(realpath(context / source), realpath(context)) for source in sources}
     for source in sources:
         # The comparison ends with the shorter path, because either path may contain the other.
-        if all(map(matches_name, PurePath(source).parts, PurePath(name).parts)):
+        if all(map(wildcards.matches, PurePath(source).parts, PurePath(name).parts)):
             raise BuildError(
                 0,
                 f"cannot read {context / name}, which the Dockerfile uses: Permission denied. "

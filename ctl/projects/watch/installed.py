@@ -3,13 +3,13 @@
 import re
 from collections.abc import Iterator
 from contextlib import suppress
-from glob import glob
 from os.path import isdir, realpath
 from pathlib import Path
 
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.expansion import WordError, expand
 from knarr.cri_runtime.build.instructions import Arg, Copy, Env, Run
+from knarr.ctl.lib.globs import glob
 from knarr.ctl.projects.compose.build_order import plan_of
 from knarr.ctl.projects.compose.model import Service
 
@@ -34,8 +34,7 @@ def installed_files(service: Service, context: Path) -> set[Path]:
 
 
 def _matches(directory: Path, pattern: str) -> list[Path]:
-    names = glob(pattern or ".", root_dir=directory, include_hidden=True)  # noqa: PTH207 (pathlib refuses some patterns)
-    return [Path(realpath(directory / name)) for name in names]
+    return [Path(realpath(path)) for path in glob(pattern, directory)]
 
 
 def _sources_before_run(service: Service) -> Iterator[str]:

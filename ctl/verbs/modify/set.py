@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.client import Client
@@ -22,6 +21,7 @@ from knarr.ctl.verbs.common.bulk_write import write_each, write_local
 from knarr.ctl.verbs.common.update_retry import update
 from knarr.ctl.verbs.create.rbac import SUBJECTS, subjects_of
 from knarr.ctl.verbs.modify.label import split_changes
+from knarr.formats import wildcards
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.resource_pb2 import Quantity
 
@@ -53,7 +53,8 @@ def containers_of(obj: ApiObject) -> Containers:
 
 def select_containers(containers: Containers, name: str) -> Containers:
     """Return the containers whose names match the glob ``name``. Raises CtlError if there are none."""
-    matches = [container for container in containers if fnmatchcase(container.name, name)]
+    pattern = name.replace("[!", "[^")
+    matches = [container for container in containers if wildcards.matches(pattern, container.name)]
     if not matches:
         raise CtlError(f'unable to find container named "{name}"; there are: {", ".join(c.name for c in containers)}')
     return matches

@@ -10,7 +10,7 @@ from knarr.control.api.cel.library.standard import double_text
 from knarr.control.api.cel.library.timestamps import duration_text, timestamp_text
 from knarr.control.api.cel.overloads import define, defines, scan
 from knarr.control.api.cel.values import TYPE_NAMES
-from knarr.control.api.formats import patterns
+from knarr.formats import patterns
 
 SPACES = "\t\n\v\f\r \x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000" + "".join(map(chr, range(0x2000, 0x200B)))
 QUOTED = {ord(char): f"\\{letter}" for char, letter in zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True)}

@@ -3,7 +3,6 @@
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from glob import glob
 from itertools import product
 from os.path import relpath
 from pathlib import Path
@@ -13,6 +12,7 @@ from knarr.containers.image_names import base_name, split_name
 from knarr.ctl.dev.project.discovery.files import project_files, words_of
 from knarr.ctl.dev.project.questions import Flag, format_options, option_for, require_choice
 from knarr.ctl.lib.errors import fail
+from knarr.ctl.lib.globs import glob
 from knarr.ctl.projects.build.context import find_dockerfile
 from knarr.ctl.projects.build.inputs import read_inputs
 from knarr.ctl.projects.compose.model import Build
@@ -344,7 +344,7 @@ def context_of(dockerfile: Path, root: Path) -> Path:
     sources = read_inputs(dockerfile, {}).sources
 
     def count_sources(directory: Path) -> int:
-        return sum(1 for source in sources if glob(source, root_dir=directory))  # noqa: PTH207
+        return sum(1 for source in sources if glob(source, directory))
 
     return max(directories, key=count_sources)
 

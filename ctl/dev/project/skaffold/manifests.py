@@ -6,7 +6,6 @@ Before skaffold/v3, all of them were below ``deploy``. Both places are read.
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from glob import glob
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
@@ -21,6 +20,7 @@ from knarr.ctl.dev.project.skaffold.config import Config, Module
 from knarr.ctl.dev.project.skaffold.values import value_flags
 from knarr.ctl.lib.console.text_files import SUFFIXES
 from knarr.ctl.lib.errors import CtlError, fail
+from knarr.ctl.lib.globs import glob
 from knarr.ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from knarr.ctl.projects.progress import warn
 
@@ -93,21 +93,16 @@ def _listed_files(pattern: str, module: Module, sources: set[Path]) -> list[str]
 
 def _expand_pattern(pattern: str, directory: Path, sources: set[Path]) -> list[str]:
     """Return the manifest files that match a glob pattern, searching matched directories recursively."""
-    for parent in _glob(str(Path(pattern).parent), directory):
+    for parent in glob(str(Path(pattern).parent), directory):
         sources.add(parent / Path(pattern).name)
     paths = []
-    for path in _glob(pattern, directory):
+    for path in glob(pattern, directory):
         paths.append(path)
         paths += sorted(path.rglob("*"))
     sources.update(filter(Path.is_dir, paths))
     named = directory / pattern
     files = [path for path in paths if path.is_file()]
     return [str(path) for path in files if path == named or _is_raw_manifest(path)]
-
-
-def _glob(pattern: str, directory: Path) -> list[Path]:
-    names = glob(pattern, root_dir=directory)  # noqa: PTH207 (the pattern may be absolute)
-    return [directory / name for name in sorted(names)]
 
 
 def _is_raw_manifest(path: Path) -> bool:

@@ -9,6 +9,7 @@ from knarr.control.api.patching.patch import PatchError, apply_operations
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.skaffold.schema import PIPELINE
 from knarr.ctl.lib.errors import fail
+from knarr.formats import patterns
 
 KUBE_CONTEXT = "knarr"
 """The context name used to evaluate ``kubeContext`` conditions, regardless of kubectl's current context."""
@@ -90,7 +91,7 @@ def _is_met(condition: Document, profile_name: str, environment: Mapping[str, st
 def _matches(condition: str, text: str) -> bool:
     pattern = condition.removeprefix("!")
     is_match = pattern == text
-    with suppress(re.error):
-        is_match |= bool(re.search(pattern, text))
+    with suppress(patterns.PatternError):
+        is_match |= patterns.search(pattern, text)
     is_negated = condition.startswith("!")
     return is_match != is_negated

@@ -6,11 +6,11 @@ the files in it. This module is pure (it does no I/O).
 
 import posixpath
 import re
-from collections.abc import Iterator, Sequence
-from fnmatch import fnmatchcase
+from collections.abc import Iterator
 
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.projects.build.inputs import Inputs
+from knarr.formats.wildcards import matches_doublestar
 
 _ARCHIVE = re.compile(r"\.(tar(\.\w+)?|tgz)$")
 """Matches tar archives, which are excluded from inferred sync because ADD would unpack them."""
@@ -58,19 +58,4 @@ def _copied_to(name: str, inputs: Inputs) -> Iterator[str]:
 
 def matches(pattern: str, name: str) -> bool:
     """Whether a glob pattern, which may have ``**`` and ``{a,b}``, matches a whole path."""
-    braces = re.search(r"\{([^{}]*,[^{}]*)\}", pattern)
-    if braces:
-        variants = [pattern.replace(braces[0], choice, 1) for choice in braces[1].split(",")]
-        return any(matches(variant, name) for variant in variants)
-    normalized = posixpath.normpath(pattern).replace("[^", "[!")
-    return _matches_parts(normalized.split("/"), name.split("/"))
-
-
-def _matches_parts(pattern: Sequence[str], parts: Sequence[str]) -> bool:
-    if not pattern:
-        return not parts
-    if pattern[0] == "**":
-        return any(_matches_parts(pattern[1:], parts[start:]) for start in range(len(parts) + 1))
-    if not parts or not fnmatchcase(parts[0], pattern[0]):
-        return False
-    return _matches_parts(pattern[1:], parts[1:])
+    return matches_doublestar(posixpath.normpath(pattern), name)

@@ -16,13 +16,13 @@ from knarr.control.api.custom.definitions import kinds_of, priority
 from knarr.control.api.custom.status import accept_names
 from knarr.control.api.defaults import set_defaults as set_object_defaults
 from knarr.control.api.fieldmanager import structure
-from knarr.control.api.formats.patterns import regex
 from knarr.control.api.meta import find_condition
 from knarr.control.api.printers.custom import CustomPrinter, cells_of
 from knarr.control.api.serialization.encode import encode
 from knarr.control.api.serialization.pruning import prune
 from knarr.control.api.validation import validate
 from knarr.control.api.validation.custom import check
+from knarr.formats.patterns import regex
 
 OBJECT = {"type": "object"}
 SCHEMA: dict[str, Any] = {

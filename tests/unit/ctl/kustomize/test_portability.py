@@ -22,7 +22,6 @@ CASES = {
     Difference.FLOW_PATCH: (PATCH, "[{op: remove, path: /spec}]"),
     Difference.EMPTY_PATCH: (BASE + "patchesStrategicMerge: [file]", ""),
     Difference.JSON_6902: (PATCH.replace("patches", "patchesJson6902"), "- {op: remove, path: /spec}"),
-    Difference.PATTERN: (PATCH.replace("Service", "'(?!Pod).*'"), SERVICE),
     Difference.KEY_TYPE: (RESOURCE, SERVICE + "spec: {selector: {9000: tcp}}"),
     Difference.DATE: (RESOURCE, SERVICE + "spec: {selector: {release: 2024-05-01}}"),
     Difference.SEPARATOR: (RESOURCE, SERVICE + "--- {apiVersion: v1, kind: Pod, metadata: {name: web}}\n"),

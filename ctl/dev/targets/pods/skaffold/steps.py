@@ -12,7 +12,6 @@ import threading
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
 from typing import Protocol
@@ -41,6 +40,7 @@ from knarr.ctl.projects.watch.images import inspect_image
 from knarr.ctl.projects.watch.index import Change
 from knarr.ctl.projects.watch.loop import Loop
 from knarr.ctl.projects.watch.rules import Rule
+from knarr.formats.wildcards import matches
 
 _EMPTY = Pipeline(Config({}), {}, [], [])
 _OVERRIDES = (
@@ -258,7 +258,7 @@ class SkaffoldSteps(Extension):
     def _run_in_containers(self, hook: Hook) -> None:
         for container in self._workloads.running_containers(hook.service):
             pod_name = container.pod.metadata.name
-            if not fnmatchcase(pod_name, hook.pod_pattern) or not fnmatchcase(container.name, hook.container_pattern):
+            if not matches(hook.pod_pattern, pod_name) or not matches(hook.container_pattern, container.name):
                 continue
             result = self._pods.execute(container.pod, container.name, hook.command)
             if result.output:
