@@ -25,6 +25,7 @@ from knarr.control.api.pods.annotations import FILL_VOLUMES
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1200), pytest.mark.needs("newuidmap", "busybox", "docker")]
 
+FILE = Node("file", 0o644)
 SEEDS = range(*map(int, os.environ.get("KNARR_TEST_SEEDS", "0:6").split(":")))
 DOCKERFILE = """FROM tools
 COPY files.py /
@@ -263,13 +264,21 @@ def test_sync(host: Host, place: str, action: str, user: int) -> None:
     # Other conflicts lead to a new container, whose files are up to the Dockerfile.
     links = {name for name in conflicts(tree, existing) if existing[name].kind == "symlink" and action == "sync"}
     existing = without(existing, conflicts(tree, existing) - links)
+    # A sync follows the links to directories. Only one link to each gets files, so that the order does not matter.
+    to_outside = sorted(name for name in links if existing[name].content.endswith("outside"))
+    followed = {f"{name.partition('/')[0]}/outside": name for name in to_outside}
+    tree = without(tree, set(to_outside) - set(followed.values()))
+    tree = without(tree, {f"{name}/a" for name in to_outside if tree.get(f"{name}/a", FILE).kind == "directory"})
     save_image_files(directory, existing, user)
     local.write({name: node for name, node in tree.items() if node.kind == "directory" and name in existing})
     with developing(directory, place, action=action) as inside:
         before = inside.read()
         local.write(tree)
-        local.write({"last": Node("file", 0o644)})
-        source = without(local.read(), links)
+        local.write({"last": FILE})
+        sent = local.read()
+        source = without(sent, links)
+        for outside, link in followed.items():
+            source |= {outside + name.removeprefix(link): sent[name] for name in sent if name.startswith(f"{link}/")}
         promise = Promise(f"{user}:0", 0o755, ("file", "directory", "symlink"), times=False, hard_links=False)
         faults = []
 

@@ -46,3 +46,15 @@ class ContainerFiles:
             with suppress(DaemonError):
                 _, found[path] = self.find(path, follow=False)
         return found
+
+    def resolve_directory(self, path: str) -> str:
+        """Return the path of a directory without any symlinks, or "" if ``path`` does not lead to a directory."""
+        real_path = "/"
+        for name in filter(None, path.split("/")):  # the engine reports a link only in the last component
+            try:
+                real_path, kind = self.find(posixpath.join(real_path, name))
+            except DaemonError:
+                return ""
+            if kind is not Found.DIRECTORY:
+                return ""
+        return real_path

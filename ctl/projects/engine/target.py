@@ -157,7 +157,7 @@ class Containers:
         replaces = any(present.get(path, entry).is_directory != entry.is_directory for path, entry in missing.items())
         files = ContainerFiles(self._client, container.path)
         try:
-            _, sources = plan_sync(missing, files.probe)
+            _, sources = plan_sync(missing, files, _mounts_of(container))
             data = archive(sources)
             self._client.open(
                 "PUT", files.url, [data], path="/", copyUIDGID=True, noOverwriteDirNonDir=not replaces
@@ -170,7 +170,7 @@ class Containers:
         """Apply pending file deletions in a running container. Raises NeedsRebuild."""
         missing = overlay.missing_from(self._present[container.id])
         self._present[container.id] = dict(overlay.entries)
-        deletions, _ = plan_sync(missing, ContainerFiles(self._client, container.path).probe)
+        deletions, _ = plan_sync(missing, ContainerFiles(self._client, container.path), _mounts_of(container))
         for command in removal_commands(deletions):
             try:
                 code = self._run_quietly(container, command)
@@ -193,3 +193,7 @@ class Containers:
     def _run_hook(self, container: Container, hook: Hook) -> None:
         if code := execute(self._client, container.id, exec_body(hook)):
             report_progress(f"Warning: the command of sync+exec exited with code {code} in {container.name}")
+
+
+def _mounts_of(container: Container) -> list[str]:
+    return [mount["Destination"] for mount in container.summary["Mounts"] or ()]

@@ -4,15 +4,18 @@ import io
 import posixpath
 import stat
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import cache
 from pathlib import Path
+from typing import Protocol
 
 from knarr.ctl.lib.container_paths import Found
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.index import Change, Stamp
+from knarr.ctl.projects.watch.rules import is_below
 from knarr.trees.content import FileContent
 from knarr.trees.entry import DIRECTORY
 from knarr.trees.entry import Entry as Member
@@ -24,6 +27,17 @@ ARGUMENTS_MAX = 200
 """The maximum number of paths to pass to one ``rm`` or ``rmdir`` command."""
 _KEEP = Keep(owner=(0, 0), mode_bits=0o1777)
 """The metadata to keep for synced files. Setuid and setgid are dropped, as the container's user will own them."""
+_KERNEL_MOUNTS = ("/proc", "/sys", "/dev")
+
+
+class Files(Protocol):
+    """Looks up paths in a container."""
+
+    def probe(self, paths: Sequence[str]) -> Mapping[str, Found]:
+        """Return the file type at each path that can be looked up."""
+
+    def resolve_directory(self, path: str) -> str:
+        """Return the path of a directory without any symlinks, or "" if ``path`` does not lead to a directory."""
 
 
 @dataclass(frozen=True)
@@ -119,32 +133,45 @@ def parents_of(target: str, entry: Entry) -> list[tuple[str, Path]]:
     return [(parent, source) for parent, source in pairs if len(parent) > len(entry.root)]
 
 
-def plan_sync(
-    entries: Entries, probe: Callable[[Sequence[str]], Mapping[str, Found]]
-) -> tuple[Entries, dict[str, Path]]:
+def plan_sync(entries: Entries, files: Files, mounts: Sequence[str]) -> tuple[Entries, dict[str, Path]]:
     """Return the file changes that can be applied to a container, and the files to put in the tar archive for it.
 
-    ``probe`` looks up paths in the container. The archive omits directories that already exist there, so that they keep
-    their owner and mode. Nothing is written or deleted through a symlink, which may lead out of the synced directory.
+    The archive omits directories that already exist in the container, so that they keep their owner and mode. If a
+    directory is a symlink there, the changes get the path that it leads to. They are skipped if that path is in one of
+    the container's ``mounts``, whose data belongs to the host or outlives the container.
     """
     paths = required_directories(entries)
-    found = probe(paths) if paths else {}
+    found = files.probe(paths) if paths else {}
+    resolve = cache(files.resolve_directory)
     applicable = {}
+    redirected = {}
     sources: dict[str, Path] = {}
     for target, entry in entries.items():
         own = _directories_of(target, entry)
         links = [path for path in own if found.get(path) is Found.LINK]
         if links and entry.root != "/":
-            warn(
-                f"{links[-1]} is not synced, because it is a symbolic link in the container. To follow the link, "
-                "ignore the directory in this rule, and give it a rule of its own"
-            )
+            link = links[-1]
+            root = resolve(link)
+            real_target = root + target.removeprefix(link)
+            real_mounts = [resolve(mount) or mount for mount in mounts]
+            if root in ("", "/") or is_below(real_target, [*real_mounts, *_KERNEL_MOUNTS]):
+                warn(
+                    f"{link} is not synced, because it is a symbolic link in the container that leads into a mount, "
+                    "or to no directory. To follow the link, ignore the directory in this rule, and give it a rule "
+                    "of its own"
+                )
+            elif target != link:  # the link and its directory stay, even if the host's directory is deleted
+                redirected[real_target] = replace(entry, root=root, root_source=own[link])
             continue
         applicable[target] = entry
         if entry.stamp:
             sources |= {path: own[path] for path in own if found.get(path) in (Found.NOTHING, Found.FILE)}
             if not entry.is_directory or target not in found:
                 sources[target] = entry.source
+    if redirected:  # there may be more links behind the first
+        more_applicable, more_sources = plan_sync(redirected, files, mounts)
+        applicable |= more_applicable
+        sources |= more_sources
     return applicable, sources
 
 

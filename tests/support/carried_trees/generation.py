@@ -1,6 +1,7 @@
 """Generates a source and a destination from each seed.
 
-Both have a directory for each seed. In it, ``tree`` is what is copied or copied to, and ``outside`` must never change.
+Both have a directory for each seed. In it, ``tree`` is what is copied or copied to. Links lead to ``outside``, which
+only a sync may change.
 """
 
 import random

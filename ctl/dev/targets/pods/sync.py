@@ -2,12 +2,11 @@
 
 import shlex
 from collections.abc import Iterator, Sequence
-from functools import partial
 from typing import NamedTuple
 
 from knarr.ctl.dev.targets.pods.pod_states import running_ids
 from knarr.ctl.dev.targets.pods.templates import Slot, Workload
-from knarr.ctl.dev.targets.pods.tracker import Pods
+from knarr.ctl.dev.targets.pods.tracker import ExecResult, Pods
 from knarr.ctl.lib.container_paths import Found, if_directories, parse_probe, probe_script
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.progress import report_output, report_progress, warn
@@ -110,7 +109,7 @@ class Syncer:
         """Copy and delete files in a running container. Return an error message or an empty string."""
         if not entries or self._try_one_command(replica, entries):
             return ""
-        entries, sources = plan_sync(entries, partial(self._probe, replica))
+        entries, sources = plan_sync(entries, _PodFiles(self._pods, replica), replica.slot.mounts)
         steps: list[tuple[Sequence[str], bytes | None]] = [(command, None) for command in removal_commands(entries)]
         if sources:
             steps.append((UNPACK, archive(sources)))
@@ -134,10 +133,6 @@ class Syncer:
         command = if_directories(required_directories(entries), UNPACK)
         return self._pods.execute(replica.pod, replica.slot.container, command, files).exit_code == 0
 
-    def _probe(self, replica: Replica, paths: Sequence[str]) -> dict[str, Found]:
-        result = self._pods.execute(replica.pod, replica.slot.container, ["sh"], probe_script(paths))
-        return parse_probe(paths, result.output)
-
     def _run_hooks(self, replica: Replica, hooks: Sequence[Hook]) -> None:
         for hook in hooks:
             if hook.get("user") or hook.get("privileged"):
@@ -150,6 +145,23 @@ class Syncer:
                     f"Warning: the command of sync+exec exited with code {result.exit_code} "
                     f"in {replica.pod.metadata.name}"
                 )
+
+
+class _PodFiles(NamedTuple):
+    """Looks up paths in a replica's container, with its shell."""
+
+    pods: Pods
+    replica: Replica
+
+    def probe(self, paths: Sequence[str]) -> dict[str, Found]:
+        return parse_probe(paths, self._run(probe_script(paths)).output)
+
+    def resolve_directory(self, path: str) -> str:
+        result = self._run(f"cd -P {shlex.quote(path)} && pwd".encode(errors="surrogateescape"))
+        return "" if result.exit_code else result.output.removesuffix("\n")
+
+    def _run(self, script: bytes) -> ExecResult:
+        return self.pods.execute(self.replica.pod, self.replica.slot.container, ["sh"], script)
 
 
 def _outside(entries: Entries, mounts: Sequence[str]) -> Entries:

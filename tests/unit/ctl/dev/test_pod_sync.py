@@ -10,6 +10,7 @@ import pytest
 from knarr.ctl.dev.targets.pods.sync import Replica, Syncer
 from knarr.ctl.dev.targets.pods.templates import Slot
 from knarr.ctl.dev.targets.pods.tracker import ExecResult, Pods
+from knarr.ctl.projects.progress import warn
 from knarr.ctl.projects.watch.index import Index
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.rules import Rule
@@ -28,6 +29,7 @@ class Project:
             (root / DIRECTORY).mkdir(parents=True)
         self.programs = []
         self.has_shell = True
+        self.mounts = ()
         self._index = Index(Rule("web", "sync", self.source, str(self.target)))
         self._overlay = Overlay()
         self._syncer = Syncer(self)
@@ -47,7 +49,7 @@ class Project:
     def _sync(self):
         for change in self._index.update(self.source):
             self._overlay.add(change)
-        replica = Replica(Pod(), Slot("web", "web", (), ()), "id")
+        replica = Replica(Pod(), Slot("web", "web", self.mounts, ()), "id")
         assert self._syncer.update([replica], self._overlay, {}, []) == ""
 
 
@@ -78,14 +80,48 @@ def test_a_directory_that_the_container_removed_gets_its_mode_again(project):
     assert (project.target / DIRECTORY).stat().st_mode & 0o777 == 0o710
 
 
-def test_a_link_that_appears_between_two_saves_is_not_followed(project, tmp_path, capsys):
-    project.save("first")
+def link_to(project, directory):
+    """Replace the container's directory with a link."""
+    warn.cache_clear()
     shutil.rmtree(project.target / DIRECTORY)
-    (tmp_path / "elsewhere").mkdir()
-    (project.target / DIRECTORY).symlink_to(tmp_path / "elsewhere")
+    directory.mkdir(exist_ok=True)
+    (project.target / DIRECTORY).symlink_to(directory)
+
+
+def test_files_are_written_and_deleted_behind_a_link_which_stays(project, tmp_path):
+    link_to(project, tmp_path / "shared")
+    project.save("first")
+    assert (tmp_path / "shared/page").read_text() == "first"
+    shutil.rmtree(project.source / DIRECTORY)
+    project._sync()
+    assert (project.target / DIRECTORY).is_symlink()
+    assert list((tmp_path / "shared").iterdir()) == []
+
+
+@pytest.mark.parametrize("mount", ["volume", "link to the volume", "volume/page"])
+def test_a_link_into_a_volume_is_not_followed_even_if_it_appears_between_two_saves(project, tmp_path, capsys, mount):
+    project.mounts = (str(tmp_path / mount),)
+    project.save("first")
+    link_to(project, tmp_path / "volume")
+    (tmp_path / "link to the volume").symlink_to("volume")
+    (tmp_path / "volume/page").write_text("data")
     project.save("the second")
-    assert not any((tmp_path / "elsewhere").iterdir())
+    shutil.rmtree(project.source / DIRECTORY)
+    project._sync()
+    assert (tmp_path / "volume/page").read_text() == "data"
     assert "is not synced, because it is a symbolic link" in capsys.readouterr().err
+
+
+def test_a_link_into_a_volume_is_found_behind_another_link(project, tmp_path):
+    project.mounts = (str(tmp_path / "volume"),)
+    link_to(project, tmp_path / "shared")
+    (tmp_path / "volume").mkdir()
+    (tmp_path / "shared/inner").symlink_to("../volume")
+    (project.source / DIRECTORY / "inner").mkdir()
+    (project.source / DIRECTORY / "inner/page").touch()
+    project.save("first")
+    assert (tmp_path / "shared/page").exists()
+    assert list((tmp_path / "volume").iterdir()) == []
 
 
 def test_a_name_that_the_exec_api_cannot_carry_is_a_failed_command():

@@ -7,6 +7,7 @@ import shutil
 import tarfile
 import threading
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from support.waiting import until
@@ -113,7 +114,7 @@ def test_renames_become_copies_and_deletions_of_known_files(tmp_path):
         ["rm", "-f", "--", "/app/old/deep/b", "/app/old/a"],
         ["rmdir", "--", "/app/old/deep", "/app/old"],
     ]
-    _, sources = plan_sync(overlay.entries, lambda paths: dict.fromkeys(paths, Found.DIRECTORY))
+    _, sources = plan_sync(overlay.entries, Mock(probe=lambda paths: dict.fromkeys(paths, Found.DIRECTORY)), ())
     data = archive(sources)
     with tarfile.open(fileobj=io.BytesIO(data)) as tar:
         assert tar.getnames() == ["app/link", "app/new/a", "app/new/deep/b", "app/saved"]
@@ -363,18 +364,20 @@ def test_a_sync_creates_only_the_directories_that_the_container_lacks(tmp_path, 
         change = change._replace(rule=Rule("web", "sync", change.path, "/app/old/new/deep/a.py"))
     overlay = Overlay()
     overlay.add(change)
-    _, sources = plan_sync(
-        overlay.entries, lambda paths: {path: Found.NOTHING if "new" in path else Found.DIRECTORY for path in paths}
-    )
+    files = Mock(probe=lambda paths: {path: Found.NOTHING if "new" in path else Found.DIRECTORY for path in paths})
+    _, sources = plan_sync(overlay.entries, files, ())
     assert sources == {f"/app/{name}": tmp_path / name for name in ("old/new", "old/new/deep", "old/new/deep/a.py")}
 
 
-def test_a_sync_neither_writes_nor_deletes_through_a_link_in_the_container(tmp_path, capsys):
+@pytest.mark.parametrize("directory", ["", "/", "/data", "/data/logs", "/proc/1"])
+def test_a_sync_neither_writes_nor_deletes_through_a_link_that_leaves_the_container(tmp_path, capsys, directory):
+    warn.cache_clear()
     write(tmp_path, {"logs/old": ""})
     index = Index(Rule("web", "sync", tmp_path, "/app"))
     (tmp_path / "logs/old").rename(tmp_path / "logs/new")
     overlay = Overlay()
     for change in index.update(tmp_path):
         overlay.add(change)
-    assert plan_sync(overlay.entries, lambda paths: {"/app/logs": Found.LINK}) == ({}, {})
+    files = Mock(probe=lambda paths: {"/app/logs": Found.LINK}, resolve_directory={"/app/logs": directory}.get)
+    assert plan_sync(overlay.entries, files, ["/data"]) == ({}, {})
     assert "/app/logs is not synced" in capsys.readouterr().err
