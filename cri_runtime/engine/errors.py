@@ -73,20 +73,8 @@ _UNKNOWN_SERVICE = "unknown service knarr."
 The status code alone does not distinguish these runtimes from an older version of knarr.
 """
 
-_FLAGS = {
-    extensions.BIND_SOURCES: "--volume",
-    extensions.CGROUPNS: "--cgroupns",
-    extensions.DEVICE_RULES: "--device-cgroup-rule",
-    extensions.INIT: "--init",
-    extensions.IPC: "--ipc",
-    extensions.KEEP_ID: "--userns",
-    extensions.LOG_LIMITS: "--log-opt",
-    extensions.NETWORK: "--network",
-    extensions.SHM_SIZE: "--shm-size",
-    extensions.SUBMOUNTS: "--mount",
-    extensions.ULIMITS: "--ulimit",
-}
-"""The flag of ``docker run`` behind each annotation that the runtime can refuse. Users never see the annotations."""
+_FLAGS = {extensions.INIT: "--init", extensions.KEEP_ID: "--userns", extensions.NETWORK: "--network"}
+"""The flag of ``docker run`` behind each annotation that the runtime may refuse. The engine checks the others itself."""
 
 EXPECTED_ERRORS = (EngineError, CallFailed, OSError, WrongType)
 """Errors that callers are expected to handle."""

@@ -5,14 +5,23 @@ import os
 
 import pytest
 
+from knarr.cri_runtime.engine.errors import to_engine_error
 from knarr.cri_runtime.engine.legacy_runtime import parse_start_failure
 from knarr.cri_runtime.engine.model.start_errors import container_error, exec_error
-from knarr.cri_runtime.pod.errors import StartFailed, UnknownUser
+from knarr.cri_runtime.pod import extensions
+from knarr.cri_runtime.pod.errors import InvalidConfig, StartFailed, UnknownUser
+from knarr.cri_runtime.pod.keep_id import needs
 from knarr.cri_runtime.pod.lifecycle import start_error_text
 from knarr.cri_runtime.service.errors import start_failure_of
 from knarr.cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure
 from knarr.cri_runtime.shim.init import not_found_failure
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr.pods_pb2 import StartFailure
+from knarr.rpc.blocking_client import CallFailed
+
+SHARED_NETWORK_ON_THE_HOST = cri.PodSandboxConfig(
+    annotations={extensions.NETWORK: "other"}, linux={"security_context": {"namespace_options": {"network": cri.NODE}}}
+)
 
 
 def failed(step: str, number: int) -> Failure:
@@ -49,3 +58,18 @@ def test_an_unknown_user_is_named() -> None:
     failure = start_failure_of(err := UnknownUser("ann"))
     assert failure == parse_start_failure(str(err))
     assert exec_error(failure, str(err), "x", "")[0].startswith("unable to find user ann:")
+
+
+@pytest.mark.parametrize(
+    ("refuse", "flag"),
+    [
+        (lambda: extensions.wants_init({extensions.INIT: "true"}, "vax"), "--init"),
+        (lambda: needs._parse_request("x", (0, 0)), "--userns"),
+        (lambda: extensions.requested_network(SHARED_NETWORK_ON_THE_HOST), "--network"),
+    ],
+)
+def test_an_error_names_the_flag_instead_of_the_annotation_behind_it(refuse, flag):
+    with pytest.raises(InvalidConfig) as refusal:
+        refuse()
+    message = str(to_engine_error(CallFailed("INVALID_ARGUMENT", str(refusal.value))))
+    assert message.startswith(f"{flag}: ") and "dev.knarr" not in message
