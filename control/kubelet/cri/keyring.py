@@ -11,8 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from knarr.containers.image_names import decode_auth, login_host, repository_of
-from knarr.formats import wildcards
-from knarr.formats import go_json
+from knarr.formats import go_json, wildcards
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 
