@@ -27,7 +27,6 @@ from knarr.cri_runtime.images.oci.manifest import (
     ImageConfig,
     Platform,
     dump,
-    load_json,
     parse_config,
 )
 from knarr.cri_runtime.images.oci.reference import normalize
@@ -35,6 +34,7 @@ from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.users import user_in_layers
+from knarr.formats import go_json
 from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.trees.entry import CHUNK_BYTES
 
@@ -121,7 +121,7 @@ def _ids_of(user: str, lower: Sequence[Path]) -> tuple[int, int]:
 
 def _with_run_config(config: ImageConfig, run_config: bytes) -> ImageConfig:
     try:
-        return parse_config(dump({**load_json(config.to_bytes()), "config": load_json(run_config)}))
+        return parse_config(dump({**go_json.loads(config.to_bytes()), "config": go_json.loads(run_config)}))
     except ValueError as err:
         raise ImageInputError(f"the config of the commit is not JSON: {err}") from err
 

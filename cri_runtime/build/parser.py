@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from knarr.containers.image_names import base_name
 from knarr.cri_runtime.build.errors import DockerfileError, docker_warning
 from knarr.cri_runtime.build.expansion import has_open_quote, split_words
-from knarr.cri_runtime.images.oci.manifest import load_json
+from knarr.formats import go_json
 from knarr.formats.text import decode_text
 
 _DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*(.+?)\s*\Z")
@@ -215,8 +215,8 @@ def _unquote_flag(word: str, escape: str) -> str:
 def json_list(text: str) -> list[object] | None:
     """Parse the arguments of an instruction as a JSON list. Return None if they are not one."""
     try:
-        return list(load_json(text.encode())) if text.startswith("[") else None
-    except (ValueError, RecursionError):
+        return list(go_json.loads(text)) if text.startswith("[") else None
+    except ValueError:
         return None
 
 

@@ -4,7 +4,6 @@ The default profile allows the same calls as containerd and Docker, including fo
 EPERM, or with ENOSYS if they are newer than the profile. This module is pure (it does no I/O).
 """
 
-import json
 import re
 from collections.abc import Set
 from dataclasses import replace
@@ -12,6 +11,7 @@ from typing import Any
 
 from knarr.cri_runtime.linux import bpf
 from knarr.cri_runtime.linux.bpf import Arg, Op, Profile, Rule
+from knarr.formats import go_json
 
 ALWAYS = """
     accept accept4 access adjtimex alarm arch_prctl bind brk cachestat capget capset chdir chmod chown clock_adjtime
@@ -106,6 +106,21 @@ ACTIONS = {
 ABIS = {"SCMP_ARCH_X86": "x86", "SCMP_ARCH_X32": "x32", "SCMP_ARCH_ARM": "arm"}
 DOCKER_ARCHES = {"x86_64": "amd64", "aarch64": "arm64"}
 """The architecture names that Docker's seccomp profiles use, by kernel machine name."""
+_CONDITIONS = go_json.Pointer({"caps": [str], "arches": [str], "minKernel": go_json.Pointer(str)})
+_RULE = {
+    **dict.fromkeys(("name", "action"), str),
+    **dict.fromkeys(("includes", "excludes"), _CONDITIONS),
+    "names": [str],
+    "errnoRet": object,
+    "args": [{"index": int, "value": int, "valueTwo": int, "op": str}],
+}
+_PROFILE = {
+    "defaultAction": str,
+    "defaultErrnoRet": object,
+    "architectures": [str],
+    "archMap": [{"architecture": str, "subArchitectures": [str]}],
+    "syscalls": [_RULE],
+}
 
 
 def default_profile(capabilities: Set[str]) -> Profile:
@@ -140,7 +155,7 @@ def parse_profile(
     Capabilities are named without the ``CAP_`` prefix. Raises InvalidProfile.
     """
     try:
-        document = json.loads(text)
+        document = go_json.loads(text, _PROFILE)
         default = _action(document["defaultAction"], document.get("defaultErrnoRet"))
         rows = [row for row in document.get("syscalls") or () if _applies(row, capabilities, machine, kernel)]
         return Profile(default, tuple(rule for row in rows for rule in _rules(row)), _abis(document, machine))

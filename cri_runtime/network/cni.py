@@ -18,6 +18,7 @@ from typing import Any
 from knarr.concurrency.tasks import shielded
 from knarr.cri_runtime.linux import links
 from knarr.cri_runtime.network.cni_config import (
+    RESULT,
     NetworkConfig,
     addresses_of,
     arguments,
@@ -27,6 +28,7 @@ from knarr.cri_runtime.network.cni_config import (
 )
 from knarr.cri_runtime.network.errors import ConfigInvalid, KernelRefused, NetworkError, PluginFailed
 from knarr.cri_runtime.network.types import Attachment, PodIdentity, PortMapping
+from knarr.formats import go_json
 from knarr.processes import subprocesses
 from knarr.storage.files import TEMP_SUFFIX, replace_file
 from knarr.storage.stored_records import from_stored
@@ -221,7 +223,7 @@ class CNINetwork:
         if code != 0:
             raise failure_of(name, command, code, out, stderr)
         try:
-            return json.loads(out) if out.strip() else None
+            return go_json.loads(out, RESULT) if out.strip() else None
         except ValueError as err:
             raise PluginFailed(name, command, 6, f"its output is not JSON: {out[:200]!r}") from err
 
@@ -249,7 +251,7 @@ async def execute(
 def failure_of(name: str, command: str, code: int, out: bytes, stderr: bytes) -> PluginFailed:
     """Build the exception for a failed plugin from the JSON error on its stdout, falling back to its stderr."""
     try:
-        error = json.loads(out)
+        error = go_json.loads(out, {"code": int, "msg": str, "details": str})
         return PluginFailed(name, command, int(error["code"]), str(error["msg"]), str(error.get("details", "")))
     except (ValueError, KeyError, TypeError):
         text = (stderr or out).decode(errors="replace").strip()

@@ -3,7 +3,6 @@
 Source: CNI specification 1.0.0, sections 1 (configuration format) and 3 (execution of network configurations).
 """
 
-import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -12,8 +11,15 @@ from typing import Any
 
 from knarr.cri_runtime.network.errors import ConfigInvalid
 from knarr.cri_runtime.network.types import PodIdentity, PortMapping
+from knarr.formats import go_json
 
 VERSIONS = ("0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
+RESULT = {
+    "interfaces": [{"name": str, "mac": str, "sandbox": str}],
+    "ips": [{"address": str, "interface": go_json.Pointer(int)}],
+}
+"""The fields of a plugin's output that the runtime reads."""
+_PLUGIN = {"cniVersion": str, "name": str, "type": str, "capabilities": go_json.Map(bool)}
 BURST_MAX = (1 << 32) - 1
 """The largest burst size, in bits, that the CNI bandwidth plugin accepts."""
 PROTOCOLS = {0: "tcp", 1: "udp", 2: "sctp"}
@@ -38,7 +44,7 @@ def find_config(directory: Path) -> NetworkConfig | None:
 def load_config(path: Path) -> NetworkConfig:
     """Read a ``.conflist`` file or a single plugin's configuration file. Raises ConfigInvalid."""
     try:
-        data = json.loads(path.read_bytes())
+        data = go_json.loads(path.read_bytes(), {"plugins": [_PLUGIN]} if path.suffix == ".conflist" else _PLUGIN)
     except (OSError, ValueError) as err:
         raise ConfigInvalid(f"CNI configuration {path}: {err}") from err
     if not isinstance(data, dict):
@@ -64,7 +70,7 @@ def request_of(
     """
     request = {key: value for key, value in plugin.items() if key not in ("capabilities", "args")}
     request |= {"cniVersion": config.version, "name": config.name}
-    declared = {name for name, enabled in plugin.get("capabilities", {}).items() if enabled}
+    declared = {name for name, enabled in (plugin.get("capabilities") or {}).items() if enabled}
     if values := {name: value for name, value in runtime.items() if name in declared}:
         request["runtimeConfig"] = values
     if previous is not None:
@@ -120,10 +126,11 @@ def arguments(pod: PodIdentity, sandbox_id: str) -> str:
 
 def addresses_of(result: Mapping[str, Any]) -> tuple[list[str], str, str]:
     """Return the pod's IP addresses (IPv4 first), interface name and MAC address from a CNI result."""
-    interfaces = result.get("interfaces", [])
+    interfaces = result.get("interfaces") or []
+    ips = result.get("ips") or []
     inside = {i for i, interface in enumerate(interfaces) if interface.get("sandbox")}
-    addresses = [ip["address"].partition("/")[0] for ip in result.get("ips", []) if ip.get("interface", 0) in inside]
-    addresses = addresses or [ip["address"].partition("/")[0] for ip in result.get("ips", [])]
+    addresses = [ip["address"].partition("/")[0] for ip in ips if ip.get("interface", 0) in inside]
+    addresses = addresses or [ip["address"].partition("/")[0] for ip in ips]
     device: Mapping[str, str] = next((interface for interface in interfaces if interface.get("sandbox")), {})
     ordered = sorted(addresses, key=lambda address: ":" in address)
     return ordered, device.get("name", "eth0"), device.get("mac", "")

@@ -13,11 +13,19 @@ from typing import Any
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.shim.hooks import OCI_VERSION, STATES
 from knarr.cri_runtime.shim.spec import Hook, Spec
+from knarr.formats import go_json
 from knarr.protos.cri import runtime_pb2 as cri
 
 DIRECTORIES = "/etc/cdi,/var/run/cdi"
 """The directories that contain CDI device specs. Later directories take precedence."""
-SUPPORTED_EDITS = {"env", "deviceNodes", "mounts", "additionalGids", "hooks"}
+SUPPORTED_EDITS = {
+    "env": [str],
+    "deviceNodes": [{"path": str, "hostPath": str, "permissions": str}],
+    "mounts": [{"containerPath": str, "hostPath": str, "type": str, "options": [str]}],
+    "additionalGids": [int],
+    "hooks": [{"hookName": str, "path": str, "args": [str], "env": [str], "timeout": int}],
+}
+_SPEC = {"kind": str, "containerEdits": SUPPORTED_EDITS, "devices": [{"name": str, "containerEdits": SUPPORTED_EDITS}]}
 HOOK_TIMEOUT_S = 30
 """How long a hook may take if its spec sets no timeout."""
 PLAIN_MOUNT_OPTIONS = {"ro", "rw", "bind", "rbind", "nosuid", "nodev", "noexec", "private", "rprivate"}
@@ -79,10 +87,10 @@ def _specs(directories: Iterable[Path]) -> Iterator[Mapping[str, Any]]:
 
 def _parse(path: Path) -> Any:
     if path.suffix == ".json":
-        return json.loads(path.read_text())
+        return go_json.loads(path.read_bytes(), _SPEC)
     from knarr.formats import yaml_reader
 
-    return next(iter(yaml_reader.load(path.read_text(), yaml_reader.KUBERNETES)), None)
+    return go_json.normalize(next(iter(yaml_reader.load(path.read_text(), yaml_reader.KUBERNETES)), None), _SPEC)
 
 
 def _find(name: str, specs: Sequence[Mapping[str, Any]], field: str) -> tuple[int, Mapping[str, Any]]:

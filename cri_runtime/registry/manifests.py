@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from knarr.cri_runtime.images.errors import InvalidManifest
+from knarr.cri_runtime.images.oci import schemas
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import (
     EMPTY_JSON,
@@ -15,11 +16,11 @@ from knarr.cri_runtime.images.oci.manifest import (
     Descriptor,
     dump,
     list_in,
-    load_json,
     object_in,
     parse_descriptor,
 )
 from knarr.cri_runtime.registry import errors
+from knarr.formats import go_json
 
 _MEDIA_TYPE = re.compile(r"[\w!#$&^.+-]+/[\w!#$&^.+-]+\Z", re.ASCII)
 """Matches a media type, as defined in RFC 6838, section 4.2."""
@@ -43,8 +44,8 @@ def read_manifest(data: bytes, content_type: str) -> ManifestInfo:
     if len(data) > MANIFEST_BYTES_MAX:
         raise errors.size_invalid(f"a manifest must not exceed {MANIFEST_BYTES_MAX} bytes")
     try:
-        body = load_json(data)
-    except (ValueError, RecursionError):
+        body = go_json.loads(data, schemas.DOCUMENT)
+    except ValueError:
         raise errors.manifest_invalid("the manifest is not JSON") from None
     if not isinstance(body, dict):
         raise errors.manifest_invalid("the manifest is not a JSON object")

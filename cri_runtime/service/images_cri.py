@@ -11,11 +11,13 @@ from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.cache import BuildCache
 from knarr.cri_runtime.images.client.hosts import Auth
 from knarr.cri_runtime.images.errors import ImageInputError, ImageNotFound
+from knarr.cri_runtime.images.oci import schemas
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.cri_runtime.images.storage.workloads import WorkloadImages
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.service.image_errors import translate_cri_errors
+from knarr.formats import go_json
 from knarr.protos.cri import runtime_pb2 as pb
 from knarr.protos.cri import runtime_pb2_grpc
 
@@ -152,7 +154,7 @@ def _require_name(spec: pb.ImageSpec) -> str:
 
 def _details(store: ImageStore, image: Image) -> str:
     chain_id = image.layers[-1].chain_id if image.layers else ""
-    return json.dumps({"chainID": chain_id, "imageSpec": json.loads(store.blobs.read(image.id))})
+    return json.dumps({"chainID": chain_id, "imageSpec": go_json.loads(store.blobs.read(image.id), schemas.CONFIG)})
 
 
 def _auth(config: pb.AuthConfig) -> Auth | None:

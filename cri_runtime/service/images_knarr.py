@@ -19,7 +19,7 @@ from knarr.cri_runtime.build.runner import OpenShell, Shell
 from knarr.cri_runtime.images.errors import ImageInputError
 from knarr.cri_runtime.images.host.pack import from_host
 from knarr.cri_runtime.images.layers.export import export
-from knarr.cri_runtime.images.oci.manifest import Platform
+from knarr.cri_runtime.images.oci.manifest import Platform, normalize_config
 from knarr.cri_runtime.images.progress import Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
@@ -80,14 +80,14 @@ class Images(images_pb2_grpc.ImagesServicer):
 
     @translate_image_errors
     async def Inspect(self, request: pb.InspectRequest, context: grpc.aio.ServicerContext) -> pb.InspectResponse:
-        """Return an image's stored config and manifest."""
+        """Return an image's manifest, and its config with the standard spelling of each field."""
         await self._puller.restore(request.image)
         artifact = self._store.maybe_artifact(request.image)
         if artifact is not None:
             body = self._store.blobs.read(artifact.manifest.digest)
             return pb.InspectResponse(image=artifact_message(artifact), manifest=body)
         image = self._store.get(request.image)
-        config = self._store.blobs.read(image.id)
+        config = normalize_config(self._store.blobs.read(image.id))
         manifest = self._store.blobs.read(image.manifest.digest)
         top = self._store.top(request.image, image.manifest)
         return pb.InspectResponse(

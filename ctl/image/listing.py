@@ -1,6 +1,5 @@
 """Implements ``ctl image ls``, ``inspect`` and ``history``, with Docker-compatible output."""
 
-import json
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -145,7 +144,13 @@ async def _document(images: "ImagesStub", response: pb.InspectResponse) -> dict[
     history = await images.History(pb.HistoryRequest(image=response.image.id))
     document = document_of(response, history.entries)
     config = {**zero_values.IMAGE_CONFIG, **document["Config"]}
-    return {**zero_values.IMAGE, **document, "Config": config, "Manifest": json.loads(response.manifest)}
+    return {**zero_values.IMAGE, **document, "Config": config, "Manifest": _manifest(response)}
+
+
+def _manifest(response: pb.InspectResponse) -> object:
+    from knarr.formats import go_json
+
+    return go_json.loads(response.manifest)
 
 
 def _artifact_document(response: pb.InspectResponse) -> dict[str, Any]:
@@ -155,7 +160,7 @@ def _artifact_document(response: pb.InspectResponse) -> dict[str, Any]:
         "RepoDigests": [familiar(name) for name in response.image.repo_digests],
         "ArtifactType": response.image.artifact_type,
         "Size": response.image.size_bytes,
-        "Manifest": json.loads(response.manifest),
+        "Manifest": _manifest(response),
     }
 
 

@@ -7,7 +7,6 @@ If the two have different images with the same name, the side that has changed t
 - If both have, or this is unknown, the newer image is used, with a warning.
 """
 
-import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -22,6 +21,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Damaged
 from knarr.ctl.local.backup.images import STORE, blob_path, read_catalog, share_images
 from knarr.ctl.testkit.environment import cache_bytes_max
+from knarr.formats import go_json
 from knarr.storage.stored_records import NewerFormat
 
 USER_IMAGES = "user-images.json"
@@ -92,5 +92,6 @@ def _ids_by_name(directory: Path) -> dict[str, Digest]:
 def _created_at(directory: Path, image_id: Digest) -> float:
     """Return the time at which an image was built, or 0 if its config has no creation time."""
     with suppress(OSError, ValueError, KeyError, TypeError):
-        return datetime.fromisoformat(json.loads((directory / blob_path(image_id)).read_bytes())["created"]).timestamp()
+        config = go_json.loads((directory / blob_path(image_id)).read_bytes(), {"created": str})
+        return datetime.fromisoformat(config["created"]).timestamp()
     return 0

@@ -10,18 +10,24 @@ one of the classes below. :func:`loads` applies the rules above, and leaves all 
 This module is pure (it does no I/O).
 """
 
+from __future__ import annotations
+
 import json
 import re
-from collections.abc import Hashable, Iterator
-from dataclasses import dataclass
 from functools import cache
 from types import UnionType
-from typing import Annotated, Any, NotRequired, TypeVar, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
-T = TypeVar("T")
+# ctl reads Docker's config.json with this module, and importing typing or dataclasses would delay its start.
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from typing import Any, TypeVar
+
+    T = TypeVar("T")
+
 _KINDS = {str: "a string", int: "an integer", bool: "true or false", list: "a list", dict: "an object"}
-_SURROGATE = re.compile("[\ud800-\udfff]")
-_ESCAPE = re.compile(r"\\\\|\\u(?i:d[89ab]..)\\u(?i:d[c-f]..)|(\\u(?i:d[89a-f][0-9a-f]{2}))")
+_SURROGATE = "[\ud800-\udfff]"
+_ESCAPE = r"\\\\|\\u(?i:d[89ab]..)\\u(?i:d[c-f]..)|(\\u(?i:d[89a-f][0-9a-f]{2}))"
 """Matches an escaped backslash, an escaped pair of surrogates, or in its group an escaped surrogate without a pair."""
 
 
@@ -29,24 +35,24 @@ class WrongType(ValueError):
     """A JSON value does not have the type that its schema requires."""
 
 
-class _Repeating(dict[str, Any]):
+class _Repeating(dict[str, object]):
     """A JSON object in which a key occurs more than once. ``pairs`` has all of its members in order."""
 
     pairs: list[tuple[str, Any]]
 
 
-@dataclass(frozen=True)
 class Map:
     """An object with arbitrary keys, whose values have one schema."""
 
-    values: Any
+    def __init__(self, values: object) -> None:
+        self.values = values
 
 
-@dataclass(frozen=True)
 class Pointer:
     """The schema of an optional field, which decodes to None when absent, like a pointer in Go."""
 
-    shape: Any
+    def __init__(self, shape: object) -> None:
+        self.shape = shape
 
 
 class StringOrList:
@@ -60,6 +66,8 @@ class NoAction:
 @cache
 def schema_of(hint: object) -> Any:
     """Convert a type annotation, such as a TypedDict, to a schema for decoding JSON."""
+    from typing import Annotated, NotRequired, Union, get_args, get_origin, get_type_hints, is_typeddict
+
     origin = get_origin(hint)
     args = get_args(hint)
     if is_typeddict(hint):
@@ -85,9 +93,9 @@ def loads(data: bytes | str, schema: Any = object) -> Any:
     """
     text = data if isinstance(data, str) else data.decode(errors="surrogateescape")
     if not text.isascii():
-        text = _SURROGATE.sub("\ufffd", text)
+        text = re.sub(_SURROGATE, "\ufffd", text)
     if "\\ud" in text or "\\uD" in text:
-        text = _ESCAPE.sub(lambda match: "\ufffd" if match[1] else match[0], text)
+        text = re.sub(_ESCAPE, lambda match: "\ufffd" if match[1] else match[0], text)
     try:
         return normalize(json.loads(text, object_pairs_hook=_object), schema)
     except RecursionError:
@@ -136,7 +144,7 @@ def _merge(old: Any, value: Any, schema: Any, path: str | None) -> Any:
             return value if old is None else old
         raise WrongType(f"{path} must be {_KINDS[kind]}, not {value!r:.60}")
     if kind not in (list, dict):
-        return _SURROGATE.sub("\ufffd", value) if kind is str and not value.isascii() else value
+        return re.sub(_SURROGATE, "\ufffd", value) if kind is str and not value.isascii() else value
     merged = kind(old if isinstance(old, kind) else ())
     if kind is list:  # Go decodes into the items that the list already has
         merged += [None] * len(value)
@@ -171,7 +179,7 @@ def _complete(value: Any, schema: Any) -> Any:
 
 def decode(value: object, kind: type[T], path: str = "the body") -> T:
     """Validate and normalize parsed JSON as the type ``kind``. Raises WrongType."""
-    decoded: T = conform(value, schema_of(cast(Hashable, kind)), path)
+    decoded: T = conform(value, schema_of(kind), path)  # type: ignore[arg-type]  # mypy doubts that it is hashable
     return decoded
 
 

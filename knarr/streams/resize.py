@@ -2,6 +2,8 @@
 
 import json
 
+from knarr.formats import go_json
+
 RESIZE_BYTES = 1024
 """How much of an incomplete resize message is kept."""
 
@@ -33,7 +35,7 @@ def _size(value: object) -> tuple[int, int] | None:
     if not isinstance(value, dict):
         return None
     # Go matches JSON fields in any case, and Kubernetes' JavaScript client sends them in lower case.
-    fields = {name.lower(): number for name, number in value.items()}
+    fields = go_json.normalize(value, {"width": int, "height": int})
     width, height = fields.get("width"), fields.get("height")
     if not (isinstance(width, int) and isinstance(height, int)):
         return None

@@ -1,6 +1,5 @@
 """Lists and inspects images in the format of each API version, and prunes them."""
 
-import json
 from collections import Counter
 from functools import partial
 
@@ -12,6 +11,8 @@ from knarr.cri_runtime.engine.images.names import find, inspect, report_removal
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.images.docker_format import document_of, familiar, filter_images
 from knarr.cri_runtime.images.errors import ImageInputError
+from knarr.cri_runtime.images.oci import schemas
+from knarr.formats import go_json
 from knarr.protos.knarr import images_pb2 as pb
 
 LIST_FILTERS = ("before", "dangling", "label", "label!", "reference", "since", "until")
@@ -141,7 +142,7 @@ async def history(engine: Engine, name: str) -> list[JsonObject]:
 async def require_platform(engine: Engine, name: str, platform: str) -> None:
     """Raise NotFound unless the image matches ``platform``, an OCI platform object encoded as JSON."""
     try:
-        requested = json.loads(platform)
+        requested = go_json.loads(platform, schemas.PLATFORM)
         parts = [str(requested["os"]), str(requested["architecture"])]
     except (ValueError, LookupError, TypeError):
         raise BadRequest(

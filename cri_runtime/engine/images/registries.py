@@ -1,7 +1,6 @@
 """Registry operations: pull, push, login and manifest lookup, with Docker's progress messages."""
 
 import base64
-import json
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -12,12 +11,15 @@ from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import EngineError, NotFound, Unauthorized
 from knarr.cri_runtime.engine.images.names import find, inspect, reference_of
 from knarr.cri_runtime.engine.images.progress import layer_line
+from knarr.cri_runtime.engine.model.request_types import AuthConfig
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.images.docker_format import repository
 from knarr.cri_runtime.images.oci.reference import Reference
+from knarr.formats import go_json
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
 
+_LOGIN = go_json.schema_of(AuthConfig)
 _PULLING = {
     "downloading": "Downloading",
     "exists": "Already exists",
@@ -31,14 +33,14 @@ _PUSHING = {"pushing": "Pushing", "exists": "Layer already exists", "mounted": "
 def decode_auth_header(header: str) -> dict[str, object]:
     """Decode ``X-Registry-Auth`` or ``X-Registry-Config``. As in Docker, an invalid header counts as empty."""
     with suppress(ValueError):
-        document = json.loads(base64.urlsafe_b64decode(header + "=="))
+        document = go_json.loads(base64.urlsafe_b64decode(header + "=="))
         return document if isinstance(document, dict) else {}
     return {}
 
 
 def login_of(config: Mapping[str, object]) -> pb.Auth | None:
     """Extract the credentials from a Docker AuthConfig, or return None if there are no credentials."""
-    fields = {name.lower(): value for name, value in config.items() if isinstance(value, str)}
+    fields = {name: value for name, value in go_json.normalize(config, _LOGIN).items() if isinstance(value, str)}
     if not fields.get("username"):
         with suppress(ValueError):
             username, password = decode_auth(fields.get("auth", ""))

@@ -48,7 +48,7 @@ SHARED_MODES: tuple[NamespaceMode, ...] = ("PidMode", "IpcMode")
 def merge_image_config(config: Config, oci_config: Mapping[str, object], id: str) -> Config:
     """Fill the unset fields of a Config from the ``config`` of its OCI image. Raises BadRequest."""
     image = decode(oci_config, Config)
-    names = {entry.partition("=")[0] for entry in config["Env"] or ()}
+    names = {"", *(entry.partition("=")[0] for entry in config["Env"] or ())}  # a null in the image has no name
     env = [*(config["Env"] or ()), *(entry for entry in image["Env"] or () if entry.partition("=")[0] not in names)]
     entrypoint = config["Entrypoint"]
     cmd = config["Cmd"]

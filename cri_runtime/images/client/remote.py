@@ -13,6 +13,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import SplitResult, quote, urlsplit
 
@@ -22,9 +23,10 @@ from knarr.cri_runtime.images.client.auth import authorization
 from knarr.cri_runtime.images.client.bodies import chunks, read_bounded
 from knarr.cri_runtime.images.client.challenges import Challenge, parse_challenges
 from knarr.cri_runtime.images.client.responses import error_from_response, format_duration, retry_after_s
-from knarr.cri_runtime.images.client.session import Session, Token, absolute
-from knarr.cri_runtime.images.errors import ImageError, RegistryError, RegistryUnavailable
-from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, load_json
+from knarr.cri_runtime.images.client.session import Session, Token, absolute, origin_of
+from knarr.cri_runtime.images.errors import ImageError, RegistryDenied, RegistryError, RegistryUnavailable
+from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
+from knarr.formats import go_json
 from knarr.network.http_proxy import is_loopback, proxy_of, split_login
 
 if TYPE_CHECKING:
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
 
 ATTEMPTS = 4
 _PAGES_MAX = 1000
+_OTHER_HOSTS_MAX = 3
+"""The number of other hosts whose challenges one request may answer."""
 _BACKOFF = Backoff(0.25, 8.0)
 _WAIT_S_MAX = 30.0
 """The longest retry delay that a registry may request. If it asks for more, the request fails immediately."""
@@ -154,7 +158,8 @@ class Remote:
                     url = await self._adapt(url)
                     if (self.endpoint, url) != attempted:
                         continue
-                is_outage = self._has_responded and self.outage_s > 0 and not isinstance(err, aiohttp.ClientSSLError)
+                is_lasting = isinstance(err, aiohttp.ClientSSLError | aiohttp.ClientResponseError)
+                is_outage = self._has_responded and self.outage_s > 0 and not is_lasting
                 wait_s = retries.next_wait_s(self.outage_s if is_outage else 0.0)
                 if wait_s is None or (isinstance(err, aiohttp.ClientConnectorError) and not is_outage):
                     self._session.schemes.pop(self.host, None)  # the server may have changed its scheme
@@ -197,7 +202,7 @@ class Remote:
                 page = await read_bounded(response, MANIFEST_BYTES_MAX)
                 links = response.links
             try:
-                tags += map(str, load_json(page)["tags"] or ())
+                tags += map(str, go_json.loads(page, {"tags": [str]})["tags"] or ())
             except (ValueError, LookupError, TypeError) as err:
                 raise RegistryError(
                     self.host, f"{self.repository}: registry {self.host} did not return a list of tags"
@@ -275,6 +280,9 @@ class Remote:
                 f"{what}: the proxy {err.host}:{err.port}, which HTTPS_PROXY or HTTP_PROXY sets for {self.host}, does "
                 f"not respond ({_cause(err.os_error).lower()}); add hosts that need no proxy to NO_PROXY",
             )
+        if isinstance(err, aiohttp.ClientResponseError):
+            problem = err.message.partition("\n")[0][:100]
+            return RegistryUnavailable(self.host, f"{what}: registry {self.host} sent invalid HTTP ({problem})")
         endpoint = urlsplit(self.endpoint.url)
         if isinstance(err, aiohttp.ClientConnectorError) and (
             err.host != endpoint.hostname or (endpoint.port and err.port != endpoint.port)
@@ -311,14 +319,15 @@ class Remote:
     ) -> aiohttp.ClientResponse:
         """Send a request. If the token is missing or has expired, authenticate and send the request again.
 
-        A 401 from another host, such as the registry's blob storage, does not trigger authentication.
+        A 401 from another host, such as the registry's blob storage, never gets the endpoint's credentials.
         """
         scope = "|".join((actions, *sources, str(hash(self.endpoint.auth))))  # tokens differ by user
         key = (self.endpoint.api, self.repository, scope)
         fixed = self.endpoint.auth.registry_token
         token = Token(f"Bearer {fixed}", ()) if fixed else self._session.token(key)
         is_inherited = not self._has_new_token
-        response = await self._send(method, url, token.header if token else None, headers, data)
+        send = partial(self._send, method, url, actions, sources, headers, data)
+        response = await send(token.header if token else None)
         if response.status < 400 or not self._is_same_origin(self.url_of(response)):
             return response
         received = parse_challenges(response.headers.getall("Www-Authenticate", []))
@@ -337,7 +346,7 @@ class Remote:
                 if challenges is received or not any(challenge.scheme == "basic" for challenge in received):
                     raise
                 header = await self._renew(key, received, actions, sources)  # the registry no longer uses tokens
-            second = await self._send(method, url, header, headers, data)
+            second = await send(header)
             if response.status == 401 or data is None or second.ok:
                 return second
             second.close()  # the token was not the cause, and the first error may have ended the upload
@@ -357,18 +366,51 @@ class Remote:
         return header
 
     async def _send(
-        self, method: str, url: str, authorization: str | None, headers: Mapping[str, str] | None, data: object
+        self,
+        method: str,
+        url: str,
+        actions: str,
+        sources: Sequence[str],
+        headers: Mapping[str, str] | None,
+        data: object,
+        login: str | None,
     ) -> aiohttp.ClientResponse:
+        """Send a request with ``login`` as its Authorization. If it is anonymous, get the tokens that other hosts need."""
+        endpoint = self.endpoint
+
+        def key_for(url: str) -> tuple[str, str, str]:
+            return origin_of(url), self.repository, "|".join((actions, *sources, endpoint.api))
+
         def headers_for(url: str) -> dict[str, str]:
             """The headers for ``url``, without the credentials if a Location or redirect leads to another host."""
-            if not self._is_same_origin(url):
-                return {name: value for name, value in (headers or {}).items() if name != "Authorization"}
-            login = {"Authorization": authorization} if authorization else {}
-            return {**self.endpoint.headers, **(headers or {}), **login}
+            if self._is_same_origin(url):
+                return {**endpoint.headers, **(headers or {}), **({"Authorization": login} if login else {})}
+            public = {name: value for name, value in (headers or {}).items() if name != "Authorization"}
+            token = None if endpoint.credentials else self._session.token(key_for(url))
+            return public | {"Authorization": token.header} if token else public
 
-        return await self._session.send(
-            method, url, headers=headers_for, data=data, tls=self.endpoint.tls_to, is_confined=self.endpoint.is_confined
-        )
+        answered: set[str] = set()
+        while True:
+            response = await self._session.send(
+                method, url, headers=headers_for, data=data, tls=endpoint.tls_to, is_confined=endpoint.is_confined
+            )
+            if response.status != 401 or self._is_same_origin(self.url_of(response)):
+                return response
+            origin = origin_of(self.url_of(response))
+            challenges = parse_challenges(response.headers.getall("Www-Authenticate", []))
+            if not _has_bearer_challenge(challenges) or origin in answered or len(answered) == _OTHER_HOSTS_MAX:
+                return response
+            response.close()
+            if endpoint.credentials:
+                raise RegistryDenied(
+                    self.host,
+                    f"registry {self.host} refers its clients to {origin}, which requests a token, but the login for "
+                    f"{self.host} is not valid there; use that registry's own name, or remove the login",
+                )
+            answered.add(origin)
+            other = replace(endpoint, url=origin, is_local=endpoint.is_confined(origin))
+            header, lifetime_s = await authorization(self._session, other, challenges, self.repository, actions, sources)
+            self._session.cache_token(key_for(origin), Token(header or "", challenges), lifetime_s)
 
     def url_of(self, response: aiohttp.ClientResponse) -> str:
         """Return the URL that was requested for ``response``, after any redirects."""

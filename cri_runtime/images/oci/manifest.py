@@ -12,8 +12,10 @@ from functools import lru_cache
 from typing import Any
 
 from knarr.cri_runtime.images.errors import InvalidDigest, InvalidManifest
+from knarr.cri_runtime.images.oci import schemas
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.variants import compatible_variants, host_cpu_level, normalize_variant
+from knarr.formats import go_json
 
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
@@ -27,6 +29,8 @@ INDEXES = (OCI_INDEX, DOCKER_INDEX)
 MANIFESTS = (OCI_MANIFEST, DOCKER_MANIFEST)
 CONFIGS = (OCI_CONFIG, DOCKER_CONFIG)
 """Media types of image configs. A manifest with another type of config is an artifact (image-spec, manifest.md)."""
+MISLABELED_CONFIGS = ("application/octet-stream", "application/json", "text/html")
+"""The media types that old clients and registries gave to image configs by mistake. Docker accepts them."""
 _REFERENCE_TYPE = "vnd.docker.reference.type"
 """BuildKit's annotation of an index entry that describes another entry, such as an attestation."""
 EMPTY_JSON = "application/vnd.oci.empty.v1+json"
@@ -233,8 +237,8 @@ class ImageConfig:
 
     @property
     def environment(self) -> dict[str, str]:
-        """``env`` as a dict."""
-        return dict(entry.partition("=")[::2] for entry in self.env)
+        """``env`` as a dict, without the empty entries that result from nulls in the JSON."""
+        return dict(entry.partition("=")[::2] for entry in self.env if entry)
 
     @property
     def platform(self) -> Platform:
@@ -287,14 +291,9 @@ def dump(value: object) -> bytes:
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-def load_json(data: bytes) -> Any:
-    """Read JSON. Replace unpaired surrogates by question marks, since they cannot be encoded as UTF-8 again.
-
-    Raises ValueError, RecursionError.
-    """
-    text = data.decode()
-    value = json.loads(text)
-    return json.loads(json.dumps(value, ensure_ascii=False).encode("utf-8", "replace")) if "\\u" in text else value
+def normalize_config(data: bytes) -> bytes:
+    """Rewrite an image config so that any JSON parser finds the values that Go finds. Raises InvalidManifest."""
+    return json.dumps(_object(data, "image config", schemas.CONFIG), ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def chain_ids(diff_ids: Sequence[Digest]) -> list[Digest]:
@@ -312,11 +311,11 @@ def _chain_id(parent: Digest, diff_id: Digest) -> Digest:
 
 def parse_document(data: bytes, media_type: str = "") -> Manifest | Index:
     """Parse a manifest or an index, telling them apart by media type or by their fields. Raises InvalidManifest."""
-    body = _object(data, "manifest")
+    body = _object(data, "manifest", schemas.DOCUMENT)
     kind = body.get("mediaType") or media_type
     if body.get("schemaVersion") != 2:
         raise InvalidManifest("the manifest's schemaVersion is not 2; push the image again with a current tool")
-    if kind in INDEXES or "manifests" in body:
+    if kind in INDEXES or body.get("manifests") is not None:
         entries = tuple(map(parse_descriptor, list_in(body, "manifests")))
         kind = kind if kind in INDEXES else OCI_INDEX
         return Index(
@@ -327,20 +326,20 @@ def parse_document(data: bytes, media_type: str = "") -> Manifest | Index:
     config = parse_descriptor(body["config"])
     layers = tuple(map(parse_descriptor, list_in(body, "layers")))
     kind = kind if kind in MANIFESTS else OCI_MANIFEST
-    return Manifest(
-        kind, config, layers, _subject(body), _artifact_type(body, config), _strings(body.get("annotations"))
-    )
+    artifact_type = "" if _is_image(body, kind, config, layers) else str(body.get("artifactType") or config.media_type)
+    return Manifest(kind, config, layers, _subject(body), artifact_type, _strings(body.get("annotations")))
 
 
 def _subject(body: dict[str, Any]) -> Descriptor | None:
     return parse_descriptor(body["subject"]) if body.get("subject") else None
 
 
-def _artifact_type(body: dict[str, Any], config: Descriptor) -> str:
-    """Return ``artifactType``, falling back to the config's media type. For an image, return an empty string."""
-    if config.media_type in CONFIGS or not config.media_type:
-        return ""
-    return str(body.get("artifactType") or config.media_type)
+def _is_image(body: dict[str, Any], kind: str, config: Descriptor, layers: Sequence[Descriptor]) -> bool:
+    """Return whether a manifest describes an image. Otherwise it describes an artifact."""
+    if config.media_type in MISLABELED_CONFIGS and not body.get("artifactType"):  # artifacts also use these types
+        has_layers = bool(layers) and all(layer.media_type.startswith((OCI_LAYER, DOCKER_LAYER)) for layer in layers)
+        return kind == DOCKER_MANIFEST or has_layers
+    return config.media_type in (*CONFIGS, "")
 
 
 def parse_descriptor(value: object) -> Descriptor:
@@ -377,7 +376,7 @@ _KNOWN = {"created", "architecture", "os", "variant", "author", "config", "rootf
 
 def parse_config(data: bytes) -> ImageConfig:
     """Parse an image config. Raises InvalidManifest."""
-    body = _object(data, "image config")
+    body = _object(data, "image config", schemas.CONFIG)
     run = object_in(body, "config")
     rootfs = object_in(body, "rootfs")
     try:
@@ -420,12 +419,12 @@ def _history_entry(value: dict[str, Any]) -> HistoryEntry:
     )
 
 
-def _object(data: bytes, what: str) -> dict[str, Any]:
+def _object(data: bytes, what: str, schema: object) -> dict[str, Any]:
     if len(data) > MANIFEST_BYTES_MAX:
         raise InvalidManifest(f"the {what} is larger than {MANIFEST_BYTES_MAX} bytes")
     try:
-        body = load_json(data)
-    except (ValueError, RecursionError) as err:
+        body = go_json.loads(data, schema)
+    except ValueError as err:
         raise InvalidManifest(f"the {what} is not JSON") from err
     if not isinstance(body, dict):
         raise InvalidManifest(f"the {what} is not a JSON object")

@@ -17,6 +17,7 @@ from knarr.cri_runtime.images.content.blobs import ALGORITHMS
 from knarr.cri_runtime.images.content.graph import content_of
 from knarr.cri_runtime.images.errors import ImageError, InvalidArchive, InvalidManifest, UnsafeLayer
 from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.cri_runtime.images.oci import schemas
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import (
     DOCKER_CONFIG,
@@ -25,6 +26,7 @@ from knarr.cri_runtime.images.oci.manifest import (
     DOCKER_MANIFEST,
     INDEXES,
     MANIFEST_BYTES_MAX,
+    MISLABELED_CONFIGS,
     OCI_CONFIG,
     OCI_INDEX,
     OCI_LAYER,
@@ -36,7 +38,6 @@ from knarr.cri_runtime.images.oci.manifest import (
     chain_ids,
     dump,
     list_in,
-    load_json,
     parse_config,
     parse_descriptor,
     parse_document,
@@ -46,6 +47,7 @@ from knarr.cri_runtime.images.progress import Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.lookup import find_name_or_pinned
 from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.formats import go_json
 from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SYMLINK, BadArchive, Entry
 from knarr.trees.pack import pack
 from knarr.trees.tar_reader import chunks_of, read_tar
@@ -171,6 +173,8 @@ def _to_oci(store: ImageStore, descriptor: Descriptor, converted: dict[Digest, b
         data = dump({"schemaVersion": 2, "mediaType": media_type, "manifests": manifests})
     else:
         config, *layers = (_to_oci(store, blob, converted) for blob in (document.config, *document.layers))
+        if config.media_type in MISLABELED_CONFIGS and not document.artifact_type:
+            config = replace(config, media_type=OCI_CONFIG)
         data = Manifest(media_type, config, tuple(layers)).to_bytes()
     digest = Digest.of(data)
     converted[digest] = data
@@ -298,9 +302,10 @@ def _images(store: ImageStore, files: _Files, stored_layers: Mapping[Digest, Des
     index = files.find("index.json")
     manifest = files.find("manifest.json")
     if index is not None and files.find("oci-layout") is not None:
-        images = list(_layout_images(store, _json(store, index, "index.json")))
+        images = list(_layout_images(store, _json(store, index, "index.json", schemas.DOCUMENT)))
     elif manifest is not None:
-        images = list(_docker_images(store, files, _json(store, manifest, "manifest.json"), stored_layers))
+        entries = _json(store, manifest, "manifest.json", schemas.DOCKER_ARCHIVE)
+        images = list(_docker_images(store, files, entries, stored_layers))
     else:
         raise InvalidArchive("this is not an image archive: it has neither an index.json nor a manifest.json")
     if not images:
@@ -308,12 +313,12 @@ def _images(store: ImageStore, files: _Files, stored_layers: Mapping[Digest, Des
     return images
 
 
-def _json(store: ImageStore, digest: Digest, name: str) -> Any:
+def _json(store: ImageStore, digest: Digest, name: str, schema: object) -> Any:
     if store.blobs.size(digest) > MANIFEST_BYTES_MAX:
         raise InvalidArchive(f"the archive's {name} is larger than {MANIFEST_BYTES_MAX} bytes")
     try:
-        return load_json(store.blobs.read(digest))
-    except (ValueError, RecursionError) as err:
+        return go_json.loads(store.blobs.read(digest), schema)
+    except ValueError as err:
         raise InvalidArchive(f"the archive's {name} is not JSON") from err
 
 
@@ -392,7 +397,7 @@ def _docker_images(
             blob = files.find(str(path))
             stored = None
             if blob is None or store.blobs.size(blob) == 0:
-                diff_ids = parse_config(dump(_json(store, config.digest, "config"))).diff_ids
+                diff_ids = parse_config(dump(_json(store, config.digest, "config", schemas.CONFIG))).diff_ids
                 stored = stored_layers.get(chain_ids(diff_ids)[number]) if number < len(diff_ids) else None
             layers.append(replace(stored, media_type=OCI_LAYER) if stored else _member(store, files, path, OCI_LAYER))
         manifest = Manifest(OCI_MANIFEST, config, tuple(_with_compression_suffix(store, layer) for layer in layers))

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 # ruff: noqa: PTH110, PTH111, PTH118
 # Importing pathlib takes longer than finding a login.
 
+PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
 _TOKEN_USER = "<token>"
 _NO_LOGIN = "credentials not found in native keychain"
 _warned: set[str] = set()
@@ -151,11 +152,24 @@ def read_config_or_warn(path: str) -> dict[str, Any]:
 
 
 def _parse_config(path: str, text: bytes | str) -> dict[str, Any]:
-    import json  # most users have no such file and save the time of this import
+    import json  # most users have no such file and save the time of these imports
 
-    try:
-        config = json.loads(text)
-    except (ValueError, RecursionError) as err:
+    from knarr.formats.go_json import Map, loads
+
+    login = dict.fromkeys(("auth", "username", "password", "identitytoken", "registrytoken"), str)
+    schema = {
+        "auths": Map(login),
+        "credsStore": str,
+        "credHelpers": Map(str),
+        "proxies": Map(dict.fromkeys(PROXY_KEYS, str)),
+        "pruneFilters": [str],
+        "HttpHeaders": Map(str),
+    }
+    try:  # editors on Windows may add a byte order mark or use UTF-16
+        config = loads(
+            text if isinstance(text, str) else text.decode(json.detect_encoding(text), "surrogateescape"), schema
+        )
+    except ValueError as err:
         raise CtlError(f"cannot read {path}: {err}") from err
     if not isinstance(config, dict):
         raise CtlError(f"cannot read {path}: it is not a JSON object")
@@ -247,10 +261,10 @@ def query_helper(helper: str, registry: str) -> Login | None:
             reason = "" if words.startswith("{") else f": {words[-1000:]}"  # JSON may have a credential
             warn_once(f"docker-credential-{helper} failed for {registry}{reason}")
         return None
-    import json
+    from knarr.formats.go_json import loads
 
     try:
-        login = json.loads(output)
+        login = loads(output, {"Username": str, "Secret": str})
         username = str(login["Username"])
         secret = str(login["Secret"])
     except (ValueError, KeyError, TypeError) as err:

@@ -7,7 +7,13 @@ from __future__ import annotations
 
 import os
 
-from knarr.ctl.client.images.credentials import docker_config_file, read_config, read_config_or_warn, warn_once
+from knarr.ctl.client.images.credentials import (
+    PROXY_KEYS,
+    docker_config_file,
+    read_config,
+    read_config_or_warn,
+    warn_once,
+)
 from knarr.ctl.lib.errors import CtlError
 
 TYPE_CHECKING = False
@@ -16,13 +22,16 @@ if TYPE_CHECKING:
 
 PLATFORM = "DOCKER_DEFAULT_PLATFORM"
 """The environment variable that sets the default for ``--platform``."""
-_PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
 
 
 def preference(key: str) -> str:
     """Return a setting such as ``psFormat`` from Docker's config.json, or an empty string if it is not set."""
     path = docker_config_file()
-    value = read_config_or_warn(path).get(key) or ""
+    if not (config := read_config_or_warn(path)):
+        return ""
+    from knarr.formats.go_json import normalize
+
+    value = normalize(config, {key: str}).get(key) or ""
     if not isinstance(value, str):
         warn_once(f"{path}: {key} must be a string")
         return ""
@@ -52,7 +61,7 @@ def default_proxies() -> dict[str, str]:
     try:
         by_host = read_config_or_warn(path).get("proxies") or {}
         proxies = by_host.get(os.environ.get("DOCKER_HOST", ""), by_host.get("default")) or {}
-        return {key.replace("Proxy", "_PROXY").upper(): str(proxies[key]) for key in _PROXY_KEYS if proxies.get(key)}
+        return {key.replace("Proxy", "_PROXY").upper(): str(proxies[key]) for key in PROXY_KEYS if proxies.get(key)}
     except AttributeError:
         warn_once(f'{path}: proxies must have the form {{"default": {{"httpProxy": URL}}}}')
         return {}

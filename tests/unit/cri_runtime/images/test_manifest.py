@@ -186,7 +186,7 @@ def test_layer_urls_are_ignored_unless_they_are_a_list(urls: object, kept: tuple
 
 def test_lone_surrogates_in_json_are_replaced() -> None:
     config = parse_config(b'{"config":{"User":"\\ud800","Labels":{"\\u00e9":"\\udc00x"}}}')
-    assert (config.user, config.labels) == ("?", {"\u00e9": "?x"})
+    assert (config.user, config.labels) == ("\ufffd", {"\u00e9": "\ufffdx"})
     assert parse_config(config.to_bytes()) == config
 
 
