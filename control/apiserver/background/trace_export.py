@@ -59,9 +59,10 @@ async def _send(registry: Registry, endpoint: str, waiting: asyncio.Queue[tuple[
 
     from knarr.control.apiserver.diagnostics.trace import trace_pod
     from knarr.control.insight.otlp import PATH, request_of
+    from knarr.network.http_client import create_session
 
     connector = aiohttp.TCPConnector(ssl=default_context())  # even an http:// collector may redirect to HTTPS
-    async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(POST_S)) as session:
+    async with create_session(connector=connector, timeout=aiohttp.ClientTimeout(POST_S)) as session:
         while True:
             due, ref = await waiting.get()
             await asyncio.sleep(due - asyncio.get_running_loop().time())

@@ -42,6 +42,7 @@ from knarr.control.apiserver.store.backends import (
 from knarr.control.apiserver.store.storage import key_of, prefix_of
 from knarr.control.client.http.messages import JSON, Reply
 from knarr.control.tunnel import Unreachable, tunnel, wants_upgrade
+from knarr.network.http_client import create_session
 from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
 from knarr.rpc.tls import TLS
 
@@ -156,7 +157,7 @@ class Aggregator:
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
             connector = aiohttp.TCPConnector(limit=0)
-            self._session = aiohttp.ClientSession(
+            self._session = create_session(
                 connector=connector, timeout=timeout, auto_decompress=False, skip_auto_headers=AUTO_HEADERS
             )
         options: Any = {"data": body, "allow_redirects": False, "ssl": context, "server_hostname": name}

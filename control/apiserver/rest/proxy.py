@@ -20,6 +20,8 @@ from knarr.control.apiserver.rest import link_rewriting
 from knarr.control.apiserver.rest.paths import Target
 from knarr.control.apiserver.store.backends import SERVICES, ready_endpoint
 from knarr.control.tunnel import Unreachable, tunnel, wants_upgrade
+from knarr.formats.units import is_number
+from knarr.network.http_client import create_session
 from knarr.protos.k8s import core_v1_pb2 as core
 
 PODS = by_name("pods")
@@ -90,7 +92,7 @@ async def find(registry: Registry, relay: NodeRelay, target: Target) -> Backend:
 def _pod_endpoint(pod: core.Pod, port: str) -> tuple[str, int]:
     ports = [entry for container in pod.spec.containers for entry in container.ports]
     named_ports = {entry.name: entry.containerPort for entry in ports if entry.name}
-    if port.isdigit():
+    if is_number(port, 65535):
         number = int(port)
     elif port:
         number = named_ports.get(port, 0)
@@ -110,7 +112,7 @@ def _node_endpoint(node: core.Node, port: str) -> tuple[str, int]:
     address = next((addresses[type_] for type_ in ADDRESS_TYPES if type_ in addresses), "")
     if not address:
         raise errors.Unavailable(f"node {node.metadata.name} has not reported an address: is its kubelet running?")
-    if port and not port.isdigit():
+    if port and not is_number(port, 65535):
         raise errors.BadRequest(f"the port of a node must be a number, not {port!r}")
     return address, int(port or node.status.daemonEndpoints.kubeletEndpoint.Port)
 
@@ -132,7 +134,7 @@ class Proxy:
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=0)
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
-            self._session = aiohttp.ClientSession(
+            self._session = create_session(
                 connector=connector, timeout=timeout, auto_decompress=False, skip_auto_headers=AUTO_HEADERS
             )
         return self._session

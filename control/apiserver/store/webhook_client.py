@@ -49,10 +49,12 @@ class WebhookClient:
         """POST a JSON document to a webhook, and return the parsed response. Raises OSError, ValueError or ApiError."""
         import aiohttp
 
+        from knarr.network.http_client import create_session
+
         url, name = self._address(client)
         display_url = f"{url if not name else url.replace(url.split('/')[2], name, 1)}?timeout={timeout}s"
         if self._session is None:
-            self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
+            self._session = create_session(connector=aiohttp.TCPConnector(limit=0))
         options = {
             "json": document,
             "params": {"timeout": f"{timeout}s"},

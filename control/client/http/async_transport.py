@@ -15,6 +15,7 @@ from knarr.control.client.http.login import Credentials, Login
 from knarr.control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
 from knarr.control.client.http.proxy import Proxy, proxy_for, route_error
 from knarr.installation import portable
+from knarr.network.http_client import create_session
 
 CHECK_S = 60.0
 """How often the client certificate file is checked for changes, in seconds."""
@@ -154,7 +155,7 @@ class AsyncTransport:
                 else:
                     connector = aiohttp.TCPConnector(limit=0, ssl=context)
                 # With trust_env, aiohttp would send the logins in ~/.netrc to the server.
-                self._session = aiohttp.ClientSession(connector=connector)
+                self._session = create_session(connector=connector)
                 self._proxy = proxy
             return self._session
 

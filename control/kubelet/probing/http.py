@@ -46,9 +46,11 @@ class Http:
     def _get_session(self) -> "aiohttp.ClientSession":
         import aiohttp
 
+        from knarr.network.http_client import create_session
+
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=0, force_close=True)
-            self._session = aiohttp.ClientSession(connector=connector, auto_decompress=False)
+            self._session = create_session(connector=connector, auto_decompress=False)
         return self._session
 
 

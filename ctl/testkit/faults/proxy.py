@@ -25,6 +25,7 @@ from knarr.control.client.http.login import Credentials, Login
 from knarr.control.tunnel import NOT_SENT, HijackedResponse, Unreachable, tunnel, wants_upgrade
 from knarr.ctl.local.state.pki import issue_loopback
 from knarr.ctl.testkit.faults.writes import Attempts, Write, identify
+from knarr.network.http_client import create_session
 from knarr.storage.temporary import plain_temp_dir
 
 AUTOMATIC_HEADERS = ("Accept", "Accept-Encoding", "Content-Type", "User-Agent")
@@ -56,7 +57,7 @@ class FaultProxy:
             issue_loopback(directory, "proxy")
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             tls.load_cert_chain(directory / "proxy.crt", directory / "proxy.key")
-            self._session = aiohttp.ClientSession(
+            self._session = create_session(
                 connector=aiohttp.TCPConnector(limit=0, ssl=self._tls),
                 timeout=aiohttp.ClientTimeout(),  # a watch has no time limit
                 skip_auto_headers=AUTOMATIC_HEADERS,
