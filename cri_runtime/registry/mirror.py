@@ -153,7 +153,9 @@ class Mirror:
 
     @staticmethod
     async def _head(remote: Remote, tag: str) -> str | None:
-        async with remote.request("HEAD", remote.url(f"manifests/{tag}"), tag, headers=_ACCEPT, attempts=1) as response:
+        url = remote.url(f"manifests/{tag}")
+        statuses = (200, 405)  # some registries support only GET
+        async with remote.request("HEAD", url, tag, headers=_ACCEPT, accept_status=statuses, attempts=1) as response:
             return response.headers.get("Docker-Content-Digest")
 
     async def size(self, repository: Repository, digest: Digest) -> int | None:

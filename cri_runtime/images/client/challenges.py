@@ -44,7 +44,7 @@ def parse_challenges(headers: Iterable[str]) -> list[Challenge]:
                     value = single
                 else:
                     value = bare
-                challenges[-1].parameters.setdefault(name.lower(), value)
+                challenges[-1].parameters[name.lower()] = value
                 position = parameter.end()
             elif scheme := _SCHEME.match(text, position):
                 challenges.append(Challenge(scheme[1].lower()))
@@ -64,10 +64,13 @@ def scopes(challenged: str, repository: str, actions: str, sources: Sequence[str
     by_resource |= {f"repository:{source}": ["pull"] for source in sources}
     for scope in challenged.split():
         resource, _, extra_actions = scope.rpartition(":")
+        if not resource:  # such as "aws", which Amazon's public registry requests
+            by_resource[scope] = []
+            continue
         # A registry behind a path prefix knows the repository by a longer name, which replaces the client's name.
-        if resource.endswith(f"/{repository}") and repository:
+        if resource.endswith(f"/{repository}") and repository and resource not in by_resource:
             requested_actions = by_resource.pop(f"repository:{repository}", [])
             by_resource = {resource: requested_actions, **by_resource}
         known = by_resource.setdefault(resource, [])
         known += [action for action in extra_actions.split(",") if action not in known]
-    return [f"{resource}:{','.join(names)}" for resource, names in by_resource.items()]
+    return [f"{resource}:{','.join(names)}" if names else resource for resource, names in by_resource.items()]

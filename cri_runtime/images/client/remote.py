@@ -24,10 +24,11 @@ from knarr.cri_runtime.images.client.bodies import chunks, read_bounded
 from knarr.cri_runtime.images.client.challenges import Challenge, parse_challenges
 from knarr.cri_runtime.images.client.responses import error_from_response, format_duration, retry_after_s
 from knarr.cri_runtime.images.client.session import Session, Token, absolute, origin_of
+from knarr.cri_runtime.images.client.unreachable import unreachable
 from knarr.cri_runtime.images.errors import ImageError, RegistryDenied, RegistryError, RegistryUnavailable
 from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
 from knarr.formats import go_json
-from knarr.network.http_proxy import is_loopback, proxy_of, split_login
+from knarr.network.http_proxy import is_loopback, proxy_of
 
 if TYPE_CHECKING:
     import aiohttp
@@ -163,7 +164,7 @@ class Remote:
                 wait_s = retries.next_wait_s(self.outage_s if is_outage else 0.0)
                 if wait_s is None or (isinstance(err, aiohttp.ClientConnectorError) and not is_outage):
                     self._session.schemes.pop(self.host, None)  # the server may have changed its scheme
-                    raise self._unreachable(err, what) from err
+                    raise unreachable(self.endpoint, err, what) from err
                 await self.wait(wait_s, "does not respond", err)
                 continue
             except RegistryUnavailable as err:  # from the token service
@@ -270,44 +271,6 @@ class Remote:
             else url
         )
 
-    def _unreachable(self, err: BaseException, what: str) -> RegistryUnavailable:
-        import aiohttp
-
-        cause = str(err) or type(err).__name__
-        if isinstance(err, aiohttp.ClientProxyConnectionError):
-            return RegistryUnavailable(
-                self.host,
-                f"{what}: the proxy {err.host}:{err.port}, which HTTPS_PROXY or HTTP_PROXY sets for {self.host}, does "
-                f"not respond ({_cause(err.os_error).lower()}); add hosts that need no proxy to NO_PROXY",
-            )
-        if isinstance(err, aiohttp.ClientResponseError):
-            problem = err.message.partition("\n")[0][:100]
-            return RegistryUnavailable(self.host, f"{what}: registry {self.host} sent invalid HTTP ({problem})")
-        endpoint = urlsplit(self.endpoint.url)
-        if isinstance(err, aiohttp.ClientConnectorError) and (
-            err.host != endpoint.hostname or (endpoint.port and err.port != endpoint.port)
-        ):
-            return RegistryUnavailable(self.host, f"{what}: {_describe_secondary_error(err, self.host)}")
-        if isinstance(err, aiohttp.ClientConnectorCertificateError):
-            return RegistryUnavailable(
-                self.host,
-                f"{what}: the certificate of registry {self.host} is not trusted ({_certificate_error(err)}); set its "
-                f"CA in the registries file, or copy it to {self.endpoint.certificates}/ca.crt",
-            )
-        if isinstance(err, aiohttp.ClientConnectorSSLError):  # its number is not an errno
-            return RegistryUnavailable(
-                self.host,
-                f"{what}: TLS with registry {self.host} failed ({err.os_error.strerror}); if it supports only plain "
-                f"HTTP, set 'insecure = true' for it in the registries file",
-            )
-        if isinstance(err, aiohttp.ClientConnectorError):
-            cause = _cause(err.os_error).lower()  # else: "Cannot connect to host … ssl:default [Connect …"
-        return RegistryUnavailable(
-            self.host,
-            f"{what}: registry {self.host} does not respond ({cause}); check its name and that it is running"
-            + _describe_route(self.endpoint.url),
-        )
-
     async def _send_authorized(
         self,
         method: str,
@@ -375,7 +338,7 @@ class Remote:
         data: object,
         login: str | None,
     ) -> aiohttp.ClientResponse:
-        """Send a request with ``login`` as its Authorization. If it is anonymous, get the tokens that other hosts need."""
+        """Send a request with ``login`` as its Authorization. An anonymous one may get tokens for other hosts."""
         endpoint = self.endpoint
 
         def key_for(url: str) -> tuple[str, str, str]:
@@ -409,7 +372,9 @@ class Remote:
                 )
             answered.add(origin)
             other = replace(endpoint, url=origin, is_local=endpoint.is_confined(origin))
-            header, lifetime_s = await authorization(self._session, other, challenges, self.repository, actions, sources)
+            header, lifetime_s = await authorization(
+                self._session, other, challenges, self.repository, actions, sources
+            )
             self._session.cache_token(key_for(origin), Token(header or "", challenges), lifetime_s)
 
     def url_of(self, response: aiohttp.ClientResponse) -> str:
@@ -460,37 +425,6 @@ async def _resolves_to_loopback(name: str) -> bool:
 
 def _port(parts: SplitResult) -> int:
     return parts.port or (443 if parts.scheme == "https" else 80)
-
-
-def _cause(err: OSError) -> str:
-    """Return the operating system's message for an error, instead of asyncio's own wording."""
-    # Name resolution errors have negative numbers, and asyncio keeps their text.
-    return os.strerror(err.errno) if err.errno and err.errno > 0 else err.strerror or str(err)
-
-
-def _describe_route(url: str) -> str:
-    """Return a hint for error messages about the runtime's proxy, which may differ from the shell's proxy."""
-    if proxy := split_login(proxy_of(url, os.environ))[0]:
-        return f"; the runtime uses the proxy {proxy}"
-    if is_loopback(urlsplit(url).netloc):
-        return ""
-    return "; the runtime uses no proxy for it: if it needs one, set HTTPS_PROXY, and run 'ctl down' and 'ctl up'"
-
-
-def _describe_secondary_error(err: aiohttp.ClientConnectorError, registry: str) -> str:
-    """Describe a failure to reach a server other than the registry: its token service or its blob storage."""
-    import aiohttp
-
-    server = f"{err.host}:{err.port}, to which registry {registry} refers its clients,"
-    if isinstance(err, aiohttp.ClientConnectorCertificateError):
-        reason = _certificate_error(err)
-        return f"the certificate of {server} is not trusted ({reason}); set its CA in the registries file"
-    return f"{server} does not respond ({_cause(err.os_error).lower()})"
-
-
-def _certificate_error(err: aiohttp.ClientConnectorCertificateError) -> str:
-    error = err.certificate_error
-    return str(getattr(error, "verify_message", "") or error)
 
 
 def backoff_s(attempt: int) -> float:

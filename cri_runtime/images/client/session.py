@@ -22,7 +22,7 @@ from knarr.cri_runtime.images.client.bodies import IDENTITY_ENCODING
 from knarr.cri_runtime.images.client.borrowed_port import read_borrowed_port
 from knarr.cri_runtime.images.client.challenges import Challenge
 from knarr.cri_runtime.images.client.container_names import find_container
-from knarr.cri_runtime.images.client.trust import system_context
+from knarr.cri_runtime.images.client.trust import context_for
 from knarr.cri_runtime.images.errors import RegistryError, RegistryUnavailable
 from knarr.linux.constants import CLOCK_BOOTTIME
 from knarr.network.http_proxy import UrlLogin, is_loopback, proxy_of, split_login
@@ -103,7 +103,7 @@ class Session:
         *,
         headers: Mapping[str, str] | Callable[[str], Mapping[str, str]] | None = None,
         data: object = None,
-        tls: Callable[[str], ssl.SSLContext | bool] | ssl.SSLContext | bool = True,
+        tls: Callable[[str], ssl.SSLContext | bool] | ssl.SSLContext | bool | None = None,
         follow: bool = True,
         is_confined: Callable[[str], bool] = lambda url: False,
     ) -> aiohttp.ClientResponse:
@@ -112,8 +112,8 @@ class Session:
         Args:
             headers: the headers, or a function that returns them for a URL, so that secrets go to the right host only.
             data: the body, or a function that creates it for each request.
-            tls: an SSL context, True for the system's CAs, False to check nothing; or a function that returns it for a
-                URL.
+            tls: for a registry, an SSL context, True for the system's CAs, False to check nothing, or a function that
+                returns one of these for a URL. None means that the server is no registry, and uses the system's CAs.
             follow: whether to follow redirects.
             is_confined: returns whether the request for a URL must not leave this host.
 
@@ -149,7 +149,7 @@ class Session:
         url: str,
         headers: dict[str, str],
         data: object,
-        trust: ssl.SSLContext | bool,
+        trust: ssl.SSLContext | bool | None,
         is_confined: bool,
     ) -> aiohttp.ClientResponse:
         """Send one request without following redirects."""
@@ -163,8 +163,7 @@ class Session:
             server_name = parts.hostname if parts.scheme == "https" else None
         proxy, login = ("", None) if address else _proxy(url)
         is_tunneled = url.startswith("https:")
-        if trust is True and (url.startswith("https:") or proxy.startswith("https:")):
-            trust = system_context()
+        context = context_for(trust) if is_tunneled or proxy.startswith("https:") else True
         # The proxy's credentials go in a header, because aiohttp includes the proxy URL in its errors.
         proxy_headers = {"Proxy-Authorization": login.basic} if login else {}
         if any("\n" in value or "\r" in value for value in headers.values()):
@@ -177,13 +176,19 @@ class Session:
                 server_hostname=server_name,
                 headers=headers if is_tunneled else headers | proxy_headers,
                 data=data,
-                ssl=trust,
+                ssl=context,
                 proxy=proxy or None,
                 proxy_headers=proxy_headers if proxy and is_tunneled else None,
                 allow_redirects=False,
             )
         except aiohttp.ClientHttpProxyError as err:
             raise _proxy_refusal(url, proxy, login, err.status) from None
+        except ValueError as err:
+            if isinstance(err, aiohttp.ClientError):
+                raise
+            # The text of the error is omitted, because it may quote a token.
+            host = parts.netloc.rpartition("@")[2]
+            raise RegistryError(host, f"the URL or a header for {host} is not valid in HTTP") from None
         if proxy and response.status == HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
             response.close()
             raise _proxy_refusal(url, proxy, login, response.status)
@@ -235,7 +240,9 @@ def _now() -> float:
 def _client(**options: Any) -> aiohttp.ClientSession:
     import aiohttp
 
-    return aiohttp.ClientSession(
+    from knarr.network.http_client import create_session
+
+    return create_session(
         timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=_STALL_TIMEOUT_S),
         headers={"User-Agent": "knarr", **IDENTITY_ENCODING},
         # Some registries store sessions in cookies, and one caller must not use the session of another.
@@ -285,9 +292,26 @@ def verbatim_url(url: str) -> URL:
 
     if not urlsplit(url).netloc.isascii():
         return URL(url)  # encodes the international host name
-    return URL(quote(url.partition("#")[0], safe=_SAFE_CHARACTERS), encoded=True)
+    return URL(quote(url.partition("#")[0], safe=_SAFE_CHARACTERS, errors="surrogateescape"), encoded=True)
 
 
 def absolute(base: str, location: str) -> str:
-    """Resolve a Location header against ``base``. An absolute URL is returned unchanged."""
-    return location if re.match(r"[a-zA-Z][a-zA-Z0-9+.-]*://", location) else urljoin(base, location)
+    """Resolve a Location header against ``base``. Of an absolute URL, only the scheme's letter case may change.
+
+    Raises RegistryError if the result is not a valid URL.
+    """
+    scheme = re.match(r"[a-zA-Z][a-zA-Z0-9+.-]*://", location)
+    try:
+        url = scheme[0].lower() + location[scheme.end() :] if scheme else urljoin(base, location)
+        _ = urlsplit(url).port
+    except ValueError:
+        host = urlsplit(base).netloc
+        raise RegistryError(host, f"{host} refers its clients to a URL with an invalid host or port") from None
+    return url
+
+
+def origin_of(url: str) -> str:
+    """Return the scheme, host and port of a URL, without a default port."""
+    parts = urlsplit(url)
+    default_port = ":443" if parts.scheme == "https" else ":80"
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2].lower().removesuffix(default_port)}"

@@ -11,6 +11,8 @@ from knarr.formats.text import reason
 from knarr.rpc.tls import default_context
 from knarr.rpc.x509.system_cas import system_ca_paths
 
+_OP_LEGACY_SERVER_CONNECT = 0x4  # ssl has this name only from Python 3.12 on
+
 
 class RegistriesFileError(OSError):
     """The configuration of a registry cannot be used. The message names the file, table and key."""
@@ -46,9 +48,14 @@ class Trust:
         return _context(self, (*map(stamp, files), *_system_stamps()))
 
 
-def system_context() -> ssl.SSLContext:
-    """Return an SSL context that trusts the system's current CA certificates."""
-    return _context(Trust(), _system_stamps())
+def context_for(tls: ssl.SSLContext | bool | None) -> ssl.SSLContext:
+    """Return the SSL context for a result of :meth:`Trust.for_aiohttp`, or with None for a server that is no registry.
+
+    True and None both trust the system's current CA certificates.
+    """
+    if isinstance(tls, ssl.SSLContext):
+        return tls
+    return _context(Trust(insecure=tls is False), _system_stamps(), is_registry=tls is not None)
 
 
 def _system_stamps() -> tuple[tuple[int, int, int], ...]:
@@ -70,9 +77,11 @@ def stamp(file: Path) -> tuple[int, int, int]:
 
 
 @lru_cache(maxsize=64)
-def _context(trust: Trust, stamps: tuple[tuple[int, int, int], ...]) -> ssl.SSLContext:
+def _context(trust: Trust, stamps: tuple[tuple[int, int, int], ...], is_registry: bool = True) -> ssl.SSLContext:
     """Create an SSL context. It is cached until its files change, because aiohttp pools connections by context."""
     context = default_context()
+    if is_registry:  # Go does not require RFC 5746, and some company proxies lack it. The context never renegotiates.
+        context.options |= _OP_LEGACY_SERVER_CONNECT
     if trust.insecure:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -61,6 +61,22 @@ async def test_tags_follow_upstream_unless_they_were_pushed_locally(tmp_path: Pa
         assert Digest.of(await body(pushes, f"{base}/v2/r/manifests/t")) == local
 
 
+async def test_tags_follow_an_upstream_that_does_not_support_head(tmp_path: Path, pushes: Any) -> None:
+    async def only_get(request: web.Request) -> web.Response:
+        if request.method == "HEAD":
+            return web.Response(status=405)
+        raise web.HTTPTemporaryRedirect(f"http://{upstream}{request.path}")
+
+    async with (
+        running(tmp_path / "up", "127.0.0.1:0") as upstream,
+        fake_upstream(only_get) as front,
+        mirror_of(front, tmp_path / "m") as base,
+    ):
+        for layer in (b"one", b"two"):
+            digest = await pushes.image(f"http://{upstream}", "t", layer)
+            assert Digest.of(await body(pushes, f"{base}/v2/r/manifests/t")) == digest
+
+
 @asynccontextmanager
 async def fake_upstream(handler: Handler) -> AsyncIterator[str]:
     """The address of a server that handles every request with ``handler``."""
