@@ -3,20 +3,20 @@
 A blob that several images share is downloaded once, even by concurrent pulls: the second waits for the first. Every
 byte is hashed as it arrives, and the store never refers to unverified content.
 
-The runtime of a test run also has a cache (``cache.py``). A pull still asks the registry whether the name has changed,
-and takes the rest from the cache. If the registry does not respond, the pull uses the cached image.
+The runtime of a test run also has a cache (``cached_pulls.py``). A pull still asks the registry whether the name has
+changed, and takes the rest from the cache. If the registry does not respond, the pull uses the cached image.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TypeVar
 
 from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import gather, in_thread
-from knarr.cri_runtime.images.client.auth import basic
 from knarr.cri_runtime.images.client.hosts import Auth, Registries
+from knarr.cri_runtime.images.client.login import check_login
 from knarr.cri_runtime.images.client.remote import ATTEMPTS, Remote, Retries, Session, read_bounded
 from knarr.cri_runtime.images.content.graph import content_of
 from knarr.cri_runtime.images.errors import (
@@ -26,7 +26,6 @@ from knarr.cri_runtime.images.errors import (
     InvalidReference,
     NotAnImage,
     NotInRegistry,
-    RegistryDenied,
     RegistryError,
     RegistryUnavailable,
 )
@@ -48,7 +47,8 @@ from knarr.cri_runtime.images.oci.reference import Reference, normalize
 from knarr.cri_runtime.images.progress import Progress, Report, ignore_progress
 from knarr.cri_runtime.images.storage.image import Artifact, Image
 from knarr.cri_runtime.images.storage.store import Hold, ImageStore
-from knarr.cri_runtime.images.transfer.cache import Entry, ImageCache, hash_login, may_use_offline
+from knarr.cri_runtime.images.transfer.cache import ImageCache
+from knarr.cri_runtime.images.transfer.cached_pulls import CachedPulls, Resolved, stored_name
 from knarr.cri_runtime.images.transfer.download import download
 from knarr.cri_runtime.images.transfer.referrers import list_referrers
 
@@ -65,20 +65,6 @@ _REFERRER_DEPTH_MAX = 5
 _REFERRERS_MAX = 1000
 
 
-@dataclass(frozen=True)
-class _Resolved:
-    """The result of looking up an image name in a registry or in one of its mirrors."""
-
-    remote: Remote
-    target: Descriptor
-    """The manifest or index that the image name points to in the registry."""
-    manifest: Descriptor
-    document: Manifest
-    platform: Platform | None = None
-    """The platform under which the image is added to the cache, or None if it is not to be added."""
-    warning: str = ""
-
-
 class Puller:
     """Pulls images into a store. There is one per store, so that concurrent pulls share downloads."""
 
@@ -88,7 +74,7 @@ class Puller:
         self._store = store
         self._registries = registries
         self._session = session
-        self._cache = cache
+        self._cache = CachedPulls(store, cache)
         self._locks = KeyedLocks()
         self._seen: set[Reference] = set()  # the names that the store has had, which must not be restored again
 
@@ -97,16 +83,16 @@ class Puller:
 
         This does nothing if the image needed a login, or if the store has or had the name. Raises as :meth:`pull`.
         """
-        if self._cache is None:
+        if not self._cache.is_enabled:
             return
         with suppress(InvalidReference):  # it is an ID
             reference = normalize(name)
             async with self._locks(str(reference)), self._store.holding() as hold:
-                if reference in self._seen or self._store.target(_stored_name(reference)):
+                if reference in self._seen or self._store.target(stored_name(reference)):
                     self._seen.add(reference)
                     return
                 remote = Remote(self._session, self._registries.endpoints(reference.domain)[-1], reference.path)
-                if resolved := await self._resolve_in_cache(remote, reference, Platform.host(), hold, []):
+                if resolved := await self._cache.resolve(remote, reference, Platform.host(), hold, []):
                     await self._pull(reference, resolved, hold, ignore_progress, False, False)
 
     async def pull(
@@ -194,7 +180,7 @@ class Puller:
     async def _pull(
         self,
         reference: Reference,
-        resolved: _Resolved,
+        resolved: Resolved,
         hold: Hold,
         report: Report,
         all_platforms: bool,
@@ -210,22 +196,13 @@ class Puller:
             await self._fetch_below(resolved.remote, resolved.target, hold, report)
         report(Progress("", "unpacking"))
         image = await self._store.add(resolved.manifest, _names(reference, resolved.target))
-        if self._cache is not None:
+        if self._cache.is_enabled:
             self._seen.add(reference)
-            await in_thread(self._add_to_cache, self._cache, reference, resolved)
+            await self._cache.add(reference, resolved)
         if referrers:
             await self._fetch_referrers(resolved, hold, report)
         report(Progress("", "done"))
         return image
-
-    def _add_to_cache(self, cache: ImageCache, reference: Reference, resolved: _Resolved) -> None:
-        if resolved.platform is None:
-            return
-        blobs = self._store.blobs
-        sizes = {digest: blobs.size(digest) for digest in content_of(blobs, resolved.target).digests}
-        login = hash_login(resolved.remote.endpoint.credentials)
-        name = _stored_name(reference)
-        cache.add(Entry(name, str(resolved.platform), resolved.target, resolved.manifest, sizes, login), blobs)
 
     async def check_login(self, registry: str, auth: Auth) -> None:
         """Verify credentials with a registry such as ``docker.io``. Raises RegistryDenied if they are invalid."""
@@ -265,7 +242,7 @@ class Puller:
         """The tags of a repository in its registry. Raises as :meth:`pull`."""
         return await self._first(normalize(name), auth, Remote.tags, ignore_progress)
 
-    async def _fetch_referrers(self, resolved: _Resolved, hold: Hold, report: Report) -> None:
+    async def _fetch_referrers(self, resolved: Resolved, hold: Hold, report: Report) -> None:
         """Download the referrers of the image and of its index, recursively and level by level."""
         content = await asyncio.to_thread(content_of, self._store.blobs, resolved.target)
         subjects = {resolved.manifest.digest, *(document.digest for document in content.documents)}
@@ -313,41 +290,19 @@ class Puller:
                 failures.append(RegistryUnavailable(remote.host, f"{reference.familiar}: {cause}"))
         raise _select_error(failures)
 
-    async def _resolve_at(self, remote: Remote, reference: Reference, platform: Platform, hold: Hold) -> _Resolved:
+    async def _resolve_at(self, remote: Remote, reference: Reference, platform: Platform, hold: Hold) -> Resolved:
         try:
             return await self._resolve_online(remote, reference, platform, hold)
         except RegistryUnavailable as err:
-            if remote.endpoint.is_mirror or self._cache is None:  # after a mirror, the registry itself is tried
+            if remote.endpoint.is_mirror or not self._cache.is_enabled:  # after a mirror, the registry itself is tried
                 raise
             endpoints = (remote.endpoint, *self._registries.endpoints(reference.domain))
             credentials = [endpoint.credentials for endpoint in endpoints]
-            if resolved := await self._resolve_in_cache(remote, reference, platform, hold, credentials):
+            if resolved := await self._cache.resolve(remote, reference, platform, hold, credentials):
                 return replace(resolved, warning=f"using the image that an earlier test run pulled: {err}")
             raise
 
-    async def _resolve_in_cache(
-        self, remote: Remote, reference: Reference, platform: Platform, hold: Hold, credentials: Sequence[str]
-    ) -> _Resolved | None:
-        """Copy all blobs of an image from the cache, or return None if it lacks them or needs other credentials."""
-        assert self._cache is not None
-        entry = await asyncio.to_thread(self._cache.find, reference, str(platform))
-        if entry is None or not await asyncio.to_thread(may_use_offline, entry, credentials):
-            return None
-        await hold(entry.blobs)
-        if not await in_thread(self._cache.take, entry, self._store.blobs):
-            return None
-        document = parse_document(self._store.blobs.read(entry.manifest.digest), entry.manifest.media_type)
-        return _Resolved(remote, entry.target, entry.manifest, document) if isinstance(document, Manifest) else None
-
-    async def _has_blob(self, remote: Remote, digest: Digest) -> bool:
-        """Return whether the store has a blob, after taking it from the cache if possible."""
-        blobs = self._store.blobs
-        if digest in blobs or self._cache is None:
-            return digest in blobs
-        endpoint = remote.endpoint
-        return await in_thread(self._cache.take_blob, digest, blobs, endpoint.registry, bool(endpoint.credentials))
-
-    async def _resolve_online(self, remote: Remote, reference: Reference, platform: Platform, hold: Hold) -> _Resolved:
+    async def _resolve_online(self, remote: Remote, reference: Reference, platform: Platform, hold: Hold) -> Resolved:
         known = await self._unchanged_digest(remote, reference, platform, hold)
         expected = reference.digest or known
         await hold([expected] if expected else [])
@@ -357,7 +312,7 @@ class Puller:
         for _ in range(3):  # an index may contain an index; deeper nesting is not legitimate
             document = parse_document(data, manifest.media_type)
             if isinstance(document, Manifest):
-                return _Resolved(remote, target, manifest, document, platform)
+                return Resolved(remote, target, manifest, document, platform)
             manifest = await self._select_entry(remote, reference, document, platform, hold)
             await hold([manifest.digest])
             manifest, data = await self._manifest(remote, manifest.digest, reference.familiar, manifest.digest)
@@ -370,7 +325,7 @@ class Puller:
 
         This uses HEAD, because Docker Hub counts each GET of a manifest against its rate limit.
         """
-        entry = await asyncio.to_thread(self._cache.find, reference, str(platform)) if self._cache else None
+        entry = await self._cache.find(reference, platform)
         known = [target.digest for target in (self._store.target(reference), entry and entry.target) if target]
         if not known:
             return None
@@ -382,7 +337,7 @@ class Puller:
         ) as response:
             current = response.headers.get("Docker-Content-Digest") if response.status == 200 else None
         same = next((digest for digest in known if digest == current), None)
-        return same if same and await self._has_blob(remote, same) else None
+        return same if same and await self._cache.has_blob(remote, same) else None
 
     async def _select_entry(
         self, remote: Remote, reference: Reference, index: Index, platform: Platform, hold: Hold
@@ -416,18 +371,18 @@ class Puller:
 
         If ``may_reuse`` is set, a stored copy of ``expected`` is used instead.
         """
-        if may_reuse and expected is not None and await self._has_blob(remote, expected):
+        if may_reuse and expected is not None and await self._cache.has_blob(remote, expected):
             data = await asyncio.to_thread(self._store.blobs.read, expected)
-            return Descriptor(_media_type(data, ""), expected, len(data)), data
+            return Descriptor(parse_document(data, "").media_type, expected, len(data)), data
         data, content_type = await _read_manifest(remote, selector, what)
-        media_type = _media_type(data, content_type)
+        media_type = parse_document(data, content_type).media_type
         digest = Digest.of(data, expected.algorithm if expected else "sha256")
         if expected is not None and digest != expected:
             raise ContentMismatch(f"{what}: the registry sent the manifest {digest} for {expected}")
         await in_thread(self._store.blobs.put, data, digest)
         return Descriptor(media_type, digest, len(data)), data
 
-    async def _fetch_content(self, resolved: _Resolved, report: Report) -> None:
+    async def _fetch_content(self, resolved: Resolved, report: Report) -> None:
         """Download the config and layers. Unpack each layer once it has arrived and its parent has begun to unpack."""
         slots = asyncio.Semaphore(_PARALLEL)
         document = resolved.document
@@ -485,7 +440,7 @@ class Puller:
     async def blob(self, remote: Remote, descriptor: Descriptor, report: Report) -> None:
         """Download a blob unless it is already stored. Raises the same errors as :meth:`pull`."""
         async with self._locks(descriptor.digest):
-            if await self._has_blob(remote, descriptor.digest):
+            if await self._cache.has_blob(remote, descriptor.digest):
                 report(Progress(descriptor.digest, "exists", descriptor.size, descriptor.size))
                 return
             try:
@@ -524,15 +479,6 @@ async def _read_manifest(remote: Remote, selector: str, what: str) -> tuple[byte
             await remote.wait(wait_s, "interrupted the download", err)
 
 
-def _media_type(data: bytes, content_type: str) -> str:
-    return parse_document(data, content_type).media_type
-
-
-def _stored_name(reference: Reference) -> Reference:
-    """Drop the tag of a reference that also has a digest, because the digest alone selects the image."""
-    return reference.by_digest(reference.digest) if reference.digest else reference
-
-
 def _names(reference: Reference, target: Descriptor) -> dict[str, Descriptor]:
     names = {str(reference.by_digest(target.digest)): target}
     if reference.tag and not reference.digest:
@@ -551,22 +497,3 @@ def _select_error(failures: Sequence[ImageError]) -> ImageError:
     if others := dict.fromkeys(str(failure) for failure in failures if str(failure) != str(error)):
         error.args = (f"{error}; also tried: {'; '.join(others)}",)
     return error
-
-
-async def check_login(session: Session, registries: Registries, registry: str, auth: Auth) -> None:
-    """Verify credentials with ``registry``, which is spelled as in image names.
-
-    Raises RegistryDenied if they are invalid, and RegistryUnavailable, RegistryError, RegistriesFileError.
-    """
-    endpoint = replace(registries.endpoints(registry, auth)[-1], auth=auth)
-    remote = Remote(session, endpoint, "")
-    try:
-        async with remote.request("GET", remote.url("") + "/", "login", accept_status=(200, 404)) as response:
-            was_challenged = "Authorization" in response.request_info.headers
-        if not was_challenged and auth.username:  # anonymous access worked, so the credentials are unchecked
-            headers = {"Authorization": basic(auth)}
-            async with remote.request("GET", remote.url("") + "/", "login", headers=headers, accept_status=(200, 404)):
-                pass
-    except RegistryDenied as err:
-        user = f"user {auth.username}" if auth.username else "this token"
-        raise RegistryDenied(remote.host, f"{registry} rejected the credentials of {user}: {err}") from err
