@@ -247,8 +247,9 @@ def _read(path: str, key: str, entry: dict[str, Any]) -> Login | None:
     except ValueError:
         warn_once(f"{path}: the auth of {key} is not base64 of user:password; log in again to replace it")
         return None
-    username = username or str(entry.get("username") or "")
-    password = password or str(entry.get("password") or "")
+    if not username:
+        username = str(entry.get("username") or "")
+        password = password or str(entry.get("password") or "")
     return Login(username, password.rstrip("\0"), token, bearer) if username or token or bearer else None
 
 

@@ -71,3 +71,15 @@ def test_a_broken_entry_does_not_hide_the_others() -> None:
     secret = core.Secret(data={".dockerconfigjson": json.dumps({"auths": auths}).encode()})
     (auth,) = credentials("b.test/x", [secret, secret])
     assert (auth.username, auth.password) == ("u", "p")
+
+
+@pytest.mark.parametrize(
+    "document",
+    [
+        b'{"auths": {"a.test": {"username": "old", "password": "old", "auth": "dTpw"}}}',
+        b'{"Auths": {"a.test": {"Username": "u", "PASSWORD": "p", "auth": null, "email": "\xe9"}}}',
+    ],
+)
+def test_a_login_is_read_as_the_kubelet_of_kubernetes_reads_it(document: bytes) -> None:
+    (auth,) = credentials("a.test/x", [core.Secret(data={".dockerconfigjson": document})])
+    assert (auth.username, auth.password) == ("u", "p")

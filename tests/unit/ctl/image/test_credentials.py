@@ -247,3 +247,9 @@ def test_a_helper_keeps_the_password_out_of_the_file(config: Any, tmp_path: Path
     assert find_login("a.test/x") == Login("me", "s3cret")
     assert remove_login("a.test") == (True, [])
     assert find_login("a.test/x") is None
+
+
+@pytest.mark.parametrize("password", ["new", ""])
+def test_auth_replaces_both_the_username_and_the_password(config: Any, password: str) -> None:
+    config({"auths": {"a.test": {"username": "old", "password": "old", **auth(f"me:{password}")}}})
+    assert find_login("a.test/x") == Login("me", password)
