@@ -14,6 +14,7 @@ from knarr.control.api.serialization.documents import from_yaml_documents, to_ya
 from knarr.control.api.serialization.encode import to_json
 from knarr.control.api.serialization.parsing import parse_json, typed_in, yaml_documents
 from knarr.protos.k8s.runtime_pb2 import Unknown
+from knarr.rpc.protobuf_text import repair_text
 
 MAGIC = b"k8s\0"
 
@@ -31,20 +32,22 @@ def to_envelope(message: MessageLike, more: bytes = b"") -> bytes:
     return MAGIC + unknown.SerializeToString(deterministic=True)
 
 
-def from_envelope(data: bytes, message: type[Any] | None = None) -> Any:
+def from_envelope(data: bytes, message: type[Any] | None = None, is_foreign: bool = False) -> Any:
     """Decode an object from Kubernetes' protobuf format, or raise DecodeError.
 
-    ``message`` is the class to use if the data does not specify a type.
+    ``message`` is the class to use if the data does not specify a type. Set ``is_foreign`` if another program has
+    encoded the data, because its strings may then contain any bytes.
     """
     if not data.startswith(MAGIC):
         raise DecodeError([("", "not a Kubernetes protobuf body: it does not start with k8s\\0")])
     try:
-        unknown = Unknown.FromString(data[len(MAGIC) :])
+        body = data[len(MAGIC) :]
+        unknown = Unknown.FromString(repair_text(Unknown, body) if is_foreign else body)
         kind_name = unknown.typeMeta.kind
         cls = message_type(unknown.typeMeta.apiVersion, kind_name) if kind_name else message
         if cls is None:
             raise DecodeError([("kind", "required: the protobuf body names no type")])
-        return cls.FromString(unknown.raw)
+        return cls.FromString(repair_text(cls, unknown.raw) if is_foreign else unknown.raw)
     except ProtobufError as err:
         raise DecodeError([("", f"the protobuf body is corrupt: {err}")]) from err
     except UnknownKind as err:

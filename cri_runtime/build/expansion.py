@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from knarr.formats import patterns
+from knarr.formats.text import to_unicode
 
 _NAME = re.compile(r"\d+|\w+|[@*#?$!-]")
 _OPERATORS = ("##", "%%", "//", ":-", ":+", ":?", "#", "%", "/", "-", "+", "?")
@@ -170,7 +171,7 @@ def _trim(value: str, pattern: str, operator: str) -> str:
     is_suffix = operator.startswith("%")
     step = -1 if is_suffix else 1  # a suffix is a prefix of the reversed value
     parts = _translate(pattern, ".*" if len(operator) == 2 else ".*?")[::step]
-    match = _compile(parts, value).match(patterns.to_unicode(value)[::step])
+    match = _compile(parts, value).match(to_unicode(value)[::step])
     return value[::step][match.end() :][::step] if match else value
 
 
@@ -180,7 +181,7 @@ def _replace(value: str, pattern: str, new: str, all_of_it: bool) -> str:
         new = re.sub(r"\$(?:(\$)|\w+|\{\w+\})", r"\1", new)
     pieces: list[str] = []
     end = 0
-    for match in _compile(_translate(pattern, ".*"), value).finditer(patterns.to_unicode(value)):
+    for match in _compile(_translate(pattern, ".*"), value).finditer(to_unicode(value)):
         if pieces and (not all_of_it or match.end() == end):  # Go skips an empty match directly after another match
             break
         pieces.append(value[end : match.start()])

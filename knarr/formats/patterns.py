@@ -11,6 +11,7 @@ from functools import lru_cache
 from typing import Any
 
 from knarr.concurrency.cpu_budget import ITEMS_IN_LOOP, check_budget
+from knarr.formats.text import to_unicode
 
 LENGTH_MAX, UNICODE_CLASSES_MAX = 1 << 16, 200
 """The maximum length of a pattern, and number of ``\\p`` classes in it. Each class expands to hundreds of ranges."""
@@ -21,7 +22,6 @@ The cost is the pattern's size times the text's length, and one unit takes at mo
 """
 _SET_BYTES_MAX = 256 << 20
 _PLAIN = re.compile(r"[\w/:-]*")
-_SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 class PatternError(ValueError):
@@ -75,11 +75,6 @@ def compile_set(expressions: Iterable[str]) -> Callable[[str], Sequence[int]]:
     except re2.error:
         raise PatternError("the patterns are too large") from None
     return lambda text: sorted(combined.Match(to_unicode(text)) or ())
-
-
-def to_unicode(text: str) -> str:
-    """Replace each byte of a file name or argument that is not UTF-8 with U+FFFD, which is what Go matches it as."""
-    return text if text.isascii() else _SURROGATE.sub("\ufffd", text)
 
 
 @lru_cache(maxsize=512)

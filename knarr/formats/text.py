@@ -4,6 +4,7 @@ This module is pure (it does no I/O).
 """
 
 import codecs
+import re
 
 _BOMS = (  # longest first: the mark of UTF-32-LE begins with that of UTF-16-LE
     (codecs.BOM_UTF32_LE, "utf-32-le"),
@@ -20,6 +21,15 @@ class NotUnicode(UnicodeDecodeError):
     def __str__(self) -> str:
         line = self.object.count(b"\n", 0, self.start) + 1
         return f"line {line} is not UTF-8 text: save the file in that encoding"
+
+
+def to_unicode(text: str | bytes) -> str:
+    """Replace each byte that is not UTF-8, and each surrogate, with U+FFFD, as Go does.
+
+    Python's ``errors="replace"`` differs, because it replaces all bytes of an incomplete character with one U+FFFD.
+    """
+    text = text if isinstance(text, str) else text.decode(errors="surrogateescape")
+    return text if text.isascii() else re.sub("[\ud800-\udfff]", "\ufffd", text)
 
 
 def reason(err: Exception) -> str:

@@ -82,9 +82,9 @@ class Message:
             for value in self._values(field):
                 data = self.kinds[field.kind].write(value)
                 if isinstance(data, int):
-                    out += _number(number << 3 | NUMBER) + _number(data)
+                    out += write_number(number << 3 | NUMBER) + write_number(data)
                 else:
-                    out += _number(number << 3 | SIZED) + _number(len(data)) + data
+                    out += write_number(number << 3 | SIZED) + write_number(len(data)) + data
         return bytes(out)
 
     def _values(self, field: Field) -> Iterable[Any]:
@@ -114,7 +114,8 @@ class Message:
         return message
 
 
-def _number(value: int) -> bytes:
+def write_number(value: int) -> bytes:
+    """Encode a varint."""
     out = bytearray()
     while value >= 0x80:
         out.append(value & 0x7F | 0x80)
@@ -127,9 +128,9 @@ def _read(data: bytes) -> Iterator[tuple[int, int | bytes]]:
     """Yield the number of each field and its encoded value."""
     offset = 0
     while offset < len(data):
-        key, offset = _read_number(data, offset)
+        key, offset = read_number(data, offset)
         value, offset = (
-            _read_number(data, offset) if key & 7 in (NUMBER, SIZED) else ({FIXED_64: 8, FIXED_32: 4}[key & 7], offset)
+            read_number(data, offset) if key & 7 in (NUMBER, SIZED) else ({FIXED_64: 8, FIXED_32: 4}[key & 7], offset)
         )
         if key & 7 == NUMBER:
             yield key >> 3, value
@@ -138,15 +139,15 @@ def _read(data: bytes) -> Iterator[tuple[int, int | bytes]]:
             offset += value
 
 
-def _read_number(data: bytes, offset: int) -> tuple[int, int]:
+def read_number(data: bytes, offset: int) -> tuple[int, int]:
     """Decode a varint, and return its value and the offset after it."""
-    value = shift = 0
-    while True:
+    value = 0
+    for shift in range(0, 70, 7):
         value |= (data[offset] & 0x7F) << shift
         offset = offset + 1
-        shift = shift + 7
         if data[offset - 1] < 0x80:
             return value, offset
+    raise IndexError("a varint is longer than 10 bytes")
 
 
 class Method:

@@ -14,7 +14,8 @@ from functools import lru_cache
 from types import FrameType
 
 from knarr.control.api.networking.route_patterns import compile_route_pattern
-from knarr.formats.patterns import PatternError, to_unicode
+from knarr.formats.patterns import PatternError
+from knarr.formats.text import to_unicode
 
 log = logging.getLogger("knarr.proxy.ingress")
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from knarr.control.api.formats import quantity, times
 from knarr.formats.limits import DEPTH_MAX
 from knarr.formats.limits import TOO_DEEP as TOO_DEEP
+from knarr.formats.text import to_unicode
 from knarr.formats.units import format_duration, parse_duration
 
 if TYPE_CHECKING:
@@ -134,7 +135,7 @@ def _parse_embedded(raw: bytes) -> JSON:
     if not raw:
         return None
     try:
-        return json.loads(raw)
+        return json.loads(to_unicode(raw))
     except ValueError as err:
         raise ValueError("the embedded object is not JSON") from err
 

@@ -3,6 +3,7 @@
 This module is pure (it does no I/O).
 """
 
+from codecs import BOM_UTF8
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -22,6 +23,7 @@ from knarr.control.apiserver.objects.type_errors import (
     type_error_message,
 )
 from knarr.control.apiserver.rest.negotiation import PROTOBUF
+from knarr.formats import go_json
 
 PATCH_TYPES = {
     "application/json-patch+json": "json",
@@ -32,8 +34,11 @@ PATCH_TYPES = {
 JSON_TYPES = ("application/json", "", "*/*")
 SHOWN_BYTES = 30
 """The number of bytes of an unparsable request body to quote in the error message."""
-VALUES_MAX = 250_000
-"""The maximum number of values in a JSON body. It is limited because the C parser blocks all other threads."""
+VALUES_MAX = 800_000
+"""The maximum number of values in a JSON body. It is limited because the C parser blocks all other threads.
+
+No object that fits in the store's 1.5 MiB has more values.
+"""
 YAML_TYPES = ("application/yaml", "application/x-yaml", "text/yaml")
 
 
@@ -62,7 +67,7 @@ def decode_object(kind: Kind, message: type[Any], data: bytes, content_type: str
             raise errors.unknown_format((JSON_TYPES[0], YAML_TYPES[0]))
         if type_ == PROTOBUF:
             # Go's clients send zero values explicitly. As JSON the object has none, and equals what other clients send.
-            sent = expect(message, from_envelope(data, message))
+            sent = expect(message, from_envelope(data, message, is_foreign=True))
             check_message(sent)
             return Body(from_json(to_json(sent), message))
         unknown: list[tuple[str, str]] = []
@@ -93,7 +98,7 @@ def parse_body(data: bytes, type_: str, duplicates: list[str] | None = None) -> 
     if (type_ in JSON_TYPES or data.lstrip().startswith(b"{")) and _has_too_many_values(data):
         raise errors.TooLarge(f"Request entity too large: the body has more than {VALUES_MAX} values")
     if type_ in JSON_TYPES:
-        content = parse_json(data, duplicates)
+        content = parse_json(go_json.repair(data.removeprefix(BOM_UTF8)), duplicates)
     elif type_ in YAML_TYPES or type_ == "application/apply-patch+yaml":
         content = next(iter(yaml_documents(data.decode("utf-8", "replace"), duplicates)), None)
     else:

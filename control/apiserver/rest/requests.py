@@ -76,7 +76,8 @@ def _decode_options(data: bytes, type_: str) -> DeleteOptions:
     content: JSON = None
     try:
         if type_ == PROTOBUF:
-            return delete_options(bodies.expect(DeleteOptionsMessage, from_envelope(data, DeleteOptionsMessage)))
+            sent = from_envelope(data, DeleteOptionsMessage, is_foreign=True)
+            return delete_options(bodies.expect(DeleteOptionsMessage, sent))
         content = bodies.parse_body(data, type_) or {}
         return delete_options(from_json(content, DeleteOptionsMessage, unknown=[]))
     except DecodeError as err:

@@ -41,6 +41,7 @@ from knarr.control.apiserver.store.cache import pack
 from knarr.control.apiserver.store.feed import DEFINITIONS
 from knarr.control.apiserver.ui.server import WebUI
 from knarr.control.client.http.discovery import resources_in
+from knarr.formats import go_json
 from knarr.installation.portable import boot_id
 from knarr.installation.release import KUBERNETES_MINOR, VERSION
 from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
@@ -186,7 +187,7 @@ class Cluster(CommandServicer):
         if patch_type is None:
             raise errors.BadRequest("patch_type is not set: use JSON, MERGE, STRATEGIC or APPLY")
         try:
-            body = await compute(json.loads, request.patch)
+            body = await compute(lambda patch: json.loads(go_json.repair(patch)), request.patch)
         except ValueError as err:
             raise errors.BadRequest(f"the patch is not JSON: {err}") from err
         target = kind, request.namespace, request.name

@@ -13,6 +13,7 @@ from knarr.control.api.status import from_status
 from knarr.protos.k8s.meta_v1_pb2 import Status
 from knarr.protos.k8s.runtime_pb2 import Unknown
 from knarr.rpc.blocking_client import CallFailed
+from knarr.rpc.protobuf_text import repair_text
 
 JSON = "application/json"
 PROTOBUF = "application/vnd.kubernetes.protobuf"
@@ -81,7 +82,7 @@ class Reply:
     def message(self, cls: type[MessageT]) -> MessageT:
         """Decode the response body as an instance of ``cls``. Raises ValueError if the body has another type."""
         if self.content_type.startswith(PROTOBUF):
-            return cls.FromString(self.unknown().raw)
+            return cls.FromString(repair_text(cls, self.unknown().raw))
         obj: MessageT = from_json(self.json(), cls, unknown=[])
         return obj
 

@@ -101,7 +101,7 @@ def _literals(texts: Sequence[str]) -> Iterable[tuple[str, bytes]]:
         key, equals, value = text.partition("=")
         if not equals or not key:
             raise CtlError(f'invalid --from-literal "{text}", expected KEY=VALUE')
-        yield key, value.encode()
+        yield key, value.encode(errors="surrogateescape")  # an argument may have any bytes
 
 
 def _files(texts: Sequence[str]) -> Iterable[tuple[str, bytes]]:

@@ -12,6 +12,7 @@ from knarr.control.api.codec import DecodeError, from_yaml_documents, yaml_docum
 from knarr.control.client.config import read_target
 from knarr.ctl.client.objects.manifests import read_objects
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.verbs.create.configuration import entries
 from knarr.ctl.verbs.modify.patch import parse_patch
 
 MANIFEST = """# Grüße 🚀
@@ -160,3 +161,7 @@ def test_any_locale_reads_and_prints_utf_8(settings: dict[str, str], tmp_path: P
     ]
     result = subprocess.run([*command, "yaml"], cwd=tmp_path, env=path | settings, capture_output=True, timeout=60)
     assert 'é: "\\U0001F680"' in result.stdout.decode()
+
+
+def test_a_literal_may_have_any_bytes() -> None:
+    assert entries([os.fsdecode(b"password=caf\xe9")], [], []) == {"password": b"caf\xe9"}

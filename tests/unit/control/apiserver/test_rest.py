@@ -255,6 +255,32 @@ async def test_protobuf_is_supported_in_requests_and_responses(http: aiohttp.Cli
         assert [item.metadata.name for item in from_envelope(await response.read()).items] == ["c"]
 
 
+async def test_protobuf_strings_may_have_any_bytes(http: aiohttp.ClientSession) -> None:
+    """The statuses and the value are those of kube-apiserver 1.34."""
+    config = core.ConfigMap(data={"key": "caf# ## ### ###"})
+    config.metadata.name = "text"
+    valid = to_envelope(config)
+    for old, new, status in (
+        (b"key", b"ke\xff", 422),
+        (b"text", b"tex\xff", 422),
+        (b"v1", b"v\xff", 400),
+        (b"ConfigMap", b"ConfigMa\xff", 400),
+        (b"# ## ### ###", b"\xe9 \xe2\x82 \xed\xa0\x80 \xf0\x9f\x98", 201),
+    ):
+        headers = {"Content-Type": negotiation.PROTOBUF}
+        async with http.post(MAPS, data=valid.replace(old, new), headers=headers) as response:
+            assert response.status == status
+    async with http.get(f"{MAPS}/text") as response:
+        assert (await response.json())["data"] == {"key": config.data["key"].replace("#", "\ufffd")}
+
+
+async def test_json_strings_may_have_any_bytes(http: aiohttp.ClientSession) -> None:
+    """The values are those of kube-apiserver 1.34."""
+    body = b'{"metadata": {"name": "text"}, "data": {"a": "caf\xe9\xe2\x82", "b": "\\ud800"}}'
+    async with http.post(MAPS, data=body, headers={"Content-Type": "application/json"}) as response:
+        assert (await response.json())["data"] == {"a": "caf\ufffd\ufffd\ufffd", "b": "\ufffd"}
+
+
 def options_body(api_version: str, encoding: str) -> bytes:
     """DeleteOptions that request a dry run, labeled with the group version ``api_version``."""
     options = DeleteOptions(propagationPolicy="Foreground", dryRun=["All"])
@@ -401,7 +427,7 @@ async def test_malformed_input_returns_a_status(http: aiohttp.ClientSession) -> 
     for method, path, body, code in (
         ("GET", f"{PODS}?resourceVersion={'9' * 5000}", None, 400),
         ("GET", f"{PODS}?limit={'9' * 5000}", None, 400),
-        ("POST", PODS, {"metadata": {"name": "\ud800"}}, 400),
+        ("POST", PODS, {"metadata": {"name": "\ud800"}}, 422),
         ("POST", PODS, deep, 400),
     ):
         status, failure = await call(http, method, path, body)
