@@ -15,6 +15,9 @@ from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta, OwnerReference, Time
 if TYPE_CHECKING:
     from knarr.protos.k8s.core_v1_pb2 import Pod
 
+GRACE_S_MAX = (2**63 - 1) // 10**9
+"""The maximum grace period (292 years). In Kubernetes, a longer one overflows and gives a wrong deletionTimestamp."""
+
 
 class ApiObject(MessageLike, Protocol):
     """An API object of any kind: a message with metadata."""

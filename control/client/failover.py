@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from knarr.concurrency.timeouts import finite_or_none
 from knarr.control.client.grpc_errors import DETAILS
 from knarr.protos.knarr import cluster_pb2 as pb
 from knarr.protos.knarr.stream_pb2 import LogRequest
@@ -112,7 +113,7 @@ class Attempt:
 
     def __init__(self, servers: Failover, timeout_s: float | None) -> None:
         self._servers = servers
-        self._timeout_s = timeout_s
+        self._timeout_s = finite_or_none(timeout_s)
         self._started_at = time.monotonic()
         self.restart()
 

@@ -49,7 +49,7 @@ class Mirror:
     def stop(self) -> None:
         """Stop the pod as if it had been deleted, with its grace period."""
         metadata = self.pod.metadata
-        metadata.deletionGracePeriodSeconds = self.pod.spec.terminationGracePeriodSeconds
+        metadata.deletionGracePeriodSeconds = min(self.pod.spec.terminationGracePeriodSeconds, meta.GRACE_S_MAX)
         # As in the API, deletionTimestamp marks the end of the grace period.
         metadata.deletionTimestamp.seconds = int(time.time()) + metadata.deletionGracePeriodSeconds
         if self.worker is not None:

@@ -9,6 +9,7 @@ import os
 import select
 import signal
 
+from knarr.concurrency.timeouts import POLL_S_MAX
 from knarr.cri_runtime.linux.namespace import clone3
 from knarr.cri_runtime.linux.process import IGNORED
 from knarr.cri_runtime.shim.failures import Failure
@@ -60,7 +61,7 @@ def _execute(hook: "Hook", streams: tuple[int, ...], enter: "Callable[[], None] 
     with Held(pidfd):
         waiting = select.poll()
         waiting.register(pidfd, select.POLLIN)
-        if not waiting.poll(hook["timeout_s"] * 1000):
+        if not waiting.poll(min(hook["timeout_s"], POLL_S_MAX) * 1000):
             os.killpg(pid, signal.SIGKILL)
             os.waitpid(pid, 0)
             return f"it did not end in {hook['timeout_s']} s"

@@ -61,7 +61,7 @@ class Context(GlobalFlags):
         if self.request_timeout is not None:
             from knarr.ctl.lib.parsing.durations import parse_duration
 
-            options["timeout_s"] = parse_duration(self.request_timeout) or None
+            options["timeout_s"] = max(parse_duration(self.request_timeout), 0) or None
         client = Client(
             [server] if server else [target.server, *self._fallback_servers(target)],
             target.tls,

@@ -14,11 +14,11 @@ from knarr.ctl.lib.errors import Failure, fail
 from knarr.ctl.lib.parsing import cli
 
 
-def int32(text: str) -> int:
-    """A parameter type for 32-bit integers."""
+def integer(text: str, bits: int = 32) -> int:
+    """A parameter type for signed integers."""
     if not text.removeprefix("-").isdecimal():
         raise ValueError(f"{text!r} is not a valid integer")
-    if abs(int(text)) >= 1 << 31:
+    if abs(int(text)) >= 1 << (bits - 1):
         raise ValueError("the number is too large")
     return int(text)
 
@@ -36,12 +36,14 @@ LIMITS = (
         help="Soft memory limit, which the engine does not enforce.",
     ),
     cli.option("--cpus", default="", metavar="DECIMAL", help="Number of CPUs."),
-    cli.option("--cpu-period", type=int32, default=0, metavar="MICROSECONDS", help="Period of the CPU limit."),
-    cli.option("--cpu-quota", type=int32, default=0, metavar="MICROSECONDS", help="CPU time allowed per --cpu-period."),
-    cli.option("-c", "--cpu-shares", type=int32, default=0, help="CPU shares (relative weight)."),
+    cli.option("--cpu-period", type=integer, default=0, metavar="MICROSECONDS", help="Period of the CPU limit."),
+    cli.option(
+        "--cpu-quota", type=integer, default=0, metavar="MICROSECONDS", help="CPU time allowed per --cpu-period."
+    ),
+    cli.option("-c", "--cpu-shares", type=integer, default=0, help="CPU shares (relative weight)."),
     cli.option("--cpuset-cpus", default="", metavar="CPUS", help="CPUs in which to allow execution: 0-3, 0,1."),
     cli.option("--cpuset-mems", default="", metavar="NODES", help="Memory nodes in which to allow execution."),
-    cli.option("--pids-limit", type=int32, metavar="N", help="Maximum number of processes; -1 for unlimited."),
+    cli.option("--pids-limit", type=integer, metavar="N", help="Maximum number of processes; -1 for unlimited."),
     cli.option("--restart", metavar="POLICY", help="Restart policy: no, on-failure[:RETRIES], always, unless-stopped."),
 )
 """The resource limit and restart flags, which are shared by ``create``, ``run`` and ``update``."""
@@ -65,7 +67,7 @@ OPTIONS = (
     *LIMITS,
     cli.option("--ulimit", **_many, metavar="NAME=SOFT[:HARD]", help="Set a ulimit, such as nofile=1024:2048."),
     cli.option("--shm-size", default="", metavar="BYTES", help="Size of /dev/shm [64m]."),
-    cli.option("--oom-score-adj", type=int32, default=0, metavar="N", help="OOM score adjustment, -1000 to 1000."),
+    cli.option("--oom-score-adj", type=integer, default=0, metavar="N", help="OOM score adjustment, -1000 to 1000."),
     cli.option("--init", is_flag=True, help="Run an init process that forwards signals and reaps processes."),
     cli.option("--entrypoint", metavar="PROGRAM", help='Override the image\'s entrypoint; "" for none.'),
     cli.option(
@@ -119,7 +121,7 @@ OPTIONS = (
     cli.option("--health-timeout", default="", metavar="DURATION", help="Timeout of one check [30s]."),
     cli.option(
         "--health-retries",
-        type=int32,
+        type=integer,
         default=0,
         metavar="N",
         help="Consecutive failed checks after which the container is unhealthy [3].",
@@ -135,7 +137,7 @@ OPTIONS = (
     cli.option("--stop-signal", default="", metavar="SIGNAL", help="Signal to stop the container."),
     cli.option(
         "--stop-timeout",
-        type=int32,
+        type=lambda text: integer(text, bits=64),
         default=10,
         metavar="SECONDS",
         help="Seconds to wait for the container to stop before killing it [10].",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from knarr.concurrency.timeouts import finite_or_none
 from knarr.ctl.cri import options
 from knarr.ctl.cri.client import Cri, cri_command, for_each
 from knarr.ctl.cri.config import SIGNAL_PREFIX, load_container_config, load_pod_config
@@ -227,7 +228,7 @@ async def _create(
     if pull:
         await pull_image(cri, container.image.image, credentials(**auth), pod_config, timeout_s=pull_timeout)
     request = pb.CreateContainerRequest(pod_sandbox_id=pod_id, config=container, sandbox_config=pod_config)
-    rpc = cri.runtime.CreateContainer(request, timeout=cancel_timeout or None)
+    rpc = cri.runtime.CreateContainer(request, timeout=finite_or_none(cancel_timeout or None))
     response: pb.CreateContainerResponse = await cri.call(rpc, "creating container")
     return response.container_id
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from knarr.concurrency.timeouts import finite_or_none
 from knarr.ctl.cri import options
 from knarr.ctl.cri.client import Cri, cri_command
 from knarr.ctl.cri.config import load_pod_config
@@ -196,7 +197,7 @@ async def pull_image(
 
     spec = pb.ImageSpec(image=image, annotations=annotations or {})
     request = pb.PullImageRequest(image=spec, auth=auth, sandbox_config=sandbox)
-    rpc = cri.images.PullImage(request, timeout=timeout_s or None)
+    rpc = cri.images.PullImage(request, timeout=finite_or_none(timeout_s or None))
     response: pb.PullImageResponse = await cri.call(rpc, f'pulling image "{image}"')
     return response.image_ref
 

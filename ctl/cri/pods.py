@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from knarr.concurrency.timeouts import finite_or_none
 from knarr.ctl.cri import options
 from knarr.ctl.cri.client import Cri, cri_command, for_each
 from knarr.ctl.cri.config import load_pod_config
@@ -140,7 +141,7 @@ async def run_pod(cri: Cri, config: pb.PodSandboxConfig, runtime: str, timeout_s
     from knarr.protos.cri import runtime_pb2 as pb
 
     request = pb.RunPodSandboxRequest(config=config, runtime_handler=runtime)
-    rpc = cri.runtime.RunPodSandbox(request, timeout=timeout_s or None)
+    rpc = cri.runtime.RunPodSandbox(request, timeout=finite_or_none(timeout_s or None))
     response: pb.RunPodSandboxResponse = await cri.call(rpc, "running pod sandbox")
     return response.pod_sandbox_id
 

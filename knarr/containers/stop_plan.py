@@ -13,6 +13,7 @@ Pod supervisors import this module, so it avoids loading ``typing`` and ``pathli
 
 import json
 
+from knarr.concurrency.timeouts import POLL_S_MAX
 from knarr.linux import procfs
 
 TYPE_CHECKING = False
@@ -76,6 +77,7 @@ def send_request(hook: "PreStop", timeout_s: float) -> None:
     import ssl
     from urllib.parse import quote, urlsplit
 
+    timeout_s = min(timeout_s, POLL_S_MAX)
     try:
         url = urlsplit(hook["url"])
         connection = http.client.HTTPConnection(url.netloc, timeout=timeout_s)

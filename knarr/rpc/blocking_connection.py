@@ -10,8 +10,9 @@ from __future__ import annotations
 import _socket  # not socket, whose enumerations take longer to load than a call takes
 import time
 
+from knarr.concurrency.timeouts import finite_or_none
 from knarr.installation.portable import keepalive_options
-from knarr.rpc.headers import read_fields, write_fields
+from knarr.rpc.headers import format_timeout, read_fields, write_fields
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.core import Core, Events, Stream
 from knarr.rpc.targets import SocketAlias
@@ -81,7 +82,7 @@ def _connect_to(host: bytes, port: str, timeout_s: float) -> _socket.socket:
     failure: OSError | None = None
     for family, kind, protocol, _, address in _socket.getaddrinfo(host, port, 0, _socket.SOCK_STREAM):
         remote = _socket.socket(family, kind, protocol)
-        remote.settimeout(timeout_s)
+        remote.settimeout(finite_or_none(timeout_s))
         try:
             remote.connect(address)
         except OSError as err:
@@ -164,7 +165,7 @@ class Connection(Events):
         self._trailers = self._deadline = self._failure = None
         if timeout_s is not None:
             self._deadline = time.monotonic() + timeout_s
-            metadata = (*metadata, ("grpc-timeout", f"{round(timeout_s * 1e3)}m"))
+            metadata = (*metadata, ("grpc-timeout", format_timeout(timeout_s)))
         fields = (
             (":method", "POST"),
             (":scheme", self._scheme),
@@ -176,7 +177,7 @@ class Connection(Events):
         )
         stream = Stream(self._core.next_id(), self._core.initial_window)
         self._core.streams = {stream.id: stream}
-        self._core.send(frames.header_frames(stream.id, write_fields(fields), is_end=False))
+        self._core.send_block(stream.id, write_fields(fields), is_end=False)
         return stream
 
     def _send(self, stream: Stream, data: bytes) -> None:
@@ -206,7 +207,8 @@ class Connection(Events):
 
     def _apply_deadline(self) -> None:
         """Set the socket's timeout to the time that the call has left. After that the socket raises TimeoutError."""
-        self._socket.settimeout(None if self._deadline is None else max(self._deadline - time.monotonic(), 1e-3))
+        left_s = None if self._deadline is None else max(self._deadline - time.monotonic(), 1e-3)
+        self._socket.settimeout(finite_or_none(left_s))
 
     def _receive(self) -> None:
         """Flush buffered frames, and handle the next incoming data. Raises OSError if the call is lost."""

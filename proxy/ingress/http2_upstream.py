@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any
 
-from knarr.concurrency.tasks import TaskSet
+from knarr.concurrency.tasks import TaskSet, race
 from knarr.proxy.ingress.headers import value_of
 from knarr.proxy.ingress.http2.fields import Head, request_block
 from knarr.proxy.ingress.http2.session import STREAMS_MAX, Session
@@ -14,7 +14,9 @@ from knarr.proxy.ingress.messages import WITHOUT_BODY, Response, request_fields
 from knarr.rpc.http2.frames import ErrorCode, H2StreamError
 
 ATTEMPTS_MAX = 8
-"""The maximum number of connection attempts that one request waits for."""
+"""The maximum number of new connections that one request waits for, not counting those that other requests fill."""
+SETTINGS_S = 1.0
+"""How long a new connection waits for the backend's settings before it is used without them."""
 
 
 class Backend(Session):
@@ -28,6 +30,8 @@ class Backend(Session):
         """``forget`` is called when the connection is lost."""
         super().__init__()
         self._on_lost = forget
+        self.has_responded = asyncio.Event()
+        """Set when the backend has sent its settings, or has closed the connection."""
 
     @property
     def has_room(self) -> bool:
@@ -44,7 +48,12 @@ class Backend(Session):
     def connection_lost(self, err: Exception | None) -> None:
         """Remove the connection from the pool, and reset its streams."""
         self._on_lost(self)
+        self.has_responded.set()
         super().connection_lost(err)
+
+    def on_settings(self) -> None:
+        """Let the pool use the connection, now that the backend's limit on streams is known."""
+        self.has_responded.set()
 
     def open(self, handler: "Call") -> Stream:
         """Open a stream. The caller must send its headers immediately, because stream IDs must be used in order."""
@@ -174,7 +183,7 @@ class Http2Pool:
         self._open = open
         self._tasks = tasks
         self._backends: dict[Any, list[Backend]] = defaultdict(list)
-        self._connecting: dict[Any, asyncio.Task[None]] = {}
+        self._connecting: dict[Any, asyncio.Task[bool]] = {}
 
     def take(self, address: Hashable) -> Call | None:
         """Return a new ``Call`` on an existing connection to ``address``, or None if no connection has capacity."""
@@ -183,19 +192,26 @@ class Http2Pool:
 
     async def connect(self, address: Hashable) -> Call:
         """Return a new ``Call``, connecting first if needed. Concurrent callers share one attempt. Raises OSError."""
-        for _ in range(ATTEMPTS_MAX):  # other requests may fill a connection before this one resumes
+        failures = 0
+        while failures < ATTEMPTS_MAX:  # other requests may fill a connection before this one resumes
             if (call := self.take(address)) is not None:
                 return call
             if address not in self._connecting:
                 self._connecting[address] = self._tasks.submit(self._add_connection(address))
-            await asyncio.shield(self._connecting[address])  # a canceled request must not cancel it for the others
+            # A canceled request must not cancel the attempt for the others.
+            failures += not await asyncio.shield(self._connecting[address])
         raise ConnectionError("it accepts connections, and closes them at once")
 
-    async def _add_connection(self, address: Hashable) -> None:
+    async def _add_connection(self, address: Hashable) -> bool:
+        """Open a connection, and return whether it accepts a request."""
         try:
             backend = await self._open(address, lambda: Backend(lambda closed: self._forget(address, closed)))
-            if not backend.core.is_closed:
-                self._backends[address].append(backend)
+            try:
+                await race(backend.has_responded.wait(), asyncio.sleep(SETTINGS_S))
+            finally:
+                if not backend.core.is_closed:
+                    self._backends[address].append(backend)
+            return backend.has_room
         finally:
             del self._connecting[address]
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from knarr.control.api import errors
 from knarr.control.api.kind import Kind
-from knarr.control.api.meta import ApiObject, copy_of, pod_is_finished, set_condition
+from knarr.control.api.meta import GRACE_S_MAX, ApiObject, copy_of, pod_is_finished, set_condition
 
 FOREGROUND = "foregroundDeletion"
 ORPHAN = "orphan"
@@ -23,8 +23,6 @@ ORPHAN_BY_DEFAULT = "OrphanByDefault"
 """An internal propagation policy that acts as Orphan, unless the object is terminating or has the foreground finalizer.
 """
 GRACE_S = 30
-GRACE_S_MAX = 2**31 - 1
-"""The maximum grace period (68 years), which keeps the deletionTimestamp within the range of valid dates."""
 
 
 @dataclass(frozen=True)

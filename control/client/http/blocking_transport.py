@@ -7,6 +7,7 @@ from ssl import SSLContext
 from typing import Any
 from urllib.parse import urlsplit
 
+from knarr.concurrency.timeouts import finite_or_none
 from knarr.control.client.http.login import Credentials, Login
 from knarr.control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
 from knarr.control.client.http.proxy import Proxy, proxy_for, route_error
@@ -74,6 +75,7 @@ class BlockingTransport:
     def _connect(self, context: SSLContext | None, proxy: Proxy | None, timeout_s: float | None) -> HTTPConnection:
         address = urlsplit(self.server)
         host, port = address.hostname or "", address.port or (443 if context else 80)
+        timeout_s = finite_or_none(timeout_s)
         connect_s = self._connect_s if timeout_s is None else min(timeout_s, self._connect_s or timeout_s)
         if context:
             connection: HTTPConnection = HTTPSConnection(host, port, timeout=connect_s, context=context)

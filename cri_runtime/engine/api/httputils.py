@@ -66,6 +66,8 @@ def int_param(request: web.Request, name: str) -> int | None:
     """Parse an integer query parameter. Return None if it is absent or empty. Raises BadRequest."""
     text = request.query.get(name)
     try:
+        if text and not -(2**63) <= int(text) < 2**63:
+            raise BadRequest(f'invalid value for {name}: "{text[:40]}" is out of range')
         return int(text) if text else None
     except ValueError:
         raise BadRequest(f'invalid value for {name}: "{text}" is not an integer') from None

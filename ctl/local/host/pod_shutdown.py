@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 import grpc
 
 from knarr.concurrency.tasks import gather, race
+from knarr.concurrency.timeouts import finite_or_none
 from knarr.containers import stop_plan
 from knarr.ctl.local.host.converge import Reporter
 from knarr.linux import netns, resolver
@@ -158,7 +159,7 @@ class RunningPod:
 
     async def _stop_container(self, container: cri.Container, grace_s: int) -> None:
         request = cri.StopContainerRequest(container_id=container.id, timeout=grace_s)
-        await self._runtime.stub.StopContainer(request, timeout=grace_s + CALL_TIMEOUT_S)
+        await self._runtime.stub.StopContainer(request, timeout=finite_or_none(grace_s + CALL_TIMEOUT_S))
 
 
 def _stop_signal(response: cri.ContainerStatusResponse) -> signal.Signals | None:

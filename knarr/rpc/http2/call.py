@@ -91,7 +91,6 @@ class Call(Stream, ABC):
         self.handler = handler
         self.metadata = b""
         """The encoded metadata to send in the trailers."""
-        self.headers_sent = False
         self.done = False
         self._buffer: bytearray | None = None
         self._task: asyncio.Task[None] | None = None

@@ -10,14 +10,18 @@ import math
 import os
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Any, Self
 
 import grpc
+from google.protobuf.message import DecodeError
 
 from knarr.concurrency.tasks import TaskSet
+from knarr.rpc.headers import format_timeout
 from knarr.rpc.http2 import headers
 from knarr.rpc.http2.client_connection import ClientConnection, connect
 from knarr.rpc.http2.replies import Reply
+from knarr.rpc.protobuf_text import repair_text
 from knarr.rpc.targets import NOT_CONNECTED, target_of
 from knarr.rpc.tls import TLS, Reloading
 
@@ -109,7 +113,7 @@ class Channel:
                 if not reply.unprocessed:
                     break
             if reply.messages and reply.is_ok:
-                return response_deserializer(reply.messages[0])
+                return _parse(response_deserializer, reply.messages[0])
             raise failure(reply)
 
         return call
@@ -177,7 +181,7 @@ class Channel:
         if block is None:
             authority = "localhost" if self._target.startswith("unix:") else self._target
             block = headers.request(authority, method, self._tls is not None) + headers.literal(b"user-agent", b"knarr")
-            block += headers.literal(b"grpc-timeout", b"%dS" % limit_s) if limit_s else b""
+            block += headers.literal(b"grpc-timeout", format_timeout(limit_s).encode()) if limit_s else b""
             block += headers.metadata(metadata or ())
             if len(self._heads) >= CACHED_HEADERS_MAX:
                 self._heads.clear()
@@ -195,28 +199,34 @@ class Channel:
         if caller is not None and caller.quiet_s > IDLE_S:
             for _ in range(IDLE_YIELDS):
                 await asyncio.sleep(0)
-        if caller is None or not caller.is_open:
+        if caller is None or not caller.is_open or caller.is_full:
+            began = asyncio.get_running_loop().time()
             caller = await self._get_connection(timeout_s, waits)
+            if timeout_s is not None:
+                timeout_s -= asyncio.get_running_loop().time() - began
         return caller, caller.start(head, message, timeout_s)
 
     async def _get_connection(self, timeout_s: float | None, waits: bool) -> ClientConnection:
-        """Return the connection. Concurrent calls share one connection attempt."""
+        """Return the connection as soon as it has room for a call. Concurrent calls share one connection attempt."""
         loop = asyncio.get_running_loop()
         deadline = None if timeout_s is None else loop.time() + timeout_s
         while True:
             if self._is_closed:
                 raise grpc.aio.UsageError("Channel is closed.")
-            if self._caller is not None and self._caller.is_open:  # another call has connected while this one waited
-                return self._caller
-            if self._connecting is None:
-                self._connecting = self._tasks.submit(self._connect(), name="connect")
-                self._connecting.add_done_callback(self._on_connect_done)
+            caller = self._caller
             try:
                 async with asyncio.timeout_at(deadline):
-                    caller = await asyncio.shield(self._connecting)
-                if not caller.is_open:  # it has already ended its calls, and would never end this one
-                    raise ConnectionError(f"{self._target}: the connection was closed")
-                return caller
+                    if caller is None or not caller.is_open:  # else another call has connected while this one waited
+                        if self._connecting is None:
+                            self._connecting = self._tasks.submit(self._connect(), name="connect")
+                            self._connecting.add_done_callback(self._on_connect_done)
+                        caller = await asyncio.shield(self._connecting)
+                    if not caller.is_open:  # it has already ended its calls, and would never end this one
+                        raise ConnectionError(f"{self._target}: the connection was closed")
+                    await caller.wait_for_room()
+                if caller.is_open:
+                    return caller
+                continue  # the connection ended while this call waited for room
             except TimeoutError:
                 raise _error(grpc.StatusCode.DEADLINE_EXCEEDED, f"{self._target} is not responding") from None
             except ConnectionError as err:
@@ -289,7 +299,7 @@ class Stream:
         message = await reply.next()
         if message is not None:
             caller.credit(reply)
-            return self._decode(message)
+            return _parse(self._decode, message)
         if not reply.is_ok:
             raise failure(reply)
         return grpc.aio.EOF
@@ -317,6 +327,16 @@ class Stream:
                     raise _error(grpc.StatusCode.CANCELLED, "the call was cancelled")
                 self._pending_call = await self._channel.start(self._head, self._message, *self._limits)
             return self._pending_call
+
+
+def _parse(deserializer: Any, message: bytes) -> Any:
+    """Decode a response, even if a server written in Go has sent strings that are not UTF-8. Raises AioRpcError."""
+    with suppress(DecodeError):
+        return deserializer(message)
+    try:
+        return deserializer(repair_text(deserializer.__self__, message))  # the deserializer is a class's FromString
+    except DecodeError as err:
+        raise _error(grpc.StatusCode.INTERNAL, f"grpc: failed to unmarshal the received message: {err}") from err
 
 
 def failure(reply: Reply) -> grpc.aio.AioRpcError:

@@ -55,6 +55,17 @@ class ClientConnection(asyncio.Protocol, Events):
         """The time since the last data from the server."""
         return self._loop.time() - self._last_received_at
 
+    @property
+    def is_full(self) -> bool:
+        """Whether a new call must wait because of the server's limit on streams. It is 1 until the server states it."""
+        limit = self._writer.streams_max if self._writer.is_configured else 1
+        return self.is_open and len(self._replies) >= limit
+
+    async def wait_for_room(self) -> None:
+        """Wait until another call may start, or until the connection no longer accepts calls."""
+        while self.is_full:
+            await self._writer.wait_for_change()
+
     def start(self, head: bytes, message: bytes | None, timeout_s: float | None) -> Reply:
         """Start a call with the encoded headers ``head``. If ``message`` is given, it is sent as the only request."""
         writer = self._writer
@@ -63,17 +74,16 @@ class ClientConnection(asyncio.Protocol, Events):
             reply.timer = self._loop.call_later(timeout_s, self._expire, reply)
         self.is_open = reply.id + 2 < WINDOW_MAX
         self._replies[reply.id] = reply
-        opening = frames.header_frames(reply.id, head, is_end=False)
+        writer.send_block(reply.id, head, is_end=False)
         size = 0 if message is None else len(message) + 5
         if message is None or size > FRAME_BYTES_MAX or size > writer.window or size > reply.window:
-            writer.send(opening)
             if message is not None:
                 writer.queue(reply, [message])
                 self.send(reply, None)
         else:
             writer.window -= size
             data = DATA_HEAD.pack(size >> 8, size & 0xFF, frames.DATA, frames.END_STREAM, reply.id, 0, size - 5)
-            writer.send(opening + data + message)
+            writer.send(data + message)
         return reply
 
     def send(self, reply: Reply, message: bytes | None) -> None:
@@ -174,6 +184,10 @@ class ClientConnection(asyncio.Protocol, Events):
         stream.unprocessed = code == ErrorCode.REFUSED_STREAM
         stream.end(grpc.StatusCode.UNAVAILABLE, f"the server reset the call (HTTP/2 error {code})")
         self._close_if_idle()
+
+    def on_settings(self) -> None:
+        """Wake the calls that wait for room."""
+        self._writer.wake_writers()
 
     def on_drained(self, stream: Reply) -> None:
         """Wake the tasks that are waiting to send more messages."""

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 CONTINUATIONS_MAX = 16
 RESETS_BURST, RESETS_PER_S = 1_000, 200
 """The rate limit for a client's stream resets, which protects against the rapid reset attack (CVE-2023-44487)."""
+ESTABLISHED_S = 1.0
+"""The reset of a stream does not count toward that limit if the stream is this old, or if its response has begun."""
 TURN_BYTES_MAX = 1 << 20
 """The maximum number of bytes to send from one stream's queue before other work gets a turn."""
 
@@ -48,7 +50,17 @@ Closed streams are not listed, because their frames may have been in flight alre
 class Stream:
     """The flow-control state and send queue of one HTTP/2 stream. It stays in ``Core.streams`` until it is closed."""
 
-    __slots__ = ("ending", "has_ended", "id", "pending", "pending_bytes", "received", "window")
+    __slots__ = (
+        "ending",
+        "has_ended",
+        "headers_sent",
+        "id",
+        "opened_at",
+        "pending",
+        "pending_bytes",
+        "received",
+        "window",
+    )
 
     def __init__(self, id: int, window: int) -> None:
         self.id = id
@@ -58,11 +70,13 @@ class Stream:
         """Bytes that have arrived since the last WINDOW_UPDATE."""
         self.has_ended = False
         """Whether the peer has finished sending on this stream."""
+        self.headers_sent = False
+        self.opened_at = 0.0
         self.pending: deque[bytes | memoryview] | None = None
         """The data that is waiting for flow control to allow sending it."""
         self.pending_bytes = 0
         self.ending: bytes | None = None
-        """The final frames of the stream, which are sent after all pending data."""
+        """The trailers, which may be empty, to send after all pending data. It is None until our side ends."""
 
 
 class Events:
@@ -86,6 +100,9 @@ class Events:
     def on_goaway(self, last: int, text: str) -> None:
         """Called when the peer sends GOAWAY. A server has not processed streams with IDs above ``last``."""
 
+    def on_settings(self) -> None:
+        """Called after the peer's settings have been applied."""
+
     def on_drained(self, stream: Any) -> None:
         """Called when a stream's send queue becomes empty."""
 
@@ -108,6 +125,9 @@ class Core:
         """The connection's send window, a new stream's send window, and the total bytes that the peer has allowed."""
         self.streams_max = WINDOW_MAX
         """The maximum number of concurrent streams that the peer accepts."""
+        self._table_bytes = frames.HEADER_TABLE_BYTES_DEFAULT
+        self.table_update = b""
+        """What the next header block must begin with, because the peer has made HPACK's table smaller (§4.3.1)."""
         self.received_bytes = self._credited_bytes = 0
         self.has_preface = is_client
         self.is_configured = False
@@ -119,13 +139,18 @@ class Core:
         self._block: tuple[int, int, bytearray, int] | None = None
         """The header block that awaits CONTINUATION frames, as a tuple of stream ID, flags, data and frame count."""
         self._resets_left = float(RESETS_BURST)
-        self._reset_at = clock()
+        self._reset_at = self._received_at = clock()
 
     # -- sending -------------------------------------------------------------------------------------------------
 
     def send(self, data: bytes | memoryview) -> None:
         """Append encoded frames to the output."""
         self.out.append(data)
+
+    def send_block(self, id: int, block: bytes, is_end: bool) -> None:
+        """Send a block of headers or trailers."""
+        self.send(frames.header_frames(id, self.table_update + block, is_end))
+        self.table_update = b""
 
     def send_later(self) -> None:
         """A hook for subclasses to schedule ``pump_all`` when a stream has more data than is sent in one turn."""
@@ -162,12 +187,16 @@ class Core:
             stream.pending_bytes += len(piece)
         self.pump(stream)
 
-    def end(self, stream: Stream, ending: bytes = b"") -> None:
-        """End our side of a stream once its queue is sent, using the frames in ``ending`` or an empty DATA frame."""
-        stream.ending = ending or frames.frame(frames.DATA, frames.END_STREAM, stream.id, b"")
-        if not stream.pending:
-            self.send(stream.ending)
-            self._events.on_sent(stream)
+    def end(self, stream: Stream, trailers: bytes = b"") -> None:
+        """End our side of a stream once its queue is sent, with the block ``trailers`` or an empty DATA frame."""
+        stream.ending = trailers
+        if stream.pending:
+            return
+        if trailers:
+            self.send_block(stream.id, trailers, is_end=True)
+        else:
+            self.send(frames.frame(frames.DATA, frames.END_STREAM, stream.id, b""))
+        self._events.on_sent(stream)
 
     def credit(self, stream: Stream) -> None:
         """Send a WINDOW_UPDATE for the bytes received on a stream."""
@@ -210,6 +239,7 @@ class Core:
 
     def receive(self, data: bytes) -> None:
         """Process incoming bytes, and buffer any incomplete frame. Raises H2ConnectionError."""
+        self._received_at = self._clock()
         if self._rest:
             data = self._rest + data
         offset = 0
@@ -278,6 +308,8 @@ class Core:
         elif id > self.last_stream and id & 1 and not self.is_client:
             self.last_stream = id
             self._events.on_open(id, block, ends)
+            if (stream := self.streams.get(id)) is not None:
+                stream.opened_at = self._received_at
         else:
             if (stream := self._stream_for(frames.HEADERS, id)) is not None:
                 stream.has_ended = ends
@@ -315,6 +347,9 @@ class Core:
         for name, value in frames.parse_settings(payload):
             if name == frames.SETTINGS_MAX_CONCURRENT_STREAMS:
                 self.streams_max = value
+            elif name == frames.SETTINGS_HEADER_TABLE_SIZE and value < self._table_bytes:
+                self._table_bytes = value  # knarr's blocks never use the table, so it does not have to grow again
+                self.table_update = frames.hpack_integer(value, 5, 0x20)
             elif name == frames.SETTINGS_INITIAL_WINDOW_SIZE:  # it changes the windows of open streams, too
                 delta = value - self.initial_window
                 self.initial_window = value
@@ -325,6 +360,7 @@ class Core:
         self.is_configured = True
         self.send(frames.frame(frames.SETTINGS, frames.ACK, 0, b""))
         self.pump_all()
+        self._events.on_settings()
 
     def _on_ping(self, flags: int, id: int, payload: bytes) -> None:
         _expect(frames.PING, not id, len(payload) == 8)
@@ -334,8 +370,11 @@ class Core:
     def _on_reset(self, flags: int, id: int, payload: bytes) -> None:
         _expect(frames.RST_STREAM, True, len(payload) == 4)
         stream = self._stream_for(frames.RST_STREAM, id)
-        if not self.is_client:  # a token bucket
-            before, self._reset_at = self._reset_at, self._clock()
+        is_established = stream is not None and (
+            stream.headers_sent or self._received_at - stream.opened_at >= ESTABLISHED_S
+        )
+        if not self.is_client and not is_established:  # a token bucket
+            before, self._reset_at = self._reset_at, self._received_at
             self._resets_left = min(self._resets_left + (self._reset_at - before) * RESETS_PER_S, RESETS_BURST) - 1
             if self._resets_left < 0:
                 raise H2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too many resets")

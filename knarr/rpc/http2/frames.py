@@ -25,6 +25,7 @@ FRAME_BYTES_MAX = 16_384
 """The maximum frame payload that knarr sends or accepts. Every HTTP/2 endpoint must support this size."""
 HEADER_LIST_BYTES_MAX = 64 * 1024
 
+HEADER_TABLE_BYTES_DEFAULT = 4096
 WINDOW_DEFAULT = 65_535
 WINDOW_MAX = 2**31 - 1
 
@@ -83,6 +84,20 @@ def header_frames(stream: int, block: bytes, is_end: bool) -> bytes:
         rest = rest[FRAME_BYTES_MAX:]
         out += frame(CONTINUATION, 0 if rest else END_HEADERS, stream, piece)
     return out
+
+
+def hpack_integer(value: int, bits: int, first: int = 0) -> bytes:
+    """Encode an integer with a prefix of ``bits`` (RFC 7541 §5.1). ``first`` contains the flags before the prefix."""
+    prefix_max = (1 << bits) - 1
+    if value < prefix_max:
+        return bytes((first | value,))
+    out = bytearray((first | prefix_max,))
+    rest = value - prefix_max
+    while rest > 0x7F:
+        out.append(rest & 0x7F | 0x80)
+        rest >>= 7
+    out.append(rest)
+    return bytes(out)
 
 
 def settings_frame(values: dict[int, int]) -> bytes:

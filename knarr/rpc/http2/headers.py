@@ -10,10 +10,10 @@ from typing import Generic, NamedTuple, TypeVar, cast
 
 import hpack
 
-from knarr.rpc.http2.frames import HEADER_LIST_BYTES_MAX, ErrorCode, H2ConnectionError, H2StreamError
+from knarr.rpc.headers import TIMEOUT_DIGITS_MAX, TIMEOUT_UNITS_NS
+from knarr.rpc.http2.frames import HEADER_LIST_BYTES_MAX, ErrorCode, H2ConnectionError, H2StreamError, hpack_integer
 
 _CACHED_BLOCKS_MAX = 64
-_UNITS_S = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _CONNECTION_HEADERS = {b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"}
 _PSEUDO = {b":method", b":scheme", b":path", b":authority"}
 
@@ -132,9 +132,9 @@ def _timeout_s(text: bytes | None) -> float | None:
         return None
     digits = text[:-1]
     unit = text[-1:].decode("latin-1")
-    if not digits.isdigit() or len(digits) > 8 or unit not in _UNITS_S:
+    if not digits.isdigit() or len(digits) > TIMEOUT_DIGITS_MAX or unit not in TIMEOUT_UNITS_NS:
         raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "malformed grpc-timeout")
-    return int(digits) * _UNITS_S[unit]
+    return int(digits) * TIMEOUT_UNITS_NS[unit] / 1e9
 
 
 # -- responses ---------------------------------------------------------------------------------------------------
@@ -145,22 +145,8 @@ _SHORT_BYTES = 127
 """Strings shorter than this have a one-byte length prefix in HPACK."""
 
 
-def _integer(value: int, bits: int, first: int) -> bytes:
-    """Encode an integer with a prefix of ``bits`` (RFC 7541 §5.1). ``first`` contains the flags before the prefix."""
-    prefix_max = (1 << bits) - 1
-    if value < prefix_max:
-        return bytes((first | value,))
-    out = bytearray((first | prefix_max,))
-    rest = value - prefix_max
-    while rest > 0x7F:
-        out.append(rest & 0x7F | 0x80)
-        rest >>= 7
-    out.append(rest)
-    return bytes(out)
-
-
 def _text(value: bytes) -> bytes:
-    return _integer(len(value), 7, 0) + value
+    return hpack_integer(len(value), 7) + value
 
 
 def literal(name: bytes, value: bytes) -> bytes:
@@ -213,7 +199,7 @@ ACCEPT_IDENTITY = literal(b"grpc-accept-encoding", b"identity")
 
 def http_refusal(status: int) -> bytes:
     """Encode the headers of the response to a request that is not gRPC."""
-    return _integer(_STATUS_NAME, 4, 0) + _text(b"%d" % status)
+    return hpack_integer(_STATUS_NAME, 4) + _text(b"%d" % status)
 
 
 def _percent_encode(text: str) -> bytes:

@@ -37,7 +37,7 @@ class Sender(Writer):
         """
         size = len(message) + 5
         id = call.id
-        if size > FRAME_BYTES_MAX or size > self.window or size > call.window:
+        if size > FRAME_BYTES_MAX or size > self.window or size > call.window or self.table_update:
             self.send_pieces(call, [message])
             return
         self.window -= size
@@ -61,7 +61,7 @@ class Sender(Writer):
     def send_pieces(self, call: Call, pieces: list[bytes]) -> None:
         """Send a response that is given as a list of chunks, and end the call with the status OK."""
         self.queue(call, pieces)
-        self._end_with(call, headers.TRAILERS_OK + call.metadata)
+        self.end(call, headers.TRAILERS_OK + call.metadata)
 
     async def send_message(self, call: Call, message: bytes) -> None:
         """Send a stream message, waiting if flow control or a slow client delays it."""
@@ -79,18 +79,15 @@ class Sender(Writer):
         """Send the response headers, unless they were already sent."""
         if not call.headers_sent:
             call.headers_sent = True
-            self.send(_HEADERS_HEAD + _U32.pack(call.id) + headers.RESPONSE)
+            self.send_block(call.id, headers.RESPONSE, is_end=False)
 
     def send_status(self, call: Call, code: int, text: str) -> None:
         """End a call with a status."""
         if call.headers_sent:
-            self._end_with(call, headers.trailers(code, text) + call.metadata)
+            self.end(call, headers.trailers(code, text) + call.metadata)
         else:
             self.refuse(call.id, code, text, call.metadata)
             self.forget(call)
-
-    def _end_with(self, call: Call, trailers: bytes) -> None:
-        self.end(call, frames.header_frames(call.id, trailers, is_end=True))
 
     # -- for frames of the client --------------------------------------------------------------------------------
 
@@ -99,11 +96,11 @@ class Sender(Writer):
         block = headers.RESPONSE + headers.trailers(code, text) + metadata
         if code == grpc.StatusCode.UNIMPLEMENTED.value[0]:
             block += headers.ACCEPT_IDENTITY
-        self.send(frames.header_frames(stream, block, is_end=True))
+        self.send_block(stream, block, is_end=True)
 
     def refuse_http(self, stream: int, status: int) -> None:
         """Reject a non-gRPC request with an HTTP status."""
-        self.send(frames.header_frames(stream, headers.http_refusal(status), is_end=True))
+        self.send_block(stream, headers.http_refusal(status), is_end=True)
 
     def forget(self, call: Call) -> None:
         """Remove a call whose response is complete. A client that is still sending is told to stop (§8.1)."""

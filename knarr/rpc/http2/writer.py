@@ -77,12 +77,16 @@ class Writer(Core):
     async def wait_drained(self, call: Any) -> None:
         """Wait until the call's queue is empty and the transport is writable, or until the call ends."""
         while (call.pending or self.is_paused) and not call.done:
-            drained = self._loop.create_future()
-            self._drained.append(drained)
-            await drained
+            await self.wait_for_change()
+
+    async def wait_for_change(self) -> None:
+        """Wait for the next call of ``wake_writers``."""
+        drained = self._loop.create_future()
+        self._drained.append(drained)
+        await drained
 
     def wake_writers(self) -> None:
-        """Resume the tasks that wait in ``wait_drained``."""
+        """Resume the tasks that wait in ``wait_for_change``."""
         waiting, self._drained = self._drained, []
         for future in waiting:
             if not future.done():

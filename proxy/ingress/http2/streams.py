@@ -49,7 +49,8 @@ class Stream(core.Stream):
 
     def head(self, block: bytes, is_end: bool = False) -> None:
         """Send headers. With ``is_end``, they end the stream."""
-        self.session.core.send(frames.header_frames(self.id, block, is_end))
+        self.headers_sent = True
+        self.session.core.send_block(self.id, block, is_end)
         if is_end:
             self.is_last = True
             self.session.on_sent(self)
@@ -71,7 +72,7 @@ class Stream(core.Stream):
         """End the stream after the queued data and these trailers."""
         if not self.is_last:
             self.is_last = True
-            self.session.core.end(self, trailers and frames.header_frames(self.id, trailers, is_end=True))
+            self.session.core.end(self, trailers)
 
     def reset(self, code: int) -> None:
         """Reset the stream immediately. Its handler gets no further events."""

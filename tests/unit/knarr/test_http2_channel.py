@@ -4,6 +4,7 @@ import asyncio
 import gc
 import socket
 from collections.abc import AsyncIterator
+from contextlib import closing
 from typing import Any
 
 import grpc
@@ -12,6 +13,8 @@ from support.reservations import free_port
 from support.waiting import until_async
 
 from knarr.concurrency.tasks import cancel_and_wait
+from knarr.protos.cri.runtime_pb2 import VersionResponse
+from knarr.rpc.blocking_connection import Connection as BlockingConnection
 from knarr.rpc.http2 import Channel, Server, connection
 from knarr.rpc.serving import open_channel
 from knarr.rpc.targets import NOT_CONNECTED
@@ -180,3 +183,64 @@ async def test_closing_at_any_step_of_a_connection_attempt_leaves_nothing_open(i
         await until_async(call.done, "the call to fail", 10)
         await cancel_and_wait(call)
         assert channel._caller is None or not channel._caller.is_open
+
+
+@pytest.mark.parametrize("timeout_s", [100_000, 999_999_999, 2**63 - 1])
+async def test_a_timeout_may_have_any_length(channel: Channel, timeout_s: int) -> None:
+    assert await channel.unary_unary("/test/One", bytes, bytes)(b"a", timeout=timeout_s) == b"a"
+
+
+@pytest.mark.parametrize("timeout_s", [100_000, 999_999_999, 2**63 - 1])
+async def test_a_blocking_call_may_have_any_timeout(channel: Channel, timeout_s: int) -> None:
+    def call() -> list[bytes]:
+        with closing(BlockingConnection(channel._target, None)) as blocking:
+            return list(blocking.run("/test/One", [b"a"], (), timeout_s))
+
+    assert await asyncio.to_thread(call) == [b"a"]
+
+
+@pytest.mark.parametrize(
+    "option", [("max_concurrent_streams", 2), ("http2.hpack_table_size.decoder", 0), ("http2.lookahead_bytes", 1000)]
+)
+async def test_calls_keep_to_the_settings_of_the_server(option: tuple[str, int]) -> None:
+    server = grpc.aio.server(options=[(f"grpc.{option[0]}", option[1]), ("grpc.http2.bdp_probe", 0)])
+    port = serve(server)
+    await server.start()
+    try:
+        async with Channel(f"127.0.0.1:{port}") as channel:
+
+            async def echo(message: bytes) -> list[bytes]:
+                call = channel.stream_stream("/test/Both", bytes, bytes)()
+                await call.write(message)
+                await call.done_writing()
+                return [response async for response in call]
+
+            sent = [b"%d" % number * 5000 for number in range(20)]
+            assert await asyncio.gather(*map(echo, sent)) == [[message] for message in sent]
+    finally:
+        await server.stop(0)
+
+
+async def test_a_call_that_waits_for_a_free_stream_has_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connection, "STREAMS_MAX", 1)
+    server = Server(1 << 20, 60, 20)
+    port = serve(server)
+    await server.start()
+    async with Channel(f"127.0.0.1:{port}") as channel:
+        one = channel.unary_unary("/test/One", bytes, bytes)
+        first = channel.stream_stream("/test/Both", bytes, bytes)()
+        await first.write(b"a")
+        with pytest.raises(grpc.aio.AioRpcError) as late:
+            await one(b"b", timeout=0.02)
+        assert late.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+        first.cancel()
+        assert await one(b"b") == b"b"
+    await server.stop(0)
+
+
+async def test_a_response_may_have_strings_that_are_not_utf8(channel: Channel) -> None:
+    one = channel.unary_unary("/test/One", bytes, VersionResponse.FromString)
+    assert (await one(b"\x0a\x04caf\xe9")).version == "caf\ufffd"
+    with pytest.raises(grpc.aio.AioRpcError) as corrupt:
+        await one(b"\x0a\x09caf\xe9")
+    assert corrupt.value.code() is grpc.StatusCode.INTERNAL

@@ -457,3 +457,59 @@ async def test_a_handler_can_set_trailing_metadata(tmp_path: Path) -> None:
             await channel.unary_unary("/test/One")(b"refuse")
         assert dict(caught.value.trailing_metadata()) == expected
     await instance.stop(0)
+
+
+async def test_any_number_of_answered_calls_may_be_canceled(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """etcd keeps the connection of a client that cancels 1,500 watches at once."""
+    monkeypatch.setattr(core, "RESETS_PER_S", 0)
+    monkeypatch.setattr(core, "ESTABLISHED_S", 1e9)
+    client = await Client.open(server)
+    streams = range(1, 3000, 2)
+    client.send(*(open_call(stream, "Each") + data(stream, b"watch", end=False) for stream in streams))
+    for _ in range(2 * len(streams)):
+        assert (await client.frame())[0] in (frames.HEADERS, frames.DATA)
+    client.send(*(frames.reset(stream, ErrorCode.CANCEL) for stream in streams))
+    await client.expect_alive(3001)
+
+
+@pytest.mark.parametrize(("age_s", "is_kept"), [(0.5, False), (1.0, True)])
+def test_unanswered_calls_may_be_canceled_after_a_second(age_s: float, is_kept: bool) -> None:
+    class Silent(core.Events):
+        def on_open(self, id: int, block: bytes, ends: bool) -> None:
+            peer.streams[id] = core.Stream(id, 0)
+
+    now = 100.0
+    peer = core.Core(Silent(), is_client=False, clock=lambda: now)
+    streams = range(1, 3000, 2)
+    peer.receive(frames.PREFACE + frames.settings_frame({}) + b"".join(open_call(id, "Echo") for id in streams))
+    now += age_s
+    with suppress(frames.H2ConnectionError):
+        peer.receive(b"".join(frames.reset(id, ErrorCode.CANCEL) for id in streams))
+    assert (not peer.streams) == is_kept
+
+
+@pytest.mark.parametrize(("size", "update"), [(0, "20"), (100, "3f45"), (4095, "3fe01f")])
+@pytest.mark.parametrize(("method", "message"), [("Echo", b"a"), ("Echo", b"refuse"), ("Each", b"a"), ("None", b"")])
+async def test_a_smaller_header_table_is_confirmed_once(
+    server: Server, method: str, message: bytes, size: int, update: str
+) -> None:
+    """The updates are those of Go's hpack.Encoder."""
+    client = await Client.open(server)
+    await client.expect_alive(1)
+    client.send(frames.settings_frame({frames.SETTINGS_HEADER_TABLE_SIZE: size}), call(3, method, message))
+    _, flags, _, first = await client.frame()
+    assert first.startswith(bytes.fromhex(update) + b"\x88")
+    while not flags & frames.END_STREAM:
+        _, flags, _, _ = await client.frame()
+    client.send(call(5, "Echo", b"a"))
+    assert (await client.frame())[3].startswith(b"\x88")
+
+
+async def test_trailers_that_waited_for_the_window_confirm_a_smaller_table(server: Server) -> None:
+    closed = frames.settings_frame({frames.SETTINGS_INITIAL_WINDOW_SIZE: 0})
+    client = await Client.open(server, frames.PREFACE + closed)
+    client.send(call(1, "Echo", b"a"))
+    await client.headers(1)
+    client.send(frames.settings_frame({frames.SETTINGS_HEADER_TABLE_SIZE: 0, frames.SETTINGS_INITIAL_WINDOW_SIZE: 6}))
+    assert (await client.frame())[0] == frames.DATA
+    assert (await client.frame())[3] == b"\x20" + trailers(0, "")

@@ -16,6 +16,7 @@ from support.reservations import free_port
 from support.routing import http_plan
 from support.waiting import until_async, until_stalled
 
+from knarr.proxy.ingress import http2_upstream
 from knarr.proxy.ingress.http2 import session
 from knarr.proxy.ingress.server import serve
 from knarr.rpc.http2 import frames
@@ -351,3 +352,25 @@ async def test_a_client_that_reads_nothing_does_not_fill_the_memory() -> None:
         client.ask(3, end=True)  # other requests still work
         assert (await client.read_until(frames.HEADERS))[1] == 3
         client.writer.close()
+
+
+async def test_a_burst_of_requests_keeps_to_a_backend_s_limit_on_streams(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http2_upstream, "SETTINGS_S", 60)
+    count = 12
+    everyone = asyncio.Barrier(count)
+
+    async def meet(request: bytes, context: Any) -> bytes:
+        await everyone.wait()
+        return request
+
+    server = grpc.aio.server(options=[("grpc.max_concurrent_streams", 1)])
+    methods = {"Meet": grpc.unary_unary_rpc_method_handler(meet)}
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("echo", methods)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    try:
+        async with ingress(port, "h2c") as at, grpc.aio.insecure_channel(f"127.0.0.1:{at}") as channel:
+            calls = [channel.unary_unary("/echo/Meet")(b"a", timeout=60) for _ in range(count)]
+            assert await asyncio.gather(*calls) == [b"a"] * count
+    finally:
+        await server.stop(0)
