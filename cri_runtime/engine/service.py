@@ -22,6 +22,7 @@ from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.engine.stored import UnsupportedVersion
 from knarr.cri_runtime.engine.tls import Connection
 from knarr.rpc.blocking_client import CallFailed
+from knarr.rpc.malformed_http import reject_malformed
 
 log = logging.getLogger(__name__)
 
@@ -72,6 +73,7 @@ async def _listen(
     """Serve ``app`` until ``stack`` closes."""
     runner = web.AppRunner(app, access_log=None, handler_cancellation=True, shutdown_timeout=0.1)
     await runner.setup()
+    reject_malformed(runner.server)
     stack.push_async_callback(runner.cleanup)
     server = runner.server
     assert server is not None

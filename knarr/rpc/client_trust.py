@@ -77,12 +77,15 @@ def rejection_of(connection: ssl.SSLObject | None) -> str:
 
 
 def guard_http(server: "web.Server", unauthorized: "Callable[[str], web.Response] | None" = None) -> None:
-    """Make an aiohttp server reject requests whose client certificate is no longer trusted.
+    """Make an aiohttp server reject malformed requests, and those whose client certificate is no longer trusted.
 
     ``unauthorized`` builds the response from the reason. The default is a plain-text 401.
     """
     from aiohttp import web
 
+    from knarr.rpc.malformed_http import reject_malformed
+
+    reject_malformed(server)
     handler = server.request_handler
 
     async def handle(request: Any) -> web.StreamResponse:

@@ -14,6 +14,7 @@ from knarr.raftstore.errors import EtcdError
 from knarr.raftstore.member import Member
 from knarr.raftstore.server.maintenance import ETCD_VERSION
 from knarr.rpc import http2
+from knarr.rpc.malformed_http import reject_malformed
 from knarr.rpc.metrics_server import add_call_metrics, methods_of
 
 _CLUSTER_VERSION = ETCD_VERSION.rpartition(".")[0]
@@ -24,6 +25,7 @@ async def serving_http(member: Member, url: str, clients: http2.Server | None) -
     """Serve the metrics, health and version endpoints on ``url`` for the duration of the block."""
     runner = web.ServerRunner(web.Server(Pages(member, clients).handle_request, access_log=None))
     await runner.setup()
+    reject_malformed(runner.server)
     try:
         parts = urlsplit(url)
         await web.TCPSite(runner, parts.hostname, parts.port).start()

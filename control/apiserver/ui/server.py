@@ -156,6 +156,8 @@ class WebUI:
     async def _start(self) -> "web.AppRunner":
         from aiohttp import web
 
+        from knarr.rpc.malformed_http import reject_malformed
+
         @web.middleware
         async def before(request: "web.Request", handler: "Handler") -> "web.StreamResponse":
             return await self._before(request, handler)
@@ -164,6 +166,7 @@ class WebUI:
         app.on_response_prepare.append(_add_security_headers)
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=2.0, handler_cancellation=True)
         await runner.setup()
+        reject_malformed(runner.server)
         try:
             await web.TCPSite(runner, self._address, self._port).start()
         except OSError as err:

@@ -40,6 +40,7 @@ from knarr.cri_runtime.engine.api.httputils import (
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, NotModified, to_engine_error
 from knarr.formats.redaction import redact
+from knarr.rpc.malformed_http import MALFORMED, MALFORMED_BODY
 from knarr.storage import full_disk
 from knarr.storage.disk_reserve import make_room
 
@@ -107,6 +108,8 @@ async def _handle_errors(request: web.Request, handler: Handler) -> web.StreamRe
     except web.HTTPException as err:
         is_unknown = err.status in (404, 405)
         status, text = (404, "page not found") if is_unknown else (err.status, err.text or err.reason)
+    except MALFORMED:
+        status, text = 400, MALFORMED_BODY
     except EXPECTED_ERRORS as err:
         error = to_engine_error(err)
         status, text = error.status, full_disk.explain(error)
