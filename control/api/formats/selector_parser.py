@@ -14,7 +14,7 @@ BINARY = "in, notin, =, ==, !=, gt, lt"
 FIELD_PART = re.compile(r"(?:[^\\,]|\\.|\\$)+", re.DOTALL)
 """Matches one comma-separated term of a field selector. A comma can be escaped with a backslash."""
 FIELD_TERM = re.compile(r"(.*?)(!=|==|=)(.*)", re.DOTALL)
-FIELDS_LENGTH_MAX = 8192
+FIELDS_LENGTH_MAX = 32_768
 
 LabelTerm = tuple[str, str, frozenset[str]]
 """A label requirement as (key, operator, values). The operator is In, NotIn, Exists, DoesNotExist, Gt or Lt."""

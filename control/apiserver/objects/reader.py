@@ -52,7 +52,7 @@ CONFIRM_S = 3.0
 
 BOOKMARK_S = 30.0
 """The interval between watch bookmarks, in seconds."""
-TERMS_MAX = 256
+TERMS_MAX = 1024
 """The maximum number of requirements in a request's label and field selectors together."""
 
 

@@ -17,7 +17,7 @@ HEAD_S, BODY_S = 30.0, 60.0
 """The timeouts for receiving a request's headers and its body. The header timeout also applies to the TLS handshake."""
 HEAD_BYTES_MAX = 1 << 20
 BODY_BYTES_MAX = 3 << 20
-HEADERS_MAX, PARAMETERS_MAX, SEGMENTS_MAX = 4096, 10_000, 256
+HEADERS_MAX, PARAMETERS_MAX, SEGMENTS_MAX = 32_768, 10_000, 256
 """The maximum numbers of headers, query parameters and path segments. aiohttp routes paths with many segments slowly.
 """
 

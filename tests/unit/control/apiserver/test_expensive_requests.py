@@ -132,7 +132,7 @@ def cases() -> Iterator[Case]:
     yield thing(413, "the defaults of the schema add more than", defaulted=[{}] * 5000)
     yield thing(201, "Thing", chosen=[499] * 50)
     yield thing(201, "Thing", free={"a": [1] * 60_000})
-    yield thing(413, "more than 250000 values", free={"a": [1] * 300_000})
+    yield thing(413, "more than 800000 values", free={"a": [1] * 810_000})
     wide = of(**{f"p{n}": {"type": "string"} for n in range(4000)})
     yield Case(201, "p3999", "POST", DEFINITIONS, definition("wide", wide))
 
@@ -154,8 +154,11 @@ def cases() -> Iterator[Case]:
     yield Case(413, "limit is 3145728", "POST", MAPS, " " * (connections.BODY_BYTES_MAX + 1))
 
     many = ",".join(f"a{n}" for n in range(20_000))
-    yield Case(400, "at most 256 conditions", "GET", f"{MAPS}?labelSelector={many}")
+    yield Case(400, "at most 1024 conditions", "GET", f"{MAPS}?labelSelector={many}")
     yield Case(200, "ConfigMapList", "GET", f"{MAPS}?labelSelector=a+in+({many})")
+    excluded = ",".join(f"metadata.namespace!=team-{n}" for n in range(1000))
+    yield Case(200, '"many"', "GET", f"{MAPS}?fieldSelector={excluded}")
+    yield Case(200, '"many"', "GET", f"{MAPS}?labelSelector=" + ",".join(f"a{n}!=b" for n in range(1000)))
     yield Case(400, "a field selector may have", "GET", f"{MAPS}?fieldSelector={many}")
     yield Case(400, "256 segments", "GET", "/api" + "/a" * 100_000)
     yield Case(400, "10000 parameters", "GET", f"{MAPS}?" + "a=b&" * 100_000)
