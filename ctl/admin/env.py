@@ -8,7 +8,7 @@ from pathlib import Path
 from knarr import protos
 from knarr.ctl.client.advice import flags_repeated, suggest
 from knarr.ctl.client.context import Context, is_listening
-from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.lib.defaults import LOOPBACK_VARIABLES, rootless_user
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host.clients import store_access
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -20,11 +20,6 @@ DOCKER_OVERRIDES = ("DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "DOCK
 """The environment variables that would make Docker clients expect TLS or use another daemon."""
 OTHER_OVERRIDES = ("HELM_KUBE", "KUBERNETES_MASTER", "ETCDCTL_DISCOVERY_SRV")
 """Prefixes of the variables that select another cluster or user."""
-TESTCONTAINERS = {"TESTCONTAINERS_HOST_OVERRIDE": "127.0.0.1", "TESTCONTAINERS_CONNECTION_MODE": "docker_host"}
-"""Environment variables that make Testcontainers connect to localhost.
-
-Inside a container, Testcontainers defaults to the bridge's gateway, which is unreachable if knarr runs without root.
-"""
 
 
 @cli.command()
@@ -46,7 +41,7 @@ def env(
     context.note_other_state_dir()
     variables = {"DOCKER_HOST": f"unix://{context.layout.engine_socket}"}
     if rootless_user():
-        variables |= TESTCONTAINERS
+        variables |= LOOPBACK_VARIABLES
     cleared = [name for name in DOCKER_OVERRIDES if name in os.environ]
     if not docker:
         variables = _cluster_variables(context.layout) | variables

@@ -17,6 +17,16 @@ It starts with ``.scratch-`` because every knarr release removes such entries wh
 """
 TEST_ENGINE_VARIABLE = "_KNARR_TEST_ENGINE"
 """The environment variable with the state directory of a test run's Docker engine, which starts on demand."""
+LOOPBACK_VARIABLES = {
+    "TESTCONTAINERS_HOST_OVERRIDE": "127.0.0.1",
+    "TESTCONTAINERS_CONNECTION_MODE": "docker_host",
+    "TOX_DOCKER_GATEWAY": "127.0.0.1",
+}
+"""The environment variables that make test tools connect to published ports on localhost.
+
+By default, tox-docker connects to the bridge's gateway, and so does Testcontainers if it runs inside a container. That
+address is unreachable if the engine has its own network namespace.
+"""
 INTERCEPT_LOST_CODE = 75
 """The exit code of ``ctl intercept`` if the container was stopped or replaced: EX_TEMPFAIL of sysexits.h."""
 INTERCEPT_KUBECONFIG = "/etc/knarr-intercept/config"

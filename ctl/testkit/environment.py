@@ -56,8 +56,7 @@ def docker_variables(socket: Path, directory: Path) -> dict[str, str | None]:
         "DOCKER_HOST": f"unix://{socket}",
         "BUILDX_CONFIG": str(directory / "buildx"),  # the user's default builder may be on another daemon
         "TESTCONTAINERS_RYUK_DISABLED": "true",  # the containers are removed with the run
-        "TESTCONTAINERS_HOST_OVERRIDE": "127.0.0.1",  # in a container, it would use a gateway
-        "TESTCONTAINERS_CONNECTION_MODE": "docker_host",
+        **defaults.LOOPBACK_VARIABLES,
     }
 
 

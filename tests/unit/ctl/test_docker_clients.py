@@ -10,6 +10,7 @@ import pytest
 from docker import ContextAPI
 
 from knarr.ctl.lib.defaults import USER_VARIABLE
+from knarr.ctl.testkit.environment import docker_variables
 
 pytestmark = pytest.mark.slow
 
@@ -59,3 +60,8 @@ def test_custom_headers_cause_a_warning(config: Path, header: str, warnings: int
 def test_without_root_testcontainers_is_pointed_to_loopback() -> None:
     output = ctl("env --docker", **{USER_VARIABLE: "4321"}).stdout
     assert "TESTCONTAINERS_HOST_OVERRIDE=127.0.0.1" in output and "TESTCONTAINERS_CONNECTION_MODE=docker_host" in output
+
+
+def test_without_root_tox_docker_is_pointed_to_loopback(tmp_path: Path) -> None:
+    assert "export TOX_DOCKER_GATEWAY=127.0.0.1\n" in ctl("env --docker", **{USER_VARIABLE: "4321"}).stdout
+    assert docker_variables(tmp_path / "docker.sock", tmp_path)["TOX_DOCKER_GATEWAY"] == "127.0.0.1"
