@@ -12,9 +12,10 @@ import time
 
 from knarr.concurrency.timeouts import finite_or_none
 from knarr.installation.portable import keepalive_options
-from knarr.rpc.headers import format_timeout, read_fields, write_fields
+from knarr.rpc.headers import read_fields, write_fields
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.core import Core, Events, Stream
+from knarr.rpc.http2.timeout_header import format_timeout
 from knarr.rpc.targets import SocketAlias
 
 TYPE_CHECKING = False

@@ -17,10 +17,10 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from knarr.concurrency.tasks import TaskSet
-from knarr.rpc.headers import format_timeout
 from knarr.rpc.http2 import headers
 from knarr.rpc.http2.client_connection import ClientConnection, connect
 from knarr.rpc.http2.replies import Reply
+from knarr.rpc.http2.timeout_header import format_timeout
 from knarr.rpc.protobuf_text import repair_text
 from knarr.rpc.targets import NOT_CONNECTED, target_of
 from knarr.rpc.tls import TLS, Reloading

@@ -10,8 +10,8 @@ from typing import Generic, NamedTuple, TypeVar, cast
 
 import hpack
 
-from knarr.rpc.headers import TIMEOUT_DIGITS_MAX, TIMEOUT_UNITS_NS
 from knarr.rpc.http2.frames import HEADER_LIST_BYTES_MAX, ErrorCode, H2ConnectionError, H2StreamError, hpack_integer
+from knarr.rpc.http2.timeout_header import TIMEOUT_DIGITS_MAX, TIMEOUT_UNITS_NS
 
 _CACHED_BLOCKS_MAX = 64
 _CONNECTION_HEADERS = {b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"}

@@ -5,7 +5,8 @@ from hpack import Decoder, Encoder
 from hypothesis import given
 from hypothesis import strategies as st
 
-from knarr.rpc.headers import format_timeout, read_fields, write_fields
+from knarr.rpc.headers import read_fields, write_fields
+from knarr.rpc.http2.timeout_header import format_timeout
 
 NAMES = st.text("abc-", min_size=1, max_size=300).map("x-{}".format)
 FIELDS = st.dictionaries(NAMES, st.text(max_size=300), max_size=5)
