@@ -38,11 +38,28 @@ UNTRUSTED = ("forged", "leaf: expired", "leaf: for code", "self-signed", "ca: no
 ADVICE = "upgrade knarr, or install it with another version of Python"
 
 
+def open_sockets() -> set[str]:
+    targets = set()
+    for link in Path("/proc/self/fd").iterdir():
+        with suppress(OSError):
+            targets.add(str(link.readlink()))
+    return {target for target in targets if target.startswith("socket:")}
+
+
 def run(kind: str, main: Callable) -> object:
-    with asyncio.Runner(
-        loop_factory=uvloop.new_event_loop if "uvloop" in kind else asyncio.SelectorEventLoop
-    ) as runner:
-        return runner.run(main())
+    async def run_until_closed() -> object:
+        """TLS connections close in the background, and uvloop fails if one receives data while the loop closes."""
+        before = open_sockets()
+        try:
+            return await main()
+        finally:
+            async with asyncio.timeout(TIMEOUT_S):
+                while open_sockets() - before:  # noqa: ASYNC110 - no event reports it
+                    await asyncio.sleep(0.001)
+
+    factory = uvloop.new_event_loop if "uvloop" in kind else asyncio.SelectorEventLoop
+    with asyncio.Runner(loop_factory=factory) as runner:
+        return runner.run(run_until_closed())
 
 
 def serve_blocking(context: ssl.SSLContext, listener: socket.socket, is_implicit: bool = False) -> bool:

@@ -20,7 +20,6 @@ from datetime import UTC, datetime
 from functools import lru_cache, partial
 from typing import Any
 
-from knarr.rpc.client_trust import ServerConnection
 from knarr.rpc.handshake import VerifyingObject, VerifyingSocket, unsupported_python
 from knarr.rpc.x509.certificate import Certificate, read_bundle
 from knarr.rpc.x509.chains import CLIENT_AUTH, UntrustedError, verify
@@ -53,7 +52,7 @@ class _FromClient:
             raise unsupported_python(NOT_CALLED)
 
 
-class _Object(_FromClient, ServerConnection, VerifyingObject):
+class _Object(_FromClient, VerifyingObject):
     pass
 
 
@@ -66,7 +65,7 @@ def verify_clients(context: ssl.SSLContext, bundle: bytes) -> None:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if ssl.OPENSSL_VERSION_INFO >= (3, 2):  # a compressed chain would be a different message
         context.options |= OP_NO_RX_CERTIFICATE_COMPRESSION
-    context.sslobject_class = _Object
+    context.sslobject_class = type("_Object", (_Object, context.sslobject_class), {})  # the server has its own subclass
     context.sslsocket_class = _Socket
     context._msg_callback = partial(_on_message, [*read_bundle(bundle)])  # type: ignore[attr-defined]
 
