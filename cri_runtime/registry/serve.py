@@ -22,7 +22,10 @@ from knarr.cri_runtime.registry.garbage_collection import Collector, Policy
 from knarr.cri_runtime.registry.mirror import Mirror
 from knarr.cri_runtime.registry.repositories import Repositories
 from knarr.cri_runtime.registry.users import load_users
+from knarr.linux.host_access import is_forwarded
+from knarr.network.http_proxy import is_loopback
 from knarr.processes.process import DRAIN_S
+from knarr.rpc.malformed_http import reject_malformed
 from knarr.rpc.tls import TLS
 
 log = logging.getLogger(__name__)
@@ -81,6 +84,12 @@ async def running(root: Path, listen: str, options: Options | None = None) -> As
 async def open_registry(root: Path, listen: str, options: Options) -> AsyncIterator[tuple[str, Collector]]:
     """Run a registry for the duration of a ``with`` block, and yield its address and garbage collector."""
     host, port = split_address(listen)
+    if options.pushes == "root" and not is_loopback(listen.removeprefix("http://")) and is_forwarded():
+        # The port forwarder marks the connections of other users only for servers on loopback.
+        raise ListenError(
+            f"cannot listen on {listen}: in a rootless cluster's network, --pushes root can identify users only on "
+            f"loopback; listen on 127.0.0.1, or use --users instead"
+        )
     tls = _tls(options)
     users = load_users(options.users) if options.users else None
     repositories = await in_thread(Repositories, root)
@@ -95,6 +104,7 @@ async def open_registry(root: Path, listen: str, options: Options) -> AsyncItera
             app.on_response_prepare.append(borrowed.close_after)
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=DRAIN_S)
         await runner.setup()
+        reject_malformed(runner.server)
         stack.push_async_callback(runner.cleanup)
         handler = cast(web.Server, runner.server)
         protocol = partial(Dispatcher, borrowed, handler) if options.borrowed_port else handler

@@ -13,7 +13,7 @@ import pytest
 
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.registry.repositories import Repositories
-from knarr.cri_runtime.registry.serve import ListenError, running, split_address
+from knarr.cri_runtime.registry.serve import ListenError, Options, running, split_address
 
 OCI = "application/vnd.oci.image.manifest.v1+json"
 INDEX = "application/vnd.oci.image.index.v1+json"
@@ -363,3 +363,16 @@ async def test_metrics_count_requests_by_endpoint(client: Client) -> None:
     assert 'registry_http_requests_total{code="201",handler="blob_upload",method="post"} 1' in text
     assert 'registry_http_requests_total{code="404",handler="manifest",method="get"} 1' in text
     assert 'registry_http_request_duration_seconds_count{handler="manifest",method="get"} 1' in text
+
+
+async def test_a_rootless_registry_restricts_pushes_only_on_loopback(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Elsewhere, the port forwarder's connections for other users would look like the owner's."""
+    monkeypatch.setattr("knarr.cri_runtime.registry.serve.is_forwarded", lambda: True)
+    for listen in ("0.0.0.0:0", ":0", "[::]:0", "192.0.2.1:0"):
+        with pytest.raises(ListenError, match="can identify users only on loopback"):
+            async with running(tmp_path, listen, Options(pushes="root")):
+                pass
+    async with running(tmp_path, "127.0.0.1:0", Options(pushes="root")) as address:
+        assert address.startswith("127.0.0.1:")
