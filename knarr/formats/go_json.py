@@ -17,6 +17,8 @@ import re
 from functools import cache
 from types import UnionType
 
+from knarr.formats.text import to_unicode
+
 # ctl reads Docker's config.json with this module, and importing typing or dataclasses would delay its start.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,7 +28,6 @@ if TYPE_CHECKING:
     T = TypeVar("T")
 
 _KINDS = {str: "a string", int: "an integer", bool: "true or false", list: "a list", dict: "an object"}
-_SURROGATE = "[\ud800-\udfff]"
 _ESCAPE = r"\\\\|\\u(?i:d[89ab]..)\\u(?i:d[c-f]..)|(\\u(?i:d[89a-f][0-9a-f]{2}))"
 """Matches an escaped backslash, an escaped pair of surrogates, or in its group an escaped surrogate without a pair."""
 
@@ -39,6 +40,12 @@ class _Repeating(dict[str, object]):
     """A JSON object in which a key occurs more than once. ``pairs`` has all of its members in order."""
 
     pairs: list[tuple[str, Any]]
+
+
+class _Shortened(list[object]):
+    """A list that a repeated field has shortened. Go keeps the ``rest`` in memory, and reuses it if the list grows."""
+
+    rest: list[object]
 
 
 class Map:
@@ -86,18 +93,18 @@ def schema_of(hint: object) -> Any:
     return hint
 
 
-def loads(data: bytes | str, schema: Any = object) -> Any:
-    """Parse JSON and :func:`normalize` it. Raises ValueError.
-
-    Each byte that is not UTF-8, and each surrogate without a pair, becomes U+FFFD.
-    """
-    text = data if isinstance(data, str) else data.decode(errors="surrogateescape")
-    if not text.isascii():
-        text = re.sub(_SURROGATE, "\ufffd", text)
+def repair(data: bytes | str) -> str:
+    """Return JSON text in which U+FFFD replaces each byte that is not UTF-8, and each surrogate without a pair."""
+    text = to_unicode(data)
     if "\\ud" in text or "\\uD" in text:
         text = re.sub(_ESCAPE, lambda match: "\ufffd" if match[1] else match[0], text)
+    return text
+
+
+def loads(data: bytes | str, schema: Any = object) -> Any:
+    """Parse JSON after :func:`repair`, and :func:`normalize` it. Raises ValueError."""
     try:
-        return normalize(json.loads(text, object_pairs_hook=_object), schema)
+        return normalize(json.loads(repair(data), object_pairs_hook=_object), schema)
     except RecursionError:
         raise ValueError("objects and lists are nested too deeply") from None
 
@@ -136,7 +143,7 @@ def _merge(old: Any, value: Any, schema: Any, path: str | None) -> Any:
         return _merge(old, value, schema.shape, path)
     if schema is StringOrList:
         return _merge(None, [value] if isinstance(value, str) else value, [str], path)
-    kind = dict if isinstance(schema, dict | Map) else list if isinstance(schema, list) else schema
+    kind: Any = dict if isinstance(schema, dict | Map) else list if isinstance(schema, list) else schema
     if kind not in _KINDS:
         return value
     if not isinstance(value, kind) or (kind is int and (isinstance(value, bool) or not -(1 << 63) <= value < 1 << 63)):
@@ -144,11 +151,10 @@ def _merge(old: Any, value: Any, schema: Any, path: str | None) -> Any:
             return value if old is None else old
         raise WrongType(f"{path} must be {_KINDS[kind]}, not {value!r:.60}")
     if kind not in (list, dict):
-        return re.sub(_SURROGATE, "\ufffd", value) if kind is str and not value.isascii() else value
-    merged = kind(old if isinstance(old, kind) else ())
-    if kind is list:  # Go decodes into the items that the list already has
-        merged += [None] * len(value)
-        return [_merge(before, item, schema[0], path) for before, item in zip(merged, value, strict=False)]
+        return to_unicode(value) if kind is str else value
+    if kind is list:
+        return _merge_list(old if isinstance(old, list) else [], value, schema[0], path)
+    merged = dict(old) if isinstance(old, dict) else {}
     fields = {_fold(name): name for name in schema} if isinstance(schema, dict) else {}
     for key, item in value.pairs if isinstance(value, _Repeating) else value.items():
         if isinstance(schema, Map):
@@ -157,6 +163,16 @@ def _merge(old: Any, value: Any, schema: Any, path: str | None) -> Any:
             name = key if key in schema else fields.get(_fold(key), key)
             merged[name] = _merge(merged.get(name), item, schema.get(name, object), path and name)
     return merged
+
+
+def _merge_list(old: list[Any], value: list[Any], schema: Any, path: str | None) -> list[Any]:
+    """Decode each item into the item that the list already has at its position."""
+    old = old + old.rest if isinstance(old, _Shortened) else old
+    items = [_merge(old[at] if at < len(old) else None, item, schema, path) for at, item in enumerate(value)]
+    if 0 < len(items) < len(old):
+        items = _Shortened(items)
+        items.rest = old[len(items) :]
+    return items
 
 
 def conform(value: Any, schema: Any, path: str = "the body") -> Any:

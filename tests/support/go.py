@@ -8,6 +8,7 @@ import json
 import os
 import subprocess
 import tempfile
+import zlib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -30,3 +31,8 @@ def ask_go(program: Path, questions: Iterable[object]) -> list[Any]:
     answers = [json.loads(line) for line in result.stdout.splitlines()]
     assert len(answers) == len(lines), f"{program.name} gave {len(answers)} answers to {len(lines)} questions"
     return answers
+
+
+def fingerprint(answer: object) -> str:
+    """Return a short hash of an answer, so that thousands of them can be recorded in a small file."""
+    return f"{zlib.crc32(json.dumps(answer, sort_keys=True).encode()):08x}"
