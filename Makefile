@@ -81,7 +81,7 @@ test-cgroup2: $(VENV)/tests judges
 # K is an expression for pytest's -k, such as K=test_why or K='guest and cgroup2'. See docs/internals/conventions.md.
 K ?=
 LONG_JUDGES := redis-server:redis-server pg_ctlcluster:postgresql go:golang-go dlv:delve \
-	qemu-system-aarch64:qemu-system-arm depmod:kmod
+	bsdtar:libarchive-tools qemu-system-aarch64:qemu-system-arm depmod:kmod
 test-long: $(VENV)/tests
 	@tests/judges.sh $(LONG_JUDGES)
 	$(BIN)/python -m pytest -v -m long -k '$(K)' tests

@@ -46,7 +46,7 @@ _FOREIGN_ARCHITECTURE = (
     "output, or install a binfmt_misc emulator (Debian: qemu-user-static)"
 )
 _LAST_LINES = 10
-_LAYER_VERSION = 3
+_LAYER_VERSION = 4
 """A version tag in the cache keys.
 
 Raise it whenever the builder starts to select different files, or to write different layers for the same files.

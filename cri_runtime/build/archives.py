@@ -20,6 +20,7 @@ from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.linux.trees import remove_tree
 from knarr.trees.chunks import ChunkReader
+from knarr.trees.tar_reader import is_header
 from knarr.trees.tree import Rel, Tree
 
 IMPLIED_NS = 1_234_567 * 10**9
@@ -72,12 +73,4 @@ def _is_archive(open_file: OpenFile) -> bool:
         with os.fdopen(open_file(), "rb") as file, LayerReader(decompress(file)) as reader:
             return is_header(reader.read(tarfile.BLOCKSIZE))
     except (UnsafeLayer, EOFError, lzma.LZMAError, OSError):
-        return False
-
-
-def is_header(block: bytes) -> bool:
-    """Whether a block is the header of an entry of a tar archive."""
-    try:
-        return tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape").size >= 0
-    except tarfile.HeaderError:
         return False

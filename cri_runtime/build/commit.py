@@ -11,7 +11,7 @@ from pathlib import Path
 from tarfile import BLOCKSIZE
 
 from knarr.concurrency.tasks import in_thread
-from knarr.cri_runtime.build.archives import decompress, is_header
+from knarr.cri_runtime.build.archives import decompress
 from knarr.cri_runtime.build.diff import changes_of
 from knarr.cri_runtime.build.errors import DockerfileError
 from knarr.cri_runtime.build.instructions import read_triggers
@@ -37,6 +37,7 @@ from knarr.cri_runtime.pod.users import user_in_layers
 from knarr.formats import go_json
 from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.trees.entry import CHUNK_BYTES
+from knarr.trees.tar_reader import is_header
 
 CHANGES = (
     *("CMD", "ENTRYPOINT", "ENV", "EXPOSE", "HEALTHCHECK", "LABEL", "ONBUILD", "STOPSIGNAL", "USER", "VOLUME"),

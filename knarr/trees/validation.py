@@ -1,7 +1,6 @@
 """Validates the headers of untrusted tar entries."""
 
 import os
-import tarfile
 
 from knarr.trees.entry import BadArchive
 from knarr.trees.tree import Rel, resolve, split
@@ -9,22 +8,9 @@ from knarr.trees.tree import Rel, resolve, split
 _NAME_BYTES_MAX = 255
 _PATH_BYTES_MAX = 4096
 _DEPTH_MAX = 2048
-_HEADER_BYTES_MAX = 1 << 20
 _ID_MAX = (1 << 32) - 2
 _MTIME_S_MIN = -(1 << 31)
 _MTIME_S_MAX = 1 << 34  # the year 2514, close to the limits of ext4 and xfs
-
-
-class BoundedTarInfo(tarfile.TarInfo):
-    """A tar header. It refuses extension headers that are large enough to fill the memory."""
-
-    _EXTENSIONS = (tarfile.XHDTYPE, tarfile.XGLTYPE, tarfile.SOLARIS_XHDTYPE, tarfile.GNUTYPE_LONGNAME, b"K")
-
-    def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:
-        if self.size < 0 or (self.type in self._EXTENSIONS and self.size > _HEADER_BYTES_MAX):
-            raise BadArchive(f"a tar header claims {self.size} bytes")
-        member: tarfile.TarInfo = super()._proc_member(tar)  # type: ignore[misc]
-        return member
 
 
 def names_of(path: str) -> Rel:
@@ -53,13 +39,6 @@ def check_owner(name: str, uid: int, gid: int) -> None:
     """Raise BadArchive for impossible user or group ids."""
     if not (0 <= uid <= _ID_MAX and 0 <= gid <= _ID_MAX):
         raise BadArchive(f'"{name}": invalid owner {uid}:{gid}')
-
-
-def mtime_ns_of(entry: tarfile.TarInfo) -> int:
-    """Return an entry's modification time in nanoseconds. A pax value is read as text, since floats lose precision."""
-    if "mtime" not in entry.pax_headers and isinstance(entry.mtime, int):
-        return ns_of(entry.mtime)
-    return ns_of(str(entry.pax_headers.get("mtime", entry.mtime)))
 
 
 def ns_of(seconds: int | str) -> int:

@@ -5,12 +5,17 @@ A repair replaces only the entries that differ, since running containers may hav
 
 import os
 import stat
+import tarfile
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.linux.paths import Held
 from knarr.linux.trees import remove_tree
-from knarr.trees.entry import CHUNK_BYTES
+from knarr.trees.entry import CHUNK_BYTES, DIRECTORY
+from knarr.trees.tar_reader import read_tar
+from knarr.trees.validation import ns_of
 from knarr.trees.walk import list_tree
 
 _READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -22,6 +27,31 @@ def file_bytes(layer: Path) -> int | None:
         return sum({info.st_ino: info.st_size for _, info in list_tree(layer) if stat.S_ISREG(info.st_mode)}.values())
     except OSError:
         return None
+
+
+def was_misread(blob: Path) -> bool:
+    """Return whether knarr 0.7 and earlier, which relied on tarfile, read other entries from a layer than Go does.
+
+    The result is False if the blob cannot be read, because the layer could not be unpacked again. Blocks.
+    """
+    with (
+        suppress(OSError, ValueError, RecursionError, tarfile.TarError, UnsafeLayer),
+        blob.open("rb") as first,
+        blob.open("rb") as second,
+        LayerReader(first) as now,
+        LayerReader(second) as then,
+        tarfile.open(fileobj=then, mode="r:") as archive,
+    ):
+        for entry in read_tar(now):
+            old = archive.next()
+            archive.members.clear()  # type: ignore[attr-defined]  # it would keep every entry in memory
+            if old is None or archive.pax_headers.keys() - {"comment"}:  # tarfile applies global records to each entry
+                return True
+            fields = entry.name, entry.linkname, entry.uid, entry.gid, entry.type == DIRECTORY, entry.mtime_ns
+            mtime_ns = ns_of(old.pax_headers.get("mtime", int(old.mtime)))
+            if fields != (old.name.rstrip("/"), old.linkname, old.uid, old.gid, old.isdir(), mtime_ns):
+                return True
+    return False
 
 
 def repair(layer: Path, intact: Path) -> int:

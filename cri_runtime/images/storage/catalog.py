@@ -99,9 +99,12 @@ class Table:
         rows = {name: NameRow(image_id, target) for name, target in names.items()}
         # An existing image keeps its manifest, because the new manifest may list differently compressed layers.
         current = self.images.get(image_id, ImageRow(manifest))
-        artifacts = {**self.artifacts, **{row.manifest.digest: row for row in referrers}}
+        # Earlier releases took an image with a mislabeled config for an artifact. Its names now belong to the image.
+        moved = {n: replace(row, image_id=image_id) for n, row in self.names.items() if row.image_id == manifest.digest}
+        artifacts = {digest: row for digest, row in self.artifacts.items() if digest != manifest.digest or row.subject}
+        artifacts |= {row.manifest.digest: row for row in referrers}
         images = {**self.images, image_id: ImageRow(current.manifest, tagged_ns=tagged_ns or current.tagged_ns)}
-        return replace(self, images=images, names={**self.names, **rows}, artifacts=artifacts)
+        return replace(self, images=images, names={**self.names, **moved, **rows}, artifacts=artifacts)
 
     def with_artifact(self, row: ArtifactRow, names: Mapping[str, Descriptor]) -> "Table":
         """Return a table with the artifact and its names added."""

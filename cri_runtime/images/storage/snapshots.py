@@ -7,11 +7,16 @@ On disk below ``root``::
     snapshots/<key>.json    chain id, diff id, bytes and inodes; written when the directory is durable
     snapshots/<key>.owners  the owners that a rootless node cannot set, if any (see layers/owners.py)
     snapshots/<key>.<ids>/  a copy with other owners, which the runtime creates for keep-id
+    snapshots/<key>.old-*/  what an older release unpacked wrongly; its containers may still have it mounted
     unpacking/<random>/     layers that are being unpacked; emptied at start
 
 A snapshot is synced and then renamed into place, so it is complete or absent even after a power failure. Older releases
 did not sync. Their snapshots are checked by the size of their files before the first use, and compared with their blobs
 by the next pull. A pull checks the sizes in other snapshots too, once per process. Damage is repaired from the blob.
+
+Older releases also misread some tar headers. Before the first use of one of their snapshots, its blob is checked for
+such headers. A misread layer and the layers above it are unpacked again. Their old directories are renamed, which does
+not disturb a mounted overlay, and are removed together with the snapshot.
 
 The store of a test run borrows the snapshots of the user's store instead of unpacking those layers again. It never
 changes them, and holds a shared lock on each directory. A sweep keeps the snapshots that are locked.
@@ -34,7 +39,7 @@ from knarr.cri_runtime.images.content.blobs import BlobStore
 from knarr.cri_runtime.images.errors import ContentMismatch
 from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.cri_runtime.images.layers.layer_tree import owners_file
-from knarr.cri_runtime.images.layers.repair import file_bytes, repair
+from knarr.cri_runtime.images.layers.repair import file_bytes, repair, was_misread
 from knarr.cri_runtime.images.layers.unpack import Limits, Usage, unpack
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.digest import Digest
@@ -70,6 +75,8 @@ class Snapshot:
     """Whether the layer was unpacked on a node with a single user ID, so that all of its files belong to root."""
     records_owners: bool = False
     """Whether the owners that could not be set were recorded, which older releases did not do."""
+    matches_go: bool = False
+    """Whether the layer's tar headers are known to have been read as Go reads them."""
 
     @property
     def has_wrong_owners(self) -> bool:
@@ -136,7 +143,7 @@ class Snapshots:
         with suppress(OSError), ExitStack() as stack:
             is_locked = _try_lock(stack, path, fcntl.LOCK_SH)
             snapshot = self._load(path) if is_locked else None
-            if snapshot is None or snapshot.chain_id != chain_id or not snapshot.is_synced:
+            if snapshot is None or snapshot.chain_id != chain_id or not (snapshot.is_synced and snapshot.matches_go):
                 return False
             if snapshot.lacks_owners == PRIVILEGES.has_one_id and not snapshot.has_wrong_owners:
                 self._borrowed_locks.push(stack.pop_all())
@@ -166,7 +173,7 @@ class Snapshots:
         """Whether the snapshot exists and needs no check by :meth:`ensure`."""
         self._borrow(chain_id)
         snapshot = self.get(chain_id)
-        if snapshot is None or snapshot.has_wrong_owners:
+        if snapshot is None or snapshot.has_wrong_owners or not snapshot.matches_go:
             return False
         return snapshot.is_synced or chain_id in self._checked
 
@@ -174,9 +181,29 @@ class Snapshots:
         """Record that all layers were unpacked with a single user ID, which older releases did not record. Blocks."""
         for snapshot in self.all():
             if not snapshot.lacks_owners:
-                marked = replace(snapshot, lacks_owners=True)
-                replace_file(self.path(snapshot.chain_id).with_suffix(".json"), json.dumps(asdict(marked)))
+                self._save(replace(snapshot, lacks_owners=True))
         self._known.clear()
+
+    def _save(self, snapshot: Snapshot) -> None:
+        replace_file(self.path(snapshot.chain_id).with_suffix(".json"), json.dumps(asdict(snapshot)))
+
+    def _is_misread(self, snapshot: Snapshot, layer: Digest, lowers: Sequence[Path]) -> bool:
+        """Return whether an older release has misread this layer or one below it. If not, record that. Blocks."""
+        replaced = {path.stem for path in self._dir.glob("*.old-*")}
+        if any(lower.name in replaced for lower in lowers) or was_misread(self._blobs.path(layer)):
+            return True
+        self._known[snapshot.chain_id] = checked = replace(snapshot, matches_go=True)
+        with suppress(OSError):  # if the disk is full, the next process repeats the check
+            self._save(checked)
+        return False
+
+    def _set_aside(self, chain_id: Digest) -> None:
+        """Rename a snapshot's directory and its copies, without changing the files that containers see. Blocks."""
+        path = self.path(chain_id)
+        for tree in (*self._dir.glob(f"{path.name}.[0-9]*-*"), path):
+            tree.rename(path.with_suffix(f".old-{secrets.token_hex(8)}"))
+        self._known.pop(chain_id, None)
+        sync_directory(self._dir)
 
     async def _is_intact(self, snapshot: Snapshot, verify: bool) -> bool:
         """Return whether the snapshot can be trusted without comparing it with its layer blob."""
@@ -227,7 +254,12 @@ class Snapshots:
         async with self._locks(chain_id):
             is_borrowed = self._borrow(chain_id)
             snapshot = self.get(chain_id)
-            if snapshot is None or not (is_borrowed or await self._is_intact(snapshot, verify)):
+            is_misread = False
+            if snapshot is not None and not snapshot.matches_go:
+                await below()
+                is_misread = await in_thread(self._is_misread, snapshot, layer, self._lowers(chain))
+                snapshot = self.get(chain_id)
+            if snapshot is None or is_misread or not (is_borrowed or await self._is_intact(snapshot, verify)):
                 self.fresh.add(chain_id)
                 async with self.scratch() as scratch:
                     size = self._blobs.size(layer)
@@ -244,6 +276,11 @@ class Snapshots:
                         raise ContentMismatch(
                             f"layer {layer} unpacks to {actual}, but the image config specifies {diff_id}"
                         )
+                    if is_misread:
+                        log.warning(
+                            "replacing a layer that an older release unpacked wrongly", extra={"layer": diff_id}
+                        )
+                        await in_thread(self._set_aside, chain_id)
                     # The worker is free, so the next layer is unpacked while this one waits for the disk.
                     snapshot = self._known[chain_id] = await in_thread(self._install, scratch, diff_id, chain_id, usage)
                 on_read(size)
@@ -267,7 +304,7 @@ class Snapshots:
         """Durably install a layer that the caller has unpacked, unless its snapshot exists. Raises OSError."""
         async with self._locks(chain_id):
             self.fresh.add(chain_id)
-            if not self.is_usable(chain_id):
+            if not (self._borrow(chain_id) or self.get(chain_id)):  # ``ensure`` checks an existing one before its use
                 self._known[chain_id] = await in_thread(self._install, scratch, diff_id, chain_id, usage)
 
     async def _unpack_in_process(self, job: Job, below: Below, on_start: StartCallback) -> tuple[Usage, Digest]:
@@ -308,6 +345,7 @@ class Snapshots:
             size_on_disk,
             PRIVILEGES.has_one_id,
             records_owners=True,
+            matches_go=True,
         )
         target = self.path(chain_id)
         sync_counted_tree(scratch, usage.inodes, usage.size_bytes)

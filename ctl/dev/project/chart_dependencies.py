@@ -1,12 +1,16 @@
 """Reads a Helm chart's dependencies and their archives."""
 
-import tarfile
+import gzip
+import zlib
 from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import IO, NamedTuple, cast
 
 from knarr.ctl.client.objects.charts import CHART_FILE
 from knarr.ctl.dev.project.discovery.files import peek_mapping
+from knarr.trees.chunks import ChunkReader
+from knarr.trees.entry import FILE, BadArchive
+from knarr.trees.tar_reader import chunks_of, read_tar
 
 DEPENDENCY_FILES = (CHART_FILE, "requirements.yaml")
 LOCK_FILES = ("Chart.lock", "requirements.lock")
@@ -41,14 +45,10 @@ def read_dependencies(chart: Path, names: Sequence[str]) -> list[Dependency]:
 
 
 def read_archive(path: Path) -> dict[str, bytes]:
-    """Return the content of each file in a tar archive, or an empty dict if the archive cannot be read."""
-    files = {}
+    """Return the content of each file in a packaged chart, or an empty dict if the archive cannot be read."""
     try:
-        with tarfile.open(path) as archive:
-            for member in archive:
-                file = archive.extractfile(member)
-                if file:
-                    files[member.name] = file.read()
-    except (OSError, EOFError, tarfile.TarError):
+        with gzip.open(path) as file:
+            entries = read_tar(ChunkReader(chunks_of(cast(IO[bytes], file))))
+            return {entry.name: b"".join(entry.content) for entry in entries if entry.type == FILE}
+    except (OSError, EOFError, zlib.error, BadArchive):
         return {}
-    return files

@@ -22,7 +22,7 @@ from knarr.cri_runtime.engine.build.buildkit.session import Session
 from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.rpc.http2.channel import Stream
 from knarr.trees.chunks import ChunkReader
-from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, HARD_LINK, SYMLINK, Entry
+from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, FILE, HARD_LINK, SYMLINK, BadArchive, Entry
 from knarr.trees.keep import is_user_xattr
 from knarr.trees.tar_reader import chunks_of, read_tar
 
@@ -236,24 +236,26 @@ def decompress(archive: IO[bytes], target: IO[bytes]) -> None:
         shutil.copyfileobj(reader, target)
 
 
-def read(spool: IO[bytes], *paths: str) -> list[bytes | None]:
+def read(spool: IO[bytes], *paths: str, links_max: int = 8) -> list[bytes | None]:
     """Read files from a tar archive, returning None for each missing file. Does blocking I/O. Raises BuildError."""
+    names = [_normalize(path) for path in paths]
+    found: dict[str, bytes | None] = {}
+    targets: dict[str, str] = {}
     spool.seek(0)
     try:
-        with tarfile.open(fileobj=spool, mode="r:") as archive:
-            entries = {_normalize(entry.name): entry for entry in archive}
-            return [_maybe_content(archive, entries.get(_normalize(path))) for path in paths]
-    except tarfile.TarError as err:
+        for entry in read_tar(ChunkReader(chunks_of(spool))):
+            if (name := _normalize(entry.name)) in names:
+                found[name] = ChunkReader(map(bytes, entry.content)).read(BYTES_MAX + 1) if entry.type == FILE else None
+                targets.pop(name, None)
+                if entry.type in (SYMLINK, HARD_LINK) and links_max:
+                    base = posixpath.dirname(name) if entry.type == SYMLINK else "/"
+                    targets[name] = posixpath.join(base, entry.linkname)
+    except BadArchive as err:
         raise BuildError(0, f"the build context is not a tar archive: {err}") from err
+    if targets:
+        found.update(zip(targets, read(spool, *targets.values(), links_max=links_max - 1), strict=True))
+    return [found.get(name) for name in names]
 
 
 def _normalize(path: str) -> str:
     return posixpath.normpath("/" + path.lstrip("/"))
-
-
-def _maybe_content(archive: tarfile.TarFile, entry: tarfile.TarInfo | None) -> bytes | None:
-    try:
-        file = archive.extractfile(entry) if entry else None
-    except (KeyError, RecursionError):  # a dangling or circular link
-        return None
-    return file.read(BYTES_MAX + 1) if file else None

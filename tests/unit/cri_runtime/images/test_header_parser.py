@@ -1,4 +1,4 @@
-"""Our tar header parser agrees with tarfile for every tar format."""
+"""Our tar header parser reads back what tarfile and GNU tar write. test_go_tar.py compares it with Go."""
 
 import io
 import os
@@ -17,8 +17,8 @@ from knarr.cri_runtime.images.errors import ImageError
 from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.cri_runtime.images.layers.unpack import unpack
 from knarr.trees import tar_reader as subject
-from knarr.trees.entry import BadArchive, Entry
-from knarr.trees.validation import BoundedTarInfo
+from knarr.trees.entry import XATTR_PREFIX, BadArchive, Entry
+from knarr.trees.validation import ns_of
 
 Make = Callable[..., Any]
 FORMATS = [tarfile.USTAR_FORMAT, tarfile.GNU_FORMAT, tarfile.PAX_FORMAT]
@@ -56,8 +56,19 @@ def read(data: bytes) -> list[Entry]:
 
 def reference(data: bytes) -> list[Entry]:
     """Parse with tarfile."""
-    with tarfile.open(fileobj=io.BytesIO(data), tarinfo=BoundedTarInfo) as tar:
-        return [subject._from_tarinfo(info) for info in tar]
+    with tarfile.open(fileobj=io.BytesIO(data)) as tar:
+        return [entry_of(info) for info in tar]
+
+
+def entry_of(info: tarfile.TarInfo) -> Entry:
+    kind, size = (tarfile.REGTYPE, info.size) if info.isreg() else (info.type, 0)
+    mtime_ns = ns_of(info.pax_headers.get("mtime", info.mtime))
+    xattrs = {
+        key.removeprefix(XATTR_PREFIX): value.encode("utf-8", "surrogateescape")
+        for key, value in info.pax_headers.items()
+        if key.startswith(XATTR_PREFIX)
+    }
+    return Entry(info.name, kind, info.mode, info.uid, info.gid, size, mtime_ns, info.linkname, xattrs=xattrs)
 
 
 @pytest.mark.slow
@@ -90,20 +101,9 @@ def test_corrupted_bytes_raise_or_parse_as_in_tarfile(data: st.DataObject) -> No
     assert [(h.name, h.type, h.size) for h in parsed] == [(h.name, h.type, h.size) for h in reference(bytes(corrupted))]
 
 
-def test_almost_no_header_falls_back_to_tarfile(tar: Make, e: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    fallbacks = []
-    by_tarfile = subject._read_with_tarfile
-
-    def counted(archive: tarfile.TarFile) -> Entry | None:
-        fallbacks.append(archive.offset)
-        return by_tarfile(archive)
-
-    monkeypatch.setattr(subject, "_read_with_tarfile", counted)
-    entries = [e(f"d{n}", mtime=1.5 * n) for n in range(50)] + [
-        e(f"d{n}/" + "f" * 120, b"x", mtime=0.25) for n in range(50)
-    ]
-    assert len(read(tar(*entries))) == 100
-    assert len(fallbacks) == 2  # the first header, and the end-of-archive marker
+def test_an_archive_that_ends_after_an_extended_header_is_refused(tar: Make, e: Make) -> None:
+    with pytest.raises(BadArchive, match="expected an entry"):
+        read(tar(e("long" * 30, b"x"))[:1024])
 
 
 # --- a whole tree, against GNU tar
