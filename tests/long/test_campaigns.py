@@ -37,6 +37,7 @@ CAMPAIGNS = {
     "sim-control": f"python -m tests.sim control --from {SEED} --seeds {size(2500, 200)}",
     "sim-cluster": f"python -m tests.sim cluster --from {SEED} --seeds {size(2500, 200)}",
     "hypothesis": f"{PYTEST} -m hypothesis --hypothesis-seed={SEED} tests/unit",
+    "bad-input": f"KNARR_TEST_BAD_INPUT={SEED}:{size(30, 3)} {PYTEST} -n 2 tests/unit/test_bad_input.py",
     "differential-store": f"KNARR_ETCD_SEEDS={size(1000, 20)} {PYTEST} -n 2 tests/contract/etcd/test_differential.py",
     "differential-runtime": f"KNARR_CRI_SEEDS={size(1000, 10)} {PYTEST} tests/contract/cri/test_differential.py",
     "differential-compose": f"KNARR_TEST_SEQUENCES=0-{size(499, 9)} {PYTEST} "
@@ -57,6 +58,7 @@ CAMPAIGNS = {
     "host-runner": f"python -m tests.fresh runner {size('', '--sample')}",
     "host-no-userns": f"python -m tests.fresh no-userns {size('', '--sample')}",
     "guest-cgroup2": f"python -m tests.guest -- {PYTEST} {size(KERNEL_TESTS, CGROUP_TESTS)}",
+    "guest-limits": f"python -m tests.guest -- {PYTEST} tests/contract/engine/test_emulated_limits.py -m long -k pods",
     "guest-systemd": f"python -m tests.guest --systemd -- {PYTEST} tests/contract/engine/test_cgroups.py",
     "guest-wireguard": f"python -m tests.guest --seconds 7200 -- {PYTEST} tests/e2e/cluster/test_encryption.py "
     "tests/unit/proxy/test_pod_routes.py",

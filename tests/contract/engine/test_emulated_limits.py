@@ -2,11 +2,13 @@
 
 import json
 import random
-from contextlib import closing
+from contextlib import ExitStack, closing
+from pathlib import Path
 
 import docker
 import pytest
 from support.rootless_host import Computer
+from support.waiting import until
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -58,6 +60,35 @@ def engines(make_node):
             computer.run("ctl", "down", "--purge", check=False)
 
 
+class RootsComputer(Computer):
+    @property
+    def as_user(self):
+        words = [word for word in super().as_user if not word.startswith(("--reuid", "--regid"))]
+        return [*words, f"KNARR_STATE_DIR={self.directory}/state"]
+
+
+@pytest.fixture(scope="module")
+def clusters():
+    with ExitStack() as stack:
+        computers = [stack.enter_context(RootsComputer()), stack.enter_context(Computer(has_ids=False))]
+        for computer in computers:
+            stack.callback(computer.run, "ctl", "down", "--purge", check=False)
+            computer.ctl("up")
+            computer.ctl(*FROM_HOST)
+        yield computers
+
+
+def pod_outcome(computer, name, limit_mib, *argv):
+    container = {"name": "tree", "image": "limits", "imagePullPolicy": "Never", "command": ["python3", "-c", *argv]}
+    container["resources"] = {"limits": {"memory": f"{limit_mib}Mi", "cpu": "2"}}
+    spec = {"restartPolicy": "Never", "containers": [container]}
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+    computer.run("ctl", "apply", "-f", "-", input=json.dumps(pod))
+    path = "-ojsonpath={.status.containerStatuses[0].state.terminated}"
+    end = json.loads(until(lambda: computer.ctl("get", "pod", name, path).strip(), "the pod's end", 120))
+    return end["exitCode"], end["reason"], computer.ctl("logs", name)
+
+
 def outcome(api, limit_mib, *argv):
     limits = api.create_host_config(mem_limit=f"{limit_mib}m", memswap_limit=f"{limit_mib}m", network_mode="none")
     container = api.create_container("limits", ["python3", "-c", *argv], host_config=limits)["Id"]
@@ -87,6 +118,15 @@ def test_the_same_process_is_killed(engines, seed):
     rows, limit_mib = generate_tree(seed)
     expected, actual = (outcome(api, limit_mib, TREE, json.dumps(rows)) for api in engines)
     assert expected[1].endswith(f"alive {len(rows) - 1}\n")
+    assert actual == expected
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(5))
+def test_a_pods_container_dies_as_a_whole_only_on_cgroup_v2(clusters, seed):
+    rows, limit_mib = generate_tree(seed)
+    expected, actual = (pod_outcome(host, f"tree-{seed}", limit_mib, TREE, json.dumps(rows)) for host in clusters)
+    assert (expected == (137, "OOMKilled", "")) == Path("/sys/fs/cgroup/cgroup.controllers").exists()
     assert actual == expected
 
 
