@@ -8,6 +8,8 @@ from typing import Any
 
 import yaml
 
+from knarr.formats.units import saturated_int
+
 BOOLEANS = ("y", "Y", "n", "N")
 """Strings that YAML 1.1 reads as booleans, although PyYAML does not. They must be quoted."""
 
@@ -56,7 +58,7 @@ def _compare(one: str, other: str) -> int:
     prefix = _digits(one[:at][::-1])[::-1].lstrip("0") and "1" if "0" in (a, b) else ""
     one_digits, other_digits = _digits(one[at:]), _digits(other[at:])
     return (
-        int(f"0{prefix}{one_digits}") - int(f"0{prefix}{other_digits}")
+        saturated_int(prefix + one_digits) - saturated_int(prefix + other_digits)
         or len(one_digits) - len(other_digits)
         or ord(a) - ord(b)
     )

@@ -22,6 +22,7 @@ from knarr.cri_runtime.build.meter import Count, metered
 from knarr.cri_runtime.build.request import BuildServices
 from knarr.cri_runtime.build.state import CopyFiles, MakeDirectory
 from knarr.cri_runtime.images.layers.stack import Stack
+from knarr.formats.units import is_number
 from knarr.linux.trees import remove_tree
 from knarr.trees.tree import Rel, Tree, split
 
@@ -169,8 +170,8 @@ def _lookup_ids(name: str, file: str, stage: Stack) -> tuple[int, int] | None:
     if re.fullmatch("[0-9]{1,10}", name) and int(name) <= _ID_MAX:
         return int(name), int(name)
     for fields in _rows(stage, file):
-        if fields[0] == name and len(fields) > 2 and fields[2].isdecimal():
-            return int(fields[2]), int(fields[3]) if fields[3:] and fields[3].isdecimal() else int(fields[2])
+        if fields[0] == name and len(fields) > 2 and is_number(fields[2], _ID_MAX):
+            return int(fields[2]), int(fields[3]) if fields[3:] and is_number(fields[3], _ID_MAX) else int(fields[2])
     return None
 
 

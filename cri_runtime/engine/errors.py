@@ -74,7 +74,7 @@ The status code alone does not distinguish these runtimes from an older version 
 """
 
 _FLAGS = {extensions.INIT: "--init", extensions.KEEP_ID: "--userns", extensions.NETWORK: "--network"}
-"""The flag of ``docker run`` behind each annotation that the runtime may refuse. The engine checks the others itself."""
+"""The flag of ``docker run`` behind each annotation that the runtime may refuse. The engine checks the others."""
 
 EXPECTED_ERRORS = (EngineError, CallFailed, OSError, WrongType)
 """Errors that callers are expected to handle."""

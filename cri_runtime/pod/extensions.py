@@ -12,6 +12,7 @@ from typing import Any, Literal
 from knarr.cri_runtime.cgroups.limits import DeviceRule
 from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.shim.reaper import MACHINES
+from knarr.formats.units import is_number
 from knarr.protos.cri import runtime_pb2 as cri
 
 NETWORK = "dev.knarr/network"
@@ -152,7 +153,7 @@ def shm_bytes(config: cri.PodSandboxConfig) -> int:
     text = trusted_annotation(config, config.annotations, SHM_SIZE)
     if not text:
         return 0
-    if not text.isdecimal():
+    if not is_number(text):
         raise InvalidConfig(f'config.annotations["{SHM_SIZE}"]', f'"{text}" is not a number of bytes')
     return max(int(text), 1 << 18)  # the pod's hostname, hosts and resolv.conf are on the same tmpfs
 
@@ -220,7 +221,7 @@ def terminal_size(metadata: Iterable[tuple[str, Any]]) -> tuple[int, ...]:
     """Return the terminal's (width, height) from gRPC metadata, or () if it is not set. Raises InvalidConfig."""
     text = dict(metadata).get(TERMINAL_SIZE, "")
     words = text.split("x") if text else []
-    if words and not (len(words) == 2 and all(word.isdecimal() and int(word) < 1 << 16 for word in words)):
+    if words and not (len(words) == 2 and all(is_number(word, 65535) for word in words)):
         raise InvalidConfig(TERMINAL_SIZE, f"must be WIDTHxHEIGHT, not {text!r}")
     return tuple(map(int, words))
 
@@ -272,7 +273,7 @@ def rlimits(annotations: Mapping[str, str]) -> list[tuple[str, int, int]]:
     for word in filter(None, annotations.get(ULIMITS, "").split(",")):
         name, _, numbers = word.partition("=")
         soft, _, hard = numbers.partition(":")
-        if name not in LIMITS or not all(text.removeprefix("-").isdigit() for text in (soft, hard)):
+        if name not in LIMITS or not all(is_number(text.removeprefix("-"), 1 << 64) for text in (soft, hard)):
             raise InvalidConfig(f'config.annotations["{ULIMITS}"]', f'"{word}" is not NAME=SOFT:HARD')
         limits = max(int(soft), -1), max(int(hard), -1)  # -1: none
         if limits[1] >= 0 and not 0 <= limits[0] <= limits[1]:
@@ -285,7 +286,7 @@ def log_limits(annotations: Mapping[str, str]) -> list[int]:
     """Parse the log rotation annotation into [max bytes, max files], or [] if it is unset. Raises InvalidConfig."""
     text = annotations.get(LOG_LIMITS, "")
     size, _, files = text.partition(":")
-    if text and not (size.isdecimal() and files.isdecimal() and int(size) and int(files)):
+    if text and not (is_number(size) and is_number(files) and int(size) and int(files)):
         raise InvalidConfig(f'config.annotations["{LOG_LIMITS}"]', f'"{text}" is not BYTES:FILES')
     return [int(size), int(files)] if text else []
 

@@ -3,6 +3,7 @@
 import signal
 
 from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.formats.units import is_number
 from knarr.linux.constants import SIGNALS
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -10,14 +11,14 @@ from knarr.protos.cri import runtime_pb2 as cri
 def number_of(name: str) -> int:
     """The number of ``SIGTERM``, ``TERM``, ``SIGRTMIN+3`` or ``15``. Raises InvalidConfig."""
     text = name.upper()
-    if text.isdecimal() and 0 < int(text) <= signal.SIGRTMAX:
+    if is_number(text) and 0 < int(text) <= signal.SIGRTMAX:
         return int(text)
     text = text if text.startswith("SIG") else f"SIG{text}"
     for base, first, sign in (("SIGRTMIN", signal.SIGRTMIN, "+"), ("SIGRTMAX", signal.SIGRTMAX, "-")):
         offset = text.removeprefix(base + sign)
         if text == base:
             return int(first)
-        if offset.isdecimal() and int(offset) <= signal.SIGRTMAX - signal.SIGRTMIN:
+        if is_number(offset) and int(offset) <= signal.SIGRTMAX - signal.SIGRTMIN:
             return first + int(sign + offset)
     if text not in SIGNALS:
         raise InvalidConfig("stop_signal", f'unknown signal "{name}"')

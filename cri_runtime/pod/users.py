@@ -11,6 +11,7 @@ from pathlib import Path
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.pod.errors import InvalidConfig, UnknownUser
+from knarr.formats.units import is_number
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held, openat2
 from knarr.trees.tree import Tree, split
@@ -77,7 +78,7 @@ def _find(table: str, key: str, columns: int, ids: tuple[int, ...] = (2,)) -> li
 
 
 def _is_id(text: str) -> bool:
-    return _is_number(text) and int(text) <= ID_MAX
+    return is_number(text, ID_MAX)
 
 
 def _is_number(text: str) -> bool:

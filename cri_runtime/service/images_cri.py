@@ -18,6 +18,7 @@ from knarr.cri_runtime.images.storage.workloads import WorkloadImages
 from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.service.image_errors import translate_cri_errors
 from knarr.formats import go_json
+from knarr.formats.units import is_number
 from knarr.protos.cri import runtime_pb2 as pb
 from knarr.protos.cri import runtime_pb2_grpc
 
@@ -139,7 +140,7 @@ def to_message(image: Image) -> pb.Image:
         size=max(image.size_bytes, 1),
         pinned=image.is_own,
     )
-    if user.isdecimal():
+    if is_number(user):
         message.uid.value = int(user)
     else:
         message.username = user

@@ -17,6 +17,7 @@ from knarr.ctl.projects.engine.engine_requests import container_body
 from knarr.ctl.projects.engine.images import ensure_images
 from knarr.ctl.projects.engine.up import Up
 from knarr.ctl.projects.progress import report_progress
+from knarr.formats.units import is_number
 
 UP_ON_PODS = "To build, start and update its services, run '{dev}'"
 SCALE_ON_PODS = "To scale a service, set 'scale' in the Compose file, and run '{dev}'"
@@ -102,7 +103,7 @@ class Creation:
         for name, _, number in (text.partition("=") for text in self.scales):
             # With --no-deps, a dependency is still a valid name, although it is not started.
             services = project.services if name in project.services else whole.choose(self.names).services
-            if name not in services or not number.isdecimal():
+            if name not in services or not is_number(number):
                 fail(f"cannot scale {name}={number}: expected SERVICE=NUMBER, with one of {', '.join(services)}")
             services[name]["scale"] = int(number)
         check(project)

@@ -22,6 +22,7 @@ from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.ctl.lib.parsing.flags import tcp_port
+from knarr.formats.units import is_number
 from knarr.linux.constants import PR_SET_PDEATHSIG
 
 
@@ -101,6 +102,6 @@ def _exit_with_parent() -> None:
 def parse_port(text: str) -> rules.ServicePort:
     """Parse ``8000`` or ``53/udp`` into a protocol and a port number. Raises CtlError."""
     number, _, protocol = text.partition("/")
-    if not (number.isdecimal() and 0 < int(number) < 65536 and protocol.lower() in PROTOCOLS):
+    if not (is_number(number) and 0 < int(number) < 65536 and protocol.lower() in PROTOCOLS):
         fail(f"--port {text} is not a valid port: use a number from 1 to 65535, such as 8000 or 53/udp")
     return PROTOCOLS[protocol.lower()], int(number)

@@ -28,6 +28,9 @@ _UNKNOWN_SERVICE = "unknown service knarr."
 _HANDLER_CRASHED = "Unexpected <class "
 """The start of the error text that grpcio sends if a server's handler raises an exception."""
 
+_TOO_LARGE = ("Value out of range", "Exceeds the limit (")
+"""The messages with which protobuf and ``int`` refuse a large number. Both raise a plain ValueError."""
+
 
 class CtlError(Exception):
     """The base class for errors that ctl itself detects. The message is printed after ``error:``."""
@@ -220,6 +223,8 @@ def _from_system(err: BaseException) -> str | None:
         return "error: not UTF-8 text: check the encoding of the arguments and of the input files"
     if isinstance(err, OSError):
         return f"error: {err.filename}: {err.strerror}" if err.filename and err.strerror else f"error: {err}"
+    if isinstance(err, ValueError) and str(err).startswith(_TOO_LARGE):
+        return "error: a number is too large: check the arguments and the input files"
     validating_modules = ("knarr.control.api", "knarr.control.client.config", "knarr.raftstore.errors")
     if isinstance(err, (ValueError, LookupError)) and type(err).__module__.startswith(validating_modules):
         return f"error: {err}"

@@ -1,4 +1,4 @@
-"""Parse and format Go-style durations and Docker-style sizes.
+"""Parse and format whole numbers, Go-style durations and Docker-style sizes.
 
 Kubernetes' quantities (``500m``, ``1Gi``) are in ``control/api/formats/quantity.py``.
 
@@ -10,14 +10,30 @@ import re
 _NANOS = {"ns": 1, "us": 10**3, "µs": 10**3, "μs": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
 _DURATION_PART = r"(?<![\d.])(\d{1,1000}+\.?\d{0,1000}+|\.\d{1,1000}+)(ns|us|µs|μs|ms|s|m|h)"
 _BYTES = {"": 1, "b": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
+INT64_MAX = (1 << 63) - 1
+
+
+def is_number(text: str, maximum: int = INT64_MAX) -> bool:
+    """Whether ``text`` is a whole number from 0 to ``maximum`` in ASCII digits, so that ``int(text)`` is safe.
+
+    ``str.isdigit`` is no substitute, because ``int`` refuses digits such as "²", and more than 4,300 digits.
+    """
+    return text.isascii() and text.isdecimal() and len(text) <= 100 and int(text) <= maximum
+
+
+def saturated_int(digits: str) -> int:
+    """Convert any number of digits. As with Go's ``strconv.Atoi``, a number that is too large becomes INT64_MAX."""
+    return min(int(digits.lstrip("0")[:20] or 0), INT64_MAX)
 
 
 def parse_size(text: str) -> int:
     """Convert a size such as ``512m`` or ``1.5GiB`` to bytes. All units are powers of 1024. Raises ValueError."""
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)([bkmgt]?)(?:i?b)?", text.lower())
+    match = re.fullmatch(r"(\d{1,1000}(?:\.\d{1,1000})?)([bkmgt]?)(?:i?b)?", text.lower(), re.ASCII)
     if not match:
         raise ValueError("a size such as 512m is expected")
-    return _multiply(match[1], _BYTES[match[2]])
+    if (size := _multiply(match[1], _BYTES[match[2]])) > INT64_MAX:
+        raise ValueError("a size must be below 8 EiB")
+    return size
 
 
 def parse_duration(text: str) -> int:
@@ -25,10 +41,12 @@ def parse_duration(text: str) -> int:
     body = text[1:] if text.startswith(("+", "-")) else text
     if body == "0":
         return 0
-    parts = re.findall(_DURATION_PART, body)
+    parts = re.findall(_DURATION_PART, body, re.ASCII)
     if not parts or "".join(number + unit for number, unit in parts) != body:
         raise ValueError(f"{text!r} is not a duration: write numbers with units, as in 300ms, 90s, 1h30m")
     total = sum(_multiply(number, _NANOS[unit]) for number, unit in parts)
+    if total > INT64_MAX + text.startswith("-"):
+        raise ValueError(f"{text[:40]!r} is not a duration: it may be at most 2562047h")
     return -total if text.startswith("-") else total
 
 

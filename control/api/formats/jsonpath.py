@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     Step = Callable[[list[Any]], list[Any]]
     """One step of a JSONPath expression. It takes the values selected so far and returns the next selection."""
 
+RESULTS_MAX, RANGES_MAX = 5_000_000, 100
+"""The maximum number of values that one step may select, and the maximum nesting depth of ``{range}``."""
 _QUOTED = r""""(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'"""
 _NAME = r"(?:\\.|[^\s.,\[\]$@{}])*"
 _ACTION = re.compile(rf"""\{{((?:{_QUOTED}|\\.|[^}}])*+)\}}""")
@@ -39,7 +41,7 @@ _STEP = re.compile(
     | \[\?\((?P<filter>(?:{_QUOTED}|[^)"'\n])*)\)\]
     | \[(?P<bracket>[^\]\n]*)\]
     | (?P<text>{_QUOTED})
-    | (?P<constant>[-+]?\d+\.?\d*|true\b|false\b)""",
+    | (?P<constant>[-+]?[0-9]{{1,19}}(?:\.[0-9]*)?(?![0-9])|true\b|false\b)""",
     re.VERBOSE,
 )
 _COMPARISON = re.compile(r"([^!<>=]+)([!<>=]+)(.+)")
@@ -133,6 +135,8 @@ def _parse_template(template: str) -> Sequence[Step | _Range]:
             loop = _Range(_parse_path(text[keyword.end() :]))
             bodies[-1].append(loop)
             bodies.append(loop.body)
+            if len(bodies) > RANGES_MAX + 1:
+                raise JSONPathError(f"jsonpath: ranges are nested more than {RANGES_MAX} levels deep")
         elif text.strip() != "end":
             bodies[-1].append(_parse_path(text))
         elif len(bodies) > 1:
@@ -184,6 +188,8 @@ def _parse_path(text: str) -> Step:
     def follow(values: list[Any]) -> list[Any]:
         for step in steps:
             values = step(values)
+            if len(values) > RESULTS_MAX:
+                raise JSONPathError(f"jsonpath: more than {RESULTS_MAX:,} results: use fewer '..' or a longer path")
         return values
 
     return follow
@@ -222,9 +228,9 @@ def _subscript(text: str) -> Step:
         return lambda values: field(values) or _parse_path(f".{text[1:-1]}")(values)
     if text == "*":
         return lambda values: _slice([_children(v) if isinstance(v, dict) else v for v in values], 0, None, 1)
-    match = re.fullmatch(r"(-?\d+)?(?::(-?\d+)?)?(?::(-?\d+)?)?", text)
+    match = re.fullmatch(r"(-?\d{1,19})?(?::(-?\d{1,19})?)?(?::(-?\d{1,19})?)?", text, re.ASCII)
     if match is None:
-        raise JSONPathError(f"jsonpath: invalid array index {text!r}")
+        raise JSONPathError(f"jsonpath: invalid array index {text[:40]!r}")
     start = int(match[1] or 0)
     end = int(match[2]) if match[2] else None
     if ":" not in text:

@@ -11,6 +11,7 @@ from knarr.control.api.serialization.fields import enum_of
 from knarr.control.api.validation.claims import validate_claim_spec
 from knarr.control.api.validation.objectmeta import validate_selector
 from knarr.control.api.validation.pod import validate_template
+from knarr.formats.units import saturated_int
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import policy_v1_pb2 as policy
@@ -227,7 +228,7 @@ def _validate_int_or_percent(value: IntOrString, path: str, errors: FieldErrors)
 
 
 def _validate_max_percent(value: IntOrString, path: str, errors: FieldErrors) -> None:
-    if value.type == 1 and not names.percent(value.strVal) and int(value.strVal[:-1]) > 100:
+    if value.type == 1 and not names.percent(value.strVal) and saturated_int(value.strVal[:-1]) > 100:
         errors.invalid(path, value, "must not be greater than 100%")
 
 
@@ -236,7 +237,7 @@ def _count(value: IntOrString) -> int:
     digits = value.strVal.removesuffix("%")
     if value.type == 0:
         return value.intVal
-    return int(digits) if digits.isdecimal() else 0
+    return saturated_int(digits) if digits.isdecimal() else 0
 
 
 def validate_budget(budget: policy.PodDisruptionBudget, errors: FieldErrors) -> None:

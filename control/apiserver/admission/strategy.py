@@ -17,6 +17,7 @@ from knarr.control.api.pods.apparmor import annotated_profile
 from knarr.control.api.pods.label_keys import merge_label_keys
 from knarr.control.api.pods.qos import qos_class
 from knarr.control.apiserver.admission import custom_strategy
+from knarr.formats.units import is_number
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -381,14 +382,14 @@ def create_job(job: batch.Job) -> None:
 def create_daemon_set(daemons: apps.DaemonSet) -> None:
     """Initialize the template generation annotation of a new DaemonSet."""
     generation = daemons.metadata.annotations.get(TEMPLATE_GENERATION, "")
-    if not generation.isdecimal() or not int(generation):
+    if not is_number(generation) or not int(generation):
         daemons.metadata.annotations[TEMPLATE_GENERATION] = "1"
 
 
 def update_daemon_set(new: apps.DaemonSet, old: apps.DaemonSet) -> None:
     """Increment the template generation annotation if the pod template changed. Older clients read this annotation."""
     before = old.metadata.annotations.get(TEMPLATE_GENERATION, "")
-    count = int(before) if before.isdecimal() else 1
+    count = int(before) if is_number(before) else 1
     is_changed = not equal(new.spec.template, old.spec.template)
     new.metadata.annotations[TEMPLATE_GENERATION] = str(count + is_changed)
 

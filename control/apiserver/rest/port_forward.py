@@ -11,6 +11,7 @@ from aiohttp import web
 
 from knarr.control.api import errors
 from knarr.control.apiserver.rest.websocket import ClientMessages, accept, offered_protocols
+from knarr.formats.units import is_number
 from knarr.protos.knarr import stream_pb2 as stream
 from knarr.streams.channels import PROTOCOLS, V4, V5
 from knarr.streams.forwarding import ChannelForwarder, Receive, Send
@@ -62,7 +63,7 @@ def ports_of(request: web.Request) -> list[int]:
     texts = [text.strip() for value in request.query.getall("ports", []) for text in value.split(",")]
     if not texts:
         raise errors.BadRequest('query parameter "ports" is required: name the ports of the pod, as in ports=80')
-    invalid = [text for text in texts if not (text.isdecimal() and 0 < int(text) < 65536)]
+    invalid = [text for text in texts if not (is_number(text) and 0 < int(text) < 65536)]
     if invalid or len(texts) > PORTS_MAX:
         raise errors.BadRequest(
             f'query parameter "ports": {invalid[0]!r} is not a valid port' if invalid else "too many ports"

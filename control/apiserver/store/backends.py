@@ -11,6 +11,7 @@ from knarr.control.api.kinds import by_name
 from knarr.control.apiserver.identity import User
 from knarr.control.apiserver.store.feed import Feed
 from knarr.control.apiserver.store.storage import key_of, prefix_of
+from knarr.formats.units import is_number
 from knarr.rpc.tls import default_context
 
 SERVICES = by_name("services")
@@ -63,7 +64,7 @@ def ready_endpoint(feed: Feed, namespace: str, name: str, port: str) -> tuple[st
     service = feed.cache(SERVICES).get(key_of(SERVICES, namespace, name))
     if service is None:
         raise errors.not_found(SERVICES, name)
-    if port.isdigit():
+    if is_number(port):
         numbered = next((service_port for service_port in service.spec.ports if service_port.port == int(port)), None)
         if numbered is None:
             raise errors.Unavailable(f'no service port {port} found for service "{name}"')

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import Selector, from_labels, from_message
+from knarr.formats.units import saturated_int
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -98,4 +99,4 @@ def slow_start_batches(number: int, first: int = 1) -> Iterable[int]:
 
 def scaled_value(value: IntOrString, of: int, rounding: Callable[[float], int] = math.ceil) -> int:
     """Resolve an integer or a percentage to a number. Percentages are relative to the total ``of``."""
-    return rounding(int(value.strVal.rstrip("%") or 0) * of / 100) if value.type == 1 else value.intVal
+    return min(rounding(saturated_int(value.strVal.rstrip("%")) * of / 100), 2**31 - 1) if value.type else value.intVal

@@ -25,6 +25,7 @@ from knarr.control.kubelet.logs.reader import Position
 from knarr.control.kubelet.probing.http import fetch_page
 from knarr.control.kubelet.worker import PodWorker
 from knarr.control.tunnel import Unreachable, tunnel, wants_upgrade
+from knarr.formats.units import is_number
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import stream_pb2 as stream
@@ -138,7 +139,7 @@ class NodeApi:
         namespace, pod = _names(rest[:2], 2)
         sandbox = targets.sandbox(self._worker(namespace, pod))
         texts = [text for value in request.query.getall("port", []) for text in value.split(",")]
-        if not all(text.isdecimal() and 0 < int(text) < 65536 for text in texts):
+        if not all(is_number(text) and 0 < int(text) < 65536 for text in texts):
             raise ValueError(f'query parameter "port" is not a port: {",".join(texts)}')
         cri_request = cri.PortForwardRequest(pod_sandbox_id=sandbox, port=[int(text) for text in texts])
         return await self._open(request, "PortForward", cri_request)
@@ -265,7 +266,7 @@ def log_request(query: Mapping[str, str], target: stream.ContainerRef) -> stream
 
     def number(name: str) -> int:
         text = query.get(name) or "0"
-        if not text.isdecimal():
+        if not is_number(text):
             raise ValueError(f"{name} must be a whole number, not {text[:40]!r}")
         return int(text)
 

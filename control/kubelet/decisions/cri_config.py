@@ -15,7 +15,7 @@ from knarr.control.kubelet.decisions.cri_inputs import Inputs, Node
 from knarr.control.kubelet.decisions.cri_mounts import container_mounts, host_path_sources, paths_to_fill
 from knarr.control.kubelet.decisions.cri_security import container_security, sandbox_security
 from knarr.control.kubelet.decisions.dns import dns_config, kernel_hostname_of
-from knarr.control.kubelet.decisions.env import expand
+from knarr.control.kubelet.decisions.env import expander
 from knarr.control.kubelet.decisions.plan import grace_of, spec_hash, stop_order
 from knarr.control.kubelet.decisions.state import (
     BACKOFF,
@@ -108,11 +108,12 @@ def container_config(
 ) -> cri.ContainerConfig:
     """Build the CRI config for one of a pod's containers. Raises ConfigError."""
     variables = inputs.environment
+    expand = expander(variables)
     config = cri.ContainerConfig(
         metadata=cri.ContainerMetadata(name=spec.name, attempt=attempt),
         image=cri.ImageSpec(image=inputs.image_ref, user_specified_image=spec.image),
-        command=[expand(word, variables) for word in spec.command],
-        args=[expand(word, variables) for word in spec.args],
+        command=[*map(expand, spec.command)],
+        args=[*map(expand, spec.args)],
         working_dir=spec.workingDir,
         envs=[cri.KeyValue(key=key, value=_bytes(value)) for key, value in variables.items()],
         labels={**_pod_labels(pod), CONTAINER_NAME: spec.name},

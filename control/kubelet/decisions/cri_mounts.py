@@ -5,8 +5,9 @@ from pathlib import Path
 
 from knarr.control.api.pods.annotations import FILL_VOLUMES
 from knarr.control.kubelet.decisions.cri_inputs import Inputs
-from knarr.control.kubelet.decisions.env import ConfigError, expand, referenced_names
+from knarr.control.kubelet.decisions.env import ConfigError, expand
 from knarr.control.kubelet.decisions.hostpaths import STANDARD_ROOT, with_node_mounts
+from knarr.formats.references import referenced_names
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 

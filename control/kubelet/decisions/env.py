@@ -8,16 +8,16 @@ This module is pure (it does no I/O).
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar
 
 from knarr.control.api.checks.field_errors import go_quote
 from knarr.control.api.formats import quantity
 from knarr.control.kubelet.decisions import envfile
+from knarr.formats.references import Expander, ExpansionError
 from knarr.protos.k8s import core_v1_pb2 as core
 
-REFERENCE = re.compile(r"\$\$|\$\(([^)]*)\)")
 FIELD_KEY = re.compile(r"metadata\.(labels|annotations)\['(.+)'\]")
 
 
@@ -57,46 +57,40 @@ def environment(pod: core.Pod, spec: core.Container, sources: Sources) -> dict[s
     result: dict[str, str | bytes] = dict(service_variables(pod.metadata.namespace, sources.services, enabled))
     for source in spec.envFrom:
         result.update(_env_from(pod.metadata.namespace, source, sources))
-    service_names = dict(result)
+    expand_value = expander(result)
     for variable in spec.env:
-        value = _value(pod, spec, variable, sources, {**service_names, **result})
+        is_literal = not variable.HasField("valueFrom")
+        value = expand_value(variable.value) if is_literal else _value(pod, spec, variable, sources)
         if value is not None:
             result[variable.name] = value
     return result
 
 
+def expander(variables: Mapping[str, str | bytes]) -> Callable[[str], str]:
+    """Return a function that expands ``$(NAME)``. It raises ConfigError once all its calls have inserted too much."""
+    shared = Expander(variables.get)
+
+    def expand_text(text: str) -> str:
+        try:
+            return shared.expand(text)
+        except ExpansionError as err:
+            raise ConfigError(str(err)) from None
+
+    return expand_text
+
+
 def expand(text: str, variables: Mapping[str, str | bytes]) -> str:
     """Replace each ``$(NAME)`` with the variable's value. References to unknown variables are left unchanged."""
-
-    def replace(match: re.Match[str]) -> str:
-        if match[0] == "$$":
-            return "$"
-        value = variables.get(match[1])
-        if value is None:
-            return match[0]
-        return value if isinstance(value, str) else value.decode(errors="replace")
-
-    head, tail = _split_references(text)
-    return REFERENCE.sub(replace, head) + tail.replace("$$", "$")
-
-
-def referenced_names(text: str) -> set[str]:
-    """The names in the ``$(NAME)`` references of ``text``."""
-    return {match[1] for match in REFERENCE.finditer(_split_references(text)[0]) if match[1] is not None}
-
-
-def _split_references(text: str) -> tuple[str, str]:
-    """Split the text after its last ``)``. The tail cannot contain a ``$(NAME)`` reference, and searching it would take
-    quadratic time.
-    """
-    end = text.rfind(")") + 1
-    return text[:end], text[end:]
+    return expander(variables)(text)
 
 
 def probe_command(spec: core.Container, probe: core.Probe) -> list[str]:
-    """Return an exec probe's command with ``$(NAME)`` expanded. Variables that use ``valueFrom`` expand to ""."""
+    """Return an exec probe's command with ``$(NAME)`` expanded. Variables that use ``valueFrom`` expand to "".
+
+    Raises ExpansionError, a ValueError.
+    """
     variables = {variable.name: variable.value for variable in spec.env}
-    return [expand(word, variables) for word in probe.handler.exec.command]
+    return [*map(Expander(variables.get).expand, probe.handler.exec.command)]
 
 
 def _env_from(namespace: str, source: core.EnvFromSource, sources: Sources) -> dict[str, str | bytes]:
@@ -113,11 +107,7 @@ def _env_from(namespace: str, source: core.EnvFromSource, sources: Sources) -> d
     return {source.prefix + key: value for key, value in data.items()}
 
 
-def _value(
-    pod: core.Pod, spec: core.Container, variable: core.EnvVar, sources: Sources, known: Mapping[str, str | bytes]
-) -> str | bytes | None:
-    if not variable.HasField("valueFrom"):
-        return expand(variable.value, known)
+def _value(pod: core.Pod, spec: core.Container, variable: core.EnvVar, sources: Sources) -> str | bytes | None:
     source = variable.valueFrom
     if source.HasField("fieldRef"):
         return field_value(pod, source.fieldRef.fieldPath, sources)

@@ -27,6 +27,7 @@ from knarr.control.kubelet.probing import redirects
 from knarr.control.kubelet.probing.http import Http
 from knarr.control.kubelet.probing.loopback import from_node
 from knarr.control.relay import http_error
+from knarr.formats.units import is_number
 from knarr.installation.release import KUBERNETES_MINOR
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -286,7 +287,7 @@ def port_number(spec: core.Container, port: IntOrString) -> int:
     if port.type == 0:
         return port.intVal
     number = next((p.containerPort for p in spec.ports if p.name == port.strVal), None)
-    if number is None and not port.strVal.isdigit():
+    if number is None and not is_number(port.strVal, 65535):
         raise UnknownPort(f"couldn't find port: {port.strVal} in container {spec.name}")
     return int(port.strVal) if number is None else number
 

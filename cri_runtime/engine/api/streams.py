@@ -24,6 +24,7 @@ from knarr.cri_runtime.engine.streams import execs
 from knarr.cri_runtime.engine.streams.client_io import OutputBuffer, parse_keys
 from knarr.cri_runtime.engine.streams.logs import LogOptions, details_of
 from knarr.cri_runtime.engine.streams.streams import AttachOptions
+from knarr.formats.units import is_number
 from knarr.streams.channels import STDERR, STDOUT
 
 routes = web.RouteTableDef()
@@ -157,7 +158,7 @@ def _parse_log_options(request: web.Request, container: Container) -> LogOptions
     details = details_of(container.host["LogConfig"]["Config"] or {}, config["Labels"] or {}, config["Env"] or [])
     return LogOptions(
         _outputs(request),
-        tail=int(tail) if tail.isdecimal() else -1,
+        tail=int(tail) if is_number(tail) else -1,
         since_ns=parse_time(request.query.get("since") or "0"),
         until_ns=parse_time(request.query.get("until") or "0"),
         timestamps=bool_param(request, "timestamps"),

@@ -11,6 +11,7 @@ from knarr.ctl.lib.console.envfiles import env_lines
 from knarr.ctl.lib.errors import fail
 from knarr.formats import units
 from knarr.formats.text import decode_text
+from knarr.formats.units import is_number
 from knarr.storage.user_files import read_repeatably
 
 NUMBER_MAX = (1 << 63) - 1
@@ -61,7 +62,7 @@ def parse_exposed(texts: Iterable[str]) -> list[str]:
 
 def _range(text: str, spec: str) -> range:
     first, _, last = text.partition("-")
-    if not (first.isdecimal() and (last or first).isdecimal()):
+    if not (is_number(first) and is_number(last or first)):
         fail(f"invalid publish spec {spec}: {text!r} is not a port")
     ports = range(int(first), int(last or first) + 1)
     if not ports or ports[-1] > 65535 or (ports[0] == 0 and len(ports) > 1):
@@ -104,7 +105,7 @@ def parse_cpus(text: str) -> int:
 def parse_policy(text: str) -> dict[str, Any]:
     """Parse ``--restart`` into a Docker API RestartPolicy."""
     name, colon, number = text.partition(":")
-    if colon and not number.removeprefix("-").isdecimal():
+    if colon and not is_number(number.removeprefix("-")):
         fail("invalid restart policy format: maximum retry count must be an integer")
     return {"Name": name or "no", "MaximumRetryCount": int(number or 0)}
 
@@ -174,7 +175,7 @@ def parse_gpus(text: str) -> dict[str, Any]:
     """Parse ``--gpus`` into a Docker API DeviceRequest."""
     fields = {key if value else "count": value or key for key, value in parse_fields(text)}
     count = fields.get("count", "0" if "device" in fields else "1")
-    if fields.keys() - {"count", "device", "driver", "capabilities"} or not (count == "all" or count.isdecimal()):
+    if fields.keys() - {"count", "device", "driver", "capabilities"} or not (count == "all" or is_number(count)):
         fail(f"""invalid argument "{text}" for "--gpus": write all, a number, device=ID or '"device=ID,ID"'""")
     return {
         "Driver": fields.get("driver", ""),

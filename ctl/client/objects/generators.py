@@ -14,6 +14,7 @@ from knarr.control.api.formats.quantity import QuantityError, canonical
 from knarr.control.api.formats.selector_parser import SelectorError, label_terms
 from knarr.control.api.kind import Kind
 from knarr.ctl.lib.errors import CtlError
+from knarr.formats.units import is_number, saturated_int
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.autoscaling_v2_pb2 import HorizontalPodAutoscaler
 from knarr.protos.k8s.intstr_pb2 import IntOrString
@@ -208,8 +209,8 @@ def service(
 
 def target_port(text: str, flag: str) -> IntOrString:
     """Parse a target port, which may be a number or a name. Raises CtlError."""
-    if text.isdigit():
-        return IntOrString(type=0, intVal=check_port(int(text), flag))
+    if text.isdecimal():
+        return IntOrString(type=0, intVal=check_port(saturated_int(text), flag))
     return IntOrString(type=1, strVal=text)
 
 
@@ -239,7 +240,7 @@ def autoscaler(
             continue
         source = result.spec.metrics.add(type="Resource").resource
         source.name = resource
-        if text.endswith("%") and text[:-1].isdecimal():
+        if text.endswith("%") and is_number(text[:-1], 2**31 - 1):
             source.target.type, source.target.averageUtilization = "Utilization", int(text[:-1])
             continue
         try:

@@ -71,6 +71,8 @@ class Shell:
         self._find_conflict = cache(find_node_port_conflict)
         self._find_other_cluster = cache(find_other_cluster)
         self._have_same_listener = cache(have_same_listener)
+        self._is_shadowed = cache(is_shadowed)
+        self._has_listener = cache(_has_listener)
 
     def can_open(self, target: Target) -> bool:
         """Whether a target is a cluster IP for which the port forwarder can open a port."""
@@ -174,7 +176,7 @@ class Shell:
         if is_cluster_ip and self._proxy_dir:
             place = Socket(LOCALHOST, service_ports.assigned(self._proxy_dir, Port(socket.IPPROTO_TCP, *inside)))
             return [place] if place.port and have_same_listener(inside, place) else []
-        if is_node_port and _has_listener(ANY, inside.port) and self._places(target, inside):
+        if is_node_port and self._has_listener(ANY, inside.port) and self._places(target, inside):
             return [Socket(LOCALHOST, inside.port)]
         return []
 
@@ -242,7 +244,7 @@ class Shell:
         is_proxied = self._is_member and self._forwarded is None and ":" not in inside.host and is_local(inside.host)
         if is_proxied and is_node_port and (conflict := self._find_conflict(inside.port)):
             raise Unreachable(f"{conflict} listens on the node port {inside.port}", is_refused=True)
-        if is_proxied and not is_node_port and is_shadowed(*inside):
+        if is_proxied and not is_node_port and self._is_shadowed(*inside):
             raise Unreachable(f"another program listens on port {inside.port} of this host", is_refused=True)
 
     def _find_by_name(self, target: Target, inside: Socket, places: list[Socket]) -> Socket | None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize import portability, schema
 from knarr.ctl.lib.kustomize.configuration import Configuration
 from knarr.ctl.lib.kustomize.files import Directory
@@ -54,6 +55,8 @@ def build(path: Path, sources: set[Path] | None = None) -> str:
     directory = Directory(path, sources=sources)
     try:
         return _build(directory)
+    except RecursionError:
+        raise CtlError(f"{path}: its directories or objects are nested too deeply") from None
     except KustomizeError as refusal:
         from knarr.ctl.lib.kustomize.external import build_externally
 

@@ -47,6 +47,9 @@ def apply_patch(
         raise KustomizeError(f"{source}: several patches in one entry cannot have a target")
     options = patch.get("options") or {}
     for document in documents:
+        if not isinstance(document, dict):
+            remedy = "to use a file, put its name after 'path:'"
+            raise KustomizeError(f"{source}: a patch must be an object, or a list of operations: {remedy}")
         if target is not None:
             _make_metadata_text(document)
         targets = select(resources, target) if target is not None else [_find_target(resources, document, source)]
@@ -57,9 +60,9 @@ def apply_patch(
                 resources.remove(resource)
 
 
-def _make_metadata_text(patch: object) -> None:
+def _make_metadata_text(patch: dict[str, Any]) -> None:
     """Convert a patch's label and annotation values to strings, as kustomize does for patches with a target."""
-    metadata = patch.get("metadata") if isinstance(patch, dict) else None
+    metadata = patch.get("metadata")
     if not isinstance(metadata, dict):
         return
     for member in ("labels", "annotations"):
@@ -68,10 +71,8 @@ def _make_metadata_text(patch: object) -> None:
             metadata[member] = {key: as_text(value) for key, value in pairs.items()}
 
 
-def _find_target(resources: Resources, patch: object, source: str) -> Resource:
+def _find_target(resources: Resources, patch: dict[str, Any], source: str) -> Resource:
     """The single object that a patch without a target identifies."""
-    if not isinstance(patch, dict):
-        raise KustomizeError(f"{source}: a patch must be an object, or a list of operations")
     stub = Resource({key: patch[key] for key in ("apiVersion", "kind", "metadata") if key in patch})
     target_id: Id = stub.id
     matches = resources.with_id(target_id)
@@ -89,9 +90,13 @@ def _apply_json_patch(resource: Resource, operations: list[Any], source: str) ->
         # kustomize keeps these facts in annotations, so that a patch finds the field and can add to it.
         resource.metadata.setdefault("annotations", {})
     try:
-        resource.data = apply_operations(to_json(resource.data), operations)
+        patched = apply_operations(to_json(resource.data), operations)
     except PatchError as err:
         raise KustomizeError(f"{source}: {resource.id}: {err}") from err
+    if not isinstance(patched, dict):
+        raise KustomizeError(f'{source}: {resource.id}: the path "" needs an object as its value')
+    resource.data = patched
+    resource.require_room(0)
     resource.normalize_annotations()
 
 

@@ -9,6 +9,7 @@ from knarr.ctl.lib.kustomize.configuration import selected_type
 from knarr.ctl.lib.kustomize.resource import DEFAULT_NAMESPACE, KustomizeError, Resource, Resources
 from knarr.ctl.lib.kustomize.scalars import as_text, is_null, spelled, to_json
 from knarr.ctl.lib.kustomize.selectors import candidates, has_any_field, matches_metadata, matches_regex, selects
+from knarr.formats.units import is_number
 from knarr.formats.yaml_reader import GO_YAML_3
 from knarr.formats.yaml_reader.scalars import resolve
 
@@ -88,6 +89,7 @@ def _put(resource: Resource, path: str, value: object, options: Mapping[str, Any
     locations = list(_locate(resource.data, split(path), bool(options.get("create"))))
     if not locations:
         raise KustomizeError(f'{resource.id}: unable to find field "{path}" in replacement target')
+    resource.require_room(len(locations) * len(repr(value)))
     for parent, key in locations:
         old, new = parent[key], copy.deepcopy(value)
         if delimiter := options.get("delimiter"):
@@ -135,6 +137,8 @@ def _type_name(scalar: object) -> str:
 def split(path: str) -> list[str]:
     """Split a path such as ``a.b\\.c.[name=x.y].0`` into its parts."""
     parts = re.findall(r"(?:\[[^\]]*\]|\\.|[^.\\])+", path)
+    if not parts:
+        raise KustomizeError(f'"{path}" is not a field path, such as metadata.name')
     return [re.sub(r"\\(.)", r"\1", part) for part in parts]
 
 
@@ -167,11 +171,13 @@ def _empty_for(rest: Sequence[str]) -> object:
 def _elements(items: list[Any], name: str, empty: object) -> list[int]:
     if name == "*":
         return list(range(len(items)))
-    if name.isdigit():
+    if is_number(name):
         if int(name) == len(items) and empty is not None:
             items.append(empty)
         return [int(name)] if int(name) < len(items) else []
-    field, _, pattern = name.strip("[]").partition("=")
+    field, has_value, pattern = name.strip("[]").partition("=")
+    if not has_value:
+        return []
     values = [item.get(field) if field and isinstance(item, dict) else item for item in items]
     indexes = [at for at, value in enumerate(values) if value is not None and matches_regex(pattern, as_text(value))]
     if not indexes and empty is not None:

@@ -10,6 +10,8 @@ from knarr.ctl.lib.kustomize.scalars import as_text
 DEFAULT_NAMESPACE = "default"
 CLUSTER_SCOPE = "(cluster)"
 """The placeholder namespace in the IDs of cluster-scoped objects."""
+OBJECT_LENGTH_MAX = 8 << 20
+"""The number of characters to which replacements and JSON patches may grow an object. Each of them can double it."""
 
 _CLUSTER_SCOPED = frozenset(
     (group, version, kind)
@@ -132,9 +134,23 @@ class Resource:
 
     def normalize_annotations(self) -> None:
         """Convert annotation values to strings, and drop an empty ``annotations`` field, as kustomize does."""
-        annotations = self.metadata.pop("annotations", None)
-        if annotations and isinstance(annotations, dict):
-            self.metadata["annotations"] = {key: as_text(value) for key, value in annotations.items()}
+        annotations = self.pairs("annotations")
+        self.metadata.pop("annotations", None)
+        if annotations:
+            self.metadata["annotations"] = annotations
+
+    def pairs(self, member: str) -> dict[str, str]:
+        """Return the labels or annotations as text. Raises KustomizeError if they are not a mapping."""
+        pairs = self.metadata.get(member) or {}
+        if not isinstance(pairs, dict):
+            raise KustomizeError(f"{self.id}: metadata.{member} must be a mapping, such as {{app: web}}")
+        return {key: as_text(value) for key, value in pairs.items()}
+
+    def require_room(self, length: int) -> None:
+        """Raise CtlError if the object would be too large with ``length`` more characters."""
+        if len(repr(self.data)) + length > OBJECT_LENGTH_MAX:
+            problem = f"{self.id} grows to more than {OBJECT_LENGTH_MAX >> 20} MiB"
+            raise CtlError(f"{problem}: look for replacements or patches that copy a field into itself")
 
     def remember(self) -> None:
         """Record the current ID, so that references to it can be updated."""

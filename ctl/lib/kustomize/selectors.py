@@ -6,7 +6,6 @@ from typing import Any
 
 from knarr.control.api.formats.selectors import SelectorError, parse_labels
 from knarr.ctl.lib.kustomize.resource import KustomizeError, Resource, Resources, Type
-from knarr.ctl.lib.kustomize.scalars import as_text
 from knarr.formats import patterns
 
 
@@ -40,7 +39,7 @@ def matches_metadata(target: Mapping[str, Any], resource: Resource) -> bool:
             parsed = parse_labels(target.get(selector) or "")
         except SelectorError as err:
             raise KustomizeError(f"{selector}: {err}") from err
-        if not parsed.matches({k: as_text(v) for k, v in (resource.metadata.get(member) or {}).items()}):
+        if not parsed.matches(resource.pairs(member)):
             return False
     return True
 

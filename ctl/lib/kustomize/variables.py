@@ -4,13 +4,14 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize.configuration import selected_type
 from knarr.ctl.lib.kustomize.field_specs import FieldSpec, change
 from knarr.ctl.lib.kustomize.replacements import NAME, value_at
 from knarr.ctl.lib.kustomize.resource import CLUSTER_SCOPE, KustomizeError, Resource, Resources, type_of
 from knarr.ctl.lib.kustomize.scalars import as_text, to_json
+from knarr.formats.references import Expander, ExpansionError
 
-_REFERENCE = re.compile(r"\$\$|\$\(([^)]*)\)")
 Scalar = str | int | float | bool
 
 
@@ -52,13 +53,14 @@ def substitute(resources: Resources, variables: Sequence[Variable], specs: Seque
             raise KustomizeError(f"vars: {variable.name} is declared twice")
         values[variable.name] = _value(variable, resources)
     scalars = {name: value for name, value in values.items() if isinstance(value, Scalar)}
+    expander = Expander({name: as_text(value) for name, value in scalars.items()}.get)
 
     def update(value: object) -> object:
         if isinstance(value, dict):
-            return {key: _expand(item, scalars) for key, item in value.items()}
+            return {key: _expand(item, scalars, expander) for key, item in value.items()}
         if isinstance(value, list):
-            return [_expand(item, scalars) for item in value]
-        return _expand(value, scalars)
+            return [_expand(item, scalars, expander) for item in value]
+        return _expand(value, scalars, expander)
 
     for resource in resources:
         change(resource, specs, update)
@@ -73,10 +75,12 @@ def _value(variable: Variable, resources: Resources) -> object:
     return value
 
 
-def _expand(value: object, scalars: Mapping[str, Scalar]) -> object:
+def _expand(value: object, scalars: Mapping[str, Scalar], expander: Expander) -> object:
     """Expand ``$(NAME)`` and ``$$`` in a string. A string that is only a reference takes the variable's type."""
     if not isinstance(value, str):
         return value
-    if (whole := _REFERENCE.fullmatch(value)) and whole[1] in scalars:
-        return scalars[whole[1]]
-    return _REFERENCE.sub(lambda match: "$" if match[1] is None else as_text(scalars.get(match[1], match[0])), value)
+    try:
+        text = expander.expand(value)
+    except ExpansionError as err:
+        raise CtlError(f"vars: {err}") from None
+    return scalars.get(value[2:-1], text) if value.startswith("$(") and value.endswith(")") else text

@@ -10,10 +10,12 @@ from collections.abc import Mapping
 from decimal import Decimal
 
 from knarr.ctl.lib.printing.go_values import Duration, NilPointer, Struct, type_of
-from knarr.formats.units import format_duration
+from knarr.formats.units import format_duration, saturated_int
 
-VERB = re.compile(r"%([-+# 0]*)(?:\[(\d+)\])?(\*|\d*)(?:\.(\*|\d*))?(?:\[(\d+)\])?(.?)", re.DOTALL)
+VERB = re.compile(r"%([-+# 0]*)(?:\[(\d+)\])?(\*|\d*)(?:\.(\*|\d*))?(?:\[(\d+)\])?(.?)", re.DOTALL | re.ASCII)
 """Matches a Printf directive, capturing its flags, argument indexes, width, precision and verb."""
+WIDTH_MAX = 10**6
+"""Go's limit on a width or precision. Go stops reading a format at a further digit after a larger number."""
 ESCAPES = dict(zip("\a\b\f\n\r\t\v\\", "abfnrtv\\", strict=True))
 
 
@@ -34,20 +36,20 @@ def sprintf(form: str, *values: object) -> str:
     def number(text: str | None) -> int | None:
         nonlocal position
         if text != "*":
-            return None if text is None else int(text or 0)
+            return None if text is None else saturated_int(text)
         position += 1
         value = values[position - 1]
-        if not isinstance(value, int):
-            raise TypeError("a width or precision must be an integer")
+        if not isinstance(value, int) or abs(value) > WIDTH_MAX:
+            raise TypeError(f"a width or precision must be an integer of at most {WIDTH_MAX}")
         return value
 
     def replace(match: re.Match[str]) -> str:
         nonlocal position, is_indexed
         flags, first_index, width_text, precision_text, index, verb = match.groups()
-        position = int(first_index) - 1 if first_index else position
+        position = saturated_int(first_index) - 1 if first_index else position
         width = number(width_text) or 0
         precision = number(precision_text)
-        position = int(index) - 1 if index else position
+        position = saturated_int(index) - 1 if index else position
         is_indexed = is_indexed or bool(first_index or index)
         if verb in ("%", ""):
             return verb or "%!(NOVERB)"
@@ -56,6 +58,10 @@ def sprintf(form: str, *values: object) -> str:
         position += 1
         return _format(values[position - 1], verb, f"{flags}-" if width < 0 else flags, abs(width), precision)
 
+    for match in VERB.finditer(form):
+        if any(saturated_int((digits or "")[:-1]) > WIDTH_MAX for digits in match.group(3, 4)):
+            form = form[: match.start()] + "%"
+            break
     text = VERB.sub(replace, form)
     if values[position:] and not is_indexed:
         text += f"%!(EXTRA {', '.join(map(_with_type, values[position:]))})"

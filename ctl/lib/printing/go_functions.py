@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote_plus
 
-from knarr.ctl.lib.printing.go_format import escape_html, escape_js, sprint, sprintf
+from knarr.ctl.lib.printing.go_format import WIDTH_MAX, escape_html, escape_js, sprint, sprintf
 from knarr.ctl.lib.printing.go_values import Byte, Fields, Number, Struct, is_nil, to_json_data, type_of
 
 Functions = Mapping[str, Callable[..., object]]
@@ -121,6 +121,12 @@ def _join(items: object, separator: str) -> str:
     return separator.join(map(sprint, items or ()))
 
 
+def _pad(text: str, left: int, right: int) -> str:
+    if max(left, right) > WIDTH_MAX:
+        raise ValueError(f"the padding may be at most {WIDTH_MAX} characters")
+    return text and " " * left + text + " " * right
+
+
 def _text_of(*values: object) -> str:
     return sprint(*(show(value) if value is None or isinstance(value, Struct) else value for value in values))
 
@@ -158,5 +164,5 @@ FUNCTIONS: Functions = {
     "join": checked(_join, object, str),
     "split": checked(lambda text, separator: text.split(separator) if separator else [*text], str, str),
     "truncate": checked(lambda text, length: _slice(text, 0, min(length, len(text.encode()))), str, int),
-    "pad": checked(lambda text, left, right: text and " " * left + text + " " * right, str, int, int),
+    "pad": checked(_pad, str, int, int),
 }

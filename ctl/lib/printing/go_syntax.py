@@ -8,6 +8,7 @@ This module is pure (it does no I/O).
 import re
 from collections import deque
 from collections.abc import Container, Iterator, Sequence
+from math import isfinite
 from typing import NamedTuple
 
 from knarr.ctl.lib.errors import fail
@@ -267,10 +268,12 @@ def _literal(token: str) -> str | float:
     try:
         if token[0] in "\"'":
             return unquote(token) if token[0] == '"' else ord(unquote(token))
-        if re.search("[.eE]", token) and "x" not in token.lower():
-            return float(token)
-        return int(token, 8 if re.fullmatch(r"[-+]?0\d+", token) else 0)
+        is_float = re.search("[.eE]", token) and "x" not in token.lower()
+        number = float(token) if is_float else int(token[:100], 8 if re.fullmatch(r"[-+]?0\d+", token) else 0)
     except TypeError:
         fail(f"template: {token}: single quotes are for one character, so put a string in double quotes")
     except ValueError as err:
         fail(f"template: {token}: {err}")
+    if not token.isascii() or not (isfinite(number) if is_float else len(token) <= 100 and -(2**63) <= number < 2**63):
+        fail(f"template: {token[:40]} is not a number that fits into 64 bits")
+    return number

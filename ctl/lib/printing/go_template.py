@@ -23,6 +23,10 @@ Scope = ChainMap[str, Any]
 
 LOGICAL_FUNCTIONS = ("and", "or")
 """The template functions that the renderer implements itself, because they short-circuit."""
+BLOCKS_MAX = 2_000_000
+"""How many blocks one template may run. Each turn of a ``range`` counts, and so does each ``if`` and ``template``."""
+TEXT_MAX = 128 << 20
+"""The maximum number of characters in a template's output, and in the arguments of one function call."""
 
 
 @lru_cache(maxsize=8)  # a list command renders one template for each row
@@ -55,14 +59,25 @@ class _Renderer:
 
     def __init__(self, definitions: Mapping[str, Nodes], write: Callable[[str], object], functions: Functions) -> None:
         self._definitions = definitions
-        self._write = write
+        self._output = write
         self._functions = functions
+        self._blocks = 0
+        self._written = 0
 
     def call(self, nodes: Nodes, value: object) -> None:
         """Execute a whole template."""
         self._run(nodes, ChainMap({".": value, "$": value}))
 
+    def _write(self, text: str) -> None:
+        self._written += len(text)
+        if self._written > TEXT_MAX:
+            fail(f"template: the output is longer than {TEXT_MAX >> 20} MiB: select fewer objects or fields")
+        self._output(text)
+
     def _run(self, nodes: Nodes, scope: Scope) -> str:
+        self._blocks += 1
+        if self._blocks > BLOCKS_MAX:
+            fail(f"template: it runs more than {BLOCKS_MAX:,} blocks: look for large or nested ranges")
         for node in nodes:
             if isinstance(node, str):
                 self._write(node)
@@ -143,6 +158,8 @@ def _first_or_last(values: Iterable[object], truth: bool) -> object:
 
 
 def _call(name: str, function: Callable[..., object], arguments: Sequence[object]) -> object:
+    if sum(len(argument) for argument in arguments if isinstance(argument, str)) > TEXT_MAX:
+        fail(f"template: {name}: its arguments are longer than {TEXT_MAX >> 20} MiB")
     try:
         return function(*arguments)
     except (TypeError, ValueError, IndexError, OverflowError) as err:

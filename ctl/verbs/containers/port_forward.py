@@ -22,6 +22,7 @@ from knarr.ctl.client.objects.generators import check_port
 from knarr.ctl.client.objects.pods import resolve_pod
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
+from knarr.formats.units import saturated_int
 from knarr.linux.port_holder import Holder
 
 LOOPBACK = ("127.0.0.1", "::1")
@@ -40,10 +41,10 @@ def parse_forward(text: str) -> Forward:
     match = re.fullmatch(r"(?:(\d*):)?([a-z0-9-]+)", text)
     if not match:
         raise CtlError(f'"{text}" is not a port: write REMOTE, LOCAL:REMOTE or :REMOTE')
-    remote = check_port(int(match[2]), "the port") if match[2].isdecimal() else match[2]
+    remote = check_port(saturated_int(match[2]), "the port") if match[2].isdecimal() else match[2]
     if match[1] is None:
         return Forward(None, remote)
-    return Forward(check_port(int(match[1]), "the local port") if match[1] else 0, remote)
+    return Forward(check_port(saturated_int(match[1]), "the local port") if match[1] else 0, remote)
 
 
 @cluster_command(in_loop=True)

@@ -8,6 +8,7 @@ from knarr.ctl.client.objects.generators import parse_pair
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.verbs.create.common import generator
+from knarr.formats.units import is_number
 from knarr.protos.k8s import networking_v1_pb2 as networking
 
 RULE = re.compile(
@@ -75,7 +76,7 @@ def _backend(backend: networking.IngressBackend, service: str, port: str) -> Non
     if not port:
         raise CtlError(f'"{service}" is not of the form SERVICE:PORT')
     backend.service.name = service
-    if port.isdigit():
+    if is_number(port, 65535):
         backend.service.port.number = int(port)
     else:
         backend.service.port.name = port

@@ -4,6 +4,7 @@ from knarr.ctl.client.objects.generators import parse_pairs, parse_selector
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.verbs.create.common import generator
+from knarr.formats.units import is_number
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import policy_v1_pb2 as policy
 from knarr.protos.k8s import scheduling_v1_pb2 as scheduling
@@ -83,7 +84,7 @@ def disruption_budget(
 
 
 def _amount(text: str, flag: str) -> IntOrString:
-    if text.isdigit():
+    if is_number(text, 2**31 - 1):
         return IntOrString(type=0, intVal=int(text))
     if text.endswith("%") and text[:-1].isdigit():
         return IntOrString(type=1, strVal=text)

@@ -6,6 +6,7 @@ from knarr.ctl.client.objects.generators import RFC1035_LABEL, check_name, check
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.verbs.create.common import generator
+from knarr.formats.units import is_number
 from knarr.protos.k8s import core_v1_pb2 as core
 
 PORTS = cli.option(
@@ -19,7 +20,7 @@ def _service(name: str, type_: str, ports: Sequence[str]) -> core.Service:
     obj.spec.selector["app"] = name
     for text in ports:
         port, _, target = text.partition(":")
-        if not port.isdigit():
+        if not is_number(port):
             raise CtlError(f'--tcp "{text}" is not of the form PORT[:TARGET]')
         number = check_port(int(port), "--tcp")
         obj.spec.ports.add(

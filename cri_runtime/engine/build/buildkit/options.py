@@ -8,6 +8,7 @@ from hashlib import sha256
 
 from knarr.containers.image_names import base_name
 from knarr.cri_runtime.engine.errors import BadRequest, Unsupported
+from knarr.formats.units import is_number
 from knarr.protos.buildkit import buildkit_pb2 as bk
 from knarr.protos.knarr import images_pb2 as pb
 
@@ -35,7 +36,7 @@ def to_build_start(options: Mapping[str, str], inputs: Mapping[str, bk.Definitio
     if "context" in inputs:
         raise Unsupported(NO_LLB)
     shm_size = options.get("shm-size", "0")
-    if not shm_size.isdecimal():
+    if not is_number(shm_size):
         raise BadRequest(f'shm-size must be a number of bytes, not "{shm_size}"')
     return pb.BuildStart(
         dockerfile_path=options.get("filename") or "Dockerfile",

@@ -10,6 +10,7 @@ from knarr.ctl.dev.project.skaffold.artifacts import Artifact, image_variables, 
 from knarr.ctl.dev.project.skaffold.config import Config, Module
 from knarr.ctl.dev.project.skaffold.programs import Command, jib_command, ko_command
 from knarr.ctl.lib.errors import fail
+from knarr.formats.units import saturated_int
 
 FORWARDED_KINDS = (
     "service",
@@ -133,10 +134,10 @@ def _forward(item: Document, module: Module, config: Config) -> Forward:
     where = f"{module.file}: the port forward to {name}"
     if kind not in FORWARDED_KINDS:
         fail(f"{where} has the resourceType {kind}: use one of {', '.join(FORWARDED_KINDS)}")
-    port = int(item["port"]) if item["port"].isdecimal() else item["port"]
+    port = saturated_int(item["port"]) if item["port"].isdecimal() else item["port"]
     port_number = port if isinstance(port, int) else 0
     local_text = item.get("localPort", "0")
-    if not local_text.isdecimal() or port == 0 or max(int(local_text), port_number) > 65535:
+    if not local_text.isdecimal() or port == 0 or max(saturated_int(local_text), port_number) > 65535:
         fail(f"{where} needs ports between 1 and 65535")
     local_port = int(local_text)
     # A port below 1024 is not the default for the local one, since listening on it may need root.

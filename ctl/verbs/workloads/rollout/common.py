@@ -10,6 +10,7 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.targets import Selection, find_targets, selection
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.verbs.common.rollout_status import REVISION
+from knarr.formats.units import is_number
 
 TEMPLATED = ("Deployment", "DaemonSet", "StatefulSet")
 
@@ -51,4 +52,4 @@ def revision_of(obj: Any) -> int:
     if obj.DESCRIPTOR.name == "ControllerRevision":
         return int(obj.revision)
     text = obj.metadata.annotations.get(REVISION, "")
-    return int(text) if text.isdigit() else 0
+    return int(text) if is_number(text) else 0
