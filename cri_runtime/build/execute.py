@@ -174,7 +174,9 @@ class Builder:
         except RegistryError as err:
             if local is not None and not pull and not is_strict:
                 return local
-            what = f" for {platform}" if local is not None and not fits else ""
+            if fits:
+                raise BuildError(0, f"the build's pull option rules out the local image, and {err}") from err
+            what = f" for {platform}" if local is not None else ""
             hint = (
                 f": create it with 'ctl image from-host PROGRAM --tag {reference}'"
                 if reference.endswith(":host")

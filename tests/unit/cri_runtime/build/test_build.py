@@ -498,6 +498,13 @@ async def test_an_index_has_no_programs_for_another_platform(build: Build, store
     assert [image.repo_tags for image in store.images()] == [("docker.io/library/base:latest",)]
 
 
+async def test_a_failed_pull_does_not_deny_that_the_base_image_exists(build: Build) -> None:
+    await build("FROM scratch\nCOPY a /a", {"a": "A"}, tags=["base"])
+    for text in ("FROM base", "FROM scratch\nCOPY --from=base /a /a"):
+        with pytest.raises(BuildError, match="base: the build's pull option rules out the local image, and base: not"):
+            await build(text, pull=True)
+
+
 @pytest.mark.parametrize("pull", [False, True])
 async def test_the_base_image_matches_the_platform(
     build: Build, store: ImageStore, builder: Builder, pull: bool
