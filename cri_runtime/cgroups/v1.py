@@ -62,7 +62,9 @@ class V1:
             self._write(path, limits, fresh=True)
         except OSError as err:
             self.remove(path)
-            raise err if isinstance(err, CgroupError) else CgroupError(*err.args) from err
+            if isinstance(err, CgroupError):
+                raise
+            raise CgroupError(*err.args) from err
         return self._join(path, dict.fromkeys(self._dir(controller, path) for controller in controllers))
 
     def apply(self, path: str, limits: Limits) -> None:
@@ -73,7 +75,9 @@ class V1:
         except OSError as err:
             for controller in fresh:
                 remove_tree(self._dir(controller, path))
-            raise err if isinstance(err, CgroupError) else CgroupError(*err.args) from err
+            if isinstance(err, CgroupError):
+                raise
+            raise CgroupError(*err.args) from err
         for controller in fresh:
             self._migrate_processes(controller, path)
 

@@ -46,7 +46,9 @@ class V2:
             self.apply(path, limits)
         except OSError as err:
             self.remove(path)
-            raise err if isinstance(err, CgroupError) else CgroupError(*err.args) from err
+            if isinstance(err, CgroupError):
+                raise
+            raise CgroupError(*err.args) from err
         return self.join(path)
 
     def apply(self, path: str, limits: Limits) -> None:

@@ -46,7 +46,9 @@ class Files:
             self._generation = self._last_generation()
             self._wal = self._open_log(self.checkpoint.index + 1)
         except OSError as err:
-            raise err if isinstance(err, StorageError) else StorageError(f"{directory}: {err.strerror}") from err
+            if isinstance(err, StorageError):
+                raise
+            raise StorageError(f"{directory}: {err.strerror}") from err
         resources.callback(self.close)
         if self._wal.identity != owner:
             raise StorageError(

@@ -88,8 +88,9 @@ def test_containers_on_a_hybrid_host_see_version_1_only() -> None:
 
 
 def test_a_refused_limit_leaves_no_cgroup(cgroups: Cgroups, path: str) -> None:
-    with pytest.raises(CgroupError, match="4000"):
+    with pytest.raises(CgroupError, match="4000") as refusal:
         cgroups.create(path, Limits(cpuset_cpus="4000"))
+    assert refusal.value.__cause__ is not refusal.value  # code that follows the causes would never finish
     assert cgroups.usage(path) is None
 
 

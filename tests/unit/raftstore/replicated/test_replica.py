@@ -151,8 +151,9 @@ async def test_a_single_node_leads_immediately(addresses: Any, settings: Configu
 
 
 async def test_the_same_node_does_not_run_twice(cluster: Any, settings: Configuration) -> None:
-    with pytest.raises(StorageError, match="already running"):
+    with pytest.raises(StorageError, match="already running") as refusal:
         await Replica(cluster.names[0], cluster.names, settings).start()
+    assert refusal.value.__cause__ is not refusal.value  # code that follows the causes would never finish
 
 
 async def test_another_cluster_is_refused(addresses: Any, settings: Configuration) -> None:
