@@ -4,7 +4,6 @@ This module is pure (it does no I/O).
 """
 
 import codecs
-import re
 
 _BOMS = (  # longest first: the mark of UTF-32-LE begins with that of UTF-16-LE
     (codecs.BOM_UTF32_LE, "utf-32-le"),
@@ -29,7 +28,11 @@ def to_unicode(text: str | bytes) -> str:
     Python's ``errors="replace"`` differs, because it replaces all bytes of an incomplete character with one U+FFFD.
     """
     text = text if isinstance(text, str) else text.decode(errors="surrogateescape")
-    return text if text.isascii() else re.sub("[\ud800-\udfff]", "\ufffd", text)
+    if text.isascii():
+        return text
+    import re  # ctl's fast path uses this module, and does not load re
+
+    return re.sub("[\ud800-\udfff]", "\ufffd", text)
 
 
 def reason(err: Exception) -> str:
