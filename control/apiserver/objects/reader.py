@@ -322,6 +322,7 @@ class Reader:
         """Return a page of objects at ``revision``, using the watch cache if possible. Revision 0 means the latest."""
         cache = self.feed.cache(selection.kind)
         cached = None
+        limit = min(limit, 2**31)  # a client may pass the largest int64, to which nothing can be added
         # A webhook converts custom objects before selectors are applied, but not their past versions in the cache.
         if revision == self.feed.revision or selection.everything or not selection.kind.custom:
             cached = cache.items_at(

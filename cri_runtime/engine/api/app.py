@@ -99,6 +99,8 @@ async def _handle_errors(request: web.Request, handler: Handler) -> web.StreamRe
     log.debug("request", extra={"method": request.method, "path": request.path})
     try:
         _check_version(request)
+        if "\0" in request.path or "\0" in "".join(request.query.values()):
+            raise BadRequest("the URL contains a NUL character")
         discarded_input(request).extend(parameters.unsupported(_route_of(request), request.query.items()))
         if request.method == "DELETE" or request.path.endswith("/prune"):
             await in_thread(make_room, Path(request.app[ENGINE].runtime.config["root"]))

@@ -22,7 +22,7 @@ from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.extensions import LIMITS
 from knarr.cri_runtime.pod.signals import number_of
 from knarr.formats.go_json import decode, schema_of
-from knarr.formats.units import parse_size
+from knarr.formats.units import INT64_MAX, parse_size
 
 MEMORY_MIN = 6 << 20
 SHM_BYTES = 64 << 20
@@ -94,7 +94,7 @@ def with_defaults(host: HostConfig, cgroup_version: str = "v2") -> HostConfig:
         "Runtime": host["Runtime"] or "knarr",
         "PortBindings": host["PortBindings"] or {},
         "ConsoleSize": host["ConsoleSize"] or [0, 0],
-        "MemorySwap": host["MemorySwap"] or 2 * host["Memory"],
+        "MemorySwap": host["MemorySwap"] or min(2 * host["Memory"], INT64_MAX),
         "NetworkMode": "bridge" if host["NetworkMode"] in ("", "default") else host["NetworkMode"],
         "RestartPolicy": {**host["RestartPolicy"], "Name": host["RestartPolicy"]["Name"] or "no"},
         "LogConfig": {"Type": host["LogConfig"]["Type"] or "json-file", "Config": host["LogConfig"]["Config"] or {}},
@@ -189,6 +189,9 @@ def check_resources(host: HostConfig) -> None:
         raise BadRequest("CPU cfs quota can not be less than 1ms (i.e. 1000)")
     if host["CpuShares"] < 0:
         raise BadRequest(f"invalid CPU shares ({host['CpuShares']}): value must be a positive integer")
+    for label, text in (("cpus", host["CpusetCpus"]), ("mems", host["CpusetMems"])):
+        if text and not all(re.fullmatch("[0-9]{1,4}(-[0-9]{1,4})?", part) for part in text.split(",")):
+            raise BadRequest(f"Invalid value {text[:80]} for cpuset {label}: write numbers and ranges, as in 0-2,4")
 
 
 def swap_after_update(host: HostConfig, memory: int) -> int:
@@ -201,7 +204,7 @@ def swap_after_update(host: HostConfig, memory: int) -> int:
     if swap < 0 or memory <= swap:
         return swap
     if swap == 2 * host["Memory"]:
-        return 2 * memory
+        return min(2 * memory, INT64_MAX)
     raise Conflict(
         "Memory limit should be smaller than already set memoryswap limit, update the memoryswap at the same time"
     )

@@ -78,6 +78,7 @@ def test_all_versions_are_served_with_and_without_a_prefix(client, version):
         ("post", "/containers/create", '{"Image": "busybox", "Env": "A=1"}', 400, "Env must be a list"),
         ("post", "/containers/create", "[" * 100_000, 400, "invalid JSON"),
         ("get", "/containers/json?limit=x", "", 400, "limit"),
+        ("get", "/containers/a/top?ps_args=%00", "", 400, "NUL"),
     ],
     ids=lambda value: str(value)[:24],
 )

@@ -353,6 +353,8 @@ async def test_lists_are_paginated(http: aiohttp.ClientSession) -> None:
     _, rest = await call(http, "GET", f"{MAPS}?limit=2&continue={page['metadata']['continue']}")
     assert [item["metadata"]["name"] for item in rest["items"]] == ["c2"]
     assert rest["metadata"]["resourceVersion"] == page["metadata"]["resourceVersion"]
+    _, whole = await call(http, "GET", f"{MAPS}?limit={2**63 - 1}")
+    assert len(whole["items"]) == 3
 
 
 async def test_scale_binding_and_dry_run(http: aiohttp.ClientSession) -> None:

@@ -77,6 +77,8 @@ def test_variables_labels_and_health_checks_are_merged_with_the_images():
         ({"SecurityOpt": ["no-new-privileges=yes"]}, "invalid --security-opt"),
         ({"SecurityOpt": ["systempaths=masked"]}, "invalid --security-opt"),
         ({"CpuPeriod": 999}, "CPU cfs period"),
+        ({"CpusetCpus": " "}, "Invalid value   for cpuset cpus"),
+        ({"CpusetMems": "9" * 5000}, "for cpuset mems"),
         ({"MemoryReservation": 1 << 20}, "Minimum memory reservation"),
         ({"DeviceCgroupRules": ["c 1:3 r,a *:* rwm"]}, "invalid device cgroup rule format"),
         ({"Isolation": "hyperv"}, "invalid isolation"),
@@ -89,6 +91,10 @@ def test_variables_labels_and_health_checks_are_merged_with_the_images():
 def test_an_invalid_host_config_is_refused(fields, words):
     with pytest.raises(BadRequest, match=words):
         settings.check_host(host_of(**fields))
+
+
+def test_the_default_swap_limit_fits_into_64_bits():
+    assert host_of(Memory=2**63 - 1)["MemorySwap"] == 2**63 - 1
 
 
 @pytest.mark.parametrize(("text", "expected"), [("a", [True, False]), ("a:rw", [True, False]), ("a:ro", [True, True])])
