@@ -13,7 +13,7 @@ import pytest
 from support.bad_input.damage import damage
 from support.bad_input.parsers import PARSERS
 
-SEED, _, SECONDS = os.environ.get("KNARR_TEST_BAD_INPUT", "0:0.1").partition(":")
+SEED, _, SECONDS = os.environ.get("KNARR_TEST_BAD_INPUT", "0:0.4").partition(":")
 HANG_S = 10
 """The CPU time after which one input counts as a hang. Other programs' load does not add to it."""
 
