@@ -46,7 +46,8 @@ def describe_exit(last: core.ContainerStateTerminated, facts: InspectResponse | 
     prefix = f"The container exited with code {last.exitCode}"
     if last.reason == "OOMKilled":
         killer = "its node" if facts is None else hidden_limits.KILLER if facts.lacks_cgroups else "the kernel"
-        return f"{prefix}: {killer} killed it, because it ran out of memory."
+        victim = "it" if last.exitCode else "one of its processes"
+        return f"{prefix}: {killer} killed {victim}, because it ran out of memory."
     if last.message:
         return f"{prefix}: {sentence(last.message)}"
     if last.exitCode == 0:

@@ -64,7 +64,7 @@ def _exit_status(report: Mapping[str, Any]) -> Status:
     elif error:
         reason = "StartError"
         message = start_error_text(error)
-    elif report.get("oom") and code:
+    elif report.get("oom"):
         reason = "OOMKilled"
         message = "a process of the container exceeded the memory limit"
     else:

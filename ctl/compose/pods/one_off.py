@@ -138,7 +138,7 @@ def _wait_until_started(pods: PodProject, name: str) -> Pod:
     while True:
         pod = run_blocking(pods.client.get(Pod, name, pods.copy.namespace))
         state = status_of(pod).state
-        if state.HasField("running") or state.terminated.reason in ("Completed", "Error"):
+        if state.HasField("running") or state.terminated.reason in ("Completed", "Error", "OOMKilled"):
             return pod
         states = [status.state for status in all_statuses(pod)]
         # A mount may fail only because the kubelet has not seen a new claim yet.

@@ -118,6 +118,7 @@ def test_the_same_process_is_killed(engines, seed):
     rows, limit_mib = generate_tree(seed)
     expected, actual = (outcome(api, limit_mib, TREE, json.dumps(rows)) for api in engines)
     assert expected[1].endswith(f"alive {len(rows) - 1}\n")
+    assert (expected[0], expected[2]) == (0, True)  # the kill is reported although the main process succeeded
     assert actual == expected
 
 

@@ -126,6 +126,7 @@ CRASH = (
     ("status", "words"),
     [
         (CRASH % "exitCode: 137, reason: OOMKilled", "killed it, because it ran out of memory"),
+        (CRASH % "exitCode: 0, reason: OOMKilled", "killed one of its processes, because"),
         (CRASH % "exitCode: 139", "SIGSEGV"),
         (CRASH % "exitCode: 127", "for a command that was not found"),
         (CRASH % "exitCode: 0", "restartPolicy requires it to run"),

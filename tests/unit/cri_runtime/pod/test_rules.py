@@ -55,7 +55,7 @@ def test_a_container_moves_forward_only() -> None:
         (exited(0), 0, "Completed"),
         (exited(1), 1, "Error"),
         (exited(137, oom=True), 137, "OOMKilled"),
-        (exited(0, oom=True), 0, "Completed"),
+        (exited(0, oom=True), 0, "OOMKilled"),  # as in containerd and dockerd
         (exited(128, error={"step": "exec", "errno": 2, "path": "/x", "text": "gone"}), 128, "StartError"),
     ],
 )

@@ -11,7 +11,7 @@ from knarr.control.api.serialization.decode import from_json
 from knarr.control.api.serialization.encode import to_json
 from knarr.cri_runtime.engine.second_copies import missing_container_advice, second_copy_warnings
 from knarr.ctl.compose import group
-from knarr.ctl.compose.pods import lookup, manifests
+from knarr.ctl.compose.pods import lookup, manifests, one_off
 from knarr.ctl.compose.pods.choice import Copy, choose_place, find_copy, group_copies
 from knarr.ctl.compose.pods.project import PodProject
 from knarr.ctl.compose.pods.services import require_same_data, wait_for
@@ -229,6 +229,15 @@ def test_down_deletes_volumes_only_if_compose_would_delete_them_all(
     with nullcontext() if is_deleted else pytest.raises(CtlError, match="--down --volumes"):
         pods.down(project(text), (), deletes_data=True, removes_orphans=True)
     assert [call.args[-2:] for call in down.take_down.call_args_list] == [(True, "pods")] * is_deleted
+
+
+@pytest.mark.parametrize("reason", ["Completed", "Error", "OOMKilled", "StartError"])
+def test_a_one_off_pod_has_started_if_its_program_has_run(reason):
+    status = {"phase": "Failed", "containerStatuses": [{"name": "web", "state": {"terminated": {"reason": reason}}}]}
+    pod = Pod(spec={"containers": [{"name": "web"}]}, status=status)
+    pods = MagicMock(**{"client.get": AsyncMock(return_value=pod)})
+    with pytest.raises(CtlError, match="did not start") if reason == "StartError" else nullcontext():
+        one_off._wait_until_started(pods, "run")
 
 
 def test_the_engine_says_which_service_replaces_a_missing_container(tmp_path):
