@@ -18,7 +18,7 @@ from knarr.control.insight.formatting import (
     sentence,
 )
 from knarr.control.insight.health.custom import NO_STATUS, OUTDATED, conditions_of
-from knarr.control.insight.health.other_kinds import status_json
+from knarr.control.insight.health.other_kinds import judge_with_events, status_json
 from knarr.control.insight.health.states import Health, State
 from knarr.control.insight.object_health import health_of
 from knarr.protos.knarr import insight_pb2 as pb
@@ -36,12 +36,10 @@ PHRASES = {
 
 def why_reported(obj: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain an object from its status and events. If they do not reveal its health, just quote the status."""
-    health = health_of(obj, cluster)
-    events = cluster.events(obj)
+    # Kubernetes warns about conflicting writes to Endpoints, and then retries them without another event.
+    events = [] if builtin_kind(obj) == "Endpoints" else cluster.events(obj)
+    health = judge_with_events(health_of(obj, cluster), events)
     warnings = [event for event in events if event.type == "Warning"][-3:]
-    # Some controllers report failures only as events. A later event or a good status supersedes a warning.
-    if events and events[-1].type == "Warning" and health.state in (State.UNKNOWN, State.STARTING):
-        health = Health(State.FAILING, f"event {events[-1].reason}", events[-1].message)
     name = f"{kind_name(obj)} {obj.metadata.name}"
     reasons = [f"{ago(event.lastTimestamp, cluster.now)}: {sentence(event.message)}" for event in warnings]
     if builtin_kind(obj) and (health.is_good or health.reason in ("", NO_STATUS)):

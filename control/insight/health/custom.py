@@ -35,7 +35,8 @@ PROGRESS = re.compile(
 )
 PAUSE = re.compile(r"\b(paused|suspended|stopped|disabled)\b")
 NEGATION = re.compile(r"\b(no|not|without)\b")
-GOOD_PHASES = ("running", "active", "bound", "complete", "completed", "deployed", "ok", "green")
+FINISHED = ("complete", "completed", "done", "finished")
+GOOD_PHASES = (*FINISHED, "running", "active", "bound", "deployed", "installed", "provisioned", "online", "ok", "green")
 
 
 def judge_custom(status: object, generation: int) -> Health:

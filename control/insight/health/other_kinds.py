@@ -1,5 +1,6 @@
 """Determines the health of kinds without pods, such as Nodes and PVCs. This module is pure (it does no I/O)."""
 
+from collections.abc import Iterable
 from typing import Any
 
 from knarr.control.api import meta
@@ -25,6 +26,17 @@ def judge_object(obj: Any, now: float) -> Health:
     return judge_custom(status_json(obj), obj.metadata.generation)
 
 
+def judge_with_events(health: Health, events: Iterable[core.Event]) -> Health:
+    """Return the health of an object whose controller may report failures only as events.
+
+    ``health`` is the judgment of its status. A later event or a good status supersedes a warning.
+    """
+    ordered = sorted(events, key=lambda event: event.lastTimestamp.seconds or event.eventTime.seconds)
+    if ordered and ordered[-1].type == "Warning" and health.state in (State.UNKNOWN, State.STARTING):
+        return Health(State.FAILING, f"event {ordered[-1].reason}", ordered[-1].message)
+    return health
+
+
 def status_json(obj: Any) -> object:
     """Return the JSON form of an object's status, or None if it has no status."""
     kind = by_class(obj)
@@ -39,4 +51,4 @@ def _judge_node(node: core.Node) -> Health:
     for condition in node.status.conditions:
         if condition.type.endswith("Pressure") and condition.status == "True":
             return Health(State.FAILING, condition.type, condition.message)
-    return Health(State.PENDING, "SchedulingDisabled") if node.spec.unschedulable else Health(State.READY)
+    return Health(State.STOPPED, "SchedulingDisabled") if node.spec.unschedulable else Health(State.READY)

@@ -4,7 +4,7 @@ Each object that is not ready has one of these states:
 
 | state | examples | the wait fails |
 | --- | --- | --- |
-| progressing | a pod starts; a rollout is not complete | at the timeout |
+| progressing | a pod starts; a rollout is not complete; a custom resource reports a failure | at the timeout |
 | blocked | a Secret is missing; no node fits; a container is crash-looping | if nothing progresses for ``SETTLE_S`` |
 | failed | an image cannot be pulled; a Job or a pod has failed | at once |
 
@@ -16,21 +16,25 @@ it runs, even if it is about to crash, so it must keep running for ``STABLE_S``.
 import asyncio
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from knarr.concurrency.tasks import gather
 from knarr.control.api import meta
-from knarr.control.api.codec import to_json
 from knarr.control.api.formats.selectors import selector_of
 from knarr.control.api.pods.crash_loops import has_crashed
 from knarr.control.api.pods.waiting import FAILED_MOUNT, start_failure
 from knarr.control.client import Client, errors
+from knarr.control.insight.health import states as judged
+from knarr.control.insight.health.custom import NO_STATUS
+from knarr.control.insight.health.other_kinds import judge_object, judge_with_events
+from knarr.control.insight.health.pods import judge_pod
 from knarr.ctl.client.objects.targets import Target
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.verbs.common.rollout_status import REVISION, progress
 from knarr.protos.k8s.apps_v1_pb2 import ReplicaSet
-from knarr.protos.k8s.core_v1_pb2 import Pod
+from knarr.protos.k8s.core_v1_pb2 import Event, Pod
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 if TYPE_CHECKING:
@@ -48,7 +52,8 @@ The second restart comes after 10 seconds, so a short outage of a dependency is 
 IMAGE_ERRORS = ("ErrImageNeverPull", "InvalidImageName", "ErrImagePull", "ImagePullBackOff")
 START_ERRORS = ("CreateContainerConfigError", "CreateContainerError", FAILED_MOUNT)
 CONTROLLERS = ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job")
-READY_CONDITIONS = ("Ready", "Established")
+NEEDS_PODS = (("PersistentVolumeClaim", "Pending"), ("HorizontalPodAutoscaler", "ScalingActive=False"))
+"""The kinds and reasons that are not waited for, because they may last until a pod runs or has reported metrics."""
 
 
 class State(IntEnum):
@@ -142,7 +147,12 @@ async def check_target(client: Client, target: Target) -> Verdict:
         return Verdict(State.PROGRESSING, "it does not exist")
     if target.kind.native == "Service":
         return await _check_service(client, obj)
-    verdict = check_object(target.kind.native, obj)
+    events: Sequence[Event] = ()
+    if target.kind.custom:
+        with suppress(errors.Forbidden):
+            about = f"involvedObject.uid={obj.metadata.uid}"
+            events = (await client.list(Event, obj.metadata.namespace, field_selector=about)).items
+    verdict = check_object(target.kind.native, obj, events)
     if target.kind.native not in CONTROLLERS:
         return verdict
     pods = await _current_pods(client, target.kind.native, obj)
@@ -192,53 +202,30 @@ async def _check_service(client: Client, service: "Service") -> Verdict:
     return READY
 
 
-def check_object(kind: str, obj: Any) -> Verdict:
-    """Return an object's readiness according to its own status. ``kind`` is empty for custom resources."""
+def check_object(kind: str, obj: Any, events: Sequence[Event] = ()) -> Verdict:
+    """Return an object's readiness according to its status and events. ``kind`` is empty for custom resources."""
     if kind == "Pod":
         return check_pod(obj)
-    document = to_json(obj)
-    status = _status_of(document)
-    conditions = {item.get("type"): item for item in status.get("conditions") or () if isinstance(item, dict)}
-    if kind in CONTROLLERS:
-        for name, state in (("Failed", State.FAILED), ("ReplicaFailure", State.BLOCKED)):
-            if conditions.get(name, {}).get("status") == "True":
-                return Verdict(state, _condition_text(conditions[name]))
+    if kind not in CONTROLLERS:
+        return _check_health(kind, judge_with_events(judge_object(obj, time.time()), events))
+    for name, state in (("Failed", State.FAILED), ("ReplicaFailure", State.BLOCKED)):
+        if (condition := meta.find_condition(obj.status.conditions, name)) and condition.status == "True":
+            text = ": ".join(filter(None, (condition.reason, condition.message)))
+            return Verdict(state, text or f"its condition {name} is True")
     if kind == "Job":
-        is_done = obj.spec.suspend or conditions.get("Complete", {}).get("status") == "True"
+        is_done = obj.spec.suspend or meta.condition_is(obj.status.conditions, "Complete")
         return READY if is_done else Verdict(State.PROGRESSING, "it is not complete")
-    if kind in CONTROLLERS:
-        return _check_controller(kind, obj)
-    if status.get("observedGeneration", obj.metadata.generation) != obj.metadata.generation:
-        return Verdict(State.PROGRESSING, "its controller has not observed the last change")
-    for name in READY_CONDITIONS:
-        if name in conditions and conditions[name].get("status") != "True":
-            return Verdict(State.PROGRESSING, _condition_text(conditions[name]))
-        if name in conditions and is_stale(document, conditions[name]):
-            return Verdict(State.PROGRESSING, f"its condition {name} is from before the last change")
-    return READY
+    return _check_controller(kind, obj)
 
 
-def _status_of(document: Mapping[str, Any]) -> dict[str, Any]:
-    status = document.get("status")
-    return status if isinstance(status, dict) else {}
-
-
-def find_condition(document: Mapping[str, Any], name: str) -> dict[str, Any] | None:
-    """The condition of an object whose type is ``name``, ignoring case."""
-    conditions = _status_of(document).get("conditions")
-    items = (item for item in conditions if isinstance(item, dict)) if isinstance(conditions, list) else ()
-    return next((item for item in items if str(item.get("type")).lower() == name.lower()), None)
-
-
-def is_stale(document: Mapping[str, Any], condition: Mapping[str, Any]) -> bool:
-    """Whether a condition describes an earlier generation of its object, by kubectl's rule."""
-    observed = condition.get("observedGeneration", _status_of(document).get("observedGeneration"))
-    return isinstance(observed, int) and observed < document["metadata"].get("generation", 0)
-
-
-def _condition_text(condition: dict[str, Any]) -> str:
-    details = [str(condition[key]) for key in ("reason", "message") if condition.get(key)]
-    return ": ".join(details) or f"its condition {condition['type']} is {condition.get('status')}"
+def _check_health(kind: str, health: judged.Health) -> Verdict:
+    """Convert the judgment of ``ctl why``. A failure never ends the wait early, because an operator may recover."""
+    is_silent = health.state is judged.State.UNKNOWN and health.reason in ("", NO_STATUS)
+    # A paused object counts as ready, like a suspended Job, unless one of its conditions says that it is not.
+    is_paused = health.state is judged.State.STOPPED and not health.reason.endswith(("=False", "=Unknown"))
+    if health.is_good or is_silent or is_paused or (kind, health.reason) in NEEDS_PODS:
+        return READY
+    return Verdict(State.PROGRESSING, health.describe())
 
 
 def _check_controller(kind: str, obj: Any) -> Verdict:
@@ -262,6 +249,8 @@ def check_pod(pod: Pod) -> Verdict:
         return READY
     if meta.pod_is_ready(pod) and 0 < pod.status.observedGeneration < pod.metadata.generation:
         return Verdict(State.PROGRESSING, f"pod {pod.metadata.name}: its kubelet has not observed the last change")
+    if meta.pod_is_ready(pod) and (health := judge_pod(pod, time.time())).is_problem:  # it runs between two crashes
+        return Verdict(State.PROGRESSING, f"pod {pod.metadata.name}: {health.describe()}")
     if meta.pod_is_ready(pod):
         names = [container.name for container in pod.spec.containers if not container.HasField("readinessProbe")]
         ids = (status.containerID for status in pod.status.containerStatuses if status.name in names)

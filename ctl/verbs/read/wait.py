@@ -20,7 +20,7 @@ from knarr.ctl.client.objects.targets import Selection, Target, find_targets, se
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
-from knarr.ctl.verbs.read.readiness import find_condition, is_stale, wait_until_ready
+from knarr.ctl.verbs.read.readiness import wait_until_ready
 
 FOREVER_S = 7 * 24 * 3600.0
 POLL_S = 0.2
@@ -58,10 +58,15 @@ def parse_goal(text: str) -> Goal:
 
 
 def _check_condition(document: dict[str, Any], name: str, value: str) -> str:
-    condition = find_condition(document, name)
+    """Check a condition by kubectl's rules, which ignore case and a condition of an earlier generation."""
+    status = document["status"] if isinstance(document.get("status"), dict) else {}
+    items = status["conditions"] if isinstance(status.get("conditions"), list) else ()
+    conditions = (item for item in items if isinstance(item, dict))
+    condition = next((item for item in conditions if str(item.get("type")).lower() == name.lower()), None)
     if condition is None:
         return f"it has no condition {name}"
-    if is_stale(document, condition):
+    observed = condition.get("observedGeneration", status.get("observedGeneration"))
+    if isinstance(observed, int) and observed < document["metadata"].get("generation", 0):
         return f"its condition {name} was set before the last change to the object"
     if str(condition.get("status")).lower() == value.lower():
         return ""
@@ -117,7 +122,7 @@ async def wait(
     --for=jsonpath={.status.readyReplicas}=3'. If an object does not exist yet, the command waits for it. A condition
     of an earlier generation of the object does not count. Several goals are awaited in order, create first.
 
-    GOAL ready waits for rollouts, Jobs, pods and the Ready condition of other kinds: 'ctl wait -f k8s/ --for=ready'.
+    GOAL ready waits for rollouts, Jobs and pods, and judges other kinds like 'ctl why': 'ctl wait -f k8s/ --for=ready'.
     It fails early if a pod cannot start or keeps crashing.
     """
     ordered = sorted(goal_texts, key=lambda text: text.lower() != "create")

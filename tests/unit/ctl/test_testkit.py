@@ -19,6 +19,9 @@ from knarr.ctl.testkit.cluster import TemporaryCluster
 from knarr.ctl.testkit.environment import client_environment
 from knarr.ctl.testkit.namespace import Namespace
 from knarr.ctl.verbs.read.readiness import READY, SETTLE_S, STABLE_S, Progress, State, Verdict, check_object, check_pod
+from knarr.protos.k8s.core_v1_pb2 import Event
+from knarr.protos.k8s.meta_v1_pb2 import PartialObjectMetadata
+from tests.support import crash_loops
 
 STARTING = Verdict(State.PROGRESSING, "starting")
 
@@ -55,11 +58,60 @@ def test_the_state_of_a_pod(obj: Any, state: State, reason: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("condition", "state"), [("Complete", State.READY), ("Failed", State.FAILED), ("Other", State.PROGRESSING)]
+    ("name", "state"), [("Complete", State.READY), ("Failed", State.FAILED), ("Other", State.PROGRESSING)]
 )
-def test_a_job_is_ready_when_it_is_complete(condition: str, state: State) -> None:
-    status = {"conditions": [{"type": condition, "status": "True"}]}
+def test_a_job_is_ready_when_it_is_complete(name: str, state: State) -> None:
+    status = {"conditions": [{"type": name, "status": "True"}]}
     assert check_object("Job", from_json({"apiVersion": "batch/v1", "kind": "Job", "status": status})).state == state
+
+
+def condition(name: str, status: str, reason: str = "") -> dict[str, Any]:
+    return {"conditions": [{"type": name, "status": status, "reason": reason}]}
+
+
+@pytest.mark.parametrize(
+    ("status", "event", "reason"),
+    [
+        (None, "", ""),
+        ({"replicas": 1}, "Normal", ""),
+        ({"phase": "Done"}, "Warning", ""),
+        ({"phase": "Paused"}, "", ""),
+        (None, "Warning", "event NoQuota"),
+        ({"phase": "Failed", "message": "disk full"}, "", "phase=Failed: disk full"),
+        ({"phase": "Pending"}, "", "phase=Pending"),
+        ({"ready": False}, "", "ready=false"),
+        (condition("Stalled", "True"), "", "Stalled=True"),
+        (condition("Ready", "Unknown"), "", "Ready=Unknown"),
+        (condition("Ready", "False", "Suspended"), "", "Ready=False: Suspended"),
+    ],
+)
+def test_a_custom_resource_is_judged_as_in_ctl_why_but_never_ends_the_wait(status, event, reason, monkeypatch) -> None:
+    monkeypatch.setattr("knarr.control.insight.health.other_kinds.status_json", lambda _: status)
+    events = [Event(type=event, reason="NoQuota")] if event else []
+    assert check_object("", PartialObjectMetadata(), events) == (
+        Verdict(State.PROGRESSING, reason) if reason else READY
+    )
+
+
+@pytest.mark.parametrize(
+    ("version", "kind", "status", "state"),
+    [
+        ("v1", "PersistentVolumeClaim", {"phase": "Pending"}, State.READY),
+        ("v1", "PersistentVolumeClaim", {"phase": "Lost"}, State.PROGRESSING),
+        ("autoscaling/v2", "HorizontalPodAutoscaler", condition("ScalingActive", "False", "Failed"), State.READY),
+        ("autoscaling/v2", "HorizontalPodAutoscaler", condition("AbleToScale", "False", "Failed"), State.PROGRESSING),
+    ],
+)
+def test_the_wait_skips_what_needs_a_running_pod(version: str, kind: str, status: Any, state: State) -> None:
+    assert check_object(kind, from_json({"apiVersion": version, "kind": kind, "status": status})).state == state
+
+
+def test_a_pod_is_not_ready_between_two_crashes(monkeypatch) -> None:
+    monkeypatch.setattr("time.time", lambda: crash_loops.NOW)
+    for uptime_s, state in (3, State.PROGRESSING), (100, State.READY):
+        document = crash_loops.restarted(2, last_run_s=5, uptime_s=uptime_s)
+        document["status"]["conditions"] = [{"type": "Ready", "status": "True"}]
+        assert check_pod(from_json({"apiVersion": "v1", "kind": "Pod", **document})).state == state
 
 
 def test_an_app_may_crash_until_its_database_is_ready() -> None:
