@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from knarr.control.api import errors
 from knarr.control.commands.listing import page_size
+from knarr.ctl.client.config import NoCluster
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.discovery import KindDiscovery
-from knarr.ctl.lib.errors import CtlError, Failure, explain
+from knarr.ctl.lib.errors import CtlError, Failure, explain, report
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import (
     all_namespaces,
@@ -63,7 +65,7 @@ def cluster_command(
             async def work(client: Client) -> None:
                 await function(context, client, **values)
 
-            with KindDiscovery(context):
+            with _container_hint(context, name or function.__name__, values), KindDiscovery(context):
                 if values.get("local"):
                     run_blocking(function(context, None, **values))
                 elif in_loop:
@@ -74,6 +76,32 @@ def cluster_command(
         return cli.Command(function, name, command, **attributes)
 
     return decorate
+
+
+@contextmanager
+def _container_hint(context: Context, verb: str, values: dict[str, Any]) -> Iterator[None]:
+    """If a command such as ``ctl logs`` finds no pod, but a Docker container has that name, suggest its command."""
+    try:
+        yield
+    except (errors.NotFound, errors.Unavailable, CtlError) as err:
+        if verb not in ("logs", "exec", "attach", "cp"):
+            raise
+        words = [values[key] for key in ("pod_name", "source", "target") if key in values] + [*values.get("words", ())]
+        if not isinstance(err, errors.ApiError | NoCluster) and not "".join(words).startswith("container/"):
+            raise
+        from knarr.ctl.client.advice import for_engine
+        from knarr.ctl.client.docker import engine, hints
+
+        flags = [flag for key, flag in (("follow", "-f"), ("stdin", "-i"), ("tty", "-t")) if values.get(key)]
+        command = ""
+        with suppress(CtlError, OSError):
+            if (isinstance(err, NoCluster) or context.is_own_cluster()) and (path := context.listening_engine_socket()):
+                command = hints.container_command(engine.Client(path), verb, flags * (verb != "attach"), words)
+        if not command:
+            raise
+        code = report(err)
+        cli.echo(f"Hint: a Docker container has that name. To use it, run: {for_engine(command, context)}", err=True)
+        raise Failure(code) from err
 
 
 def run_in_loop(context: Context, work: Callable[[Client], Awaitable[T]]) -> T:

@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from knarr.ctl.client.docker.errors import errors_about
 from knarr.ctl.client.docker.flags import parse_env
+from knarr.ctl.client.docker.hints import misplaced_flag
 from knarr.ctl.client.docker.streams import attach, console_size, execute, removed_if_interrupted
 from knarr.ctl.compose.creation import CREATION, NO_DEPS, PREPARATION, WAITING, Creation
 from knarr.ctl.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_command
@@ -186,7 +187,8 @@ def run(
         created = create(lambda: steps.create_container(container_name, service, body))
         with post_start_hooks(session.client, created, service):
             if not flags["detach"]:
-                return attach(session.client, created, flags["interactive"], start=True) or 0
+                hint = partial(misplaced_flag, run, command, "service")
+                return attach(session.client, created, flags["interactive"], start=True, hint=hint) or 0
             session.client.post(f"/containers/{created}/start")
     cli.echo(container_name)
     return 0
@@ -267,4 +269,6 @@ def exec_(
     config |= {"Env": parse_env(flags["variables"], ()), "Privileged": flags["privileged"]}
     config |= {"User": flags["user"] or "", "WorkingDir": flags["workdir"] or ""}
     with errors_about(f'service "{name}"'):
-        return execute(session.client, container.id, config, flags["detach"])
+        return execute(
+            session.client, container.id, config, flags["detach"], partial(misplaced_flag, exec_, command, "service")
+        )

@@ -5,6 +5,7 @@ from operator import call
 from pathlib import Path
 from typing import Any
 
+from knarr.ctl.client.docker import hints
 from knarr.ctl.client.docker.config import config_of, limits_of
 from knarr.ctl.client.docker.engine import Client, path_of
 from knarr.ctl.client.docker.errors import DaemonError
@@ -191,8 +192,11 @@ def create_container(client: Client, values: dict[str, Any], guard: Callable[[Ca
     try:
         return guard(request)
     except DaemonError as err:
-        if values["pull"] != "missing" or not _is_image_missing(err):
+        if not _is_image_missing(err):
             raise
+        if values["pull"] != "missing":
+            with hints.with_similar_image(client, values["image"]):
+                raise
     _pull(client, values)
     return guard(request)
 

@@ -1,8 +1,9 @@
 """Implements ``ctl container run``, ``start``, ``attach`` and ``exec``."""
 
+from functools import partial
 from typing import Any
 
-from knarr.ctl.client.docker import flags, streams
+from knarr.ctl.client.docker import flags, hints, streams
 from knarr.ctl.client.docker.engine import Client, path_of
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.container.create import OPTIONS, create_container
@@ -54,13 +55,16 @@ def run(
         "in ctl: --detach and --interactive select the streams", {"--attach": attach and {*attach} != selected}
     )
     keys = streams.detach_keys(keys)
+    hint = partial(hints.misplaced_flag, run, options["words"], "image")
     streams.require_terminal(options["interactive"] and not options["detach"], options["tty"])
     with streams.removed_if_interrupted(client, options["auto_remove"]) as create:
         container_id = create_container(client, {**options, "console_size": streams.console_size()}, create)
         if options["detach"]:
-            streams.start_container(client, container_id)
+            streams.start_container(client, container_id, hint=hint)
             cli.echo(container_id)
-        elif code := streams.attach(client, container_id, options["interactive"], keys, sig_proxy, start=True):
+        elif code := streams.attach(
+            client, container_id, options["interactive"], keys, sig_proxy, start=True, hint=hint
+        ):
             raise Failure(code)
 
 
@@ -140,5 +144,6 @@ def exec_(
         "Privileged": options["privileged"],
         "DetachKeys": keys,
     }
-    if code := streams.execute(client, name, config, detach):
+    hint = partial(hints.misplaced_flag, exec_, options["words"], "container's name")
+    if code := streams.execute(client, name, config, detach, hint):
         raise Failure(code)

@@ -61,6 +61,23 @@ def familiar(name: str) -> str:
     return path.removeprefix(OFFICIAL) if path.count("/") == 1 else path
 
 
+def similar_image(name: str, existing: list[str]) -> str:
+    """Return the existing image name that was probably meant by ``name``, or "" if there is none or ``name`` exists."""
+    from difflib import SequenceMatcher
+
+    def is_similar(other: str) -> bool:
+        typed, base = base_name(name), base_name(other)
+        has_one_typo = len(typed) == len(base) > 2 and sum(map(str.__ne__, typed, base)) == 1
+        return has_one_typo or sorted(typed) == sorted(base) or SequenceMatcher(None, typed, base).ratio() >= 0.8
+
+    _, tag, digest = split_name(name)
+    wanted = familiar(f"{repository_of(name)}:{tag or 'latest'}")
+    names = sorted(familiar(other) for other in existing if "@" not in other)
+    if digest or wanted in names:
+        return ""
+    return max(filter(is_similar, names), key=lambda other: SequenceMatcher(None, wanted, other).ratio(), default="")
+
+
 def encode_auth(username: str, password: str) -> str:
     """Encode credentials as base64 for the ``auth`` field in Docker's config.json."""
     import binascii

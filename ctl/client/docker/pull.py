@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 from knarr.ctl.client.docker.engine import Client
+from knarr.ctl.client.docker.hints import with_similar_image
 from knarr.ctl.client.images.credentials import find_login
 from knarr.ctl.lib.console.progress import Transfer
 from knarr.ctl.lib.errors import CtlError
@@ -23,8 +24,9 @@ def pull(client: Client, image: str, platform: str = "", quiet: bool = False) ->
     """Pull an image, using the user's stored registry credentials if there are any. Raises DaemonError."""
     display = Transfer(sys.stderr, quiet)
     query = {"fromImage": with_default_tag(image), "platform": platform}
-    for message in client.open("POST", "/images/create", None, _auth_headers(image), **query).lines():
-        display.show(_progress(message))
+    with with_similar_image(client, image):
+        for message in client.open("POST", "/images/create", None, _auth_headers(image), **query).lines():
+            display.show(_progress(message))
 
 
 def push(client: Client, image: str, quiet: bool = False) -> None:

@@ -25,6 +25,8 @@ INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
 TAIL_BYTES = 2048
 FORCED_AFTER = 3
 """The number of SIGINTs or SIGTERMs after which ctl detaches from the container."""
+Hint = Callable[[str], str]
+"""A function that returns advice about an error or the output of a failed program, or an empty string."""
 
 
 class Detached(Exception):
@@ -51,7 +53,13 @@ def console_size() -> list[int] | None:
 
 
 def attach(
-    client: Client, name: str, stdin: bool = False, keys: str = "", proxy: bool = True, start: bool = False
+    client: Client,
+    name: str,
+    stdin: bool = False,
+    keys: str = "",
+    proxy: bool = True,
+    start: bool = False,
+    hint: Hint | None = None,
 ) -> int | None:
     """Attach to a container until it exits. Return its exit code, or None if the user detached.
 
@@ -79,7 +87,7 @@ def attach(
             forwarder = _Forwarder(client, path)
             with _signal_handlers(dict.fromkeys(PROXIED, forwarder.handle) if proxy and not (tty and stdin) else {}):
                 if start:
-                    start_container(client, container["Id"], wait if is_removed else None)
+                    start_container(client, container["Id"], wait if is_removed else None, hint)
                 forwarder.release()
                 output = b""
                 if (
@@ -87,7 +95,7 @@ def attach(
                 ):  # else the stream waits for the next start
                     output = _copy_streams(client, path, stream, stdin, tty, keys)
                 result: Exit = wait.json()
-                return _explain_exit(client, result["StatusCode"], output)
+                return _explain_exit(client, result["StatusCode"], output, hint)
         except Detached:
             return None
 
@@ -119,7 +127,7 @@ def removed_if_interrupted(client: Client, is_temporary: bool) -> Iterator[Calla
         raise
 
 
-def start_container(client: Client, name: str, removal: Response | None = None) -> None:
+def start_container(client: Client, name: str, removal: Response | None = None, hint: Hint | None = None) -> None:
     """Start a container, or raise DaemonError with the exit code that Docker would use.
 
     ``removal`` is an optional pending request that waits for the container's removal. It is awaited before raising.
@@ -130,6 +138,8 @@ def start_container(client: Client, name: str, removal: Response | None = None) 
         if removal:
             removal.read()
         err.code = code_of_failed_start(str(err))
+        if hint and (advice := hint(str(err))):
+            err.args = (f"{err}\n{advice}",)
         raise
 
 
@@ -146,7 +156,9 @@ def code_of_failed_start(text: str) -> int | None:
     return 126 if any(words in text for words in ("permission denied", "exec format error", "is a directory")) else None
 
 
-def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool = False) -> int:
+def execute(
+    client: Client, name: str, config: Mapping[str, Any], detach: bool = False, hint: Hint | None = None
+) -> int:
     """Run a command in a running container. Return its exit code, or 0 if it keeps running detached.
 
     ``config`` is the Docker API's ExecConfig, in which only ``Cmd`` is required.
@@ -164,11 +176,13 @@ def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool =
     output = b""
     with client.upgrade(f"{path}/start", terminal) as stream, suppress(Detached):
         output = _copy_streams(client, path, stream, stdin, tty, keys)
-    return _explain_exit(client, client.inspect_exec(path)["ExitCode"] or 0, output)
+    return _explain_exit(client, client.inspect_exec(path)["ExitCode"] or 0, output, hint)
 
 
-def _explain_exit(client: Client, code: int, output: bytes) -> int:
-    """Return ``code``, after printing a hint if the command failed because the rootless node maps only one UID."""
+def _explain_exit(client: Client, code: int, output: bytes, hint: Hint | None) -> int:
+    """Return ``code``, after printing a hint if the output shows why the command failed."""
+    if code and hint and (advice := hint(output.decode(errors="replace"))):
+        cli.echo(advice, err=True)
     if code:
         from knarr.containers import single_id
 

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Literal
 from knarr.containers import id_sharing
 from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.docker.errors import errors_about
+from knarr.ctl.client.docker.hints import with_similar_image
 from knarr.ctl.client.images.docker_config import with_proxies
 from knarr.ctl.lib.console.text_files import read_text
 from knarr.ctl.lib.errors import CtlError, fail
@@ -223,7 +224,8 @@ class Up:
         return body
 
     def _image(self, name: str) -> ImageDetails:
-        return self._client.inspect_image(self.image_of(name))
+        with with_similar_image(self._client, self.image_of(name)):
+            return self._client.inspect_image(self.image_of(name))
 
     def _resolve(self, service: Service) -> Service:
         """Return a copy of a service with references to other services replaced by references to their containers."""
