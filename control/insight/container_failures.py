@@ -74,6 +74,8 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
 
     reasons = [describe_exit(last, cluster.container(pod, status.name) if last.reason == "OOMKilled" else None)]
     steps = [remedies.logs(pod, status.name, "show the logs of the terminated container", previous)]
+    if is_silent := cluster.is_log_empty(pod, status.name, previous):
+        steps.clear()
     # A kill comes first, because it is certain, whatever the log suggests.
     if kill := _why_killed(pod, status, start, cluster):
         text, fixes = kill
@@ -86,7 +88,7 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
         steps = [*issue.steps, *steps]
     else:
         how = f"with code {last.exitCode}" if last.exitCode else "successfully, but is expected to keep running"
-        quote = "Its log is empty." if cluster.is_log_empty(pod, status.name, previous) else describe_error(lines)
+        quote = "Its log is empty." if is_silent else describe_error(lines)
         text = f"{start} exited {how}. {quote}".rstrip()
         brief = (find_error(lines).text if last.exitCode else "") or text
         reasons += [f"A possible cause: {warning.text}." for warning in checks.warnings]
@@ -99,6 +101,7 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
     reasons += [f"Also, {issue.text}." for issue in (*checks.issues, *checks.warnings)]
 
     summary = f"Pod {pod.metadata.name} {state}: {text}"
+    steps = steps or [remedies.manifest(pod, cluster, "check its command, arguments and environment")]
     explanation = build_response(pod, summary, [*reasons, *checks.reasons], steps, brief=brief)
     explanation.not_checked.extend(checks.not_checked)
     attach_log(explanation, lines)

@@ -49,6 +49,10 @@ def why(container: Container, others: Sequence[Container]) -> pb.WhyResponse:
     if project := container.label("project"):
         reasons.append(f"It runs the service {container.label('service')} of the Compose project {project}")
     purposes = dict(checks.steps() or [show_logs])  # each command once
+    if not container.long_log:
+        purposes.pop(show_logs[0], None)
+        if checks.issues and not purposes:
+            purposes = dict([container.step("inspect", "check its command and its other settings")])
 
     response = pb.WhyResponse(
         object=pb.ObjectRef(kind="Container", name=container.name),

@@ -11,6 +11,7 @@ from knarr.control.insight import remedies
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import Finding, Step, ago, join_names
 from knarr.control.insight.log_errors import find_error
+from knarr.control.insight.shared.programs import shell_script
 from knarr.control.insight.sockets import open_ports, port_problem
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -24,6 +25,10 @@ TIMED_OUT = re.compile(r"timed out|deadline exceeded|Timeout exceeded", re.IGNOR
 ERRORED = "probe errored"
 """The text that marks an event about a probe that could not be run. Such a probe never restarts the container."""
 NO_PROGRAM = re.compile(r"no such program|executable file not found|cannot exec|no such file|: (command )?not found$")
+IDLE_COMMAND = re.compile(r"\s*((while|do|exec) +)*((\S*/)?(sleep|tail|echo|date|touch|true|trap|wait|done|:)(\s.*)?)?")
+"""Matches a shell command that cannot start a server."""
+SLOW_START_S = 300
+"""The time that a suggested startup probe allows, in seconds."""
 
 
 def probe_event(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> core.Event | None:
@@ -74,6 +79,11 @@ class _FailingProbe:
         if isinstance(port, int):
             return port
         return port.intVal or next((item.containerPort for item in self.container.ports if item.name == port.strVal), 0)
+
+    @property
+    def limit_s(self) -> int:
+        """The approximate time after which the probe gives up."""
+        return self.spec.initialDelaySeconds + self.spec.periodSeconds * self.spec.failureThreshold
 
     def patch(self, fields: dict[str, object], purpose: str, kind: str = "") -> Step:
         fields = {f"{kind or self.kind}Probe": fields}
@@ -141,6 +151,8 @@ def _allow_slow_start(probe: _FailingProbe) -> list[Step]:
     patience: dict[str, object] = {"periodSeconds": 2, "failureThreshold": 150}
     if probe.kind == "readiness" or not (probe.port or REFUSED.search(probe.detail)) or "statuscode" in probe.detail:
         return []
+    if _never_listens(probe):
+        return [remedies.manifest(probe.pod, probe.cluster, "make its command start the server, or remove the probe")]
     if probe.kind == "startup":
         return [probe.patch(patience, purpose)]
     action = (
@@ -148,6 +160,18 @@ def _allow_slow_start(probe: _FailingProbe) -> list[Step]:
     )
     is_possible = not probe.container.HasField("startupProbe") and (probe.port or probe.mechanism == "exec")
     return [probe.patch({**action, **patience}, purpose, "startup")] if is_possible else []
+
+
+def _never_listens(probe: _FailingProbe) -> bool:
+    """Whether more time would not help, because the command only idles or the probe already allows several minutes."""
+    spec = probe.container
+    facts = probe.cluster.container(probe.pod, spec.name)
+    words = [*spec.command, *spec.args]
+    has_entrypoint = not spec.command and (facts is None or [facts.program.name] != words[:1])
+    script = "".join(shell_script(spec)[:1]) or " ".join(words)
+    is_idle = not has_entrypoint and all(map(IDLE_COMMAND.fullmatch, re.split(r"[;&|\n`]|\$\(", script)))
+    is_patient = probe.kind == "startup" and probe.limit_s >= SLOW_START_S
+    return is_patient or (is_idle and len(probe.pod.spec.containers) == 1)
 
 
 def _wrong_target(probe: _FailingProbe) -> Finding | None:
@@ -181,11 +205,12 @@ def _closed_port(probe: _FailingProbe) -> Finding | None:
     # A program that listens on the port by now, or on none so far, may only need more time to start.
     may_be_slow = not problem or not cluster.sockets(pod)
     slow_start_steps = _allow_slow_start(probe) if may_be_slow else None
+    if slow_start_steps and _never_listens(probe):
+        return text, slow_start_steps
     if slow_start_steps:
-        spec = probe.spec
-        limit_s = spec.initialDelaySeconds + spec.periodSeconds * spec.failureThreshold
+        slow_start_steps.append(remedies.manifest(pod, cluster, "if the program is not a server, remove the probe"))
         remedy = ", and there is no startupProbe to delay the check" if probe.kind == "liveness" else ""
-        return f"{text} yet{remedy} (it allows about {limit_s} s)", [*steps, *slow_start_steps]
+        return f"{text} yet{remedy} (it allows about {probe.limit_s} s)", [*steps, *slow_start_steps]
     return (text, steps) if problem else None
 
 

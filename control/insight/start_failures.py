@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable
 from shlex import quote
 
-from knarr.containers.image_names import has_host
+from knarr.containers.image_names import has_host, similar_image
 from knarr.control.api.storage import claims
 from knarr.control.insight import remedies
 from knarr.control.insight.cluster_view import ClusterView
@@ -38,7 +38,10 @@ def why_stuck(pod: core.Pod, name: str, reason: str, message: str, cluster: Clus
     start = f"Pod {pod.metadata.name} cannot start:"
     report = sentence(message or reason)
     notes = [f"This concerns init container {name}."] if remedies.is_init(pod, name) else []
-    if finding := _find_cause(PodSubject(pod, name, cluster), f"{reason}: {message[:2000]}"):
+    stuck = PodSubject(pod, name, cluster)
+    if finding := _find_cause(stuck, f"{reason}: {message[:2000]}"):
+        if re.search("Image(Never)?Pull", reason):
+            finding = _with_similar_image(stuck, *finding)
         return build_response(
             pod, f"{start} {finding[0]}.", [f"The kubelet reports: {report}", *notes], finding[1], brief=finding[0]
         )
@@ -59,6 +62,21 @@ def _find_cause(stuck: PodSubject, error: str) -> Finding | None:
 def _registry(stuck: PodSubject) -> str:
     """Return the registry host in the image name, or "" if the name has no host."""
     return stuck.spec.image.partition("/")[0] if has_host(stuck.spec.image) else ""
+
+
+def _with_similar_image(stuck: PodSubject, text: str, steps: list[Step]) -> Finding:
+    """Extend the explanation of a missing image if the pod's node has an image with nearly the same name."""
+    node = stuck.cluster.peek("nodes", stuck.pod.spec.nodeName) or core.Node()
+    similar = similar_image(stuck.spec.image, [name for image in node.status.images for name in image.names])
+    if not similar:
+        return text, steps
+    purpose = "use that image, if you meant it"
+    step = remedies.change(stuck.pod, stuck.cluster, "set image", f"{stuck.spec.name}={quote(similar)}", purpose)
+    if stuck.spec.imagePullPolicy == "Always":
+        step = stuck.patch({"image": similar, "imagePullPolicy": "IfNotPresent"}, purpose)
+    # If the registry denies access, the node's image may only be an older version.
+    steps = [*steps, step] if "denies access" in text else [step, *steps]
+    return f"{text}. The node has an image with a similar name, {similar}", steps
 
 
 def _invalid_name(stuck: PodSubject) -> Finding:

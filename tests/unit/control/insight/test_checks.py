@@ -583,6 +583,38 @@ def test_a_probe_that_kills_a_container(explain: Explain, probe: Any, output: st
 
 
 @pytest.mark.parametrize(
+    ("command", "may_be_slow"),
+    [
+        (["sleep", "99"], False),
+        (["sh", "-c", "while true; do echo hi; sleep 1; done"], False),
+        (["sh", "-c", "sleep 30 && httpd -f"], True),
+        (["sleepy-server"], True),
+    ],
+)
+def test_an_idle_program_gets_no_startup_probe(explain: Explain, command: list[str], may_be_slow: bool) -> None:
+    app = pod("app", "10.0.0.2", 137, command=command, livenessProbe={"tcpSocket": {"port": 80}})
+    app["metadata"]["uid"] = "app"
+    events = event("Unhealthy", "Liveness probe failed: refused"), event("Killing", "main failed liveness probe")
+    assert ("startupProbe" in str(explain("pods/app", app, *events))) == may_be_slow
+
+
+def test_an_empty_log_is_not_suggested(explain: Explain) -> None:
+    response = explain("pods/app", pod("app", "10.0.0.2", 1), log=[])
+    assert "Its log is empty" in response.summary and response.next and "ctl logs" not in str(response)
+
+
+@pytest.mark.parametrize(("policy", "step"), [("Never", "main=app:1"), ("Always", '"IfNotPresent"')])
+def test_a_mistyped_image_gets_the_name_that_the_node_has(explain: Explain, policy: str, step: str) -> None:
+    images = [{"names": ["docker.io/library/app:1"]}]
+    node = manifest("Node", "b", namespace="", status={"conditions": READY, "images": images})
+    app = pod("app", "10.0.0.2", image="appp:1", imagePullPolicy=policy)
+    app["spec"]["nodeName"] = "b"
+    app["status"]["containerStatuses"][0]["state"] = {"waiting": {"reason": "ErrImagePull"}}
+    response = explain("pods/app", app, node)
+    assert "a similar name, app:1." in response.summary and step in response.next[0].command
+
+
+@pytest.mark.parametrize(
     ("container", "words"), [({"command": ["--port=80"]}, '"args":["--port=80"]'), (env(PATH="/app"), "-o yaml")]
 )
 def test_a_command_that_is_not_found_is_checked_against_the_spec(explain: Explain, container: Any, words: str) -> None:
