@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from knarr.control.insight.cluster_view import ClusterView
-from knarr.control.insight.configuration import variables
+from knarr.control.insight.configuration import expanded, variables
 from knarr.protos.k8s import core_v1_pb2 as core
 
 HOST = r"(?P<host>[a-z0-9][-a-z0-9_.]{0,252})"
@@ -70,10 +70,14 @@ AWAITED = tuple(
 )
 """Patterns that extract the address from shell commands that wait for a server, such as ``nc -z db 5432``."""
 ADDRESS_VARIABLE = re.compile(r"(?<!^)(HOST|HOSTNAME|ADDR|ADDRESS|SERVER|ENDPOINT)$")
+KEYWORDS = ("true", "false", "yes", "no", "on", "off", "enabled", "disabled", "none", "null", "auto")
+"""Values that are not host names, as in ``LOG_HOSTNAME=false``."""
 SCHEME_PORTS = {"http": 80, "https": 443, "postgres": 5432, "postgresql": 5432, "redis": 6379, "mysql": 3306}
 USUAL_PORTS = {"POSTGRES": 5432, "MYSQL": 3306, "REDIS": 6379, "MONGO": 27017, "RABBITMQ": 5672}
 NOT_A_SERVER = re.compile(r"LISTEN|BIND|ADVERTISE|PUBLIC|EXTERNAL|ORIGIN|CORS|REDIRECT|CALLBACK|ALLOWED|ROOT.URL|SITE")
 """Matches names of settings whose addresses the program does not connect to, such as LISTEN_ADDR or PUBLIC_URL."""
+PLACEHOLDERS = ("$", "{", "%", "`", '"$', "'$")
+"""The ways in which a part of a URL starts if a shell or the program still has to fill it in."""
 VALUE_MAX = 2000
 
 
@@ -89,6 +93,19 @@ def _address(match: re.Match[str]) -> Address:
     return Address(
         match["host"].lower().rstrip("."), int(groups.get("port") or SCHEME_PORTS.get(groups.get("scheme", ""), 0))
     )
+
+
+def _urls(text: str) -> Iterator[Address]:
+    """Yield the addresses of the URLs in a text, without any host or port that depends on a variable."""
+    for match in URL.finditer(text):
+        rest = text[match.end() :].partition(" ")[0]
+        # In a URL with an unescaped password, what looks like the host is a part of the credentials.
+        if "@" in rest:
+            continue
+        if not rest.startswith((":", *PLACEHOLDERS)):
+            yield _address(match)
+        elif match["port"] or rest.startswith(":"):
+            yield _address(match)._replace(port=0)
 
 
 def unresolved_in(line: str) -> list[Address]:
@@ -115,9 +132,9 @@ def in_variable(name: str, values: Mapping[str, str]) -> list[Address]:
     For a variable such as DB_HOST, the port may come from DB_PORT.
     """
     value = values[name][:VALUE_MAX]
-    # In a URL with an unescaped password, what looks like the host is a part of the credentials.
-    found = [_address(match) for match in URL.finditer(value) if "@" not in value[match.end() :].partition(" ")[0]]
-    if ADDRESS_VARIABLE.search(name) and (match := re.fullmatch(rf"{HOST}(?::{PORT})?", value, re.IGNORECASE)):
+    found = list(_urls(value))
+    is_address = ADDRESS_VARIABLE.search(name) and value.lower() not in KEYWORDS
+    if is_address and (match := re.fullmatch(rf"{HOST}(?::{PORT})?", value, re.IGNORECASE)):
         address, port = _address(match), values.get(ADDRESS_VARIABLE.sub("PORT", name), "")
         has_own_port = address.port or not re.fullmatch(r"\d{1,5}", port)
         found.append(address if has_own_port else address._replace(port=int(port)))
@@ -145,10 +162,11 @@ def configured(
             public = cluster.cached(_public_names, pod.metadata.namespace)
             found = [address for address in found if address.host.partition(".svc")[0] in public]
         yield from found
-    for text in (*spec.command, *spec.args):
+    received = expanded(pod, spec, cluster)
+    for text in (*received.command, *received.args):
         if clients_only and NOT_A_SERVER.search(text.upper()):
             continue
-        yield from map(_address, URL.finditer(text[:VALUE_MAX]))
+        yield from _urls(text[:VALUE_MAX])
 
 
 def _public_names(cluster: ClusterView, namespace: str) -> set[str]:

@@ -37,11 +37,13 @@ class Checklist:
 
     ``issues`` are confirmed problems, with the root cause first. ``warnings`` are suspicious but may be intended.
     ``pending`` describes normal operations that are still in progress. ``reasons`` are additional facts.
+    ``idle`` replaces the usual summary of a healthy object if the user has stopped something that the object uses.
     """
 
     issues: list[Issue] = field(default_factory=list)
     warnings: list[Issue] = field(default_factory=list)
     pending: list[str] = field(default_factory=list)
+    idle: str = ""
     reasons: list[pb.Reason] = field(default_factory=list)
     checked: list[str] = field(default_factory=list)
     not_checked: list[str] = field(default_factory=list)
@@ -70,7 +72,7 @@ class Checklist:
 
         ``healthy`` is the text to use if nothing is pending.
         """
-        text = self.pending[0] if self.pending else healthy
+        text = self.pending[0] if self.pending else self.idle or healthy
         if self.warnings:
             text += f", but {self.warnings[0].text}"
         return text

@@ -5,6 +5,7 @@ use, which are compared with the current ConfigMaps and Secrets. This module is 
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from difflib import get_close_matches
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -13,6 +14,7 @@ from knarr.control.insight import remedies
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import Finding, because, join_names
+from knarr.control.kubelet.decisions.env import ConfigError, expander
 from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
@@ -31,8 +33,14 @@ class Setting(NamedTuple):
     source: str = ""
 
 
-def variables(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> dict[str, Setting]:
-    """Return a container's environment variables, omitting values that the user may not read."""
+def variables(
+    pod: core.Pod, spec: core.Container, cluster: ClusterView, insert_secrets: bool = False
+) -> dict[str, Setting]:
+    """Return a container's environment variables, omitting values that the user may not read.
+
+    A ``$(NAME)`` is expanded as by the kubelet, but stays in the text if its value is unknown. Because the text may be
+    quoted, a reference to a Secret's value also stays, unless ``insert_secrets`` is true.
+    """
     result: dict[str, Setting] = {}
     for source in spec.envFrom:
         if source.HasField("configMapRef"):
@@ -43,19 +51,42 @@ def variables(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> dict
             name = source.secretRef.localObjectReference.name
         if cluster.visible(PLURALS[kind], pod.metadata.namespace) is None:
             result.clear()  # it may override any earlier variable
-        for key, setting in _data(pod, kind, name, cluster).items():
-            result[source.prefix + key] = setting
+        result |= {source.prefix + key: item for key, item in _data(pod, kind, name, cluster).items()}
+    known = _insertable(result, insert_secrets)
+    expand = expander(known)
     for variable in spec.env:
+        setting = None
+        with suppress(ConfigError):  # the kubelet reports that the references insert too much
+            is_literal = not variable.HasField("valueFrom")
+            setting = Setting(expand(variable.value).encode()) if is_literal else _value_of(pod, variable, cluster)
         result.pop(variable.name, None)  # it overrides an earlier one, even if its own value is unknown
-        if value := _value_of(pod, variable, cluster):
-            result[variable.name] = value
+        known.pop(variable.name, None)
+        if setting is not None:
+            result[variable.name] = setting
+            known |= _insertable({variable.name: setting}, insert_secrets)
     return result
 
 
+def _insertable(settings: dict[str, Setting], insert_secrets: bool) -> dict[str, bytes]:
+    return {
+        key: value for key, (value, source) in settings.items() if insert_secrets or not source.startswith("Secret ")
+    }
+
+
+def expanded(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> core.Container:
+    """Return a container's command, arguments and variables, expanded as ``variables`` describes."""
+    known = _insertable(variables(pod, spec, cluster), insert_secrets=False)
+    expand = expander(known)
+    env = [core.EnvVar(name=name, value=value.decode(errors="replace")) for name, value in known.items()]
+    with suppress(ConfigError):
+        return core.Container(command=[*map(expand, spec.command)], args=[*map(expand, spec.args)], env=env)
+    return core.Container()
+
+
 def _value_of(pod: core.Pod, variable: core.EnvVar, cluster: ClusterView) -> Setting | None:
-    """The value of a variable, if it is a literal, or a key of a ConfigMap or Secret that the caller may read."""
-    if not variable.HasField("valueFrom"):
-        return Setting(variable.value.encode())
+    """The value of a variable, if it is the namespace, or a key of a ConfigMap or Secret that the caller may read."""
+    if variable.valueFrom.fieldRef.fieldPath == "metadata.namespace":
+        return Setting(pod.metadata.namespace.encode())
     if variable.valueFrom.HasField("secretKeyRef"):
         secret = variable.valueFrom.secretKeyRef
         return _data(pod, "Secret", secret.localObjectReference.name, cluster).get(secret.key)

@@ -10,7 +10,7 @@ from difflib import get_close_matches
 from knarr.control.api.meta import ApiObject
 from knarr.control.api.networking.precedence import find_port
 from knarr.control.controllers.network.target_ports import target_port
-from knarr.control.insight import addresses, network_policies, progress, remedies
+from knarr.control.insight import addresses, configuration, network_policies, progress, remedies
 from knarr.control.insight.addresses import Address
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
@@ -133,7 +133,8 @@ def check_awaited(checks: Checklist, pod: core.Pod, container: str, cluster: Clu
     """Report unreachable servers that a container's command waits for. Such wait loops often log nothing."""
     if cluster.visible("services", pod.metadata.namespace) is None:
         return
-    for host, port in [*dict.fromkeys(addresses.awaited(remedies.container_named(pod, container)))][:HOSTS_MAX]:
+    spec = configuration.expanded(pod, remedies.container_named(pod, container), cluster)
+    for host, port in [*dict.fromkeys(addresses.awaited(spec))][:HOSTS_MAX]:
         service = _service_at(pod, host, cluster)
         finding = _check_name(checks, pod, host, cluster)
         if finding is None and service is not None and port:
@@ -196,7 +197,8 @@ def missing_service(obj: ApiObject, host: str, cluster: ClusterView) -> Finding 
         if not is_mistyped:
             return None
 
-    neighbors = sorted(service.metadata.name for service in services if service.metadata.namespace == namespace)
+    others = [service for service in services if not (isinstance(obj, core.Pod) and _is_own(service, obj))]
+    neighbors = sorted(service.metadata.name for service in others if service.metadata.namespace == namespace)
     similar = get_close_matches(name, neighbors, n=1)
     similar += [other for other in neighbors if name in other.split("-")]  # as with the prefix of a Helm release
     text = f"namespace {namespace} has no Service {name}"

@@ -28,7 +28,7 @@ def exclusion_reason(service: core.Service, pod: core.Pod) -> str:
         return "it has no IP address yet" if not pod.status.podIP else "it has terminated"
     if not meta.pod_is_ready(pod) and not service.spec.publishNotReadyAddresses:
         return "it is not ready"
-    if len(ports_of(service, pod)) < len(service.spec.ports):
+    if service.spec.ports and service.spec.clusterIP != "None" and not ports_of(service, pod):
         names = [port.targetPort.strVal for port in service.spec.ports if port.targetPort.type == 1]
         return f"it has no port named {join_names(names)}"
     return ""

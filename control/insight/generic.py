@@ -8,6 +8,7 @@ from knarr.control.api import meta
 from knarr.control.api.storage import claims
 from knarr.control.controllers.storage.claims import plan
 from knarr.control.insight import progress, remedies
+from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.conditions import why_reported
 from knarr.control.insight.formatting import (
@@ -28,6 +29,8 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
 LEASES = "kube-node-lease"
+NAMESPACE_DELETION_S = 45
+"""The time allowed for deleting a namespace, which includes the default grace period of its pods."""
 
 
 def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.WhyResponse:
@@ -59,7 +62,8 @@ def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.Why
             return build_response(claim, text, steps=finding[1])
         if progress.is_new(users[0], cluster) and not users[0].status.conditions:
             return progress.report(claim, f"is waiting for {object_arg(users[0])} to be scheduled")
-        return build_response(claim, f"{name} is waiting for {object_arg(users[0])} to be scheduled.", cause=users[0])
+        text = f"{name} is waiting for {object_arg(users[0])} to be scheduled."
+        return build_response(claim, text, is_problem=not users[0].spec.schedulingGates, cause=users[0])
     steps = [("ctl get storageclasses", "list the storage classes; the default class provisions volumes automatically")]
     if actions.reason == "VolumeMismatch":
         steps = [
@@ -120,18 +124,17 @@ def why_node(node: core.Node, cluster: ClusterView) -> pb.WhyResponse:
         return build_response(
             node, f"{name} is not ready: {sentence(ready.message or ready.reason)}", [*last_report, *reasons], steps
         )
-    if node.spec.unschedulable:
-        text = f"{name} is ready, but unschedulable (cordoned)."
-        return build_response(
-            node, text, reasons, [(f"ctl uncordon {node.metadata.name}", "make it schedulable again")]
-        )
     if pressures:
         resource_names = join_names([condition.type.removesuffix("Pressure").lower() for condition in pressures])
         steps = [step for item in pressures for step in remedies.relieve_pressure(item.type == "DiskPressure")]
         return build_response(
             node, f"{name} is under {resource_names} pressure, so it accepts fewer pods.", reasons, steps
         )
-    return why_ignored(node, cluster) or build_response(node, f"{name} is ready.", last_report, is_problem=False)
+    checks = Checklist(reasons=[*map(because, last_report)])
+    if node.spec.unschedulable:
+        step = f"ctl uncordon {node.metadata.name}", "make it schedulable again"
+        checks.warnings.append(Issue("unschedulable (cordoned)", [step]))
+    return why_ignored(node, cluster) or checks.report(node, "is ready")
 
 
 def why_namespace(namespace: core.Namespace, cluster: ClusterView, kinds: Iterable[str]) -> pb.WhyResponse:
@@ -162,7 +165,12 @@ def why_namespace(namespace: core.Namespace, cluster: ClusterView, kinds: Iterab
         if condition.type == "NamespaceDeletionContentFailure" and condition.status == "True"
     ]
     text = f"{name} is being deleted, and is waiting for {'its remaining objects' if reasons else 'its finalizers'}."
-    return build_response(namespace, text, reasons, list(steps.items())[:3])
+    is_recent = cluster.now - namespace.metadata.deletionTimestamp.seconds < NAMESPACE_DELETION_S
+    pods = cluster.visible("pods", namespace.metadata.name) or ()
+    is_normal = is_recent or any(is_stopping(pod, cluster.now) for pod in pods)
+    response = build_response(namespace, text, reasons, list(steps.items())[:3], is_problem=not is_normal)
+    response.is_progressing = is_normal
+    return response
 
 
 def why_generic(obj: Any, cluster: ClusterView) -> pb.WhyResponse:

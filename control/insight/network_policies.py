@@ -129,7 +129,11 @@ def check(checks: Checklist, service: core.Service, backends: Sequence[core.Pod]
             checks.issues.append(
                 Issue(f"is not reachable by a pod that is configured to use it: {finding[0]}", finding[1])
             )
-        elif policies and not any(item.covers(protocol, number) for item in openings):
+        elif (
+            policies
+            and service.spec.clusterIP != "None"
+            and not any(item.covers(protocol, number) for item in openings)
+        ):
             text = f"is not reachable by any pod on port {port.port}: no rule of {names(policies)} matches both "
             checks.issues.append(Issue(f"{text}an existing pod and the target port {number}", [_describe(policies[0])]))
         elif denied:

@@ -15,9 +15,10 @@ from knarr.control.insight.endpoints import ready_pods, selected_pods
 from knarr.control.insight.formatting import builtin_kind, kind_name
 from knarr.control.insight.health.other_kinds import judge_object
 from knarr.control.insight.health.pods import all_statuses, judge_pod
-from knarr.control.insight.health.services import judge_service
+from knarr.control.insight.health.services import NO_ENDPOINTS, judge_service
 from knarr.control.insight.health.states import Health, State
 from knarr.control.insight.health.workloads import JudgedPods, desired_pods, judge_cronjob, judge_job, judge_workload
+from knarr.control.insight.remedies import OWNERS
 from knarr.protos.k8s import core_v1_pb2 as core
 
 REPLICATED_KINDS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
@@ -29,7 +30,8 @@ def health_of(obj: Any, cluster: ClusterView) -> Health:
     kind = builtin_kind(obj)
     if kind == "Pod":
         node = cluster.peek("nodes", obj.spec.nodeName) if obj.spec.nodeName else None
-        return judge_pod(obj, cluster.now, node, _backed_off_at(obj, cluster))
+        health = judge_pod(obj, cluster.now, node, _backed_off_at(obj, cluster))
+        return health._replace(state=State.STOPPED) if is_superseded(obj, cluster) else health
     if kind == "Service" and obj.spec.selector and not meta.is_deleting(obj):
         return _health_of_service(obj, cluster)
     if meta.is_deleting(obj) or kind not in (*REPLICATED_KINDS, "Job", "CronJob"):
@@ -41,8 +43,32 @@ def health_of(obj: Any, cluster: ClusterView) -> Health:
     pods = with_health(pods_of(obj, cluster), cluster)
     error = _creation_error(obj, cluster)
     if kind == "Job":
-        return judge_job(obj, pods, progress.announced_wait(obj), error)
+        health = judge_job(obj, pods, progress.announced_wait(obj), error)
+        return health._replace(state=State.STOPPED) if is_superseded(obj, cluster) else health
     return judge_workload(obj, None if hides_pods(obj, cluster) else pods, progress.awaited_by(obj, cluster), error)
+
+
+def is_superseded(obj: Any, cluster: ClusterView) -> bool:
+    """Whether an object is a failed pod or Job that no longer matters, because its workload has recovered."""
+    kind = builtin_kind(obj)
+    is_failed_job = kind == "Job" and meta.condition_is(obj.status.conditions, "Failed")
+    has_failed = is_failed_job or (kind == "Pod" and obj.status.phase == "Failed")
+    reference = meta.controller_of(obj) if has_failed and not meta.is_deleting(obj) else None
+    if reference is None or reference.kind not in OWNERS:
+        return False
+    owner = cluster.peek(OWNERS[reference.kind], f"{obj.metadata.namespace}/{reference.name}")
+    if owner is None:
+        return False
+    if reference.kind == "CronJob":
+        return bool(owner.status.lastSuccessfulTime.seconds > obj.metadata.creationTimestamp.seconds)
+    if reference.kind == "Job":
+        is_complete = meta.condition_is(owner.status.conditions, "Complete")
+        return is_complete or (kind == "Pod" and is_superseded(owner, cluster))
+    return sum(map(_is_active, cluster.of(owner, "pods"))) >= desired_pods(owner)
+
+
+def _is_active(pod: core.Pod) -> bool:
+    return not meta.is_deleting(pod) and not meta.pod_is_finished(pod)
 
 
 def with_health(pods: Iterable[core.Pod], cluster: ClusterView) -> JudgedPods:
@@ -73,6 +99,11 @@ def _health_of_service(service: core.Service, cluster: ClusterView) -> Health:
         return Health(State.UNKNOWN)
     check_budget(len(cluster.visible("pods", service.metadata.namespace) or ()))
     pods = with_health(selected_pods(service, cluster), cluster)
+    owner = None if any(_is_active(pod) for pod, _ in pods) else progress.owner_behind(service, cluster)
+    if owner is not None:
+        state = health_of(owner, cluster).state
+        if state in (State.STOPPED, State.COMPLETED) or (kind_name(owner), state) == ("CronJob", State.READY):
+            return Health(State.STOPPED, NO_ENDPOINTS, "its pods are not meant to run now")
     awaits_pods = progress.is_new(service, cluster, progress.APPLY_S) or progress.expects_endpoints(service, cluster)
     return judge_service(service, len(ready_pods(service, cluster)), pods, awaits_pods)
 

@@ -7,6 +7,7 @@ from typing import Any
 from knarr.control.api import meta
 from knarr.control.api.gateway import names as gateway_api
 from knarr.control.api.kind import Kind
+from knarr.control.api.kinds import KINDS
 from knarr.control.insight import remedies, workloads
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import because, builtin_kind, count, is_noteworthy, join_names, object_arg
@@ -17,7 +18,7 @@ from knarr.protos.knarr import insight_pb2 as pb
 
 PLURALS = (
     *("nodes", *remedies.OWNERS.values(), "pods"),
-    *("services", "ingresses", "persistentvolumeclaims", "horizontalpodautoscalers"),
+    *("services", "ingresses", "persistentvolumeclaims", "horizontalpodautoscalers", "poddisruptionbudgets"),
     *(gateway_api.GATEWAYS, *gateway_api.ROUTES.values()),
 )
 EXPLAINED_MAX = 200
@@ -40,7 +41,8 @@ def overview(
     custom_results = _explain(custom, CUSTOM_MAX, cluster)
     results = [*_explain(built_in, EXPLAINED_MAX, cluster), *custom_results]
 
-    response = _summarize(results, namespace, cluster)
+    further = [] if plural else _further_problems(results, namespace, cluster)
+    response = _summarize([*results, *further], namespace, cluster)
     total = len(built_in) + len(custom)
     if total > len(results):
         response.reasons.append(because(f"Checked {len(results)} of {total} objects, those not ready first."))
@@ -72,6 +74,39 @@ def _objects(cluster: ClusterView, namespace: str, plural: str) -> Iterator[Any]
         yield from cluster.list(gateway_api.CLASSES)
 
 
+def _further_problems(
+    results: Sequence[tuple[Any, pb.WhyResponse]], namespace: str, cluster: ClusterView
+) -> list[tuple[Any, pb.WhyResponse]]:
+    """Find the problems that ``results`` do not cover, such as a ConfigMap or a replaced pod that cannot be deleted."""
+    listed = {obj.metadata.uid for obj, result in results if result.is_problem}
+    causes = [result.cause for _, result in results if result.is_problem]
+    explained = {obj.metadata.uid for obj, _ in results}
+    kinds = [kind for kind in (*KINDS, *cluster.custom_kinds()) if kind.native != "Event"]
+    kinds.sort(key=lambda kind: kind.native == "Pod")  # a pod is reported through its owner
+    namespaced = [kind.resource for kind in kinds if kind.namespaced]
+    problems: list[tuple[Any, pb.WhyResponse]] = []
+    for kind in kinds:
+        if kind.custom and kind.resource not in (gateway_api.CLASSES, gateway_api.GRANTS):
+            continue
+        for obj in cluster.visible(kind.resource, namespace if kind.namespaced else "") or ():
+            top = remedies.top_owner(obj, cluster)
+            owner = meta.controller_of(obj)
+            if obj.metadata.uid in explained or (top is not obj and owner and {top.metadata.uid, owner.uid} & listed):
+                continue
+            if kind.plural in PLURALS:  # a workload's own explanation has already examined its ready pods
+                is_suspect = top is not obj and (
+                    builtin_kind(top) not in REPLICATED_KINDS or _shows_problem(obj, cluster)
+                )
+            else:
+                is_suspect = bool(kind.custom or hasattr(obj, "status") or meta.is_deleting(obj) or cluster.events(obj))
+            if is_suspect and len(problems) < EXPLAINED_MAX:
+                result = explain_with_causes(obj, cluster, namespaced=namespaced)
+                if result.is_problem and result.object not in causes:
+                    problems.append((obj, result))
+                    listed.add(obj.metadata.uid)
+    return problems
+
+
 def _explain(objects: Sequence[Any], limit: int, cluster: ClusterView) -> list[tuple[Any, pb.WhyResponse]]:
     """Explain at most ``limit`` objects, starting with those whose status shows a problem."""
     ordered = sorted(objects, key=lambda obj: not _shows_problem(obj, cluster))
@@ -90,7 +125,8 @@ def _summarize(results: Sequence[tuple[Any, pb.WhyResponse]], namespace: str, cl
     progressing = 0
     if problems:
         verb = "needs" if len(problems) == 1 else "need"
-        text = f"{count(len(problems), 'object')} {where} {verb} attention."
+        is_local = not namespace or all(obj.metadata.namespace for obj, _ in problems)
+        text = f"{count(len(problems), 'object')} {where + ' ' if is_local else ''}{verb} attention."
     else:
         text = f"No problems found {where}."
         progressing = sum(result.is_progressing for _, result in results)
@@ -101,7 +137,12 @@ def _summarize(results: Sequence[tuple[Any, pb.WhyResponse]], namespace: str, cl
     for _, problem in problems:  # the details are left to the explanation of that one object
         del problem.reasons[:], problem.nodes[:], problem.log_lines[:]
         response.problems.append(problem)
-    response.reasons.extend(because(result.summary, about=obj) for obj, result in results if is_noteworthy(result))
+    mentioned = set[str]()  # a Service repeats the observations about its pods
+    for obj, result in results:
+        about_pods = {text for text in result.observations[:1] if text.startswith("in pod ")}
+        if is_noteworthy(result) and (result.is_progressing or not about_pods & mentioned):
+            response.reasons.append(because(result.summary, about=obj))
+            mentioned |= about_pods
     return response
 
 

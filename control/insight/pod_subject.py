@@ -54,9 +54,12 @@ class PodSubject(Subject):
         return configuration.mounted_files(self.pod, self.spec, self.cluster)
 
     def variables(self) -> dict[str, str | None]:
-        settings = configuration.variables(self.pod, self.spec, self.cluster)
-        values = {name: setting.value.decode(errors="replace") for name, setting in settings.items()}
-        return {**{variable.name: None for variable in self.spec.env}, **values}
+        settings = configuration.variables(self.pod, self.spec, self.cluster, insert_secrets=True)
+        values = {name: value.decode(errors="replace") for name, (value, _) in settings.items() if b"$(" not in value}
+        return {**dict.fromkeys([*settings, *(variable.name for variable in self.spec.env)]), **values}
+
+    def received(self) -> core.Container:
+        return configuration.expanded(self.pod, self.spec, self.cluster)
 
     def user(self) -> int:
         context = self.spec.securityContext

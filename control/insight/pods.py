@@ -15,6 +15,7 @@ from knarr.control.insight import (
     container_failures,
     dependencies,
     logs,
+    placement_rules,
     portability,
     probes,
     progress,
@@ -81,7 +82,7 @@ def _explain_unscheduled(pod: core.Pod, cluster: ClusterView, placement: Placeme
         patch = remedies.as_patch({"spec": {"schedulingGates": None}})
         command = f"ctl patch {object_arg(pod)}{namespace_flag(pod)} {patch}"
         notes = ["The pod is not scheduled until the controller that set the gate removes it."]
-        return build_response(pod, text, notes, [(command, "remove the gate manually")])
+        return build_response(pod, text, notes, [(command, "remove the gate manually")], is_problem=False)
     scheduler = pod.spec.schedulerName or "default-scheduler"
     if scheduler != "default-scheduler":
         text = f"{_name(pod)} is pending: it specifies the scheduler {scheduler}, which has not scheduled it."
@@ -358,6 +359,9 @@ def _explain_finished(pod: core.Pod, health: Health, cluster: ClusterView) -> pb
     if health.part:
         return _explain_exit(pod, _responsible_container(pod, health), cluster)
     text = f"{_name(pod)} has failed: {sentence(pod.status.message or pod.status.reason or 'its node gave no reason')}"
+    if pod.status.reason == "NodeAffinity" and (node := cluster.peek("nodes", pod.spec.nodeName)):
+        for rule in placement_rules.node_labels(pod.spec, node.metadata.labels, pod.spec.nodeName, cluster):
+            text += f" Node {pod.spec.nodeName} {rule}"
     return build_response(pod, text, steps=[remedies.describe(pod, "show its events")])
 
 

@@ -5,17 +5,19 @@ as a problem. There is no limit while ``ctl dev`` deliberately holds an object b
 I/O).
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from knarr.control.api import meta
-from knarr.control.api.formats.selectors import from_labels
+from knarr.control.api.formats.selectors import Selector, from_labels
 from knarr.control.api.meta import ApiObject
+from knarr.control.insight import remedies
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.endpoints import selected_pods
 from knarr.control.insight.formatting import Step, build_response, kind_name, namespace_flag, sentence
 from knarr.control.insight.health.pods import REACTION_S, is_stopping, judge_pod
 from knarr.control.insight.health.states import State
+from knarr.control.insight.health.workloads import desired_pods
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr import insight_pb2 as pb
 
@@ -63,7 +65,7 @@ def awaited_by(owner: Any, cluster: ClusterView) -> str:
     replica_sets = cluster.of(owner, "replicasets") if kind_name(owner) == "Deployment" else ()
     is_paused = getattr(owner.spec, "paused", False)
     is_scaled_to_zero = hasattr(owner.spec, "replicas") and not owner.spec.replicas
-    if is_paused or is_scaled_to_zero:
+    if is_paused or is_scaled_to_zero or kind_name(owner) == "CronJob":
         return ""
     controllers = [owner, *replica_sets]
     for controller in controllers:
@@ -92,14 +94,19 @@ def may_open_port(pod: core.Pod, cluster: ClusterView) -> bool:
     return sockets is not None and not sockets
 
 
+def workloads_matching(selector: Selector, namespace: str, cluster: ClusterView) -> Iterator[Any]:
+    """Yield the top-level workloads whose pod template matches a selector."""
+    for plural in remedies.OWNERS.values():
+        for owner in cluster.visible(plural, namespace) or ():
+            spec = owner.spec.jobTemplate.spec if plural == "cronjobs" else owner.spec
+            if selector.matches(spec.template.metadata.labels) and remedies.top_owner(owner, cluster) is owner:
+                yield owner
+
+
 def owner_behind(service: core.Service, cluster: ClusterView) -> Any | None:
-    """Return a workload whose pod template matches a Service's selector, or None."""
-    selector = from_labels(service.spec.selector)
-    for plural in ("deployments", "statefulsets", "daemonsets", "replicationcontrollers"):
-        for owner in cluster.visible(plural, service.metadata.namespace) or ():
-            if selector.matches(owner.spec.template.metadata.labels):
-                return owner
-    return None
+    """Return a workload whose pod template matches a Service's selector, preferably one that should have pods."""
+    owners = workloads_matching(from_labels(service.spec.selector), service.metadata.namespace, cluster)
+    return min(owners, key=lambda owner: kind_name(owner).endswith("Job") or not desired_pods(owner), default=None)
 
 
 def expects_endpoints(service: core.Service, cluster: ClusterView) -> bool:

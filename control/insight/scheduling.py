@@ -13,7 +13,7 @@ from knarr.control.api import meta
 from knarr.control.api.codec import to_json
 from knarr.control.api.pods import resources
 from knarr.control.api.storage import claims
-from knarr.control.insight import remedies
+from knarr.control.insight import placement_rules, remedies
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import (
     Step,
@@ -197,19 +197,30 @@ class Placement:
         if filter_ == "NodeVolumeLimits":
             return "cannot attach any more volumes."
         if filter_ == "VolumeRestrictions":
-            return "cannot run the pod, because another pod uses its ReadWriteOncePod claim."
+            for other in (other for node in self.infos.values() for other in node.pods.values()):
+                for key in self.record.storage.exclusive.intersection(other.volume_claims):
+                    return f"cannot run the pod, because pod {other.key} uses its ReadWriteOncePod claim {key}."
         if filter_ == "TaintToleration":
             taint = _taint(reasons[0])
             if taint.startswith(CONDITION_TAINT_PREFIX):
                 return f"accepts no new pods while its state is {taint.removeprefix(CONDITION_TAINT_PREFIX)}."
             return f"has the taint {taint}, which the pod does not tolerate."
-        if filter_ == "NodeAffinity" and (selector := dict(self.pod.spec.nodeSelector)):
-            missing = [f"{key}={value}" for key, value in selector.items() if info.labels.get(key) != value]
-            if missing:
-                return f"lacks the label {join_names(missing)}, which the pod's nodeSelector requires."
+        if rules := " It also ".join(self._violated_rules(filter_, info)):
+            return rules
         if not reasons[0].startswith("node(s) "):
             return sentence(f"was rejected: {reasons[0]}")
         return sentence(reasons[0].removeprefix("node(s) ").replace("were ", "is ").replace("didn't", "does not"))
+
+    def _violated_rules(self, filter_: str, info: NodeInfo) -> Iterator[str]:
+        record = self.record
+        if filter_ == "NodeAffinity":
+            yield from placement_rules.node_labels(self.pod.spec, info.labels, info.name, self.cluster)
+        elif filter_ in ("VolumeBinding", "VolumeZone"):
+            yield from placement_rules.volumes(record.storage, info)
+        elif filter_ == "InterPodAffinity" and record.affinity is not None:
+            yield from placement_rules.neighbors(record.affinity, record, info, self.infos.values())
+        elif filter_ == "PodTopologySpread" and record.spread is not None:
+            yield from placement_rules.topology_spread(record.spread, info)
 
     def _describe_shortage(self, reason: str, info: NodeInfo) -> str:
         name = reason.removeprefix("Insufficient ")

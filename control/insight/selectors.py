@@ -7,12 +7,14 @@ import re
 from collections.abc import Sequence
 
 from knarr.control.api import meta
-from knarr.control.api.formats.selectors import from_labels, from_message
+from knarr.control.api.formats.selectors import budget_selector, from_labels, from_message
 from knarr.control.api.meta import ApiObject
-from knarr.control.insight import portability, remedies
+from knarr.control.insight import portability, progress, remedies
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import Step, because, count, join_names, kind_name, namespace_flag, object_arg
+from knarr.control.insight.health.states import State
+from knarr.control.insight.object_health import health_of
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s import networking_v1_pb2 as networking
 from knarr.protos.k8s.policy_v1_pb2 import PodDisruptionBudget
@@ -30,13 +32,13 @@ def check_service(checks: Checklist, service: core.Service, pods: Sequence[core.
     """
     checks.checked.append("selector")
     samples = {object_arg(remedies.top_owner(pod, cluster)): pod for pod in pods}
-    own = next((pod for pod in samples.values() if _belongs_to(service, pod, cluster)), None)
+    own = next((pod for pod in samples.values() if belongs_to(service, pod, cluster)), None)
     services = [item for item in cluster.visible("services", service.metadata.namespace) or () if item != service]
     for pod in samples.values():
         if own is None:
             break
-        rival = next((item for item in services if _selects(item, pod) and _belongs_to(item, pod, cluster)), None)
-        if rival is None or _belongs_to(service, pod, cluster):
+        rival = next((item for item in services if _selects(item, pod) and belongs_to(item, pod, cluster)), None)
+        if rival is None or belongs_to(service, pod, cluster):
             continue
         owner = remedies.top_owner(pod, cluster)
         text = f"also selects the pods of {kind_name(owner)} {owner.metadata.name}, which has its own Service "
@@ -72,7 +74,7 @@ def _release(obj: ApiObject) -> str:
     return str(next((labels[key] for key in RELEASE_LABELS if key in labels), ""))
 
 
-def _belongs_to(service: core.Service, pod: core.Pod, cluster: ClusterView) -> bool:
+def belongs_to(service: core.Service, pod: core.Pod, cluster: ClusterView) -> bool:
     """Return whether a Service's name or release label matches a pod's workload."""
     name = re.sub(r"-(svc|service|headless)$", "", service.metadata.name)
     owner = re.sub(r"-(deploy|deployment)$", "", remedies.top_owner(pod, cluster).metadata.name)
@@ -125,8 +127,15 @@ def why_budget(budget: PodDisruptionBudget, cluster: ClusterView) -> pb.WhyRespo
     """Explain whether a PodDisruptionBudget lets a node be drained."""
     checks = Checklist(checked=["selector", "allowed disruptions"])
     status = budget.status
-    if not status.expectedPods:
-        checks.warnings.append(Issue("its selector matches no pod", [_show_labels(budget)]))
+    selector = budget_selector(budget)
+    namespace = budget.metadata.namespace
+    pods = [pod for pod in cluster.visible("pods", namespace) or () if selector.matches(pod.metadata.labels)]
+    states = {health_of(pod, cluster).state for pod in pods}
+    if not status.expectedPods or states == {State.STOPPED}:
+        if not (pods or any(progress.workloads_matching(selector, namespace, cluster))):
+            checks.warnings.append(Issue("its selector matches no pod", [_show_labels(budget)]))
+    elif not status.disruptionsAllowed and states & {State.STARTING, State.TERMINATING}:
+        checks.pending.append("allows no disruption while its pods are starting or stopping")
     elif not status.disruptionsAllowed:
         text = f"blocks evictions, and so draining a node: it requires {count(status.desiredHealthy, 'ready pod')}, "
         step = remedies.manifest(budget, cluster, "add replicas, or lower minAvailable or raise maxUnavailable")

@@ -25,13 +25,16 @@ from knarr.control.insight.formatting import (
     count,
     flag_for,
     join_names,
+    kind_name,
     namespace_flag,
     object_arg,
     sentence,
     similar_names,
 )
 from knarr.control.insight.health.services import BUILT_IN
+from knarr.control.insight.health.states import State
 from knarr.control.insight.interceptions import describe_programs, intercepted_pods
+from knarr.control.insight.object_health import REPLICATED_KINDS, health_of
 from knarr.control.insight.pods import why_pod
 from knarr.control.insight.remedies import set_field
 from knarr.control.insight.sockets import open_ports, port_problem
@@ -58,12 +61,17 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
     if service.spec.type == "ExternalName":
         return _explain_alias(service, cluster)
     if not service.spec.selector:
-        return _explain_no_selector(service, cluster)
+        return _explain_no_selector(service, cluster, is_backend=port is not None)
     pods = selected_pods(service, cluster)
     ready = ready_pods(service, cluster)
     waiting = None if ready else _explain_wait(service, pods, cluster)
     if waiting is not None:
         return waiting
+    if not ready and health_of(service, cluster).state in (State.STOPPED, State.COMPLETED):
+        cause = progress.owner_behind(service, cluster) or pods[0]
+        return build_response(
+            service, f"Service {service.metadata.name} has no endpoints.", is_problem=False, cause=cause
+        )
     if not pods:
         return _explain_no_pods(service, cluster)
     excluded = []
@@ -76,6 +84,10 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
     examined = examined_pods(service, cluster)
     service_ports = service.spec.ports if port is None else [port]
     for service_port in service_ports:
+        if port is None and _is_placeholder(service, service_port, examined, cluster):
+            text = f"Its pods do not use port {service_port.port}, which a headless Service does not require."
+            checks.reasons.append(because(text))
+            continue
         reachable = _check_target_port(checks, service, service_port, examined, cluster)
         if reachable is None or port is not None:
             continue
@@ -106,6 +118,20 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
     return checks.report(service, healthy)
 
 
+def _is_placeholder(
+    service: core.Service, port: core.ServicePort, pods: Sequence[core.Pod], cluster: ClusterView
+) -> bool:
+    """Whether a Service is headless, and its pods are known not to use a port, not even on a loopback address."""
+    if service.spec.clusterIP != "None":
+        return False
+    for pod in pods:
+        number = target_port(port, pod)
+        sockets = cluster.sockets(pod)
+        if number and (sockets is None or any(socket.port == number for socket in sockets)):
+            return False
+    return bool(pods)
+
+
 def _explain_wait(service: core.Service, pods: Sequence[core.Pod], cluster: ClusterView) -> pb.WhyResponse | None:
     """Explain that a Service has no endpoints because its pods are starting or being replaced.
 
@@ -116,7 +142,7 @@ def _explain_wait(service: core.Service, pods: Sequence[core.Pod], cluster: Clus
         cause = why_starting(alive, cluster)
     elif progress.announced_wait(service):
         return progress.why_held(service)
-    elif (owner := progress.owner_behind(service, cluster)) is not None:
+    elif (owner := progress.owner_behind(service, cluster)) is not None and kind_name(owner) in REPLICATED_KINDS:
         result = why_workload(owner, cluster)
         cause = result.summary if result.is_progressing else ""
     elif pods:
@@ -142,6 +168,8 @@ def check_backend(
     checks.include(result)
     if result.is_progressing:
         checks.pending.append(f"is waiting for a backend. {result.summary.removesuffix('.')}")
+    elif result.HasField("cause") and not result.is_problem:
+        checks.idle = f"has no pods behind service {service.metadata.name}, because none is meant to run now"
     checks.reasons.append(because(f"{request.label}: {result.summary}", about=service))
     for pod in examined_pods(service, cluster)[:1]:
         portability.check_backend(checks, pod, cluster)
@@ -337,7 +365,7 @@ def _format_labels(labels: dict[str, str]) -> str:
     return ",".join(f"{key}={value}" for key, value in sorted(labels.items()))
 
 
-def _explain_no_selector(service: core.Service, cluster: ClusterView) -> pb.WhyResponse:
+def _explain_no_selector(service: core.Service, cluster: ClusterView, is_backend: bool) -> pb.WhyResponse:
     name = f"Service {service.metadata.name}"
     endpoints = cluster.get("endpoints", meta.key(service))
     for text, steps in listeners.listen_failures(service, cluster):
@@ -375,7 +403,10 @@ def _explain_no_selector(service: core.Service, cluster: ClusterView) -> pb.WhyR
         return checks.record(build_response(service, text, is_problem=False))
     notes = ["Without a selector, its Endpoints must be created manually."]
     steps = [(f"ctl edit service/{service.metadata.name}{namespace_flag(service)}", "add a selector")]
-    return build_response(service, f"{name} has no endpoints: it has no selector.", notes, steps)
+    # The selector was probably forgotten if requests are routed here, or if pods seem to belong to the Service.
+    pods = cluster.visible("pods", service.metadata.namespace) or ()
+    is_needed = is_backend or any(selectors.belongs_to(service, pod, cluster) for pod in pods)
+    return build_response(service, f"{name} has no endpoints: it has no selector.", notes, steps, is_needed)
 
 
 def suggest_services(obj: ApiObject, pointer: str, missing: str, existing: Iterable[str]) -> list[Step]:

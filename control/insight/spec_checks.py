@@ -11,10 +11,11 @@ from knarr.control.insight import addresses, remedies
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.configuration import mounted_files, variables
 from knarr.control.insight.formatting import Finding, namespace_flag
+from knarr.formats.references import referenced_names
 from knarr.protos.k8s import core_v1_pb2 as core
 
 SHELL_REFERENCE = re.compile(r"\$\{?([A-Z_][A-Z0-9_]*)")
-REFERENCE = re.compile(r"(?<!\$)\$\(([A-Z_][A-Z0-9_]*)\)")
+VARIABLE_NAME = re.compile(r"[A-Z_][A-Z0-9_]*")
 SERVICE_VARIABLE = re.compile(r"_(SERVICE_HOST|PORT)")
 """Matches the names of the environment variables that the kubelet sets for Services."""
 
@@ -31,7 +32,7 @@ def _references(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> It
     for index, variable in enumerate(spec.env):
         start = f"variable {variable.name} contains"
         if not spec.envFrom:
-            for name in REFERENCE.findall(variable.value):
+            for name in sorted(filter(VARIABLE_NAME.fullmatch, referenced_names(variable.value))):
                 if name not in names[:index] and not SERVICE_VARIABLE.search(name):
                     where = "is defined after it" if name in names[index + 1 :] else "is not defined earlier in env"
                     step = remedies.manifest(pod, cluster, f"define {name} before {variable.name} in env")
@@ -78,7 +79,8 @@ def _mounts(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterat
 
 def _proxy(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[Finding]:
     values = {name.upper(): setting.value for name, setting in variables(pod, spec, cluster).items()}
-    if not values.get("HTTP_PROXY"):
+    is_unknown = "NO_PROXY" in {variable.name.upper() for variable in spec.env} - values.keys()
+    if not values.get("HTTP_PROXY") or is_unknown or b"$(" in values.get("NO_PROXY", b""):
         return
     exempt = [item.strip().lstrip("*.") for item in values.get("NO_PROXY", b"-").decode(errors="replace").split(",")]
     proxies = {match["host"] for match in addresses.URL.finditer(values["HTTP_PROXY"].decode(errors="replace"))}

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 
 from knarr.control.insight import remedies
 from knarr.control.insight.cluster_view import ClusterView
-from knarr.control.insight.configuration import variables
+from knarr.control.insight.configuration import expanded, variables
 from knarr.control.insight.formatting import Finding, join_names, namespace_flag
 from knarr.control.insight.shared.settings import REJECTED_VALUE, requested_variables
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -64,7 +64,8 @@ def _port_conflict(pod: core.Pod, spec: core.Container, log: Sequence[str], clus
     running = [status.name for status in pod.status.containerStatuses if status.state.HasField("running")]
     if not running or spec.name in running:
         return None
-    words = " ".join((*log, *spec.command, *spec.args, *(variable.value for variable in spec.env)))
+    received = expanded(pod, spec, cluster)
+    words = " ".join((*log, *received.command, *received.args, *(variable.value for variable in received.env)))
     mentioned = {*map(int, re.findall(r"\b\d{2,5}\b", words)), *(port.containerPort for port in spec.ports)}
     for port in sorted(mentioned & {socket.port for socket in cluster.sockets(pod) or ()}):
         step = remedies.manifest(pod, cluster, "give each container its own port")

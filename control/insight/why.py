@@ -10,7 +10,7 @@ from knarr.control.insight.checklist import describe_checks
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import because, builtin_kind
 from knarr.control.insight.gatewayapi import gateway_kind
-from knarr.control.insight.object_health import REPLICATED_KINDS
+from knarr.control.insight.object_health import REPLICATED_KINDS, is_superseded
 from knarr.control.insight.one_shots import why_completed
 from knarr.control.insight.pods import why_pod
 from knarr.control.insight.real_kind import add_differences
@@ -49,6 +49,8 @@ def why(
         namespaced: the plurals of the namespaced kinds.
     """
     response = explain_with_causes(obj, cluster, then, namespaced)
+    if is_superseded(obj, cluster):
+        response.reasons.append(because("It needs no attention, because its workload has recovered."))
     if builtin_kind(obj) == "Service":
         response.reasons.extend(services.recent_connections(obj, cluster))
     elif gateway_kind(obj) == "Gateway":
@@ -68,6 +70,9 @@ def explain_with_causes(
     chain = [_explain_object(obj, cluster, then, namespaced)]
     while chain[-1].HasField("cause") and all(link.object != chain[-1].cause for link in chain):
         chain.append(_explain_object(cluster.resolve(chain[-1].cause), cluster, None, ()))
+    if is_superseded(obj, cluster):
+        for link in chain:
+            link.is_problem = False
     if len(chain) == 1:
         return chain[0]
     first, *between, last = chain
@@ -78,7 +83,8 @@ def explain_with_causes(
         reasons={reason.text: reason for reason in reasons}.values(),
         next={step.command: step for link in reversed(chain) for step in link.next}.values(),
         nodes=first.nodes,
-        is_problem=last.is_problem or builtin_kind(obj) != "Job",  # a job whose pod is merely starting is healthy
+        # A Job whose pod is merely starting is healthy.
+        is_problem=last.is_problem or (first.is_problem and builtin_kind(obj) != "Job"),
         is_progressing=last.is_progressing and builtin_kind(obj) == "Job",
         cause=last.object,
         brief=last.brief,

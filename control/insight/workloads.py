@@ -38,6 +38,7 @@ from knarr.control.insight.health.workloads import (
 )
 from knarr.control.insight.interceptions import has_placeholder, intercepted_pods, why_intercepted, why_placeholder
 from knarr.control.insight.object_health import health_of, hides_pods, pods_of, with_health
+from knarr.control.insight.placement_rules import node_labels
 from knarr.control.insight.pods import why_pod
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
@@ -106,12 +107,20 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     if responsible is not None:
         if starting := why_starting([responsible, *unready], cluster):
             return progress.report(owner, f"{state}. {starting}", reasons)
-        return build_response(owner, text, reasons, steps, cause=responsible)
-    if health.state is State.STOPPED and not pods:
-        return build_response(owner, f"{name} has no pods, because it is scaled to 0.", reasons, is_problem=False)
+        return build_response(owner, text, reasons, steps, health.state is not State.STOPPED, cause=responsible)
+    if health.state is State.STOPPED and all(map(meta.pod_is_finished, pods)):
+        cause = "it is scaled to 0"
+        if kind == "DaemonSet":
+            cause = "it selects no node"
+            for node in [*(cluster.visible("nodes") or ())][:1]:
+                rules = node_labels(owner.spec.template.spec, node.metadata.labels, node.metadata.name, cluster)
+                reasons += [because(f"Node {node.metadata.name} {rule}") for rule in rules]
+        return build_response(owner, f"{name} has no pods, because {cause}.", reasons, is_problem=False)
     if health.reason == MISSING_PODS:
         if not health.is_problem:
             return progress.report(owner, f"is {health.message} ({ready_count}/{desired} pods ready)", reasons)
+        if kind == "Deployment" and owner.spec.paused and not cluster.of(owner, "replicasets"):
+            return build_response(owner, f"{name} {state}, because its first rollout is paused.", reasons, steps)
         reasons.append(because(f"It has {count(len(pods), 'pod')}; the controller has not created the others yet."))
         steps.append((f"ctl describe {argument}", "show its events"))
         steps.append(("ctl status", "check that the controllers are running"))
@@ -128,7 +137,7 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     if kind == "Deployment" and owner.spec.paused and alive:
         current = newest(owner, cluster.of(owner, "replicasets"))
         if current is None:
-            checks.issues.append(Issue("runs an older template: its rollout is paused", steps))
+            checks.warnings.append(Issue("its pods have an older template, because its rollout is paused", steps))
     if kind == "StatefulSet":
         _check_service_name(checks, owner, cluster)
         _check_update_strategy(checks, owner, alive)
@@ -153,6 +162,7 @@ def _examine_ready_pods(checks: Checklist, pods: Sequence[core.Pod], cluster: Cl
 
 def why_starting(pods: Sequence[core.Pod], cluster: ClusterView) -> str:
     """Return a summary of one pod's state if the unready pods appear to be starting normally, or else ""."""
+    pods = [pod for pod in pods if not pod.spec.schedulingGates]
     oldest = sorted(pods, key=lambda pod: pod.metadata.creationTimestamp.seconds)[:EXAMINED_MAX]
     examined = [least_healthy(with_health(pods, cluster))[0], *oldest] if pods else []
     if examined and all(why_pod(pod, cluster, None).is_progressing for pod in examined):
@@ -274,7 +284,7 @@ def why_job(job: batch.Job, cluster: ClusterView) -> pb.WhyResponse:
     if health.reason == SUSPENDED:
         patch = remedies.as_patch({"spec": {"suspend": False}})
         step = f"ctl patch {object_arg(job)}{namespace_flag(job)} {patch}", "resume it"
-        return build_response(job, f"{name} is suspended, so it creates no pods.", steps=[step])
+        return build_response(job, f"{name} is suspended, so it creates no pods.", steps=[step], is_problem=False)
     text = (
         f"{name} is running: {job.status.succeeded} succeeded, {job.status.failed} failed, {job.status.active} active."
     )
@@ -290,7 +300,7 @@ def why_cronjob(cronjob: batch.CronJob, cluster: ClusterView) -> pb.WhyResponse:
     health = health_of(cronjob, cluster)
     if health.state is State.STOPPED:
         return build_response(cronjob, f"{name} is suspended, so it creates no jobs.", is_problem=False)
-    if job is not None and why_job(job, cluster).is_problem:
+    if job is not None and health_of(job, cluster).state is not State.STOPPED and why_job(job, cluster).is_problem:
         return build_response(cronjob, f"The last job of {name} has not succeeded.", cause=job)
     if health.part:  # a newer job is still running
         last = cluster.get("jobs", f"{cronjob.metadata.namespace}/{health.part}")
@@ -314,6 +324,8 @@ def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, cluster: Clu
     limited = meta.find_condition(status.conditions, "ScalingLimited")
     target = autoscaler.spec.scaleTargetRef
     ref = f"{target.kind.lower()}/{target.name}"
+    if any(condition.reason == "ScalingDisabled" for condition in status.conditions):
+        return build_response(autoscaler, f"{name} is inactive, because {ref} is scaled to 0.", is_problem=False)
     if failed:
         steps = [("ctl top pods" + flag, "check that metrics are available")]
         if failed[0].reason == "FailedGetScale":
@@ -329,7 +341,8 @@ def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, cluster: Clu
     reasons.append("It does not scale while usage is within 10% of the target.")
     if status.HasField("lastScaleTime"):
         reasons.append(f"It last scaled {ago(status.lastScaleTime, cluster.now)}.")
-    is_limited = limited is not None and limited.status == "True"
-    text = f"{name} requests {status.desiredReplicas} replicas, and {ref} has {status.currentReplicas}."
+    # It is normal to idle at minReplicas, or to be slowed down by a scaling policy.
+    is_limited = limited is not None and limited.status == "True" and limited.reason == "TooManyReplicas"
+    text = f"{name} requests {count(status.desiredReplicas, 'replica')}, and {ref} has {status.currentReplicas}."
     steps = [(f"ctl edit hpa/{autoscaler.metadata.name}{flag}", "change its limits")] if is_limited else []
     return build_response(autoscaler, text, reasons, steps, is_problem=is_limited)

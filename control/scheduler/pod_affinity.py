@@ -84,7 +84,7 @@ class PodAffinity:
         if any(any(counts.values()) for counts in matches.values()):
             return all(key in matches and matches[key][labels[key]] for key in keys)
         # The first pod of a group with affinity to itself may run in any domain.
-        return all(self._selects(term, self._pod) for term in terms)
+        return all(self.selects(term, self._pod) for term in terms)
 
     def _totals_after(self, labels: Labels, changes: Changes) -> Totals:
         totals = {effect: {key: sums[key].copy() for key in sums} for effect, sums in self._totals.items()}
@@ -96,7 +96,7 @@ class PodAffinity:
     def _effects(self, other: Profile) -> Iterator[tuple[Effect, str, int]]:
         """Yield each effect of a running pod, with its topology key and amount."""
         pod = self._pod
-        if all(self._selects(term, other) for term in pod.required_affinity):
+        if all(self.selects(term, other) for term in pod.required_affinity):
             for term in pod.required_affinity:
                 yield Effect.SATISFIES_AFFINITY, term.topology_key, 1
         for effect, terms, target in (
@@ -106,10 +106,11 @@ class PodAffinity:
             (Effect.POINTS, other.preferred + other.required_affinity, pod),
         ):
             for term in terms:
-                if self._selects(term, target):
+                if self.selects(term, target):
                     yield effect, term.topology_key, term.weight
 
-    def _selects(self, term: Term, target: Profile) -> bool:
+    def selects(self, term: Term, target: Profile) -> bool:
+        """Whether a term applies to a pod, judging by the pod's labels and namespace."""
         if not term.selector.matches(dict(target.labels)):
             return False
         if target.namespace in term.namespaces:

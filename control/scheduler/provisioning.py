@@ -25,11 +25,14 @@ class Provisioning:
     places: tuple[selectors.Selector, ...] | None = None
     """Selectors for the nodes with enough free storage, or None if the driver does not report capacity."""
 
+    def allows(self, labels: Mapping[str, str]) -> bool:
+        """Whether a node is within the allowed topologies."""
+        terms = self.topologies
+        return not terms or any(all(labels.get(key) in values for key, values in term.items()) for term in terms)
+
     def refusal(self, labels: Mapping[str, str]) -> str:
         """Return the reason why the claim cannot get a volume on a node, or "" if it can."""
-        if self.topologies and not any(
-            all(labels.get(key) in values for key, values in term.items()) for term in self.topologies
-        ):
+        if not self.allows(labels):
             return NO_VOLUME
         if self.places is not None and not any(place.matches(labels) for place in self.places):
             return "node(s) did not have enough free storage"

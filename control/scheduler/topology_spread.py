@@ -9,7 +9,7 @@ This module is pure (it does no I/O).
 
 import math
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
 from operator import add
 from typing import Any, NamedTuple, Protocol
@@ -150,17 +150,23 @@ class TopologySpread:
 
     def refusal(self, node: Node, changes: Changes) -> str:
         """Return the reason why a DoNotSchedule constraint rules out a node, or "" if the pod fits."""
+        for constraint, _ in self.violated(node, changes):
+            return TOO_SKEWED if constraint.key in node.labels else f"{TOO_SKEWED} (missing required label)"
+        return ""
+
+    def violated(self, node: Node, changes: Changes) -> Iterator[tuple[Constraint, Mapping[str, int]]]:
+        """Yield each constraint that rules out a node, with the number of matching pods in each domain."""
         for constraint, counts, limit in zip(self.hard, self._counts, self._limits, strict=True):
             domain = node.labels.get(constraint.key)
             if domain is None:
-                return f"{TOO_SKEWED} (missing required label)"
+                yield constraint, counts
+                continue
             count = counts.get(domain, 0)
             for other, change in changes.items():
                 if self._is_counted(constraint, other) and constraint.selector.matches(dict(other.labels)):
                     count += change
             if count > (self._limit(constraint, counts | {domain: count}) if changes else limit):
-                return TOO_SKEWED
-        return ""
+                yield constraint, counts
 
     def penalties(self, feasible: Sequence[Node]) -> list[float]:
         """Return how crowded the domains of each node are, for the ScheduleAnyway constraints.

@@ -17,12 +17,14 @@ class Broken:
     """``words`` identify the object for ``ctl why``, and ``cause`` is a pattern for the first line of its output.
 
     If the first step is only informational, its output contains ``shows``. Otherwise the step must fix the object.
+    A state that ``is_deliberate`` gets an explanation and a step, but is not a problem.
     """
 
     words: str
     cause: str
     objects: list[Manifest]
     shows: str = ""
+    is_deliberate: bool = False
 
 
 def manifest(kind: str, name: str, version: str = "v1", namespace: str = "default", **rest: Any) -> Manifest:
@@ -142,7 +144,12 @@ WITHOUT_NODE = [
         [fake_node("silent", "unreachable"), pod("stranded", spec=on("silent"))],
         shows="kubelet",
     ),
-    Broken("pod/gated", "scheduling gate review", [pod("gated", spec={"schedulingGates": [{"name": "review"}]})]),
+    Broken(
+        "pod/gated",
+        "scheduling gate review",
+        [pod("gated", spec={"schedulingGates": [{"name": "review"}]})],
+        is_deliberate=True,
+    ),
     Broken("deployment/foreign", "the scheduler volcano", [deployment("foreign", spec={"schedulerName": "volcano"})]),
     Broken(
         "deployment/apart",

@@ -123,6 +123,8 @@ def _judge_finished(pod: core.Pod) -> Health | None:
 
 
 def _judge_unscheduled(pod: core.Pod, now: float) -> Health:
+    if pod.spec.schedulingGates:
+        return Health(State.STOPPED, "SchedulingGated")
     scheduled = meta.find_condition(pod.status.conditions, "PodScheduled")
     if scheduled is not None and scheduled.message:
         return Health(State.PENDING, scheduled.reason or "Pending", scheduled.message)

@@ -30,6 +30,8 @@ def judge_service(service: core.Service, ready_endpoints: int, pods: JudgedPods,
         return Health(State.FAILING, NO_ENDPOINTS, "none of its pods is ready")
     if pods and all(health.state is State.COMPLETED for _, health in pods):
         return Health(State.COMPLETED, message="its pods have completed")
+    if pods and all(health.state in (State.STOPPED, State.COMPLETED) for _, health in pods):
+        return Health(State.STOPPED, NO_ENDPOINTS, "its pods are not meant to run now")
     if pods or awaits_pods:
         return Health(State.STARTING, NO_ENDPOINTS, "waiting for its pods")
     return Health(State.FAILING, NO_ENDPOINTS, "no pod matches its selector")

@@ -57,7 +57,7 @@ def judge_job(job: batch.Job, pods: JudgedPods = (), awaited: str = "", rejectio
     if failure is not None and failure.status == "True":
         return Health(State.FAILING, failure.reason or "Failed", failure.message, unready.part if unready else "")
     if job.spec.suspend:
-        return Health(State.STARTING if awaited else State.PENDING, SUSPENDED, awaited)
+        return Health(State.STARTING if awaited else State.STOPPED, SUSPENDED, awaited)
     return unready or Health(State.READY)
 
 

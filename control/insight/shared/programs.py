@@ -32,7 +32,7 @@ def shell_script(spec: core.Container) -> list[str]:
 
 def doubtful_command(subject: Subject) -> Iterator[Finding]:
     """Report misuses of the shell in a command, such as ``&&`` without a shell or extra arguments after ``sh -c``."""
-    spec = subject.spec
+    spec = subject.received()
     words = [*spec.command, *spec.args]
     script = shell_script(spec)
     # The other items become $0, $1 and so on, so a script that uses these means to have them.
@@ -97,7 +97,7 @@ def _missing_executable(subject: Subject) -> Finding:
     step = _set_program(subject, "PROGRAM", "use an executable that exists in the image")
     if program is None or program.path:
         return f"{name}, or an interpreter that it needs, was not found", [step]
-    if "/" not in name and any(variable.name == "PATH" for variable in subject.spec.env):
+    if "/" not in name and any(variable.name == "PATH" for variable in subject.received().env):
         step = subject.edit("list all directories in PATH; $PATH is not expanded to that of the image")
         setting = subject.term("env", "its environment")
         return f"{name} is not in the PATH that {setting} sets, which replaces that of the image", [step]

@@ -41,7 +41,7 @@ def requested_variables(log: Sequence[str]) -> list[str]:
 
 
 def _unexpanded_variable(subject: Subject, log: Sequence[str]) -> Finding | None:
-    spec = subject.spec
+    spec = subject.received()
     words = [*spec.command, *spec.args]
     has_shell = any(SHELL_FLAG.fullmatch(word) for word in words)
     texts = [variable.value for variable in spec.env]
@@ -61,9 +61,10 @@ def _unexpanded_variable(subject: Subject, log: Sequence[str]) -> Finding | None
 
 def _joined_argument(subject: Subject, log: Sequence[str]) -> Finding | None:
     errors = [line for line in log if REJECTED_VALUE.search(line) or "unrecognized" in line]
-    if shell_script(subject.spec):
+    spec = subject.received()
+    if shell_script(spec):
         return None
-    for word in (*subject.spec.command, *subject.spec.args):
+    for word in (*spec.command, *spec.args):
         if re.fullmatch(r"--?[\w.-]+ \S.*", word) and any(word.lstrip("-") in line for line in errors):
             step = subject.edit("make the flag and its value two items of the list")
             return f"it receives '{word}' as a single argument", [step]
@@ -131,7 +132,7 @@ def _quoted_value(subject: Subject, log: Sequence[str]) -> Finding | None:
 def _foreign_address(subject: Subject, log: Sequence[str]) -> Finding | None:
     """Report that a program is configured to listen on an IP address that the container does not have."""
     errors = " ".join(matching(log, "assign requested address|address not available|EADDRNOTAVAIL"))
-    spec = subject.spec
+    spec = subject.received()
     # connect(2) fails with the same error if it finds no local address or port to use.
     if not errors or "connect" in errors.lower():
         return None

@@ -58,6 +58,10 @@ class Subject(ABC):
     def variables(self) -> Mapping[str, str | None]:
         """Return the container's environment variables. Values that the user may not read are None."""
 
+    def received(self) -> core.Container:
+        """Return the command, arguments and variables after the expansion of ``$(NAME)``, as far as it is known."""
+        return self.spec
+
     @abstractmethod
     def shm_bytes(self) -> int:
         """The size of /dev/shm, unless something is mounted there."""

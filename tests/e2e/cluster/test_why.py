@@ -104,7 +104,8 @@ def test_the_first_line_is_the_cause_and_the_first_step_helps(
     cluster: Any, fill: Callable[[str], str], tmp_path: Path
 ) -> None:
     def names_cause(thing: Broken, explanation: Any) -> Any:
-        return explanation.get("isProblem") and re.search(fill(thing.cause), explanation["summary"])
+        is_judged = explanation.get("isProblem", False) != thing.is_deliberate
+        return is_judged and re.search(fill(thing.cause), explanation["summary"])
 
     def is_fixed(thing: Broken, explanation: Any) -> Any:
         return re.search("is running and ready|is ready [(]|has completed|sends requests", explanation["summary"]) and (
@@ -133,7 +134,7 @@ def test_the_first_line_is_the_cause_and_the_first_step_helps(
     assert not any([unexplained, useless, unfixed]), "\n".join([unexplained, *useless, unfixed])
 
     names = [line.split()[0] for line in overview.splitlines()[1:] if line]
-    assert {thing.words for thing in THINGS if " -n " not in thing.words} <= set(names)
+    assert {thing.words for thing in THINGS if " -n " not in thing.words and not thing.is_deliberate} <= set(names)
     assert names[0] == "node/silent" and names.index("deployment/crash") < names.index("deployment/apart")
     assert not {"deployment/web", "service/web"} & set(names)
     assert re.search("^deployment/crash .*DATABASE_URL is not set", overview, re.MULTILINE)

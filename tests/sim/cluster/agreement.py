@@ -39,19 +39,32 @@ def check(world, history, is_broken, now):
             world.fail(f"{name_of(obj)} is {truth}, but not for {', '.join(wrong)}: {health}; {response.summary}")
 
 
+def _is_replaced(history, pod):
+    """Whether a pod has failed, and its controller has completed or has enough other pods."""
+    owners = (owner for kind in KINDS for owner in history.all(kind) if meta.is_controlled_by(pod, owner))
+    owner = next(owners, None) if pod.status.phase == "Failed" else None
+    if owner is None:
+        return False
+    if kind_of(owner) == "Job":
+        return meta.condition_is(owner.status.conditions, "Complete")
+    desired = owner.status.desiredNumberScheduled if kind_of(owner) == "DaemonSet" else owner.spec.replicas
+    return sum(map(is_active, history.owned("Pod", owner))) >= desired
+
+
 def _is_failing(history, obj, is_broken):
     kind = kind_of(obj)
     if meta.is_deleting(obj):  # at rest, its deletion is stuck
         return True
     if kind == "Pod":
-        return not obj.spec.nodeName or is_broken(obj)
+        return not _is_replaced(history, obj) and (not obj.spec.nodeName or is_broken(obj))
     owners = history.owned("ReplicaSet", obj) if kind == "Deployment" else [obj]
     pods = [pod for owner in owners for pod in history.owned("Pod", owner)]
     if kind == "Job":
         if meta.condition_is(obj.status.conditions, "Complete"):
             return False
-        is_halted = obj.spec.suspend or meta.condition_is(obj.status.conditions, "Failed")
-        return is_halted or any(_is_failing(history, pod, is_broken) for pod in pods)
+        if meta.condition_is(obj.status.conditions, "Failed"):
+            return True
+        return not obj.spec.suspend and any(_is_failing(history, pod, is_broken) for pod in pods)
     active = list(filter(is_active, pods))
     desired = obj.status.desiredNumberScheduled if kind == "DaemonSet" else obj.spec.replicas
     return len(active) < desired or any(_is_failing(history, pod, is_broken) for pod in active)
