@@ -51,7 +51,7 @@ from knarr.control.kubelet.storage.csi.plugins import Plugins
 from knarr.control.kubelet.storage.provisioner import Provisioner
 from knarr.control.kubelet.storage.volumes import Volumes
 from knarr.installation.release import release
-from knarr.linux import resolver
+from knarr.linux import procfs, resolver
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr.node_pb2_grpc import add_NodeServicer_to_server
@@ -269,7 +269,7 @@ async def services(
             memory_bytes=machine.memory_bytes,
             hugepages=hugepages,
             systemd_cgroups=systemd_cgroups,
-            unified_cgroups=Path("/sys/fs/cgroup/cgroup.controllers").exists(),
+            unified_cgroups=procfs.cgroup_version() == 2,
             keeps_id=args.keep_id,
             cgroup_root=cgroup_root,
             owner=cgroup_root if args.shared_runtime else "",

@@ -31,12 +31,6 @@ def detect() -> Cgroups:
     raise CgroupError("no cgroups are mounted: mount cgroup2 on /sys/fs/cgroup")
 
 
-def host_version() -> int:
-    """The host's cgroup version, 1 or 2, even if its cgroups are hidden from this process. Hybrid counts as 1."""
-    has_v1_memory = any("memory" in controllers.split(",") for controllers in procfs.cgroups("self"))
-    return 1 if has_v1_memory else 2
-
-
 def parse(mountinfo: str) -> tuple[dict[str, Path], Path | None]:
     """Return the mount point of each cgroup v1 controller, and the cgroup v2 mount point if there is one."""
     tops: dict[str, Path] = {}

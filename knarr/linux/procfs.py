@@ -142,6 +142,12 @@ def cgroups(process: int | str) -> dict[str, str]:
     return {controllers: path for _, controllers, path in lines}
 
 
+def cgroup_version() -> int:
+    """The host's cgroup version, 1 or 2, even if its cgroups are hidden from this process. Hybrid counts as 1."""
+    has_v1_memory = any("memory" in controllers.split(",") for controllers in cgroups("self"))
+    return 1 if has_v1_memory else 2
+
+
 class Mount:
     """A parsed line of /proc/PID/mountinfo. ``options`` lists the per-mount options, then the file system's."""
 

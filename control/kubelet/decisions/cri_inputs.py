@@ -20,7 +20,7 @@ class Node:
     memory_bytes: int = 0
     systemd_cgroups: bool = False
     unified_cgroups: bool = False
-    """True if the node has only cgroup v2."""
+    """True if the host has cgroup v2, even if knarr cannot use it and emulates its memory limits."""
     keeps_id: bool = False
     """Whether the runtime runs with ``--keep-id``, which maps a container's user to the host user."""
     cgroup_root: str = "/"

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from knarr.containers import hidden_limits, single_id
 from knarr.containers.docker_responses import BuildCacheRecord
-from knarr.cri_runtime.cgroups.detect import detect, host_version
+from knarr.cri_runtime.cgroups.detect import detect
 from knarr.cri_runtime.engine.api.containers import sizes
 from knarr.cri_runtime.engine.api.httputils import NEWEST, OLDEST, engine_of, json_response, version_of
 from knarr.cri_runtime.engine.build import cache
@@ -24,7 +24,7 @@ from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.engine.model.settings import LOG_DRIVERS
 from knarr.cri_runtime.images.oci.manifest import Platform
 from knarr.installation.release import release
-from knarr.linux import forwarding
+from knarr.linux import forwarding, procfs
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -142,7 +142,7 @@ def _limits() -> JsonObject:
     controllers = available_controllers(kind)
     return {
         "CgroupDriver": "none" if kind == "none" else "cgroupfs",
-        "CgroupVersion": str(host_version()),
+        "CgroupVersion": str(procfs.cgroup_version()),
         "MemoryLimit": True,
         **{limit: controller in controllers for limit, controller in LIMITS.items()},
         "OomKillDisable": False,

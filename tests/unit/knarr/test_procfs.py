@@ -66,3 +66,12 @@ def test_routes_are_in_host_byte_order(network: str, gateway: str, is_connected:
     route = procfs.Route("br0 {:08X} {:08X} 0001 0 0 0 {:08X} 0 0 0".format(*words))
     assert IPv4Network((route.destination, route.prefix_length)) == expected
     assert (route.device, route.is_connected) == ("br0", is_connected)
+
+
+@pytest.mark.parametrize(
+    ("text", "version"),
+    [("0::/a\n", 2), ("1:net_cls:/\n0::/\n", 2), ("4:cpu,memory:/\n0::/\n", 1), ("4:memory:/\n", 1)],
+)
+def test_the_memory_controller_decides_the_cgroup_version(text: str, version: int, monkeypatch) -> None:
+    monkeypatch.setattr(procfs, "read", lambda *_: text)
+    assert procfs.cgroup_version() == version
