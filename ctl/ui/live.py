@@ -10,12 +10,14 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from knarr.concurrency.tasks import background, race
-from knarr.control.client import Client
+from knarr.control.client import Client, errors
 from knarr.control.client.informer import Informer
 from knarr.ctl.lib.console.keys import is_interactive, reading_keys
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.ui.text import Objects, draw
 from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.apps_v1_pb2 import ReplicaSet
+from knarr.protos.k8s.batch_v1_pb2 import CronJob, Job
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 PAUSE_S = 0.25
@@ -33,6 +35,10 @@ async def show(client: Client, namespace: str, published: Callable[[], Mapping[s
     namespaces = {core.Node: "", core.Pod: namespace, core.Service: namespace, EndpointSlice: namespace}
     for kind, scope in namespaces.items():
         await client.list(kind, scope, limit=1)  # an informer would retry forever
+    for owner in (Job, CronJob, ReplicaSet):
+        with contextlib.suppress(errors.Forbidden):
+            await client.list(owner, namespace, limit=1)
+            namespaces[owner] = namespace
     informers: list[Informer[Any]] = [Informer(client, kind, scope) for kind, scope in namespaces.items()]
     changed = asyncio.Event()
     async with background(*(informer.run() for informer in informers)):
@@ -41,8 +47,9 @@ async def show(client: Client, namespace: str, published: Callable[[], Mapping[s
             informer.add_handler(lambda old, new: changed.set())
 
         def render(width: int, colors: bool) -> list[str]:
-            nodes, pods, services, slices = (informer.list() for informer in informers)
-            return draw(Objects(nodes, pods, services, slices, published(), time.time()), width, colors)
+            lists: dict[type, Any] = dict(zip(namespaces, (informer.list() for informer in informers), strict=True))
+            nodes, pods, services, slices, *_ = lists.values()
+            return draw(Objects(nodes, pods, services, slices, published(), time.time(), lists), width, colors)
 
         if is_interactive():
             await race(_wait_for_quit(), _follow(render, changed, "q"))

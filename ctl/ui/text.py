@@ -11,8 +11,9 @@ from typing import Any
 from knarr.control.api.formats.quantity import milli
 from knarr.control.api.meta import condition_is
 from knarr.control.api.pods.resources import pod_requests
-from knarr.control.insight.health.pods import judge_pod
+from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.health.states import State
+from knarr.control.insight.object_health import health_of
 from knarr.ctl.lib.sanitize import printable
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
@@ -24,6 +25,7 @@ SYMBOLS = {
     State.UNKNOWN: ("~", "33"),
     State.STARTING: ("□", "36"),
     State.TERMINATING: ("·", "2"),
+    State.STOPPED: ("-", "2"),
     State.COMPLETED: ("✓", "2"),
     State.READY: ("■", "32"),
 }
@@ -43,6 +45,8 @@ class Objects:
     slices: Sequence[EndpointSlice] = field(default=())
     published: Mapping[str, str] = field(default_factory=dict)
     now: float = 0.0
+    owners: Mapping[type, Sequence[Any]] = field(default_factory=dict)
+    """The workloads by their class. They show which failed pods have been replaced."""
 
 
 def application(pod: core.Pod) -> str:
@@ -58,8 +62,9 @@ def draw(objects: Objects, width: int = 100, colors: bool = False) -> list[str]:
     def paint(text: str, color: str) -> str:
         return f"\x1b[{color}m{text}\x1b[0m" if colors and text else text
 
-    nodes = {node.metadata.name: node for node in objects.nodes}
-    healths = {pod.metadata.uid: judge_pod(pod, objects.now, nodes.get(pod.spec.nodeName)) for pod in objects.pods}
+    known = {core.Node: objects.nodes, core.Pod: objects.pods, **objects.owners}
+    cluster = ClusterView(lambda kind, _: known.get(kind.message), objects.now)
+    healths = {pod.metadata.uid: health_of(pod, cluster) for pod in objects.pods}
     states = {uid: health.state for uid, health in healths.items()}
     lines = [summary(objects, states), ""]
     for pod in objects.pods:

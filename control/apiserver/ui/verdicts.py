@@ -7,6 +7,7 @@ A request has a list of ``subjects``, and a ``time`` unless it is about the pres
 the ``apiVersion`` and ``plural`` of its kind. Some kinds need more facts:
 
 - A pod has ``isNodeDown``, and the time of its last BackOff event in ``backedOffAt`` if the events are known.
+- A failed pod has its owners and its siblings in ``related``, which maps plurals to lists of objects.
 - A workload or a Service has its ``pods``, each with an ``object`` and the ``verdict`` from an earlier request.
 - A Service has the number of its ``readyEndpoints``, and the ``projectHealth`` that ``ctl dev`` reports for it.
 """
@@ -26,7 +27,7 @@ from knarr.control.insight.health.pods import judge_pod
 from knarr.control.insight.health.services import judge_service
 from knarr.control.insight.health.states import Health, State
 from knarr.control.insight.health.workloads import judge_job, judge_workload
-from knarr.control.insight.object_health import REPLICATED_KINDS
+from knarr.control.insight.object_health import REPLICATED_KINDS, health_of
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.meta_v1_pb2 import PartialObjectMetadata
 
@@ -59,6 +60,8 @@ def _judge(subject: dict[str, Any], now: float) -> Health:
     if kind is None or kind.custom:
         return _judge_without_schema(subject["object"], now)
     obj = from_json(subject["object"], kind.message, unknown=[])
+    if "related" in subject and not meta.is_deleting(obj):
+        return health_of(obj, _view_of(subject["related"], now))
     if kind.kind == "Pod":
         unready_node = core.Node(metadata={"name": obj.spec.nodeName})
         health = judge_pod(obj, now, unready_node if subject.get("isNodeDown") else None, subject.get("backedOffAt"))
@@ -79,6 +82,12 @@ def _judge(subject: dict[str, Any], now: float) -> Health:
         rejection = failure.message if failure is not None else ""
         return judge_workload(obj, pods or None, progress.awaited_by(obj, empty_cluster), rejection)
     return judge_object(obj, now)
+
+
+def _view_of(documents: dict[str, Any], now: float) -> ClusterView:
+    return ClusterView(
+        lambda kind, _: [from_json(item, kind.message, unknown=[]) for item in documents.get(kind.plural, ())], now
+    )
 
 
 def _judge_without_schema(document: dict[str, Any], now: float) -> Health:

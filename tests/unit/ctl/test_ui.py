@@ -17,6 +17,7 @@ from knarr.ctl.ui.command import _show_link, has_desktop
 from knarr.ctl.ui.text import Objects, draw
 from knarr.installation.portable import boot_id
 from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.protos.knarr.cluster_pb2 import OpenPageResponse
 
@@ -41,6 +42,19 @@ def pod(name: str, on: str = "", waits_for: str = "", message: str = "", cpu: st
         state.waiting.reason = waits_for
         state.waiting.message = message
     return obj
+
+
+def test_the_first_attempt_of_a_completed_job_is_not_failing() -> None:
+    attempt = pod("job-1", on="a")
+    attempt.metadata.namespace = "a"
+    attempt.status.phase = "Failed"
+    attempt.metadata.ownerReferences.add(kind="Job", name="job", uid="job", controller=True)
+    for outcome, words in ("Complete", "1 stopped."), ("Failed", "1 failing."):
+        job = Job(
+            metadata={"namespace": "a", "name": "job", "uid": "job"},
+            status={"conditions": [{"type": outcome, "status": "True"}]},
+        )
+        assert draw(Objects([node("a")], [attempt], owners={Job: [job]}))[0].endswith(words)
 
 
 def test_the_overview_shows_pod_placement_and_problems() -> None:

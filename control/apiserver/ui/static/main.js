@@ -29,6 +29,9 @@ import { Verdicts } from "./verdicts.js";
 const SOURCES = {
   nodes: ["v1", "nodes"],
   pods: ["v1", "pods"],
+  jobs: ["batch/v1", "jobs"],
+  cronjobs: ["batch/v1", "cronjobs"],
+  replicasets: ["apps/v1", "replicasets"],
   services: ["v1", "services"],
   slices: ["discovery.k8s.io/v1", "endpointslices"],
   ingresses: ["networking.k8s.io/v1", "ingresses"],
@@ -169,7 +172,7 @@ async function judgedModel() {
   const live = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, OPTIONAL.includes(name) && !installed.includes(name) ? [] : list.items]));
   const objects = past.objects ?? live;
   const warnings = past.objects || lists.warnings.state === "refused" ? null : live.warnings;
-  await podVerdicts.update(podSubjects(objects.pods, objects.nodes, warnings));
+  await podVerdicts.update(podSubjects(objects.pods, objects.nodes, warnings, objects));
   const model = buildModel(objects, scope(), past.objects ? null : host.network, past.objects ? [] : projects(), podVerdicts.of);
   await serviceVerdicts.update(model.services.map(serviceSubject));
   return { ...model, warnings, services: model.services.map((entry) => ({ ...entry, state: serviceVerdicts.of(entry.service) })) };
@@ -189,7 +192,7 @@ function redraw() {
 }
 
 async function draw() {
-  if (lists.pods.state === "closed" || ["nodes", "pods", "warnings"].some((name) => lists[name].state === "loading")) return;
+  if (lists.pods.state === "closed" || ["nodes", "pods", "jobs", "warnings"].some((name) => lists[name].state === "loading")) return;
   const [pastObjects, namespace] = [past.objects, scope()];
   const model = await judgedModel();
   const isObsolete = lists.pods.state === "closed" || past.objects !== pastObjects || scope() !== namespace;

@@ -10,8 +10,9 @@ const NOT_JUDGED = ["secrets", "configmaps", "events", "events.events.k8s.io", "
 /** Whether `subjectOf` applies to the kind with this name in URLs. A service needs its entry in the model instead. */
 export const isJudgedAlone = (name) => name !== "services" && !NOT_JUDGED.includes(name);
 
-/** The subjects for pods. `nodes` are the Node objects, and `warnings` are the warning events, or null if they are unknown. */
-export function podSubjects(pods, nodes, warnings) {
+/** The subjects for pods. `nodes` are the Node objects, and `warnings` are the warning events, or null if they are unknown.
+ * `objects` are the lists in which the owners of failed pods are looked up. */
+export function podSubjects(pods, nodes, warnings, objects = {}) {
   const unready = new Set(nodes.filter((node) => !isTrue(node, "Ready")).map((node) => node.metadata.name));
   const backOffs = (warnings ?? []).filter(({ reason }) => reason === "BackOff").sort((a, b) => timeOf(a) - timeOf(b));
   const lastBackOff = new Map(backOffs.map((event) => [event.involvedObject.uid, timeOf(event) / 1000]));
@@ -21,7 +22,23 @@ export function podSubjects(pods, nodes, warnings) {
     object: pod,
     isNodeDown: unready.has(pod.spec.nodeName),
     backedOffAt: warnings && (lastBackOff.get(pod.metadata.uid) ?? 0),
+    ...(pod.status.phase === "Failed" && { related: relatedTo(pod, objects) }),
   }));
+}
+
+const controllerOf = ({ metadata }) => metadata.ownerReferences?.find((owner) => owner.controller)?.uid;
+
+/** The objects that show whether a failed pod has been replaced, without their large fields. */
+function relatedTo(pod, { pods = [], jobs = [], cronjobs = [], replicasets = [] }) {
+  const brief = ({ metadata: { name, namespace, uid, ownerReferences, creationTimestamp, deletionTimestamp }, spec: { replicas }, status }) => ({
+    metadata: { name, namespace, uid, ownerReferences, creationTimestamp, deletionTimestamp },
+    spec: { replicas },
+    status: status?.phase ? { phase: status.phase } : status,
+  });
+  const ownerOf = (object, list) => list.filter(({ metadata }) => metadata.uid === controllerOf(object)).map(brief);
+  const owners = { jobs: ownerOf(pod, jobs), replicasets: ownerOf(pod, replicasets) };
+  const siblings = owners.replicasets.length ? pods.filter((other) => other.status.phase !== "Failed" && controllerOf(other) === controllerOf(pod)) : [];
+  return { ...owners, cronjobs: owners.jobs.flatMap((job) => ownerOf(job, cronjobs)), pods: siblings.map(brief) };
 }
 
 /** The subject for a service's entry in the model. */

@@ -96,3 +96,21 @@ def test_a_killed_pod_is_failing_only_if_the_kubelet_has_backed_off() -> None:
     pod = crash_loops.restarted(2, last_run_s=100, uptime_s=20, exitCode=143)
     pod["status"]["conditions"] = [{"type": "Ready", "status": "True"}]
     assert [health("v1/pods", pod, backedOffAt=time) for time in (0, NOW - 20)] == ["ready", "failing"]
+
+
+def test_a_failed_pod_is_no_problem_once_its_workload_has_recovered() -> None:
+    def named(name: str, owner: str = "", **fields: Any) -> dict[str, Any]:
+        owners = [{"kind": owner, "name": owner, "uid": owner, "controller": True}] if owner else []
+        return {"metadata": {"namespace": "a", "name": name, "uid": name, "ownerReferences": owners}, **fields}
+
+    def job(outcome: str) -> dict[str, Any]:
+        return named("Job", "CronJob", status={"conditions": [{"type": outcome, "status": "True"}]})
+
+    def of_pod(owner: str, **related: Any) -> str:
+        return health("v1/pods", named("old", owner, status={"phase": "Failed"}), related=related)
+
+    assert [of_pod("Job", jobs=[job(outcome)]) for outcome in ("Complete", "Failed")] == ["stopped", "failing"]
+    assert of_pod("Job") == of_pod("") == of_pod("ReplicaSet", replicasets=[named("ReplicaSet")]) == "failing"
+    assert of_pod("ReplicaSet", replicasets=[named("ReplicaSet")], pods=[named("new", "ReplicaSet")]) == "stopped"
+    cronjob = named("CronJob", status={"lastSuccessfulTime": LONG_AGO})
+    assert of_pod("Job", jobs=[job("Failed")], cronjobs=[cronjob]) == "stopped"
