@@ -178,7 +178,7 @@ class Url:
 
 def scheme_of(port: int, protocol: str = "", target_port: int = 0) -> str:
     """Guess a port's URL scheme from its numbers and from ``protocol``, which is its appProtocol or name."""
-    word = protocol.lower().partition("-")[0]
+    word = "http" if protocol.endswith(("-exporter", "-metrics")) else protocol.lower().partition("-")[0]
     word = SCHEME_ALIASES.get(word, word)
     if word in DEFAULT_PORTS or (word in OTHER_SCHEMES.values() and word != "tcp"):
         return word

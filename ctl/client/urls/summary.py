@@ -20,14 +20,16 @@ UNPRIVILEGED_PORTS = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 async def url_text(context: Context, client: Client, kind: Kind, namespace: str, name: str) -> str:
     """Return an object's first URL, the reason why it is unreachable, or an empty string if it has no URL."""
-    return (await url_texts(context, client, [(kind, namespace, name)]))[0]
+    return (await url_texts(context, client, [(kind, namespace, name)], " (if the port speaks HTTP)"))[0]
 
 
-async def url_texts(context: Context, client: Client, objects: Sequence[tuple[Kind, str, str]]) -> list[str]:
+async def url_texts(
+    context: Context, client: Client, objects: Sequence[tuple[Kind, str, str]], caveat: str = ""
+) -> list[str]:
     """Return the first URL of each (kind, namespace, name), or the reason why the object is unreachable.
 
     The text is empty for objects without an address. It is also empty for remote clusters, where a check may take
-    seconds.
+    seconds. ``caveat`` is appended to a URL whose scheme is only the default for unknown ports.
     """
     if not any(has_url(kind) for kind, _, _ in objects) or (state_dir := local_state_dir(context)) is None:
         return [""] * len(objects)
@@ -36,7 +38,7 @@ async def url_texts(context: Context, client: Client, objects: Sequence[tuple[Ki
     shell = Shell(report_dir, is_member=True, is_quick=True, state_dir=state_dir)
     shell.prefetch(found)
     return [
-        _summarize(shell, targets, namespace, name, report_dir is not None)
+        _summarize(shell, targets, namespace, name, report_dir is not None, caveat)
         for (_, namespace, name), targets in zip(objects, found, strict=True)
     ]
 
@@ -48,7 +50,7 @@ async def _find_targets(client: Client, kind: Kind, namespace: str, name: str) -
         return []
 
 
-def _summarize(shell: Shell, targets: list[Target], namespace: str, name: str, is_rootless: bool) -> str:
+def _summarize(shell: Shell, targets: list[Target], namespace: str, name: str, is_rootless: bool, caveat: str) -> str:
     failures = []
     urls = list[Url]()
     for target in (target for target in targets if not target.is_extra):
@@ -63,7 +65,8 @@ def _summarize(shell: Shell, targets: list[Target], namespace: str, name: str, i
             else:
                 failures.append(f"{_expected_url(target, is_rootless)} (not reachable now: {err})")
         if urls and urls[-1].is_sufficient:
-            return str(urls[-1])
+            is_guess = target.scheme == "http" and not (target.is_http or target.is_grpc)
+            return str(urls[-1]) + (caveat if is_guess else "")
     return urls[0].with_command() if urls else next(iter(failures), "")
 
 

@@ -232,6 +232,7 @@ def test_unreachable_addresses_are_checked_in_parallel(tmp_path: Path, monkeypat
     a, b, c = (f"http://{name}.test (not reachable now: timed out)" for name in "abc")
     assert run_blocking(summary.url_texts(None, None, services)) == [a, "http://up.test", b, c]
     assert len(checked) == 7 and Socket("up.test", 81) not in checked
+    assert run_blocking(summary.url_text(None, None, *services[1])) == "http://up.test (if the port speaks HTTP)"
 
 
 def test_a_program_on_a_node_port_is_not_mistaken_for_the_proxy() -> None:

@@ -55,7 +55,7 @@ def test_a_port_that_is_taken_keeps_the_address_of_its_service(project):
 
 def test_the_name_of_a_port_takes_precedence_over_its_number():
     assert [scheme_of(6379), scheme_of(6379, "http"), scheme_of(1, "postgres")] == ["redis", "http", "postgresql"]
-    assert scheme_of(8080, "tcp-8080", 80) == "http"
+    assert scheme_of(8080, "tcp-8080", 80) == scheme_of(9121, "redis-exporter") == "http"
 
 
 def test_each_key_of_up_is_converted_or_named(project):
