@@ -189,7 +189,7 @@ def test_wait_exits_like_kubectl(kubectl: Kubectl, ctl: Kubectl) -> None:
     ctl("wait", "--timeout=0", target, "--for=condition=Missing", "--for=condition=Current", code=1)
     assert ctl("wait", target, "--for=condition=Current", "--for=create").stdout.count("condition met") == 1
     kubectl("patch", target, "--subresource=status", "--type=merge", "-p", '{"status": {"observedGeneration": 2}}')
-    assert "before the last change" in ctl("wait", "--timeout=0", target, "--for=ready", code=1).stderr
+    assert "describes generation 1 instead of 2" in ctl("wait", "--timeout=0", target, "--for=ready", code=1).stderr
 
 
 @pytest.mark.parametrize("verb", ["apply", "create"])
