@@ -135,12 +135,23 @@ def check(checks: Checklist, service: core.Service, backends: Sequence[core.Pod]
             and not any(item.covers(protocol, number) for item in openings)
         ):
             text = f"is not reachable by any pod on port {port.port}: no rule of {names(policies)} matches both "
-            checks.issues.append(Issue(f"{text}an existing pod and the target port {number}", [_describe(policies[0])]))
+            # If only the client is missing, and no pod here could be it, then it may not have been started yet.
+            is_early = _has_rule_for(number, policies) and all(pod.metadata.namespace != namespace for pod in clients)
+            issue = Issue(f"{text}an existing pod and the target port {number}", [_describe(policies[0])])
+            if is_early:
+                checks.warnings.append(issue._replace(text=f"it {issue.text}"))
+            else:
+                checks.issues.append(issue)
         elif denied:
             text = (
                 f"Network policies keep {len(denied)} of {count(len(clients), 'other pod')} from its port {port.port}: "
             )
             checks.reasons.append(because(f"{text}{join_names([pod.metadata.name for pod in denied])}."))
+
+
+def _has_rule_for(port: int, policies: Sequence[Any]) -> bool:
+    rules = (rule for policy in policies for rule in policy.spec.ingress)
+    return any(not rule.ports or any(item.port.intVal == port for item in rule.ports) for rule in rules)
 
 
 def _is_closed(policies: Sequence[Any]) -> bool:

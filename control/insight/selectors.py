@@ -105,7 +105,7 @@ def why_policy(policy: networking.NetworkPolicy, cluster: ClusterView) -> pb.Why
         checks.skip("selector", "you may not list pods")
     else:
         checks.checked.append("selector")
-    if candidates and not pods:
+    if candidates and not pods and not any(progress.workloads_matching(selector, policy.metadata.namespace, cluster)):
         checks.warnings.append(Issue("its podSelector matches no pod, so it has no effect", [_show_labels(policy)]))
     peers = [peer for rule in policy.spec.ingress for peer in getattr(rule, "from")]
     peers += [peer for rule in policy.spec.egress for peer in rule.to]

@@ -216,6 +216,8 @@ FROM_OTHERS = [{"from": [{"podSelector": {"matchLabels": {"app": "other"}}}]}]
             "ingress from pod client to port 8080",
         ),
         ([policy("web", ingress=FROM_OTHERS), pod("other", "10.0.0.3"), pod("unrelated", "10.0.0.4")], ""),
+        ([policy("web", ingress=FROM_OTHERS)], ""),
+        ([policy("web", ingress=FROM_OTHERS), pod("unrelated", "10.0.0.4")], "matches both an existing pod"),
         ([policy("client", policyTypes=["Egress"]), CLIENT], "egress from pod client to port 8080"),
     ],
 )

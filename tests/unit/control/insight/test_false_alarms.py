@@ -216,3 +216,10 @@ def test_a_missing_host_is_mentioned_once_and_a_boolean_is_no_host(view, value, 
 def test_a_pods_own_service_is_not_suggested_for_a_missing_host(view):
     cluster = view(service(), pod("web", "10.0.0.1", env=[{"name": "UPSTREAM_HOST", "value": "webs"}]))
     assert why(cluster.get("pods", "default/web"), cluster).summary.endswith("has no Service webs.")
+
+
+@pytest.mark.parametrize(("objects", "is_mentioned"), [([cronjob()], False), ([], True)])
+def test_a_policy_may_be_for_pods_that_do_not_run_now(view, objects, is_mentioned):
+    policy = manifest("NetworkPolicy", "web", "networking.k8s.io/v1", spec={"podSelector": {"matchLabels": LABELS}})
+    cluster = view(policy, pod("other", "10.0.0.1"), *objects)
+    assert ("has no effect" in why(cluster.get("networkpolicies", "default/web"), cluster).summary) == is_mentioned
