@@ -31,7 +31,7 @@ def commands_page() -> str:
     parts = [
         "# ctl commands",
         NOTICE,
-        "`ctl COMMAND --help` prints the same text.",
+        "`ctl COMMAND --help` or `-h` prints the same text.",
         "## Options of all commands",
         f"```text\n{global_options(main.ROOT).rstrip()}\n```",
     ]
@@ -44,7 +44,9 @@ def commands_page() -> str:
 
 def _command_sections(path: list[str], command: Any) -> Iterator[str]:
     yield f"{'###' if len(path) == 1 else '####'} ctl {' '.join(path)}"
-    yield f"```text\n{help_page(main.ROOT, path, main.SECTIONS)}\n```"
+    text = re.sub(r"\n  -h, --help .*", "", help_page(main.ROOT, path, main.SECTIONS))  # the page mentions it once
+    text = re.sub(r"\n\nOptions:(?=\n\n|\Z)", "", text)
+    yield f"```text\n{text}\n```"
     if isinstance(command, Group):
         for name in sorted(command.commands):
             yield from _command_sections([*path, name], command.find(name))
