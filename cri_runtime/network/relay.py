@@ -91,10 +91,38 @@ async def relay_connection(near: socket.socket, connect: Callable[[], Awaitable[
 
 
 async def _copy(source: socket.socket, target: socket.socket) -> None:
-    loop = asyncio.get_running_loop()
-    while data := await loop.sock_recv(source, BUFFER_BYTES):
-        await loop.sock_sendall(target, data)
+    while unsent := await _copy_messages(source, target):
+        await asyncio.get_running_loop().sock_sendall(target, unsent)
     target.shutdown(socket.SHUT_WR)
+
+
+async def _copy_messages(source: socket.socket, target: socket.socket) -> bytes:
+    """Copy data while it trickles in. Return data that was read but not sent, or b"" when ``source`` ends.
+
+    A callback does the copying, because ``sock_recv`` would register the socket again for each message.
+    """
+    loop = asyncio.get_running_loop()
+    unsent: asyncio.Future[bytes] = loop.create_future()
+
+    def copy_once() -> None:
+        if unsent.done():
+            return
+        data = b""
+        try:
+            if (data := source.recv(BUFFER_BYTES)) and not (data := data[target.send(data) :]):
+                data = source.recv(BUFFER_BYTES)  # finds a reset behind the data, which uvloop would not report again
+            unsent.set_result(data)
+        except BlockingIOError:
+            if data:
+                unsent.set_result(data)
+        except OSError as err:
+            unsent.set_exception(err)
+
+    loop.add_reader(source, copy_once)
+    try:
+        return await unsent
+    finally:
+        loop.remove_reader(source)
 
 
 class Relay:
