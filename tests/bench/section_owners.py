@@ -53,7 +53,7 @@ def run(rounds: int, seconds: float) -> Section:
     root = _debian_root()
     with folder() as path, ExitStack() as stack:
         (path / "project").mkdir()
-        knarr = _start_with_one_id(stack, path / "knarr")
+        knarr, _ = start_with_one_id(stack, path / "knarr")
         dockerd = start_dockerd(stack, path / "docker", "--storage-driver=overlay2")
         _create_base(root, path, (knarr, dockerd))
         durations_s = {label: {knarr: [], dockerd: []} for label in STEPS}
@@ -111,7 +111,7 @@ def _download_packages(root: Path) -> None:
     (root / "var/cache/apt/archives").rename(root / "debs")
 
 
-def _start_with_one_id(stack: ExitStack, base: Path) -> Daemon:
+def start_with_one_id(stack: ExitStack, base: Path) -> tuple[Daemon, Computer]:
     """Start the cluster of a user without subordinate IDs, and link its Docker socket into ``base``."""
     computer = stack.enter_context(Computer(has_ids=False))
     stack.callback(computer.run, "ctl", "down", "--purge", check=False)
@@ -119,7 +119,7 @@ def _start_with_one_id(stack: ExitStack, base: Path) -> Daemon:
     host = computer.run("sh", "-c", 'eval "$(ctl env)"; printf %s "${DOCKER_HOST:?}"').stdout
     base.mkdir()
     (base / "docker.sock").symlink_to(host.removeprefix("unix://"))
-    return Daemon(base, "knarr.cri_runtime.engine")
+    return Daemon(base, "knarr.cri_runtime.engine"), computer
 
 
 def _create_base(root: Path, path: Path, daemons: tuple[Daemon, Daemon]) -> None:

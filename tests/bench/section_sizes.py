@@ -87,18 +87,23 @@ STEPS = (
 
 
 def run(rounds: int, seconds: float) -> Section:
-    """Time every step on both engines, with a new project in each round. Raises Skip."""
+    """Measure. Raises Skip."""
+    with folder() as path, ExitStack() as stack:
+        rows = time_steps(*start_engines(stack, path, "--storage-driver=overlay2"), path, rounds)
+    return Section(NAME, "Docker at realistic sizes", rows, facts=_describe_method())
+
+
+def time_steps(knarr: Daemon, dockerd: Daemon, path: Path, rounds: int) -> list[Row]:
+    """Time every step on both engines, with a new project below ``path`` in each round. Raises Skip."""
     copies_s = []
     results = []
-    with folder() as path, ExitStack() as stack:
-        knarr, dockerd = start_engines(stack, path, "--storage-driver=overlay2")
-        for number in range(rounds):
-            project = path / f"project{number}"
-            write_project(project, random.Random(number))
-            time.sleep(SETTLE_S)  # the previous round ended by deleting many files
-            copies_s.append(_time_copy(project, path / f"copy{number}"))
-            order = (knarr, dockerd) if number % 2 == 0 else (dockerd, knarr)
-            results.append({step: _time_step(step, project, order) for step in STEPS})
+    for number in range(rounds):
+        project = path / f"project{number}"
+        write_project(project, random.Random(number))
+        time.sleep(SETTLE_S)  # the previous round ended by deleting many files
+        copies_s.append(_time_copy(project, path / f"copy{number}"))
+        order = (knarr, dockerd) if number % 2 == 0 else (dockerd, knarr)
+        results.append({step: _time_step(step, project, order) for step in STEPS})
     limit = f"A plain `cp -a` of the project, followed by `sync`, takes {quantity(median(copies_s), 's')}."
     peer = dockerd_name()
     rows = []
@@ -107,7 +112,7 @@ def run(rounds: int, seconds: float) -> Section:
         theirs = [result[step][dockerd] for result in results]
         note = limit if step is FIRST_BUILD else ""
         rows.append(Row(step.label, "s", ours, theirs, peer, higher_is_better=False, note=note))
-    return Section(NAME, "Docker at realistic sizes", rows, facts=_describe_method())
+    return rows
 
 
 def _describe_method() -> str:
