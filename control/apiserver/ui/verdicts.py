@@ -8,6 +8,7 @@ the ``apiVersion`` and ``plural`` of its kind. Some kinds need more facts:
 
 - A pod has ``isNodeDown``, and the time of its last BackOff event in ``backedOffAt`` if the events are known.
 - A failed pod has its owners and its siblings in ``related``, which maps plurals to lists of objects.
+  A Service without pods has the workloads there whose template it selects.
 - A workload or a Service has its ``pods``, each with an ``object`` and the ``verdict`` from an earlier request.
 - A Service has the number of its ``readyEndpoints``, and the ``projectHealth`` that ``ctl dev`` reports for it.
 """
@@ -60,8 +61,8 @@ def _judge(subject: dict[str, Any], now: float) -> Health:
     if kind is None or kind.custom:
         return _judge_without_schema(subject["object"], now)
     obj = from_json(subject["object"], kind.message, unknown=[])
-    if "related" in subject and not meta.is_deleting(obj):
-        return health_of(obj, _view_of(subject["related"], now))
+    if "related" in subject and (health := health_of(obj, _view_of(subject["related"], now))).state is State.STOPPED:
+        return health
     if kind.kind == "Pod":
         unready_node = core.Node(metadata={"name": obj.spec.nodeName})
         health = judge_pod(obj, now, unready_node if subject.get("isNodeDown") else None, subject.get("backedOffAt"))

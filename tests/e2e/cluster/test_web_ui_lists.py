@@ -95,6 +95,15 @@ async def test_the_headline_counts_every_pod_and_container(cluster: Any, browser
     cluster.ctl("delete", "pods", "--all", "--force")
 
 
+async def test_the_service_of_a_workload_at_zero_is_stopped(cluster: Any, browser: Browser) -> None:
+    cluster.ctl("create", "deployment", "idle", "--image=python:host", "--replicas=0")
+    cluster.ctl("expose", "deployment", "idle", "--port=80")
+    await browser.sees("idle", ":has(> .endpoints[data-health=stopped])")
+    cluster.ctl("delete", "deployment", "idle")
+    await browser.sees("idle", ":has(> .endpoints[data-health=failing])")
+    cluster.ctl("delete", "service", "idle")
+
+
 async def test_a_sorted_list_keeps_the_focus_and_the_selection(cluster: Any, browser: Browser) -> None:
     def apply(name: str, size: str, ready: str = "True") -> None:
         widget = {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}, "spec": {"size": size}}

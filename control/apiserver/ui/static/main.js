@@ -32,6 +32,7 @@ const SOURCES = {
   jobs: ["batch/v1", "jobs"],
   cronjobs: ["batch/v1", "cronjobs"],
   replicasets: ["apps/v1", "replicasets"],
+  statefulsets: ["apps/v1", "statefulsets"],
   services: ["v1", "services"],
   slices: ["discovery.k8s.io/v1", "endpointslices"],
   ingresses: ["networking.k8s.io/v1", "ingresses"],
@@ -174,7 +175,7 @@ async function judgedModel() {
   const warnings = past.objects || lists.warnings.state === "refused" ? null : live.warnings;
   await podVerdicts.update(podSubjects(objects.pods, objects.nodes, warnings, objects));
   const model = buildModel(objects, scope(), past.objects ? null : host.network, past.objects ? [] : projects(), podVerdicts.of);
-  await serviceVerdicts.update(model.services.map(serviceSubject));
+  await serviceVerdicts.update(model.services.map((entry) => serviceSubject(entry, objects)));
   return { ...model, warnings, services: model.services.map((entry) => ({ ...entry, state: serviceVerdicts.of(entry.service) })) };
 }
 

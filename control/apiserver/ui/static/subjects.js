@@ -41,9 +41,17 @@ function relatedTo(pod, { pods = [], jobs = [], cronjobs = [], replicasets = [] 
   return { ...owners, cronjobs: owners.jobs.flatMap((job) => ownerOf(job, cronjobs)), pods: siblings.map(brief) };
 }
 
-/** The subject for a service's entry in the model. */
-export function serviceSubject({ service, pods, readyPods, otherEndpoints, projectHealth }) {
-  return { apiVersion: "v1", plural: "services", object: service, pods: pods.map(judgedPod), readyEndpoints: readyPods.size + otherEndpoints, projectHealth };
+/** The subject for a service's entry in the model. `objects` are the lists in which its workloads are looked up. */
+export function serviceSubject({ service, pods, readyPods, otherEndpoints, projectHealth }, objects) {
+  const readyEndpoints = readyPods.size + otherEndpoints;
+  const subject = { apiVersion: "v1", plural: "services", object: service, pods: pods.map(judgedPod), readyEndpoints, projectHealth };
+  if (readyEndpoints || pods.length) return subject;
+  const isSelected = ({ metadata: { namespace }, spec }) => {
+    const { labels } = (spec.jobTemplate?.spec ?? spec).template.metadata ?? {};
+    return selectedBy(service, [{ metadata: { namespace, labels } }]).length > 0;
+  };
+  const plurals = ["replicasets", "statefulsets", "jobs", "cronjobs"];
+  return { ...subject, related: Object.fromEntries(plurals.map((plural) => [plural, objects[plural].filter(isSelected)])) };
 }
 
 /** The subject for an object. `name` is the name of its kind in URLs. */

@@ -5,7 +5,7 @@ import { atVersion } from "./live.js";
 import { formatDuration } from "./quantities.js";
 import { ApiError, getJson } from "./session.js";
 
-const LISTS = ["nodes", "pods", "jobs", "cronjobs", "replicasets", "services", "slices", "ingresses", "gateways", "httproutes", "grpcroutes"];
+const LISTS = ["nodes", "pods", "jobs", "cronjobs", "replicasets", "statefulsets", "services", "slices", "ingresses", "gateways", "httproutes", "grpcroutes"];
 const SETTLE_MS = 150;
 const REFRESH_MS = 20_000;
 

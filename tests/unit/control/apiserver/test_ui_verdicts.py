@@ -114,3 +114,12 @@ def test_a_failed_pod_is_no_problem_once_its_workload_has_recovered() -> None:
     assert of_pod("ReplicaSet", replicasets=[named("ReplicaSet")], pods=[named("new", "ReplicaSet")]) == "stopped"
     cronjob = named("CronJob", status={"lastSuccessfulTime": LONG_AGO})
     assert of_pod("Job", jobs=[job("Failed")], cronjobs=[cronjob]) == "stopped"
+
+
+@pytest.mark.parametrize(("replicas", "expected"), [([0, 0], "stopped"), ([0, 1], "failing"), ([], "failing")])
+def test_the_service_of_a_workload_at_zero_is_no_problem(replicas: list[int], expected: str) -> None:
+    template = {"metadata": {"labels": {"app": "web"}}}
+    sets = [
+        {"metadata": {"name": f"r{at}"}, "spec": {"replicas": n, "template": template}} for at, n in enumerate(replicas)
+    ]
+    assert health("v1/services", SELECTING, readyEndpoints=0, related={"replicasets": sets}) == expected
