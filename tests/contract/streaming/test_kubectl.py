@@ -130,9 +130,11 @@ async def kubectl(
 async def test_exec_carries_outputs_and_the_exit_code(
     kubectl: Any, cluster: Cluster, transport: dict[str, str]
 ) -> None:
-    process = await kubectl(transport, "exec", "p", "--", "sh", "-c", "echo out; echo err >&2; exit 7")
-    out, err = await process.communicate()
-    assert (out, process.returncode) == (b"out\n", 7)
+    # kubectl reads a WebSocket before it has created its streams, and loses what arrives until then. Its input proves
+    # that they exist. A real cluster takes longer to start a command than this fake one does.
+    process = await kubectl(transport, "exec", "-i", "p", "--", "sh", "-c", "read x; echo out; echo err >&2; exit 7")
+    out, err = await process.communicate(b"go\n")
+    assert (out, process.returncode) == (b"out\n", 7), err
     assert b"err\n" in err  # kubectl itself may log a line before it, when an empty message comes early
     assert cluster.upgrades == ["SPDY/3.1" if transport else "v5.channel.k8s.io"]
 
