@@ -90,12 +90,12 @@ def neighbors(affinity: PodAffinity, record: PodRecord, info: NodeInfo, infos: C
             yield f"lacks the label {absent[0]}, which is the topologyKey of the pod's pod affinity."
             return
         # As in Kubernetes, a single pod must match all terms.
-        wanted = " and ".join(dict.fromkeys(str(term.selector) or "any labels" for term in terms))
+        selectors = " and ".join(dict.fromkeys(str(term.selector) or "any labels" for term in terms))
         namespaces = [f"namespace {name}" for name in sorted(terms[0].namespaces)]
         if not (selector := terms[0].namespace_selector).nothing:
             namespaces.append(f"a namespace with {selector}" if selector.requirements else "any namespace")
         domains = join_names(sorted({f"{term.topology_key}={info.labels[term.topology_key]}" for term in terms}))
-        text = f"a pod with {wanted} in {' or '.join(namespaces)}"
+        text = f"a pod with {selectors} in {' or '.join(namespaces)}"
         yield f"does not match the pod's pod affinity, which requires {text}: none runs on a node with {domains}."
     for term in own.required_anti_affinity:
         key = term.topology_key

@@ -108,16 +108,16 @@ def ls(
 ) -> None:
     """List the projects that have containers."""
     warn_ignored("with --quiet", {"--format": quiet and form})
-    wanted = parse_filters(filters, ("name",)).get("name") or [""]
+    name_filters = parse_filters(filters, ("name",)).get("name") or [""]
     try:
-        for pattern in wanted:
+        for pattern in name_filters:
             patterns.search(pattern, "")
     except patterns.PatternError as err:
         fail(f"--filter: the name is not a valid regular expression in Go's syntax: {err}")
     containers = [container for container in session.all_containers() if every or container.is_up]
     records = []
     names = {container.labels[PROJECT] for container in containers}
-    for name in sorted(name for name in names if any(patterns.search(pattern, name) for pattern in wanted)):
+    for name in sorted(name for name in names if any(patterns.search(pattern, name) for pattern in name_filters)):
         members = [container for container in containers if container.labels[PROJECT] == name]
         counts = sorted(Counter(container.summary["State"] for container in members).items())
         status = ", ".join(f"{state}({count})" for state, count in counts)

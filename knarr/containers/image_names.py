@@ -71,11 +71,11 @@ def similar_image(name: str, existing: list[str]) -> str:
         return has_one_typo or sorted(typed) == sorted(base) or SequenceMatcher(None, typed, base).ratio() >= 0.8
 
     _, tag, digest = split_name(name)
-    wanted = familiar(f"{repository_of(name)}:{tag or 'latest'}")
+    full_name = familiar(f"{repository_of(name)}:{tag or 'latest'}")
     names = sorted(familiar(other) for other in existing if "@" not in other)
-    if digest or wanted in names:
+    if digest or full_name in names:
         return ""
-    return max(filter(is_similar, names), key=lambda other: SequenceMatcher(None, wanted, other).ratio(), default="")
+    return max(filter(is_similar, names), key=lambda other: SequenceMatcher(None, full_name, other).ratio(), default="")
 
 
 def encode_auth(username: str, password: str) -> str:
