@@ -102,26 +102,29 @@ from_debian() (
 )
 
 from_apt
+# The versions are pinned, so that a new release of a judge cannot fail the tests. Debian 12 fixes those of from_apt.
+kubernetes=1.34.3
 # Node.js checks the .proto files: see docs/reference/grpc.md.
-[ -d "$venv/node/node_modules/@grpc/proto-loader" ] || from_npm --prefix "$venv/node" @grpc/grpc-js @grpc/proto-loader
+[ -d "$venv/node/node_modules/@grpc/proto-loader" ] ||
+    from_npm --prefix "$venv/node" @grpc/grpc-js@1.14.7 @grpc/proto-loader@0.8.1
 # Debian 12 has none of these.
-from_conda docker docker-buildx:docker-buildx docker-compose:docker-compose
-from_conda helm3 helm:kubernetes-helm=3
-from_conda tools helm:kubernetes-helm=4 kube-apiserver:kubernetes-server kubelet:kubernetes-node kind:kubernetes-kind \
-    coredns:coredns
-from_conda dockerd runc:runc runc:libseccomp
+from_conda docker docker-buildx:docker-buildx=0.34.1 docker-compose:docker-compose=5.5.1
+from_conda helm3 helm:kubernetes-helm=3.19.0
+from_conda tools helm:kubernetes-helm=4.2.0 kube-apiserver:kubernetes-server=$kubernetes \
+    kubelet:kubernetes-node=$kubernetes kind:kubernetes-kind=0.31.0 coredns:coredns=1.8.4
+from_conda dockerd runc:runc=1.4.1 runc:libseccomp=2.6.0
 from_debian dockerd/bin docker.io:usr/sbin/dockerd docker.io:usr/sbin/docker-proxy \
     tini-static:usr/bin/tini-static || echo "tests: dockerd could not be unpacked, so the comparison with it will skip"
 command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli
 "$venv/bin/python" "$(dirname "$0")/versions/downloads.py" ||
     echo "tests: a download has failed, so the tests of installations will skip"
 if [ $# != 0 ]; then # only the long tests run these
-    from_conda tools tilt:tilt k9s:k9s traefik:traefik
-    from_conda kubernetes-oldest kube-apiserver:kubernetes-server=1.31
-    [ -e "$venv/tools/bin/devcontainer" ] || from_npm --global --prefix "$venv/tools" @devcontainers/cli
+    from_conda tools tilt:tilt=0.36.3 k9s:k9s=0.50.18 traefik:traefik=3.7.1
+    from_conda kubernetes-oldest kube-apiserver:kubernetes-server=1.31.4
+    [ -e "$venv/tools/bin/devcontainer" ] || from_npm --global --prefix "$venv/tools" @devcontainers/cli@0.91.0
 fi
 if $is_for_bench; then # a comparison of speed is fair only with recent versions
-    from_conda tools tilt:tilt
+    from_conda tools tilt:tilt=0.36.3
     from_debian peers/bin etcd-server:usr/bin/etcd \
         containerd:usr/bin/containerd containerd:usr/bin/containerd-shim-runc-v2 containerd:usr/bin/ctr
     plugins=usr/libexec/docker/cli-plugins

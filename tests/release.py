@@ -1,4 +1,4 @@
-"""``python -m tests.release``: run the long tests before a release, with a sample of the slowest.
+"""``python -m tests.release``: run a sample of the long tests before a release.
 
 Each test file is a job, because its tests may build on each other, and so is each campaign. A job leaves its log and
 its JUnit report in a directory that is named after the sources and the seed. A later run skips the jobs that passed.
@@ -7,7 +7,6 @@ its JUnit report in a directory that is named after the sources and the seed. A 
 import argparse
 import hashlib
 import os
-import random
 import re
 import signal
 import subprocess
@@ -24,24 +23,11 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package
 
 from run import PROJECT, Results, compile_packages, summarize
-from support import scheduling, stopping
+from support import retries, scheduling, stopping
+from support.release_sample import sample
 
-SAMPLES = {
-    r"tests/e2e/test_interruptions.py::test_every_step.*": 6,
-    r"tests/e2e/test_good_guest.py::.*": 4,
-    r"tests/e2e/test_dev_convergence.py::test_whenever.*": 2,
-    r"tests/e2e/test_dev_convergence.py::test_any_edits.*": 3,
-    r"tests/e2e/test_dev_histories.py::.*": 6,
-    r"tests/e2e/operators/test_clients.py::\w+_under_load.*": 1,
-    r"tests/e2e/test_rootless.py::\w+\[(bookworm|trixie)": 1,
-    r"tests/e2e/test_upstream.py::\w+\[(oldest|root)\b": 1,
-    r"tests/guest/(?!test_lima.py|test_aarch64.py)\w+.py": 1,  # those two always run
-    r"tests/long/.*\[guest-.*": 1,
-    r"tests/long/.*\[soak-.*|tests/e2e/test_dev_growth.py": 1,
-}
-"""The slowest tests, and how many of them run. Tests count as one if the match, or its group, is the same text."""
-ONE_VARIANT = r"tests/e2e/test_(dev|dev_charts|dev_compose|dev_services|chart_releases|intercept).py::\w+"
-"""Each of these tests runs with one set of its parameters, such as a user and a version of helm."""
+from knarr.installation.release import VERSION
+
 SHORT_RUNS = {"KNARR_TEST_SHORT": "1", "KNARR_TEST_PODS": "100"}
 PHASES = {"long and serial": 3, "long and not serial": 4}
 """The markers of each phase, and how many jobs run at once in it. The last jobs of a phase may outlast that phase."""
@@ -60,7 +46,7 @@ class Job:
     directory: Path
 
     def file(self, suffix: str) -> Path:
-        """Its ``log``, its ``xml`` report, or its exit ``status``, which exists only if it ran to its end."""
+        """Its ``log``, ``xml`` report, ``retries`` or exit ``status``. The status exists only if it ran to its end."""
         stem = re.sub(r"\W+", "-", self.name.removeprefix("tests/"))
         return self.directory / f"{stem}-{digest(repr(self.tests).encode())}.{suffix}"
 
@@ -73,8 +59,11 @@ class Job:
     def start(self, seed: int) -> subprocess.Popen:
         self.file("status").unlink(missing_ok=True)
         self.file("xml").unlink(missing_ok=True)
-        command = [sys.executable, "-m", "pytest", "-v", "-m", self.markers, f"--junitxml={self.file('xml')}"]
+        # With -rP, the log also has the output of passed tests, in which the comparisons print their figures.
+        command = [sys.executable, "-m", "pytest", "-v", "-raP", "-m", self.markers, f"--junitxml={self.file('xml')}"]
         environment = os.environ | SHORT_RUNS | {"KNARR_TEST_CAMPAIGN_SEED": str(seed)}
+        environment[retries.VARIABLE] = str(self.file("retries").absolute())
+        self.file("retries").write_text("")
         with self.file("log").open("w") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
             return subprocess.Popen([*command, *self.tests], env=environment, process_group=0, **streams)
@@ -83,14 +72,14 @@ class Job:
 def main() -> int:
     """Return exit status 1 unless all jobs have passed."""
     parser = argparse.ArgumentParser(prog="python -m tests.release", description=__doc__)
-    parser.add_argument("--seed", type=int, help="decides the sample; by default it follows from the commit")
-    parser.add_argument("--minutes", type=float, default=240, help="stop after this time (%(default)s)")
+    parser.add_argument("--seed", type=int, help="decides the sample; by default it follows from the version")
+    parser.add_argument("--minutes", type=float, default=90, help="stop after this time (%(default)s)")
     parser.add_argument("paths", nargs="*", default=["tests"], help="only the tests in these files or directories")
     options = parser.parse_args()
-    deadline = time.monotonic() + options.minutes * 60
+    started = time.monotonic()
     commit = subprocess.check_output(["git", "rev-parse", "HEAD"])
     changes = subprocess.check_output(["git", "diff-index", "--patch", "HEAD"])
-    seed = int(commit[:4], 16) if options.seed is None else options.seed
+    seed = int(digest(VERSION.encode())[:4], 16) if options.seed is None else options.seed
     directory = Path(".cache/release-check", f"{digest(commit + changes)}-{seed}")
     directory.mkdir(parents=True, exist_ok=True)
     print(f"The seed is {seed}, and the logs are in {directory}.", flush=True)
@@ -101,9 +90,13 @@ def main() -> int:
     chosen = {test: tests[test] for test in sample(list(tests), seed)}
     jobs = plan_jobs(chosen, directory)
     stopping.interrupt_on_signals()
+    pending = [job for job in jobs if job.outcome != "passed"]
+    earlier = len(jobs) - len(pending)
     with suppress(KeyboardInterrupt):
-        run_jobs([job for job in jobs if job.outcome != "passed"], seed, deadline)
-    print(f"\nThe seed {seed} chose {len(chosen)} of {len(tests)} long tests.")
+        run_jobs(pending, seed, deadline=started + options.minutes * 60)
+    minutes = (time.monotonic() - started) / 60
+    print(f"\nThis run took {minutes:.0f} minutes, and {earlier} of {len(jobs)} jobs had passed in earlier runs.")
+    print(f"The seed {seed} chose {len(chosen)} of {len(tests)} long tests.")
     return report(jobs)
 
 
@@ -118,19 +111,6 @@ def collect(markers: str, paths: list[str]) -> list[str]:
     if result.returncode not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):
         sys.exit(result.stdout)
     return re.findall(r"^tests/\S+\.py::.*", result.stdout, re.MULTILINE)
-
-
-def sample(tests: list[str], seed: int) -> list[str]:
-    """The tests without those of the slowest that the seed does not choose. Pure."""
-    varied = {match[0] for test in tests if (match := re.match(ONE_VARIANT, test))}
-    samples = SAMPLES | {re.escape(name) + r"\[.*": 1 for name in varied}
-    omitted = set()
-    for pattern, count in samples.items():
-        groups = {test: match[match.lastindex or 0] for test in tests if (match := re.match(pattern, test))}
-        names = sorted(set(groups.values()))
-        random.Random(f"{seed} {pattern}").shuffle(names)
-        omitted |= {test for test, name in groups.items() if name in names[count:]}
-    return [test for test in tests if test not in omitted]
 
 
 def plan_jobs(tests: dict[str, str], directory: Path) -> list[Job]:
@@ -152,17 +132,20 @@ def may_start(job: Job, running: Collection[Job]) -> bool:
 def run_jobs(pending: list[Job], seed: int, deadline: float) -> None:
     """Run the jobs until the deadline or KeyboardInterrupt, and let those that are stopped clean up."""
     running: dict[Job, subprocess.Popen] = {}
+    started: dict[Job, float] = {}
     try:
         while (pending or running) and time.monotonic() < deadline:
             if pending and may_start(pending[0], running):
                 job = pending.pop(0)
                 running[job] = job.start(seed)
+                started[job] = time.monotonic()
             time.sleep(POLL_S)
             for job, process in list(running.items()):
                 if process.poll() is not None:
                     del running[job]
                     job.file("status").write_text(str(process.returncode))
-                    print(f"{time.strftime('%H:%M')} {job.outcome}: {job.name}", flush=True)
+                    size = f"{len(job.tests)} in {time.monotonic() - started[job]:.0f} s"
+                    print(f"{time.strftime('%H:%M')} {job.outcome}: {job.name} ({size})", flush=True)
     finally:
         for process in running.values():
             process.send_signal(signal.SIGINT)
@@ -171,18 +154,25 @@ def run_jobs(pending: list[Job], seed: int, deadline: float) -> None:
 
 
 def report(jobs: list[Job]) -> int:
-    """Print the summary of this run and the earlier ones. Return 1 unless all jobs have passed."""
+    """Print the summary of this run and the earlier ones. Return 1 if a job has not passed, or a skip is undeclared."""
     results = Results()
+    retried = []
     for job in jobs:
         if job.outcome != "NOT RUN" and job.file("xml").exists():
             results.add(job.file("xml"))
-    summarize(results, is_strict=False)
+            retried += job.file("retries").read_text().splitlines()
+    failed = summarize(results, is_strict=True)
+    print(f"{len(retried)} retries of {len(set(retried))} cases", *sorted(set(retried)), sep="\n  ")
     remaining = [job for job in jobs if job.outcome != "passed"]
     for job in remaining:
         print(f"{job.outcome}: {job.name}" + (f", see {job.file('log')}" if job.outcome == "FAILED" else ""))
     if remaining:
         print("The release check has not passed. Run the same command again to continue with these jobs.")
-    return int(bool(remaining))
+    elif failed:
+        print(f"The release check has not passed. Remove the cause of these skips, and delete {jobs[0].directory}.")
+    else:
+        print("The release check has passed.")
+    return int(bool(remaining or failed))
 
 
 if __name__ == "__main__":

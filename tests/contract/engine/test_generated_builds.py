@@ -14,7 +14,7 @@ from pprint import pformat
 
 import docker
 import pytest
-from support import dockerd
+from support import dockerd, retries
 from support.builds import files, trees
 from support.builds.differences import for_docker, unexplained
 from support.builds.generator import Build, case_of, generate, generate_layers
@@ -181,6 +181,7 @@ def test_both_engines_build_the_same_image(as_root, buildkit, case):
     with ThreadPoolExecutor() as pool:
         ours, theirs = pool.map(Runner.run, runners, (case, for_docker(case)))
         if any(LOST_SNAPSHOT in outcome.output for outcome in theirs):
+            retries.note(f"Dockerfile {case.name}")
             for runner in runners:
                 runner.clear_cache()
             ours, theirs = pool.map(Runner.run, runners, (case, for_docker(case)))

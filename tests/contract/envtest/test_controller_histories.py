@@ -29,7 +29,7 @@ SAMPLE = (5000, 5004, 5008, 5011, 5014, 5017, 5020, 5021, 5039)
 
 
 def long_seeds() -> range:
-    """The release check sets a campaign seed, which selects new histories for each commit."""
+    """The release check sets a campaign seed, which selects new histories for each version."""
     if text := os.environ.get("KNARR_TEST_SEEDS"):
         return range(*map(int, text.split(":")))
     first = 1000 * int(os.environ.get("KNARR_TEST_CAMPAIGN_SEED", "1"))

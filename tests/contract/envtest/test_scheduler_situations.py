@@ -12,6 +12,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
+from support import retries
 from support.controller_scenarios.planes import knarr_cluster, kubernetes_cluster
 from support.known_differences import unexpected
 from support.scheduler_situations import families, volumes
@@ -59,6 +60,8 @@ def twins(assets: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tw
 def new_differences(seed: int, twins: Twins) -> list[str]:
     family = FAMILIES[seed % len(FAMILIES)]
     for run, delay_s in enumerate(DELAYS_S, 1):
+        if run > 1:
+            retries.note(f"situation {seed}")
         with closing(Situation(seed, twins, delay_s)) as situation, suppress(Diverged):
             family(situation)
         print(f"situation {seed} ({family.__name__}), run {run}, {situation.compared} outcomes:", situation.differences)

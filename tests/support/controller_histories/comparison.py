@@ -17,6 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 
+from support import retries
 from support.controller_histories.families import Family, family_of
 from support.controller_histories.history import History, Move, NotApplicableError
 from support.controller_histories.mirror import Mirror
@@ -75,6 +76,7 @@ class Comparison:
     def _repeat_until_equal(self, first: Attempt) -> list[Attempt]:
         attempts = [first]
         while attempts[-1].unlisted and len(attempts) < ATTEMPTS:
+            retries.note(f"history {first.seed}")
             attempts.append(self.play(first.seed))
         return attempts
 

@@ -21,6 +21,7 @@ from pathlib import Path
 
 import aiohttp
 
+from support import retries
 from support.pod_twin import outcome
 from support.pod_twin.cases import HOST, SIDE, Step
 from support.waiting import until_async
@@ -70,6 +71,8 @@ class Comparison:
             history = defaultdict(list)
             unexplained = {}
             for attempt in range(1, attempts + 1):
+                for case in batch if attempt > 1 else ():
+                    retries.note(f"pod {case.name}")
                 failed = await self._batch(batch, restarts)
                 print(f"Differences in attempt {attempt}:\n{describe(failed)}", flush=True)
                 unexplained |= failed
