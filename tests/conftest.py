@@ -15,6 +15,8 @@ sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package: lets 
 
 from support import abilities, event_loops, isolation, parts, programs, scheduling, stopping
 
+from knarr.linux.directories import remove_tree
+
 TESTS = Path(__file__).parent
 
 isolation.enter()
@@ -44,6 +46,14 @@ def _may_have(part: str, file: Path) -> bool:
 def pytest_configure(config: pytest.Config) -> None:
     config.option.loadscopereorder = False  # xdist would start with the groups that have most tests, not the longest
     config.pluginmanager.register(stopping.GracefulStop())
+
+
+@pytest.hookimpl(trylast=True)  # after the fixtures and the workers have ended
+def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
+    """Remove the temporary files of a run that has passed. pytest would keep three runs, of over 700 MB each."""
+    config = session.config
+    if exitstatus == pytest.ExitCode.OK and config.option.basetemp is None:  # xdist sets this option for its workers
+        remove_tree(config._tmp_path_factory.getbasetemp())
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -6,35 +6,39 @@ from pathlib import Path
 
 import pytest
 import release
+from support import retries
+from support.release_sample import sample
 
 
-def test_the_seed_chooses_one_whole_guest_and_keeps_the_other_tests():
+def test_the_seed_chooses_one_whole_guest_besides_aarch64_and_keeps_the_other_tests():
     tests = [f"tests/guest/test_{file}.py::test_{name}" for file in "abc" for name in "xy"]
-    tests.append("tests/e2e/test_other.py::test_x")
-    samples = [tuple(release.sample(tests, seed)) for seed in range(20)]
-    assert set(samples) == {(*tests[start : start + 2], tests[-1]) for start in (0, 2, 4)}
-    assert samples == [tuple(release.sample(tests, seed)) for seed in range(20)]
-
-
-def test_the_lima_and_aarch64_guests_always_run():
-    always = [f"tests/guest/test_{file}.py::test_x" for file in ("lima", "aarch64")]
-    others = [f"tests/guest/test_{file}.py::test_x" for file in "ab"]
-    samples = {tuple(release.sample(always + others, seed)) for seed in range(20)}
-    assert samples == {(*always, other) for other in others}
+    always = ["tests/guest/test_aarch64.py::test_x", "tests/e2e/test_other.py::test_x"]
+    samples = [tuple(sample(tests + always, seed)) for seed in range(20)]
+    assert set(samples) == {(*tests[start : start + 2], *always) for start in (0, 2, 4)}
+    assert samples == [tuple(sample(tests + always, seed)) for seed in range(20)]
 
 
 def test_each_test_of_ctl_dev_runs_in_one_variant_and_each_variant_can_be_chosen():
     variants = [f"tests/e2e/test_dev.py::test_{name}[{user}]" for name in ("a", "ab") for user in ("root", "rootless")]
     plain = "tests/e2e/test_dev.py::test_c"
-    samples = {tuple(release.sample([*variants, plain], seed)) for seed in range(40)}
+    samples = {tuple(sample([*variants, plain], seed)) for seed in range(40)}
     assert samples == {(first, second, plain) for first in variants[:2] for second in variants[2:]}
+
+
+def test_a_new_test_displaces_at_most_one_other():
+    tests = [f"tests/e2e/test_dev.py::test_{number}" for number in range(100)]
+    for seed in range(20):
+        before = set(sample(tests, seed))
+        after = set(sample([*tests, "tests/e2e/test_dev.py::test_a_fix"], seed))
+        assert len(before) == len(after) < len(tests)
+        assert after - before <= {"tests/e2e/test_dev.py::test_a_fix"}
 
 
 def test_the_tests_without_root_share_one_distribution():
     def tests_on(*distributions):
         return [f"tests/e2e/test_rootless.py::test_{name}[{on}]" for on in distributions for name in "xy"]
 
-    samples = {tuple(release.sample(tests_on("bookworm", "trixie"), seed)) for seed in range(20)}
+    samples = {tuple(sample(tests_on("bookworm", "trixie"), seed)) for seed in range(20)}
     assert samples == {tuple(tests_on("bookworm")), tuple(tests_on("trixie"))}
 
 
@@ -49,10 +53,17 @@ def test_a_job_that_needs_an_idle_host_runs_first_and_alone(tmp_path):
     assert release.may_start(other, [serial] * 3)
 
 
-@pytest.mark.slow
-def test_a_run_continues_with_the_jobs_that_have_not_passed(tmp_path, monkeypatch, capsys):
-    def check(*flags):
-        monkeypatch.setattr(sys, "argv", ["release", "--seed=7", *flags])
+@pytest.fixture
+def check(tmp_path, monkeypatch, capsys):
+    """Commit a project whose long tests have the given statements, and run the release check in it."""
+
+    def run(*flags, **statements):
+        for name, statement in statements.items():
+            text = f"import os, pathlib, pytest\n@pytest.mark.long\ndef test(): {statement}"
+            Path(f"tests/test_{name}.py").write_text(text)
+            for words in ("add .", "-c user.name=test -c user.email=test@example.test commit -qm change"):
+                subprocess.run(["git", *words.split()], check=True)
+        monkeypatch.setattr(sys, "argv", ["release", *flags])
         return release.main(), capsys.readouterr().out
 
     monkeypatch.chdir(tmp_path)
@@ -60,18 +71,34 @@ def test_a_run_continues_with_the_jobs_that_have_not_passed(tmp_path, monkeypatc
     monkeypatch.setattr(release.stopping, "interrupt_on_signals", lambda: None)
     Path("tests").mkdir()
     Path("pytest.ini").write_text("[pytest]\nmarkers = long")
-    for name, statement in {"once": "os.mkdir('ran')", "flaky": "os.stat('fixed')"}.items():
-        Path(f"tests/test_{name}.py").write_text(f"import os, pytest\n@pytest.mark.long\ndef test(): {statement}")
-    for words in ("init -q", "add .", "-c user.name=test -c user.email=test@example.test commit -qm first"):
-        subprocess.run(["git", *words.split()], check=True)
+    subprocess.run(["git", "init", "-q"], check=True)
+    return run
 
-    status, output = check("--minutes=0")
+
+@pytest.mark.slow
+def test_a_run_continues_with_the_jobs_that_have_not_passed(check):
+    status, output = check("--seed=7", "--minutes=0", once="os.mkdir('ran')", flaky="os.stat('fixed')")
     assert status == 1 and output.count("NOT RUN") == 2
-    status, output = check()
+    status, output = check("--seed=7")
     assert status == 1 and "1 passed, 1 failed" in output
     Path("fixed").touch()
-    status, output = check()
+    status, output = check("--seed=7")
     assert status == 0 and "The seed 7 chose 2 of 2 long tests.\n2 passed, 0 failed" in output
+    assert "1 of 2 jobs had passed in earlier runs" in output
     Path("pytest.ini").write_text("[pytest]\nmarkers = long: changed")
-    status, output = check("--minutes=0")
+    status, output = check("--seed=7", "--minutes=0")
     assert status == 1 and output.count("NOT RUN") == 2
+
+
+@pytest.mark.slow
+def test_retries_and_skips_are_counted_and_an_undeclared_skip_fails(check, monkeypatch):
+    retry = f"pathlib.Path(os.environ['{retries.VARIABLE}']).write_text('pod a\\npod a\\npod b\\n')"
+    status, first = check(declared="pytest.skip('needs IPv6')", retried=retry)
+    assert status == 0 and "1 passed, 0 failed, 1 skipped\n3 retries of 2 cases" in first
+    status, second = check(undeclared="pytest.skip('needs tilt')")
+    assert status == 1 and "does not declare the skip 'needs tilt'" in second
+
+    monkeypatch.setattr(release, "VERSION", "99.0.0")
+    _, third = check("--minutes=0")
+    seeds = [output.partition(",")[0] for output in (first, second, third)]
+    assert seeds[0] == seeds[1] != seeds[2]
