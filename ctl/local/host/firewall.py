@@ -5,8 +5,9 @@ and removes the rules that a killed proxy has left behind.
 """
 
 import errno
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.state.errors import LocalClusterError
@@ -14,6 +15,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.nodes import Node, nodes
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
+from knarr.formats.text import reason
 from knarr.linux import forwarding, nft, redirects
 from knarr.linux.firewall import kernel, ruleset
 from knarr.linux.firewall.packets import Packet, pod_packets, service_packets
@@ -85,13 +87,31 @@ def borrowed_ports(settings: Settings) -> dict[redirects.Endpoint, int]:
     return {}
 
 
-def remove(settings: Settings) -> None:
-    """Remove the proxy's firewall rules, and release the IP forwarding that was enabled for an external runtime."""
+def remove(settings: Settings) -> list[str]:
+    """Remove the proxy's firewall rules, and release the IP forwarding that was enabled for an external runtime.
+
+    Return a description of each thing that could not be removed, with the reason.
+    """
+    suffix = _suffix(settings)
+    left = []
     with Netlink(NETLINK_NETFILTER) as socket:
-        with suppress(OSError):
-            kernel.Firewall(f"services of {settings.service_cidr}", socket).close()
-        for kind in ("policy", "services", "outside", "pods", "redirects"):
-            with suppress(OSError):
-                socket.request(*nft.transaction([nft.delete_table(f"knarr_{kind}_{_suffix(settings)}", MISSING)]))
-        with suppress(OSError):
-            forwarding.release(socket, external=_suffix(settings))
+        rules = kernel.Firewall(f"services of {settings.service_cidr}", socket)
+        steps: dict[str, Callable[[], object]] = {f"firewall rules for {settings.service_cidr}": rules.close}
+        for table in (f"knarr_{kind}_{suffix}" for kind in ("policy", "services", "outside", "pods", "redirects")):
+            deletion = nft.transaction([nft.delete_table(table, MISSING)])
+            steps[f"nftables table {table}"] = partial(socket.request, *deletion)
+        steps["IP forwarding"] = partial(forwarding.release, socket, external=suffix)
+        for what, step in steps.items():
+            try:
+                step()
+            except OSError as err:
+                left.append(f"{what} ({reason(err)})")
+        # If this user or kernel cannot use nftables, every step fails, but the cluster could not add any rules either.
+        return left if left and _can_use_nftables(socket) else []
+
+
+def _can_use_nftables(socket: Netlink) -> bool:
+    with suppress(OSError):
+        socket.request(nft.dump(nft.GETTABLE))
+        return True
+    return False

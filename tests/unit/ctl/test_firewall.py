@@ -9,6 +9,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 import pytest
+from support.waiting import until
 
 from knarr.cri_runtime.linux.links import add_bridge
 from knarr.ctl.lib.errors import Failure
@@ -102,5 +103,18 @@ def test_the_leftovers_of_a_killed_proxy_are_removed(machine: None) -> None:
         name = table_of([SETTINGS.service_cidr], kind)
         subprocess.run(["nft", "add", "table", "inet", name], check=True)
     assert "knarr: services" in saved() and "knarr_services_" in saved()
-    firewall.remove(SETTINGS)
+    assert firewall.remove(SETTINGS) == []
     assert saved() == before
+
+
+def test_a_table_that_cannot_be_removed_is_reported_and_the_others_are_removed(machine: None) -> None:
+    owned, other = (table_of([SETTINGS.service_cidr], kind) for kind in ("policy", "pods"))
+    subprocess.run(["nft", "add", "table", "inet", other], check=True)
+    # Only the process that has created a table with this flag may delete it.
+    with subprocess.Popen(["nft", "--interactive"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as owner:
+        owner.stdin.write(f"add table inet {owned} {{ flags owner; }}\n".encode())
+        owner.stdin.flush()
+        until(lambda: owned in saved())
+        (left,) = firewall.remove(SETTINGS)
+        assert left.startswith(f"nftables table {owned} (") and "not permitted" in left
+        assert other not in saved()
