@@ -50,8 +50,8 @@ from knarr.cri_runtime.service.metrics import RuntimeMetrics
 from knarr.cri_runtime.service.pods import PodsService
 from knarr.cri_runtime.service.runtime import Components, RuntimeService
 from knarr.cri_runtime.service.streaming import StreamingServer
+from knarr.linux.directories import make_top
 from knarr.linux.privileges import PRIVILEGES
-from knarr.linux.trees import make_top
 from knarr.protos.cri import runtime_pb2_grpc
 from knarr.protos.knarr import pods_pb2_grpc
 from knarr.rpc.metrics_server import metrics_server

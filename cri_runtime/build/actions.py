@@ -36,8 +36,8 @@ from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Platform, chain_ids
 from knarr.cri_runtime.linux.binfmt import can_run
 from knarr.linux import resolver
+from knarr.linux.directories import remove_tree
 from knarr.linux.privileges import PRIVILEGES
-from knarr.linux.trees import remove_tree
 from knarr.trees.tree import Rel, Tree, split
 
 _NO_RUN = "this runtime only serves images and cannot run commands: RUN needs python -m knarr.cri_runtime"

@@ -18,7 +18,7 @@ from knarr.cri_runtime.images.layers.layer import LayerReader, decompressed_chun
 from knarr.cri_runtime.images.layers.layer_tree import LayerTree, owners_file
 from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.images.layers.unpack import unpack
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.tar_reader import is_header
 from knarr.trees.tree import Rel, Tree

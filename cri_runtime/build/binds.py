@@ -11,10 +11,10 @@ from pathlib import Path
 from knarr.cri_runtime.build.mounts import MountSource
 from knarr.cri_runtime.shim.spec import Mount
 from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOSUID
+from knarr.linux.directories import remove_tree
 from knarr.linux.mount import mount, umount2
 from knarr.linux.overlay import mount_overlay
 from knarr.linux.privileges import PRIVILEGES
-from knarr.linux.trees import remove_tree
 
 MOUNTS = "mounts"
 

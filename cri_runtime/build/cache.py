@@ -24,8 +24,8 @@ from knarr.cri_runtime.images.errors import ImageError
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Descriptor, dump, parse_descriptor
+from knarr.linux.directories import disk_usage, remove_tree
 from knarr.linux.privileges import PRIVILEGES
-from knarr.linux.trees import disk_usage, remove_tree
 from knarr.storage.files import SHARED_TEMP_PREFIX, make_directory, replace_file, sync_directory
 from knarr.trees.bulk_sync import sync_tree
 

@@ -31,7 +31,7 @@ from knarr.cri_runtime.build.errors import BuildError
 from knarr.cri_runtime.build.meter import Count, uncounted
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.installation.portable import boot_id
-from knarr.linux.trees import disk_usage, make_top, remove_tree
+from knarr.linux.directories import disk_usage, make_top, remove_tree
 from knarr.storage.files import replace_file
 from knarr.trees.tree import Rel, split
 

@@ -11,7 +11,7 @@ from knarr.cri_runtime.build.meter import Count, counted
 from knarr.cri_runtime.images.content.cleanup import clear
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.unpack import Limits, unpack
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import DIRECTORY, BadArchive, Entry
 from knarr.trees.keep import is_user_xattr

@@ -34,7 +34,7 @@ from knarr.cri_runtime.images.oci.reference import Reference, normalize
 from knarr.cri_runtime.images.progress import Progress
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import Hold, ImageStore
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.tree import Tree, split
 

@@ -23,7 +23,7 @@ from knarr.cri_runtime.build.request import BuildServices
 from knarr.cri_runtime.build.state import CopyFiles, MakeDirectory
 from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.formats.units import is_number
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 from knarr.trees.tree import Rel, Tree, split
 
 _URL_MODE = 0o600

@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.build.errors import BuildError
 from knarr.formats.redaction import redact
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 from knarr.network.http_proxy import UrlLogin, normalize_proxy, split_login
 from knarr.processes import subprocesses
 from knarr.trees.walk import list_tree

@@ -38,7 +38,7 @@ from knarr.cri_runtime.shim.spec import Mount, Spec
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

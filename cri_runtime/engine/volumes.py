@@ -27,8 +27,8 @@ from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.pod.rootfs import settle_volume
 from knarr.linux import constants as linux
+from knarr.linux.directories import disk_usage, make_top, remove_tree
 from knarr.linux.mount import mount
-from knarr.linux.trees import disk_usage, make_top, remove_tree
 from knarr.linux.unmounting import unmount
 from knarr.storage.files import make_directory, replace_file, sync_directory
 

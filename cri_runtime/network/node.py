@@ -7,9 +7,9 @@ from pathlib import Path
 from knarr.cri_runtime.linux import links
 from knarr.cri_runtime.network.ruleset import table_of
 from knarr.linux import forwarding, nft, procfs
+from knarr.linux.directories import remove_tree
 from knarr.linux.firewall.kernel import Firewall
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
-from knarr.linux.trees import remove_tree
 
 USER_BRIDGES = "bridges"
 """The directory in the runtime's ``--state`` with the records of the container engine's bridges."""

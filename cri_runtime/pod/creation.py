@@ -35,9 +35,9 @@ from knarr.cri_runtime.shim.spec import Hook
 from knarr.cri_runtime.shim.status_file import reserve_space
 from knarr.cri_runtime.shim.supervisor import SHARED, SHM
 from knarr.linux import procfs
+from knarr.linux.directories import remove_tree
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.privileges import PRIVILEGES
-from knarr.linux.trees import remove_tree
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 

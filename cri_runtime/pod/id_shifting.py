@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from knarr.cri_runtime.shim.spec import UserNamespace
+from knarr.linux.directories import remove_tree
 from knarr.linux.id_swap import IdSwap
-from knarr.linux.trees import remove_tree
 from knarr.storage.files import sync_directory
 from knarr.trees.bulk_sync import sync_tree
 from knarr.trees.copy import copy_tree

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from knarr.concurrency.unraised import log_unraised
 from knarr.cri_runtime.pod.state import Container, RuntimeState
-from knarr.linux.trees import disk_usage
+from knarr.linux.directories import disk_usage
 
 TIMEOUT_S = 1.0
 """How many seconds to wait for a disk usage measurement before falling back to the previous result."""

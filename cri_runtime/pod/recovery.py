@@ -27,8 +27,8 @@ from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox, container_name, sandbox_name
 from knarr.cri_runtime.shim.status_file import read as read_report
 from knarr.cri_runtime.shim.supervisor import NETNS
+from knarr.linux.directories import remove_tree
 from knarr.linux.privileges import may_isolate
-from knarr.linux.trees import remove_tree
 
 log = logging.getLogger(__name__)
 

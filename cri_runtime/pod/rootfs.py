@@ -10,10 +10,10 @@ from pathlib import Path
 
 from knarr.cri_runtime.linux.namespace import unshare
 from knarr.linux.constants import CLONE_NEWNS, MS_PRIVATE, MS_REC, O_PATH
+from knarr.linux.directories import remove_tree
 from knarr.linux.mount import make_all_readonly, make_readonly, mount, move_mount, open_tree
 from knarr.linux.overlay import mount_layers, mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
-from knarr.linux.trees import remove_tree
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 from knarr.storage.files import fsync
 from knarr.trees.bulk_sync import sync_tree

@@ -28,8 +28,8 @@ from knarr.cri_runtime.pod.validate import has_user_namespace, validate_sandbox
 from knarr.cri_runtime.shim.messages import SYSCTL_STEP
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux.constants import MNT_DETACH
+from knarr.linux.directories import remove_tree
 from knarr.linux.mount import umount2
-from knarr.linux.trees import remove_tree
 from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

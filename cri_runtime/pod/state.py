@@ -23,7 +23,7 @@ from knarr.cri_runtime.pod.events import Events
 from knarr.cri_runtime.pod.hooks import Hooks
 from knarr.cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
 from knarr.cri_runtime.pod.shim_client import Supervisor, Zygote
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 from knarr.protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

@@ -7,38 +7,20 @@ Each line is ``name:hash``, or a comment that begins with ``#``. The hash may ha
 import asyncio
 import base64
 import binascii
-import ctypes
 import hashlib
 import hmac
-import os
 from collections.abc import Mapping
 from pathlib import Path
 
 from knarr.formats.text import decode_text, reason
+from knarr.linux.passwords import crypt
 
-_CRYPT_DATA_BYTES = 32768  # sizeof(struct crypt_data), crypt(3)
 _UNKNOWN = "$6$knarr$"
 """A dummy crypt(3) salt for unknown user names, which makes it harder to find valid names by timing."""
-
-_crypt = ctypes.CDLL("libcrypt.so.1", use_errno=True)
-_crypt.crypt_r.restype = ctypes.c_char_p
-_crypt.crypt_r.argtypes = (ctypes.c_char_p, ctypes.c_char_p, ctypes.c_char_p)
 
 
 class UsersFileError(OSError):
     """The registry's htpasswd file cannot be used. The message identifies the file and line."""
-
-
-def crypt(password: str, setting: str) -> str:
-    """Hash a password with crypt_r(3), using the method, cost and salt in ``setting``. This is slow by design.
-
-    Raises OSError if the method is unknown.
-    """
-    data = ctypes.create_string_buffer(_CRYPT_DATA_BYTES)
-    hashed = _crypt.crypt_r(password.encode(), setting.encode(), data)
-    if hashed is None or hashed.startswith(b"*"):
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), "crypt")
-    return bytes(hashed).decode()
 
 
 class Users:
@@ -65,7 +47,7 @@ class Users:
         if "\0" in password:
             return False
         try:
-            return hmac.compare_digest(crypt(password, expected or _UNKNOWN), expected)
+            return hmac.compare_digest(crypt(password.encode(), (expected or _UNKNOWN).encode()), expected.encode())
         except OSError:  # the password is longer than the method permits
             return False
 
@@ -92,7 +74,9 @@ def load_users(path: Path) -> Users:
         try:
             if not setting.startswith("$"):
                 raise UnicodeError("DES")  # DES accepts any two letters as a salt, so also those of a plain password
-            crypt("", setting)
+            crypt(b"", setting.encode())
+        except FileNotFoundError as err:
+            raise UsersFileError(f"cannot check the passwords in {path}: {reason(err)}") from err
         except (OSError, UnicodeError) as err:
             raise UsersFileError(f"{path}:{number}: not name:hash with a hash of crypt(5); try htpasswd -B") from err
         if not name or not colon:

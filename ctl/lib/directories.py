@@ -12,8 +12,8 @@ def user_cache() -> Path:
 
 def remove_tree(top: Path) -> None:
     """Remove a file or directory tree with rm(1), staying on one file system. Raises OSError on failure."""
-    # knarr.linux.trees.remove_tree is unsuitable here, because it renames directories and reports nothing. The user
-    # must learn which path could not be removed, and find it under that name.
+    # knarr.linux.directories.remove_tree is unsuitable here, because it renames directories and reports nothing.
+    # The user must learn which path could not be removed, and find it under that name.
     argv = ["rm", "-rf", "--one-file-system", "--", str(top)]
     # It has a session of its own, because the caller may outlive its terminal.
     result = subprocess.run(argv, capture_output=True, text=True, check=False, start_new_session=True)

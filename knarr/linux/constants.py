@@ -6,13 +6,10 @@ headers that it was compiled with, and portable builds such as uv's and conda-fo
 The comment above each group gives its manual page (``man 2 mount``). Source: the kernel's uapi headers.
 """
 
-import os
-
 # open(2)
 SEEK_DATA = 3
 SEEK_HOLE = 4
 O_PATH = 0o10000000
-O_TMPFILE = 0o20000000 | os.O_DIRECTORY
 
 # mount(2)
 MS_RDONLY = 1

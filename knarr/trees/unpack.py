@@ -15,7 +15,7 @@ from pathlib import Path
 
 from knarr.installation import portable
 from knarr.linux.constants import O_PATH
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 from knarr.trees.content import write_content
 from knarr.trees.directory_times import DirectoryTimes
 from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SPECIAL_TYPES, SYMLINK, BadArchive, Entry, Owner

@@ -1,19 +1,17 @@
 """Verify a password against an entry of an htpasswd file. As in nginx, the system's crypt(3) handles most formats."""
 
 import base64
-import ctypes
 import functools
 import hashlib
 import hmac
 import logging
-from collections.abc import Callable
+
+from knarr.linux.passwords import crypt
 
 log = logging.getLogger(__name__)
 
 APR1 = b"$apr1$"
 ALPHABET = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-CRYPT_DATA_BYTES = 256 << 10
-"""The size of the work buffer for crypt_r(3). It exceeds ``struct crypt_data`` in any C library."""
 PASSWORD_BYTES_MAX = 256
 """The maximum password length, as in htpasswd. Longer passwords would make some hashes slow."""
 
@@ -34,23 +32,19 @@ def verify(password: bytes, hashed: bytes) -> bool:
     elif hashed.startswith(APR1):
         computed = _apr1(password, hashed.split(b"$")[2])
     else:
-        crypt = _load_crypt()
-        state = ctypes.create_string_buffer(CRYPT_DATA_BYTES)
-        computed = (crypt(password, hashed, state) if crypt else None) or b""
+        try:
+            computed = crypt(password, hashed)
+        except FileNotFoundError:
+            _report_missing_library()
+            return False
+        except OSError:  # the entry is not a hash
+            return False
     return hmac.compare_digest(computed, hashed)
 
 
-@functools.cache
-def _load_crypt() -> Callable[..., bytes | None] | None:
-    for library in ("libcrypt.so.1", "libcrypt.so.2", None):  # musl has it in the C library
-        try:
-            function = ctypes.CDLL(library).crypt_r
-        except (OSError, AttributeError):
-            continue
-        function.restype = ctypes.c_char_p
-        return function
+@functools.cache  # once is enough
+def _report_missing_library() -> None:
     log.error("libcrypt is not installed: only $apr1$ and {SHA} password hashes can be verified")
-    return None
 
 
 def _apr1(password: bytes, salt: bytes) -> bytes:

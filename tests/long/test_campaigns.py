@@ -19,7 +19,7 @@ PYTEST = "python -m pytest --timeout 7200"
 KERNEL_TESTS = """
     tests/unit/cri_runtime/cgroups tests/unit/cri_runtime/linux tests/unit/cri_runtime/pod tests/unit/cri_runtime/shim
     tests/unit/cri_runtime/network tests/unit/knarr/test_mount.py tests/unit/knarr/test_paths.py
-    tests/unit/knarr/test_trees.py tests/contract/cri tests/contract/engine/test_cgroups.py
+    tests/unit/knarr/test_linux_directories.py tests/contract/cri tests/contract/engine/test_cgroups.py
     tests/contract/engine/test_isolation.py
 """
 CGROUP_TESTS = "tests/unit/cri_runtime/cgroups tests/contract/engine/test_cgroups.py"

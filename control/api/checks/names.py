@@ -235,14 +235,6 @@ def url_path(text: str) -> list[str]:
     return [] if URL_PATH.fullmatch(text) else [regex_error("Invalid path", URL_PATH.pattern)]
 
 
-def domain_path(text: str) -> list[str]:
-    """Validate a domain-prefixed path such as ``acme.io/foo``, as used for controller names."""
-    domain, _, rest = text.partition("/")
-    if not domain or not rest:
-        return ['must be a domain-prefixed path (such as "acme.io/foo")']
-    return [*dns_subdomain(domain), *url_path(rest)]
-
-
 def ip(text: str) -> list[str]:
     """Validate an IP address."""
     if (address := parse_address(text)) is not None:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from knarr.containers.node_files import POD_LOGS
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 
 LINKS = "containers"
 

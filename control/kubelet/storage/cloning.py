@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 from knarr.storage.files import make_directory, sync_directory
 from knarr.trees.bulk_sync import sync_tree
 from knarr.trees.copy import copy_tree

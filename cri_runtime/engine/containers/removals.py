@@ -12,7 +12,7 @@ from knarr.cri_runtime.engine.containers.transitions import Observer, Transition
 from knarr.cri_runtime.engine.errors import Conflict, NotFound
 from knarr.cri_runtime.engine.model.record import Container, Mount
 from knarr.cri_runtime.engine.retries import Retries
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 
 
 class Removals:

@@ -4,7 +4,7 @@ import secrets
 import threading
 from pathlib import Path
 
-from knarr.linux.trees import make_top, remove_tree
+from knarr.linux.directories import make_top, remove_tree
 
 
 def clear(directory: Path) -> None:

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer import LayerReader
+from knarr.linux.directories import remove_tree
 from knarr.linux.paths import Held
-from knarr.linux.trees import remove_tree
 from knarr.trees.entry import CHUNK_BYTES, DIRECTORY
 from knarr.trees.tar_reader import read_tar
 from knarr.trees.validation import ns_of

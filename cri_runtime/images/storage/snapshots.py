@@ -45,8 +45,8 @@ from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.progress import Progress, Report, ReportingReader, ignore_progress
 from knarr.cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
+from knarr.linux.directories import remove_tree
 from knarr.linux.privileges import PRIVILEGES
-from knarr.linux.trees import remove_tree
 from knarr.storage.files import is_at, make_directory, replace_file, sync_directory
 from knarr.storage.stored_records import from_stored
 from knarr.trees.bulk_sync import sync_counted_tree, sync_tree

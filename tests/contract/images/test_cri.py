@@ -12,7 +12,7 @@ import grpc
 import pytest
 
 from knarr.cri_runtime.registry.serve import Options, running
-from knarr.cri_runtime.registry.users import crypt
+from knarr.linux.passwords import crypt
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import images_pb2 as pb
 
@@ -64,7 +64,7 @@ async def test_pull_status_list_remove(runtime: Any, registry: str, pushed: dict
 )
 async def test_a_pull_may_include_credentials(runtime: Any, build: Call, tmp_path: Path, auth: cri.AuthConfig) -> None:
     image_id = await build("x", "FROM scratch\nCOPY f /f\n", {"f": b"x"})
-    (tmp_path / "users").write_text(f"bob:{crypt('secret', '$6$rounds=1000$salt')}\n")
+    (tmp_path / "users").write_text(f"bob:{crypt(b'secret', b'$6$rounds=1000$salt').decode()}\n")
     async with running(tmp_path / "guarded", "127.0.0.1:0", Options(users=tmp_path / "users")) as address:
         login = pb.Auth(username="bob", password="secret")
         async for _ in runtime.images.Push(pb.PushRequest(image="x", target=f"{address}/x", auth=login)):

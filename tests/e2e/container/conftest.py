@@ -23,9 +23,9 @@ from support.abilities import require_root
 from support.leftovers import pooled_sandboxes
 from support.waiting import until
 
-from knarr.cri_runtime.registry.users import crypt
 from knarr.ctl.lib.errors import report
 from knarr.ctl.main import run
+from knarr.linux.passwords import crypt
 
 Done = subprocess.CompletedProcess[str]
 
@@ -177,7 +177,7 @@ def registry(tmp_path: Path) -> Iterator[str]:
 def guarded_registry(tmp_path: Path) -> Iterator[str]:
     """The address of a registry that serves only bob, whose password is secret."""
     users = tmp_path / "users"
-    users.write_text(f"bob:{crypt('secret', '$6$rounds=1000$salt')}\n")
+    users.write_text(f"bob:{crypt(b'secret', b'$6$rounds=1000$salt').decode()}\n")
     yield from _registry(tmp_path / "guarded", "--users", str(users))
 
 

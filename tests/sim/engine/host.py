@@ -19,7 +19,7 @@ from knarr.cri_runtime.engine.volumes import Volume
 from knarr.cri_runtime.network.bridge import POOLS
 from knarr.cri_runtime.network.errors import NetworkError
 from knarr.cri_runtime.network.hostports import HostPort, plan_host_ports
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 
 IMAGE_FILE = "from-image"
 """The file that the image has in the directory of every volume."""

@@ -22,7 +22,7 @@ from knarr.cri_runtime.images.errors import InvalidReference, UnsafeLayer
 from knarr.cri_runtime.images.oci.manifest import Index, Manifest, Platform, parse_config, parse_document
 from knarr.cri_runtime.images.oci.reference import normalize
 from knarr.cri_runtime.images.storage.store import ImageStore
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 
 pytestmark = pytest.mark.root(privileged=False)
 Build = Callable[..., Any]

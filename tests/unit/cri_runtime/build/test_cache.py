@@ -12,7 +12,7 @@ from knarr.cri_runtime.build.cache import CacheMounts
 from knarr.cri_runtime.build.fingerprint import fingerprint_of
 from knarr.cri_runtime.build.mounts import RunMount
 from knarr.cri_runtime.images.layers.stack import Stack
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 from knarr.trees.tree import Tree
 
 pytestmark = pytest.mark.root(privileged=False)

@@ -7,7 +7,7 @@ import pytest
 
 from knarr.cri_runtime.images.content import cleanup
 from knarr.cri_runtime.images.content.blobs import BlobStore
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 
 
 def test_a_store_opens_before_leftovers_are_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

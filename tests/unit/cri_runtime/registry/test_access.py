@@ -20,13 +20,14 @@ from knarr.cri_runtime.images.transfer.pull import Puller
 from knarr.cri_runtime.images.transfer.push import Pusher
 from knarr.cri_runtime.registry import app
 from knarr.cri_runtime.registry.serve import CertificateError, Options, running
-from knarr.cri_runtime.registry.users import UsersFileError, crypt, load_users
+from knarr.cri_runtime.registry.users import UsersFileError, load_users
+from knarr.linux.passwords import crypt
 
 
 def users_file(tmp_path: Path) -> Path:
     """Write a users file with the user bob and the password "secret"."""
     path = tmp_path / "users"
-    path.write_text(f"# people\n\nbob:{crypt('secret', '$6$rounds=1000$salt')}\n")
+    path.write_text(f"# people\n\nbob:{crypt(b'secret', b'$6$rounds=1000$salt').decode()}\n")
     return path
 
 
@@ -97,8 +98,8 @@ def test_an_invalid_users_file_is_reported_with_its_line(tmp_path: Path, text: s
 
 
 def test_bcrypt_is_supported() -> None:
-    known = "$2y$05$abcdefghijklmnopqrstuuSM8dtyEqRLBn7w4i3iVX3lOVMRkx9nu"
-    assert crypt("x", known)[:29] == known[:29]
+    known = b"$2y$05$abcdefghijklmnopqrstuuSM8dtyEqRLBn7w4i3iVX3lOVMRkx9nu"
+    assert crypt(b"x", known)[:29] == known[:29]
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from knarr.ctl.projects.build.context import read_dockerfile, read_ignore
 from knarr.ctl.projects.build.flags import read_build_args
 from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.build.run import to_start
-from knarr.linux.trees import remove_tree
+from knarr.linux.directories import remove_tree
 
 
 def names(data: bytes) -> list[str]:

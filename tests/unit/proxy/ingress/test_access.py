@@ -4,6 +4,7 @@ import asyncio
 import base64
 from collections.abc import AsyncIterator, Callable
 from typing import Any
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
@@ -149,5 +150,5 @@ def test_a_deny_list_applies_without_an_allow_list() -> None:
 @pytest.mark.parametrize("has_crypt", [True, False])
 def test_no_password_matches_an_unusable_hash(hashed: bytes, has_crypt: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     if not has_crypt:
-        monkeypatch.setattr(passwords, "_load_crypt", lambda: None)
+        monkeypatch.setattr(passwords, "crypt", Mock(side_effect=FileNotFoundError))
     assert not any(passwords.verify(password, hashed) for password in (b"", b"any", hashed))

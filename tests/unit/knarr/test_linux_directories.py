@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from knarr.linux import trees
-from knarr.linux.trees import disk_usage, make_top, remove_tree
+from knarr.linux import directories
+from knarr.linux.directories import disk_usage, make_top, remove_tree
 
 BLOCK = 4096
 
@@ -69,7 +69,7 @@ def test_measuring_does_not_follow_a_moved_directory_out_of_the_tree(
             path.parent.rename(outside / "moved")
         return scan(directory)
 
-    monkeypatch.setattr(trees, "OPEN_LEVELS_MAX", 1)
+    monkeypatch.setattr(directories, "OPEN_LEVELS_MAX", 1)
     monkeypatch.setattr(os, "scandir", move)
     assert disk_usage(top)[1] == len(["top", "1", "2", "a", "b", "last"])
 
@@ -147,7 +147,7 @@ def test_a_file_system_that_is_mounted_in_a_tree_is_not_removed(tmp_path: Path) 
     (source / "deep" / "file").write_text("x")
     for mount_point in (top / "here", top / "a" / "there"):
         mount_point.mkdir(parents=True)
-    remove = f"from pathlib import Path; from knarr.linux.trees import remove_tree; remove_tree(Path('{top}'))"
+    remove = f"from pathlib import Path; from knarr.linux.directories import remove_tree; remove_tree(Path('{top}'))"
     script = f"""
         mount --make-rprivate /
         mount --bind {source} {top}/here
