@@ -24,10 +24,12 @@ def release(home: Path = HOME) -> str:
 
 
 def package_version(home: Path = HOME) -> str:
-    """The version of a package that is built from ``home``, such as ``0.3.0.post20261225182423+fc3e2329``.
+    """The version of a package that is built from ``home``, such as ``0.8.0.dev20261225182423+fc3e2329``.
 
     It increases with each commit, because pip and pipx do not upgrade to an equal version. It uses the commit time in
     UTC instead of a commit count, which is unavailable in shallow clones and archives.
+
+    It sorts below the plain version of the release, which comes from a PKG-INFO file that ``make dist`` writes.
     """
     import subprocess
 
@@ -39,8 +41,8 @@ def package_version(home: Path = HOME) -> str:
         log = ["git", f"--git-dir={home / '.git'}", "log", "-1", "--no-show-signature", "--format=%ct %H"]
         commit = subprocess.run(log, capture_output=True, text=True, check=True).stdout
     if not (match := re.match(r"(\d+) (\w+)", commit)):
-        return VERSION
-    return f"{VERSION}.post{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(match[1])))}+{match[2][:DIGITS]}"
+        return f"{VERSION}.dev0"
+    return f"{VERSION}.dev{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(match[1])))}+{match[2][:DIGITS]}"
 
 
 def _checkout_commit(home: Path) -> str:

@@ -32,7 +32,7 @@ def test_the_commit_of_a_checkout_is_reported(tmp_path: Path, form: str) -> None
 
 
 @pytest.mark.parametrize(
-    ("installed", "expected"), [("0.1.0", ""), ("0.1.0.post1+fc3e2329", "+fc3e2329"), ("0.1.0+1234567", "+01234567")]
+    ("installed", "expected"), [("0.1.0", ""), ("0.1.0.dev1+fc3e2329", "+fc3e2329"), ("0.1.0+1234567", "+01234567")]
 )
 def test_without_a_checkout_the_package_names_its_commit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, installed: str, expected: str
@@ -50,15 +50,17 @@ def test_the_package_version_increases_with_each_commit_in_any_form_of_the_sourc
     (full / "knarr/installation").mkdir(parents=True)
     for name in (".gitattributes", "knarr/installation/release.py"):
         (full / name).write_bytes((HOME / name).read_bytes())
-    assert package_version(full) == VERSION
+    unknown = package_version(full)
     git("init", "-q")
     git("add", ".")
     git("commit", "-qm", "first")
     first = Version(package_version(full))
     git("commit", "-qm", "second", "--allow-empty", at="2030-12-31T20:00:01-04:00")
-    second = f"{VERSION}.post20310101000001+{git('rev-parse', 'HEAD')[:8]}"
-    assert package_version(full) == second and Version(VERSION) < first < Version(second)
-    assert package_version(full / "knarr") == VERSION, "the repository around the source is another project's"
+    second = f"{VERSION}.dev20310101000001+{git('rev-parse', 'HEAD')[:8]}"
+    assert package_version(full) == second
+    last_of_0_7 = Version("0.7.0.post20991231235959+ffffffff")
+    assert last_of_0_7 < Version(unknown) < first < Version(second) < Version(VERSION)
+    assert package_version(full / "knarr") == unknown, "the repository around the source is another project's"
 
     git("clone", "-q", "--depth=1", f"file://{full}", str(tmp_path / "shallow"))
     assert package_version(tmp_path / "shallow") == second
