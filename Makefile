@@ -10,7 +10,7 @@ PIP_INSTALL := $(BIN)/pip install --disable-pip-version-check --constraint const
 # If this variable is set, every process that make starts compiles its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long test-online release-check lint bench judges docs screenshot protos constraints clean
+.PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long test-online release-check dist lint bench judges docs screenshot protos constraints clean
 
 help:
 	@echo 'make demo        install everything and run the demo, on simulated nodes if this host cannot run containers'
@@ -22,7 +22,8 @@ help:
 	@echo 'make test-cgroup2 test pods, limits and OOM kills on cgroup v2, in a virtual machine (root)'
 	@echo 'make test-long   run the tests with the marker long, which takes hours, or those that match K=... (root)'
 	@echo 'make test-online pull and run six images from public registries, and print a summary, within five minutes'
-	@echo 'make release-check run the long tests, with a sample of the slowest, for up to four hours; takes SEED= and FILE= (root)'
+	@echo 'make release-check run a sample of the long tests, within 90 minutes; takes SEED= and FILE= (root)'
+	@echo 'make dist        build and check the sdist and the wheel of a release in dist/, and upload nothing; takes URL='
 	@echo 'make lint        run ruff, mypy and the import checks'
 	@echo 'make bench       compare the speed of knarr with that of etcd, Kubernetes, containerd and others; takes ARGS= (root)'
 	@echo 'make judges      install the programs that the tests compare with, such as etcd; needs apt (root)'
@@ -92,6 +93,11 @@ test-online: $(VENV)/knarr
 release-check: $(VENV)/tests
 	@tests/judges.sh $(LONG_JUDGES)
 	@$(BIN)/python -m tests.release $(if $(SEED),--seed=$(SEED)) $(FILE)
+
+# URL is where the repository's files can be read. Without it, the README's links become plain text on PyPI.
+URL :=
+dist: $(VENV)/tests
+	@$(BIN)/python tools/dist.py --url='$(URL)'
 
 lint: $(VENV)/tests
 	$(BIN)/ruff check .
