@@ -6,9 +6,9 @@ from pathlib import Path
 
 from knarr.trees.entry import BadArchive
 from knarr.trees.keep import Keep
+from knarr.trees.parallel import ParallelUnpacker
 from knarr.trees.read import Reader
 from knarr.trees.tree import Tree
-from knarr.trees.unpack import Unpacker
 
 
 def copy_tree(source: Path, target: Path, keep: Keep, source_fd: int | None = None, is_live: bool = False) -> None:
@@ -20,6 +20,6 @@ def copy_tree(source: Path, target: Path, keep: Keep, source_fd: int | None = No
     reader = Reader(Keep(xattrs=keep.xattrs, special_files=keep.special_files), is_live)
     with Tree(target) as tree, closing(reader.read_tree(source, ".", source_fd)) as entries:
         try:
-            Unpacker(tree, keep, changes_top=True).unpack(entries)
+            ParallelUnpacker(tree, keep, changes_top=True).unpack(entries)
         except BadArchive as err:
             raise OSError(errno.EINVAL, str(err)) from err

@@ -66,6 +66,7 @@ class Unpacker:
         """The directories that get their attributes last, because they are read-only or have a default ACL."""
         self._last_parent: tuple[str | None, Rel] = None, ()
         """The last entry's parent, as text and as a tuple. Caching it saves a fifth of the CPU time for small files."""
+        self._blamed: OSError | None = None
 
     def unpack(self, entries: Iterable[Entry], scratch: Path | None = None) -> None:
         """Unpack the entries. ``scratch`` is a directory for temporary files. Raises BadArchive, OSError."""
@@ -79,10 +80,15 @@ class Unpacker:
                 try:
                     self._take(entry, top)
                 except OSError as err:
-                    if err.errno:
-                        err.filename = str(self._tree.path.joinpath(*self._below, entry.name.lstrip("/")))
+                    self._blame(err, entry)
                     raise
             self._finish()
+
+    def _blame(self, err: OSError, entry: Entry) -> None:
+        """Add the path of an entry to an error, unless the error is already known to be about another entry."""
+        if err.errno and err is not self._blamed:
+            err.filename = str(self._tree.path.joinpath(*self._below, entry.name.lstrip("/")))
+            self._blamed = err
 
     def _take(self, entry: Entry, top: Rel) -> None:
         is_dropped = entry.type in SPECIAL_TYPES and not (self._keep.special_files and portable.LINUX)
@@ -178,11 +184,12 @@ class Unpacker:
 
     def _create(self, entry: Entry, rel: Rel) -> None:
         """Create a file of any type. Raises FileExistsError before it reads any content."""
+        if entry.type == FILE:
+            self.create_file(entry, rel)
+            return
         parent = self._tree.cached_fd(rel[:-1])
         name = rel[-1]
-        if entry.type == FILE:
-            self._create_file(entry, parent, name)
-        elif entry.type == DIRECTORY:
+        if entry.type == DIRECTORY:
             os.mkdir(name, entry.mode & 0o777 | stat.S_IRWXU, dir_fd=parent)
             self._update_directory(entry, rel)
         elif entry.type == SYMLINK:
@@ -197,9 +204,10 @@ class Unpacker:
         else:
             raise BadArchive(f'"{entry.name}": tar entries of type {entry.type!r} are not supported')
 
-    def _create_file(self, entry: Entry, parent: int, name: str) -> None:
-        # Only root can set the extended attributes of a read-only file.
-        fd = os.open(name, _CREATE, 0o600 if entry.xattrs else entry.mode & 0o777, dir_fd=parent)
+    def create_file(self, entry: Entry, rel: Rel) -> None:
+        """Create a regular file, at a path whose parents are real directories. Raises FileExistsError, OSError."""
+        mode = 0o600 if entry.xattrs else entry.mode & 0o777  # only root can set the attributes of a read-only file
+        fd = os.open(rel[-1], _CREATE, mode, dir_fd=self._tree.cached_fd(rel[:-1]))
         try:
             write_content(fd, entry)
             self._set_attributes(fd, entry)

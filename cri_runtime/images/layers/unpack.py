@@ -26,10 +26,10 @@ from knarr.cri_runtime.images.layers.whiteouts import WHITEOUT_PREFIX, Whiteouts
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, FILE, BadArchive, Entry
+from knarr.trees.parallel import ParallelUnpacker
 from knarr.trees.read import Reader, path_at
 from knarr.trees.tar_reader import read_tar
 from knarr.trees.tree import Rel, Tree
-from knarr.trees.unpack import Unpacker
 from knarr.trees.validation import check_owner
 
 Below = Sequence[Path] | Callable[[], Sequence[Path]]
@@ -129,7 +129,7 @@ def _within_limits(layer: ChunkReader | Iterable[Entry], limits: Limits) -> Iter
         yield entry
 
 
-class _LayerUnpacker(Unpacker):
+class _LayerUnpacker(ParallelUnpacker):
     """Unpacks a tar archive as a new layer on top of a stack of layers."""
 
     def __init__(
@@ -151,15 +151,19 @@ class _LayerUnpacker(Unpacker):
 
     def _add(self, entry: Entry, rel: Rel) -> None:
         if self._is_layer and rel[-1].startswith(WHITEOUT_PREFIX):
-            self._whiteouts.add(rel)
+            self._add_whiteout(rel)
         elif entry.type == tarfile.CHRTYPE and entry.device == (0, 0):  # overlayfs' own whiteout
             if not self._is_layer:
                 raise UnsafeLayer(f'"{entry.name}": a device that hides files of other layers')
-            self._whiteouts.add((*rel[:-1], WHITEOUT_PREFIX + rel[-1]))
+            self._add_whiteout((*rel[:-1], WHITEOUT_PREFIX + rel[-1]))
         else:
             if PRIVILEGES.is_confined:
                 self._confine(entry, rel)
             super()._add(entry, rel)
+
+    def _add_whiteout(self, marker: Rel) -> None:
+        self._finish_pending()  # whiteouts may be applied now, and must see the files of this layer
+        self._whiteouts.add(marker)
 
     def _confine(self, entry: Entry, rel: Rel) -> None:
         """Adapt an entry to a user namespace, which cannot create devices or use unmapped IDs.
