@@ -142,6 +142,9 @@ class ActionExecutor:
         below = () if linked else chain
         entries = entries_of(items, _warnings_of(step))
         compute: Callable[[Count], Fingerprint] = partial(fingerprint, items, _FILE_DIGESTS_MAX)
+        fingerprints = self._tools.cache.fingerprints
+        is_known = bool(source_key) and source_key in fingerprints
+        check_first = self._key("step", below, step.text)
         async with AsyncExitStack() as stack:
 
             async def write(entries: Entries) -> NewLayer:
@@ -150,16 +153,20 @@ class ActionExecutor:
                 return layer
 
             layer = None
-            # A step that has never run on these layers is hardly ever cached. So its files are hashed while they are
-            # copied, which saves reading them twice.
-            if not self._tools.cache.fingerprints.mark(self._key("step", below, step.text)):
+            # Unless a cached layer is likely, the files are hashed while they are copied, to avoid reading them twice.
+            if not (self._request.use_cache and (is_known or check_first in fingerprints)):
                 fingerprinter = Fingerprinter(_FILE_DIGESTS_MAX)
                 layer = await write(fingerprinter.tee(entries))
                 compute = lambda count: fingerprinter.result()  # noqa: E731
             files_digest, file_digests = await self._fingerprint(step, source_key, compute)
             key = self._key("files", below, files_digest)
             files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
-            if record := self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files}):
+            record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
+            if not is_known:
+                # A source that has changed usually has new content, but a fresh clone, for example, changes only times.
+                # The next change is expected to be like this one. An untracked source may not have changed at all.
+                fingerprints.mark(check_first, record is not None or not source_key)
+            if record:
                 if layer:
                     layer.discard()
                 return record

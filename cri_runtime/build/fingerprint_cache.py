@@ -37,11 +37,15 @@ class FingerprintCache:
         replace_file(path, json.dumps(value), durable=False, shared=True)
         return value
 
-    def mark(self, key: str) -> bool:
-        """Store ``key`` without a value, and return whether it was stored already. Raises OSError."""
-        was_stored = (self._root / key).exists()
-        self.remember(key, lambda: None)
-        return was_stored
+    def __contains__(self, key: str) -> bool:
+        return (self._root / key).exists()
+
+    def mark(self, key: str, is_marked: bool) -> None:
+        """Store ``key`` without a value, or remove it. Raises OSError."""
+        if is_marked:
+            self.remember(key, lambda: None)
+        else:
+            (self._root / key).unlink(missing_ok=True)
 
     def trim(self, keep: int) -> None:
         """Remove all but the ``keep`` most recently used fingerprints."""

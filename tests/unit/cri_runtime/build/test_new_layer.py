@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import io
 import random
 import shutil
 import subprocess
@@ -13,6 +14,7 @@ import pytest
 from support.random_trees import create_random_tree, describe_tree
 
 from knarr.cri_runtime.build import fingerprint_cache, meter
+from knarr.cri_runtime.build.context_changes import ContextChanges
 from knarr.cri_runtime.build.diff import changes_of
 from knarr.cri_runtime.build.errors import StepFailed
 from knarr.cri_runtime.build.new_layer import new_layer
@@ -22,6 +24,8 @@ from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.images.oci.manifest import chain_ids
 from knarr.cri_runtime.images.progress import Progress
 from knarr.cri_runtime.images.storage.snapshots import Snapshots
+from knarr.trees.entry import Entry
+from knarr.trees.pack import pack
 from knarr.trees.tree import Tree
 
 pytestmark = pytest.mark.root
@@ -117,6 +121,29 @@ async def test_files_that_were_hashed_while_they_were_copied_are_found_in_the_ca
     for source, status in (("a", "missed"), ("a", "cached"), ("./a", "cached")):
         steps = (await build(f"FROM scratch\nCOPY {source} /", {"a": b"content"})).steps
         assert status in {step[1] for step in steps}
+
+
+async def test_changed_files_are_checked_first_only_if_that_has_found_a_layer_last_time(builder, monkeypatch):
+    async def passes(content, **fields):
+        """Build with a kept context, whose file is sent again unless ``content`` is None."""
+        context = builder.contexts.acquire("project")
+        if content:
+            archive = io.BytesIO(b"".join(pack([Entry("a", size=len(content), content=[content])])))
+            context.update(ContextChanges(archive, None, b"listing", 0))
+        steps = []
+        request = BuildRequest(b"FROM scratch\nCOPY a /", context, **fields)
+        await builder.build(request, lambda _, status, text, **more: steps.append(text if more else status))
+        return [step for step in dict.fromkeys(steps) if step in ("checking files", "copying files", "cached")]
+
+    monkeypatch.setattr(meter, "INTERVAL_S", 0)
+    assert await passes(b"first") == ["copying files"]
+    assert await passes(None) == ["cached"]
+    assert await passes(b"edited") == ["copying files"]
+    assert await passes(b"edited") == ["copying files", "cached"]
+    assert await passes(b"first") == ["checking files", "cached"]
+    assert await passes(b"new", use_cache=False) == ["copying files"]
+    assert await passes(b"new") == ["copying files", "cached"]
+    assert await passes(b"newer") == ["checking files", "copying files"]
 
 
 async def test_the_pull_of_a_base_image_reports_the_sum_of_its_layers(build, builder, monkeypatch):

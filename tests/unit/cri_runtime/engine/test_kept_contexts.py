@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from knarr.cri_runtime.build import context_cache, fingerprint
+from knarr.cri_runtime.build import actions, context_cache, fingerprint
 from knarr.cri_runtime.build.context_cache import CachedContext, ContextCache
 from knarr.cri_runtime.build.context_changes import ContextChanges
 from knarr.cri_runtime.build.errors import BuildError
@@ -178,11 +178,12 @@ async def test_a_build_reads_only_the_sources_that_have_changed(tmp_path, monkey
     read = []
     entries_of = fingerprint.entries_of
 
-    def noted(items):
+    def noted(items, *warn):
         read.extend(item.target[-1] for item in items if not item.is_dir)
-        return entries_of(items)
+        yield from entries_of(items, *warn)
 
     monkeypatch.setattr(fingerprint, "entries_of", noted)
+    monkeypatch.setattr(actions, "entries_of", noted)
 
     async def build(library, main, text):
         read.clear()
