@@ -46,13 +46,13 @@ HEADLINES = (
     Headline(
         "Time to create a cluster with a ready node", "kind", "`ctl kind`: time to create a cluster with a ready node"
     ),
-    Headline("Memory used by an idle control plane", "memory", "Memory used by the control plane"),
+    Headline("Memory used by an idle cluster with one node", "kind", "`ctl kind`: memory used by the idle cluster"),
     Headline(
         "Time until a saved file is served, using file sync",
         "dev",
         "Time until a saved file is served, using file sync",
     ),
-    Headline("Time to start an envtest suite", "envtest", "Time to start the store and the API server"),
+    Headline("Time to run a whole envtest suite", "envtest", "Total time for the suite"),
     Headline(
         "Time to run a container with `docker run --rm`",
         "docker",

@@ -11,7 +11,7 @@ from bench.report import Row, Section, by_round
 from support import releases
 
 ROOT = Path(__file__).resolve().parents[3]
-ORDER = ("memory", "ingress")
+ORDER = ("kind", "memory", "ingress")
 HEADING = f"{page.README_HEADING}\n| --- | ---: | ---: | ---: |\n"
 README = f"Before.\n\n{HEADING}| old | 1 | 2 | 3 |\n\nAfter.\n"
 
@@ -82,9 +82,10 @@ def test_samples_are_divided_into_their_rounds() -> None:
 
 
 def test_the_readme_shows_the_figures_of_the_page() -> None:
-    memory = "| Memory used by an idle control plane | 20 MiB | k8s: 80 MiB | 4.0 |\n"
+    rows = [replace(row, measure="`ctl kind`: memory used by the idle cluster") for row in MEMORY.rows]
+    memory = "| Memory used by an idle cluster with one node | 20 MiB | k8s: 80 MiB | 4.0 |\n"
     requests = "| Requests per second through an Ingress | 1,000/s | haproxy: 2,000/s | **0.50** |\n"
-    text = written(ingress(1000), MEMORY)
+    text = written(ingress(1000), Section("kind", "kind", rows))
     assert page.with_headlines(README, text) == README.replace("| old | 1 | 2 | 3 |\n", memory + requests)
     text = written(Section("ingress", "Ingress", skipped="wrk not installed"), text=text)
     assert "Not measured: wrk not installed" in text
