@@ -87,6 +87,7 @@ histories:
   reason: While Recreate waits for old pods before it returns to an earlier ReplicaSet, Kubernetes reports no rollout.
   diverges: true
 - match: '^deployment: deployments/web status conditions Progressing message: knarr .*successfully progressed.*, Kubernetes .*successfully progressed'
+  when: '"deployments/web": \{((?!"status": ).)*"replicas": 0\b'
   reason: When a Deployment without replicas returns to an earlier ReplicaSet, Kubernetes still names the later one.
 
 # test_scheduler_situations.py reports "situation SEED, ASPECT of POD: knarr ..., Kubernetes ...".
