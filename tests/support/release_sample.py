@@ -24,7 +24,7 @@ GROUPS = {
 first parenthesis, is the same text."""
 
 VARIANTS = {
-    r"tests/long/|tests/e2e/test_rootless.py|tests/guest/": 1000,
+    r"tests/long/|tests/e2e/test_rootless.py|tests/e2e/cluster/test_releases.py|tests/guest/": 1000,
     r"tests/contract/ctl/test_kubectl_templates.py|tests/contract/engine/test_docker_templates.py": 200,
     r"tests/contract/control/differential/|tests/contract/engine/test_run_options.py": 50,
     r"tests/contract/engine/test_generated_builds.py::test_(both|other)": 30,

@@ -19,6 +19,7 @@ WITH_KIND = "c2e0cbe7"
 WITH_BORROWED_PORT = "a0878d90"
 BEFORE_KEPT_CONTEXTS = "70e454e3"
 BEFORE_MOVES = "d82ec96e"
+BEFORE_RECORDED_OWNERS = "104700a96"
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 
 

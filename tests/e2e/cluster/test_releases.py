@@ -197,8 +197,9 @@ def test_a_project_is_built_at_each_stage_of_an_upgrade_and_a_rollback(host, tmp
 
 @pytest.mark.long
 @pytest.mark.skipif(not BUILDX.exists(), reason="needs docker buildx")
-def test_compose_pods_host_paths_and_kept_contexts_survive_an_upgrade_and_a_rollback(rootless):
-    old = releases.unpack(releases.BEFORE_MOVES, rootless.home / "release")
+@pytest.mark.parametrize("commit", [releases.BEFORE_MOVES, releases.BEFORE_RECORDED_OWNERS])
+def test_compose_pods_host_paths_and_kept_contexts_survive_an_upgrade_and_a_rollback(rootless, commit):
+    old = releases.unpack(commit, rootless.home / "release")
     project = rootless.home / "project"
     project.mkdir()
     (project / "Dockerfile").write_text('FROM busybox\nCOPY *.txt /app/\nSTOPSIGNAL SIGKILL\nCMD ["httpd", "-f"]\n')
