@@ -27,7 +27,7 @@ from knarr.rpc.x509.chains import CLIENT_AUTH, UntrustedError, verify
 log = logging.getLogger(__name__)
 
 HANDSHAKE, CERTIFICATE, FINISHED = 22, 11, 20
-OP_NO_RX_CERTIFICATE_COMPRESSION = 1 << 34
+OP_NO_RX_CERTIFICATE_COMPRESSION = 1 << 33
 NOT_CALLED = "did not call its TLS message callback"
 
 
