@@ -46,9 +46,17 @@ def _is_replaced(history, pod):
     if owner is None:
         return False
     if kind_of(owner) == "Job":
-        return meta.condition_is(owner.status.conditions, "Complete")
+        return meta.condition_is(owner.status.conditions, "Complete") or _is_outdated(history, owner)
     desired = owner.status.desiredNumberScheduled if kind_of(owner) == "DaemonSet" else owner.spec.replicas
     return sum(map(is_active, history.owned("Pod", owner))) >= desired
+
+
+def _is_outdated(history, job):
+    """Whether a Job has failed, and its CronJob has succeeded since."""
+    cronjobs = [cronjob for cronjob in history.all("CronJob") if meta.is_controlled_by(job, cronjob)]
+    succeeded_at = max((cronjob.status.lastSuccessfulTime.seconds for cronjob in cronjobs), default=0)
+    has_failed = meta.condition_is(job.status.conditions, "Failed") and not meta.is_deleting(job)
+    return has_failed and succeeded_at > job.metadata.creationTimestamp.seconds
 
 
 def _is_failing(history, obj, is_broken):
@@ -63,7 +71,7 @@ def _is_failing(history, obj, is_broken):
         if meta.condition_is(obj.status.conditions, "Complete"):
             return False
         if meta.condition_is(obj.status.conditions, "Failed"):
-            return True
+            return not _is_outdated(history, obj)
         return not obj.spec.suspend and any(_is_failing(history, pod, is_broken) for pod in pods)
     active = list(filter(is_active, pods))
     desired = obj.status.desiredNumberScheduled if kind == "DaemonSet" else obj.spec.replicas
