@@ -9,13 +9,12 @@ import re
 from collections import defaultdict
 
 GROUPS = {
-    # These choose the host or the version that the other tests of the file share.
-    r"tests/e2e/test_rootless.py::\w+\[(bookworm|trixie)": 1,
-    r"tests/e2e/test_upstream.py::\w+\[(oldest|root)\b": 1,
+    r"tests/e2e/test_rootless.py::\w+\[bookworm": 0,  # CI runs on Debian 12, so the tests on Debian 13 matter more
+    r"tests/e2e/test_upstream.py::\w+\[(oldest|root)\b": 1,  # the tests of one version share a cluster
     # CI has run the same tests with knarr in place of etcd or containerd.
     r"tests/(?:contract/(?:cri|etcd|kubelet)|unit)/(.*\.py)::\w+\[.*(?:etcd|containerd)": 6,
     r"(tests/guest/(?!test_aarch64.py)\w+.py|tests/long/.*\[guest-.*)": 1,
-    r"tests/long/.*\[host-.*": 1,
+    r"tests/long/.*\[host-(container|no-userns)": 0,  # host-runner runs, because it resembles the GitHub workflow
     r"tests/long/.*\[soak-.*|tests/e2e/test_dev_growth.py": 1,
     r"tests/e2e/operators/test_clients.py::\w+_under_load.*": 0,
     r"tests/e2e/test_(?:dev(?:_charts|_compose|_services|_suggestions)?|chart_releases|intercept).py::\w+": 30,

@@ -34,12 +34,11 @@ def test_a_new_test_displaces_at_most_one_other():
         assert after - before <= {"tests/e2e/test_dev.py::test_a_fix"}
 
 
-def test_the_tests_without_root_share_one_distribution():
+def test_the_tests_without_root_always_run_on_the_debian_that_ci_lacks():
     def tests_on(*distributions):
         return [f"tests/e2e/test_rootless.py::test_{name}[{on}]" for on in distributions for name in "xy"]
 
-    samples = {tuple(sample(tests_on("bookworm", "trixie"), seed)) for seed in range(20)}
-    assert samples == {tuple(tests_on("bookworm")), tuple(tests_on("trixie"))}
+    assert all(sample(tests_on("bookworm", "trixie"), seed) == tests_on("trixie") for seed in range(20))
 
 
 def test_a_job_that_needs_an_idle_host_runs_first_and_alone(tmp_path):
