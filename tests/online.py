@@ -195,6 +195,7 @@ def main() -> int:
     print(f"Testing {len(IMAGES)} images, for at most {options.seconds:g} seconds.", file=sys.stderr)
     with tempfile.TemporaryDirectory(prefix="knarr-online-") as scratch:
         os.environ["KNARR_STATE_DIR"] = scratch  # otherwise, the temporary cluster starts with the user's images
+        os.environ["KNARR_TEST_IMAGES_MAX_SIZE"] = "0"  # or else the next run would not need the registries
         os.environ.pop("DOCKER_DEFAULT_PLATFORM", None)
         trial = Trial(Path(scratch), time.monotonic() + options.seconds)
         try:
