@@ -31,8 +31,10 @@ from knarr.installation.release import VERSION
 SHORT_RUNS = {"KNARR_TEST_SHORT": "1", "KNARR_TEST_PODS": "100"}
 PHASES = {"long and serial": 3, "long and not serial": 4}
 """The markers of each phase, and how many jobs run at once in it. The last jobs of a phase may outlast that phase."""
-ALONE = "tests/contract/kubelet/test_reference_kubelet.py"
-"""This job runs first and alone. It compares two kubelets, and other load changes which of them wins a race."""
+NEEDS_QUIET = "tests/contract/kubelet/test_reference_kubelet.py"
+"""This job compares two kubelets, and load changes which of them wins a race. It mostly waits, for ten minutes."""
+FIRST = (NEEDS_QUIET, "tests/guest/test_aarch64.py")
+"""The jobs that start first. No others start until the comparison has ended, and the guest uses only one core."""
 POLL_S = 0.2
 
 
@@ -121,12 +123,14 @@ def plan_jobs(tests: dict[str, str], directory: Path) -> list[Job]:
         groups[name, markers].append(test)
     jobs = [Job(name, markers, tuple(ids), directory) for (name, markers), ids in groups.items()]
     jobs.sort(key=lambda job: scheduling.rank(Path(job.name).relative_to("tests")))
-    return sorted(jobs, key=lambda job: (job.name != ALONE, list(PHASES).index(job.markers)))
+    return sorted(jobs, key=lambda job: (job.name not in FIRST, list(PHASES).index(job.markers)))
 
 
 def may_start(job: Job, running: Collection[Job]) -> bool:
     """Whether the next job may start beside the running ones. Pure."""
-    return len(running) < PHASES[job.markers] and all(other.name != ALONE for other in running)
+    if any(other.name == NEEDS_QUIET for other in running):
+        return job.name in FIRST
+    return len(running) < PHASES[job.markers]
 
 
 def run_jobs(pending: list[Job], seed: int, deadline: float) -> None:

@@ -11,7 +11,8 @@ import time
 from pathlib import Path
 
 import pytest
-from support import isolation, stopping
+from run import Results
+from support import isolation, skips, stopping
 
 PROJECT = Path(__file__).parents[2]
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
@@ -52,8 +53,8 @@ CAMPAIGNS = {
     "soak-runtime": f"KNARR_SOAK_CYCLES={size(10000, 500)} KNARR_SOAK_EXECS={size(100000, 5000)} {PYTEST} "
     "tests/contract/cri/test_soak.py",
     "soak-pods": f"python -m tests.soak.pods {size(10000, 5000)}",
-    "soak-machines": f"python -m tests.soak --seed {SEED} --seconds {size(3600, 600)}",
-    "versions": "python -m tests.versions",
+    "soak-machines": f"python -m tests.soak --seed {SEED} --seconds {size(3600, 180)}",
+    "versions": f"KNARR_TEST_STRICT={size(0, 1)} python -m tests.versions {size('', '3.12 3.14 conda-3.15')}",
     "host-container": f"python -m tests.fresh container {size('', '--sample')}",
     "host-runner": f"python -m tests.fresh runner {size('', '--sample')}",
     "host-no-userns": f"python -m tests.fresh no-userns {size('', '--sample')}",
@@ -73,8 +74,19 @@ pytestmark = [
 
 
 @pytest.mark.parametrize("name", CAMPAIGNS)
-def test_campaign(name: str) -> None:
+def test_campaign(name: str, tmp_path: Path) -> None:
     if name.startswith("guest"):  # an emulated CPU would compile the modules for minutes
         subprocess.run([sys.executable, "-m", "compileall", "-q", *PACKAGES], cwd=PROJECT, check=True)
     words = [sys.executable if word == "python" else word for word in shlex.split(CAMPAIGNS[name])]
+    has_report = PYTEST in CAMPAIGNS[name] and not name.startswith("guest")  # a guest cannot write to this host
+    if has_report:
+        words.append(f"--junitxml={tmp_path / 'report.xml'}")
     assert stopping.call(["env", *words], cwd=PROJECT, env=isolation.with_proxies()) == 0, CAMPAIGNS[name]
+
+    # Otherwise, a campaign would pass although it has skipped its tests for lack of a program.
+    results = Results()
+    if has_report:
+        results.add(tmp_path / "report.xml")
+    for reason in results.skipped:
+        if not skips.is_declared(reason):
+            pytest.skip(reason)

@@ -13,11 +13,13 @@ GROUPS = {
     r"tests/e2e/test_upstream.py::\w+\[(oldest|root)\b": 1,  # the tests of one version share a cluster
     # CI has run the same tests with knarr in place of etcd or containerd.
     r"tests/(?:contract/(?:cri|etcd|kubelet)|unit)/(.*\.py)::\w+\[.*(?:etcd|containerd)": 6,
-    r"(tests/guest/(?!test_aarch64.py)\w+.py|tests/long/.*\[guest-.*)": 1,
+    r"tests/guest/(?!test_aarch64.py)|tests/long/.*\[guest-": 0,  # each takes a CPU for at least ten minutes
+    r"tests/sim/(cluster|engine)/": 0,  # the campaigns run the same simulations with new seeds
+    r"tests/e2e/cluster/test_address_changes.py::\w+": 4,
     r"tests/long/.*\[host-(container|no-userns)": 0,  # host-runner runs, because it resembles the GitHub workflow
     r"tests/long/.*\[soak-.*|tests/e2e/test_dev_growth.py": 1,
     r"tests/e2e/operators/test_clients.py::\w+_under_load.*": 0,
-    r"tests/e2e/test_(?:dev(?:_charts|_compose|_services|_suggestions)?|chart_releases|intercept).py::\w+": 30,
+    r"tests/e2e/test_(?:dev(?:_charts|_compose|_services|_suggestions)?|chart_releases|intercept).py::\w+": 20,
 }
 """How many groups of tests run, of those that a pattern matches. Tests form a group if the match, or the pattern's
 first parenthesis, is the same text."""

@@ -10,11 +10,11 @@ from support import retries
 from support.release_sample import sample
 
 
-def test_the_seed_chooses_one_whole_guest_besides_aarch64_and_keeps_the_other_tests():
-    tests = [f"tests/guest/test_{file}.py::test_{name}" for file in "abc" for name in "xy"]
+def test_the_seed_chooses_one_whole_group_and_keeps_the_other_tests():
+    tests = [f"tests/e2e/test_upstream.py::test_{name}[{cluster}]" for cluster in ("oldest", "root") for name in "xy"]
     always = ["tests/guest/test_aarch64.py::test_x", "tests/e2e/test_other.py::test_x"]
     samples = [tuple(sample(tests + always, seed)) for seed in range(20)]
-    assert set(samples) == {(*tests[start : start + 2], *always) for start in (0, 2, 4)}
+    assert set(samples) == {(*tests[start : start + 2], *always) for start in (0, 2)}
     assert samples == [tuple(sample(tests + always, seed)) for seed in range(20)]
 
 
@@ -41,13 +41,14 @@ def test_the_tests_without_root_always_run_on_the_debian_that_ci_lacks():
     assert all(sample(tests_on("bookworm", "trixie"), seed) == tests_on("trixie") for seed in range(20))
 
 
-def test_a_job_that_needs_an_idle_host_runs_first_and_alone(tmp_path):
+def test_a_job_that_needs_a_quiet_host_runs_first_beside_only_one_guest(tmp_path):
     files = {"tests/e2e/test_guides.py": "long and serial", "tests/guest/test_lima.py": "long and not serial"}
-    files[release.ALONE] = "long and not serial"
-    alone, serial, other = release.plan_jobs({f"{file}::test": markers for file, markers in files.items()}, tmp_path)
-    assert alone.name == release.ALONE and (release.PROJECT / alone.name).exists()
-    assert release.may_start(alone, [])
-    assert not release.may_start(serial, [alone])
+    files |= dict.fromkeys(release.FIRST, "long and not serial")
+    tests = {f"{file}::test": markers for file, markers in files.items()}
+    guest, quiet, serial, other = release.plan_jobs(tests, tmp_path)
+    assert quiet.name == release.NEEDS_QUIET and all((release.PROJECT / name).exists() for name in release.FIRST)
+    assert release.may_start(quiet, [guest]) and release.may_start(serial, [guest])
+    assert not release.may_start(serial, [quiet])
     assert not release.may_start(serial, [serial] * 3)
     assert release.may_start(other, [serial] * 3)
 
