@@ -84,7 +84,9 @@ def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: floa
         return Actions(claimed)  # adopted pods need the finalizer first
     tally = tally_of(job, claimed.owned)
     if meta.is_deleting(job):
-        status = _status(job, tally, verdict=None, settled=False, now=now)
+        # The deletion of its pods must not decide the Job's outcome, but an earlier outcome still becomes final.
+        earlier = decide(job, tally, settled, now) if decisive_condition(job) is not None else None
+        status = _status(job, tally, earlier, settled=settled and earlier is not None, now=now)
         return Actions(claimed, free=list(filter(is_tracked, claimed.owned)), status=status)
     verdict = decide(job, tally, settled, now)
     status = _status(job, tally, verdict, settled, now)

@@ -366,6 +366,16 @@ def test_a_deleted_job_releases_its_pods(now: float) -> None:
     assert len(actions.free) == 2 and not actions.create and not actions.delete
 
 
+def test_a_job_that_is_deleted_after_its_failure_fails_when_its_last_pod_ends(now: float) -> None:
+    cluster = World(parallelism=2, completions=2, backoffLimit=0).settle()
+    cluster.end("p0", code=1)
+    assert list(cluster.settle().conditions()) == ["FailureTarget"]
+    cluster.job.metadata.deletionTimestamp.seconds = int(now)
+    assert list(cluster.settle().conditions()) == ["FailureTarget"]
+    cluster.end("p1")
+    assert list(cluster.settle().conditions()) == ["FailureTarget", "Failed"]
+
+
 def test_an_adopted_pod_gets_the_finalizer_before_anything_else(now: float) -> None:
     labels = {"metadata": {"labels": {"a": "b"}}, "spec": {"restartPolicy": "Never"}}
     cluster = World(manualSelector=True, selector={"matchLabels": {"a": "b"}}, template=labels)
