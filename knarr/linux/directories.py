@@ -16,7 +16,7 @@ from knarr.linux.constants import FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_TOPDIR_FL
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 OPEN_LEVELS_MAX = 32
 """The number of directory levels that stay open during a walk. Deeper ones are closed and reopened through ``..``."""
-_REMOVAL_THREADS_MAX = 3  # besides the caller; more were slower, because they compete for the GIL
+_REMOVAL_THREADS_MAX = 7  # besides the caller; more only use more CPU time, because they compete for the GIL
 _DIRECTORIES_PER_THREAD = 32
 """The number of subdirectories for each extra thread that removes a tree. A small tree needs no extra thread."""
 
