@@ -115,11 +115,12 @@ from_conda tools helm:kubernetes-helm=4.2.0 kube-apiserver:kubernetes-server=$ku
 from_conda dockerd runc:runc=1.4.1 runc:libseccomp=2.6.0
 from_debian dockerd/bin docker.io:usr/sbin/dockerd docker.io:usr/sbin/docker-proxy \
     tini-static:usr/bin/tini-static || echo "tests: dockerd could not be unpacked, so the comparison with it will skip"
-command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli
+command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli=29.5.2
 "$venv/bin/python" "$(dirname "$0")/versions/downloads.py" ||
     echo "tests: a download has failed, so the tests of installations will skip"
 if [ $# != 0 ]; then # only the long tests run these
     from_conda tools tilt:tilt=0.36.3 k9s:k9s=0.50.18 traefik:traefik=3.7.1
+    from_conda go go:go=1.26.3
     from_conda kubernetes-oldest kube-apiserver:kubernetes-server=1.31.4
     [ -e "$venv/tools/bin/devcontainer" ] || from_npm --global --prefix "$venv/tools" @devcontainers/cli@0.91.0
 fi

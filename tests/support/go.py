@@ -1,17 +1,21 @@
 """Runs small Go programs as judges, so that tests can compare knarr with Go's standard library.
 
 A judge is one source file that imports only the standard library. It reads one JSON value per line from its standard
-input, and writes one JSON value per line. Mark a test that calls it with ``long`` and ``needs("go")``.
+input, and writes one JSON value per line. Mark a test that calls it with ``long`` and ``needs(GO)``.
 """
 
 import json
 import os
 import subprocess
+import sys
 import tempfile
 import zlib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
+
+GO = f"{sys.prefix}/go/bin/go"
+"""tests/judges.sh installs it, because Debian 12's Go is too old to give the answers of today's Kubernetes."""
 
 
 def ask_go(program: Path, questions: Iterable[object]) -> list[Any]:
@@ -20,7 +24,7 @@ def ask_go(program: Path, questions: Iterable[object]) -> list[Any]:
     with tempfile.TemporaryDirectory() as scratch:
         offline = {"GOPROXY": "off", "GOTOOLCHAIN": "local", "CGO_ENABLED": "0", "GOFLAGS": ""}
         result = subprocess.run(
-            ["go", "run", str(program.resolve())],
+            [GO, "run", str(program.resolve())],
             input="".join(lines).encode(),
             capture_output=True,
             cwd=scratch,

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from knarr.formats.go_json import Map, Pointer, StringOrList, conform, loads
-from tests.support.go import ask_go, fingerprint
+from tests.support.go import GO, ask_go, fingerprint
 
 JUDGE = Path(__file__).parent / "judges/json.go"
 ANSWERS = JUDGE.with_suffix(".txt")
@@ -83,7 +83,7 @@ def test_generated_json_is_read_as_go_has_read_it() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.needs("go")
+@pytest.mark.needs(GO)
 def test_generated_json_is_read_as_go_reads_it() -> None:
     questions = texts(50_000)
     answers = ask_go(JUDGE, [base64.b64encode(text).decode() for text in questions])

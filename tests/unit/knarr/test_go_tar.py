@@ -13,7 +13,7 @@ import pytest
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import BadArchive, Entry
 from knarr.trees.tar_reader import read_tar
-from tests.support.go import ask_go, fingerprint
+from tests.support.go import GO, ask_go, fingerprint
 from tests.unit.knarr.tar_questions import generate, written_by_programs
 
 JUDGE = Path(__file__).parent / "judges/tar.go"
@@ -59,7 +59,7 @@ def test_generated_archives_are_read_as_go_has_read_them() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.needs("go", "bsdtar", "busybox", "git")
+@pytest.mark.needs(GO, "bsdtar", "busybox", "git")
 def test_the_archives_of_real_programs_are_read_as_go_reads_them(tmp_path: Path) -> None:
     archives = written_by_programs(tmp_path)
     formats = ("ustar", "pax", "gnu")
@@ -74,7 +74,7 @@ def test_the_archives_of_real_programs_are_read_as_go_reads_them(tmp_path: Path)
 
 
 @pytest.mark.long
-@pytest.mark.needs("go")
+@pytest.mark.needs(GO)
 def test_generated_archives_are_read_as_go_reads_them() -> None:
     archives = generated(20_000)
     answers = ask_go(JUDGE, [{"Archive": encode(archive)} for archive in archives])

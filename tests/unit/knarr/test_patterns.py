@@ -14,7 +14,7 @@ from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.expansion import expand
 from knarr.ctl.lib.globs import glob
 from knarr.formats import patterns, wildcards
-from tests.support.go import ask_go
+from tests.support.go import GO, ask_go
 from tests.unit.knarr.pattern_questions import NOT_UTF8, answer, questions
 
 JUDGE = Path(__file__).parent / "judges/patterns.go"
@@ -32,7 +32,7 @@ def test_the_answers_are_those_recorded_from_go(rule: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.needs("go")
+@pytest.mark.needs(GO)
 @pytest.mark.parametrize("rule", ["search", "fullmatch", "wildcard"])
 def test_the_answers_are_those_of_go(rule: str) -> None:
     pairs = questions(rule, RECORDED_SEED, 100_000)
