@@ -43,7 +43,7 @@ CAMPAIGNS = {
     "differential-runtime": f"KNARR_CRI_SEEDS={size(1000, 10)} {PYTEST} tests/contract/cri/test_differential.py",
     "differential-compose": f"KNARR_TEST_SEQUENCES=0-{size(499, 9)} {PYTEST} "
     "tests/contract/engine/test_compose_sequences.py",
-    "differential-config": f"KNARR_TEST_COMPOSE_SEEDS=0-{size(2999, 999)} {PYTEST} "
+    "differential-config": f"KNARR_TEST_COMPOSE_SEEDS=0-{size(2999, 999)} {PYTEST} -rP "
     "tests/contract/ctl/test_compose_files.py",
     "carried-trees": f"KNARR_TEST_SEEDS={SEED}:{SEED + size(60, 6)} {PYTEST} tests/e2e/test_carried_trees.py",
     "chaos-store": f"python -m tests.chaos --seed {SEED} --seconds {size(300, 60)}",

@@ -60,6 +60,7 @@ def test_generated_projects_are_read_alike(tmp_path):
         source = "".join(case.files.values())
         if (found := differences(ours, reference)) and not deliberate_difference(ours, reference, source):
             unexplained[seed] = found
+    print(f"Of {len(SEEDS)} projects, Compose accepts {accepted}, and {len(unexplained)} differ: {unexplained}")
     assert len(unexplained) <= TOLERANCE * len(SEEDS), unexplained
     assert accepted >= len(SEEDS) // 3
 
