@@ -14,10 +14,14 @@ from pathlib import Path
 import grpc
 from chaos.disk import Disk
 from chaos.network import Network
+from support.programs import system_program
 
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.etcd import rpc_pb2_grpc as rpc
 from knarr.rpc.serving import open_channel
+
+ETCD = system_program("etcd") or "etcd"
+"""Not the etcd 3.5.1 of an activated .venv, whose members can diverge after a kill (etcd-io/etcd#13766)."""
 
 FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None)
 READY_S = 60.0
@@ -42,7 +46,7 @@ class Kind:
 KINDS = {
     "knarr": Kind("knarr", (sys.executable, "-m", "knarr.raftstore", "--log-level", "info"), True),
     "knarr-lease-reads": Kind("knarr-lease-reads", (sys.executable, "-m", "knarr.raftstore", "--lease-reads"), True),
-    "etcd": Kind("etcd", ("etcd", "--log-level", "warn", "--logger", "zap"), False),
+    "etcd": Kind("etcd", (ETCD, "--log-level", "warn", "--logger", "zap"), False),
 }
 
 

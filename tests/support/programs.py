@@ -2,16 +2,16 @@
 
 import os
 import shutil
-import sys
 from pathlib import Path
 
 import pytest
 
 
 def system_program(name: str) -> str | None:
-    """Find the system's program, even if this Python environment has another with the same name."""
-    environment = Path(sys.prefix, "bin") if sys.prefix != sys.base_prefix else None
-    directories = [directory for directory in os.get_exec_path() if Path(directory) != environment]
+    """Find the system's program, even if a virtual environment on the PATH has another with the same name."""
+    directories = [
+        directory for directory in os.get_exec_path() if not os.access(f"{directory}/../pyvenv.cfg", os.F_OK)
+    ]
     return shutil.which(name, path=os.pathsep.join(directories))
 
 
