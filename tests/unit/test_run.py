@@ -138,5 +138,5 @@ def test_a_program_of_the_virtual_environment_does_not_count_as_the_systems(monk
     (tmp_path / "bin/etcd").touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path / "bin"))
     assert system_program("etcd") == str(tmp_path / "bin/etcd")
-    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    (tmp_path / "pyvenv.cfg").touch()
     assert system_program("etcd") is None
