@@ -26,6 +26,14 @@ KUSTOMIZATION = "Kustomization"
 COMPONENT = "Component"
 LOCAL = "config.kubernetes.io/local-config"
 """The annotation of objects that are only for tools, and are not printed."""
+INTERNAL = "internal.config.kubernetes.io/"
+"""The prefix of the annotations in which kustomize keeps an object's state, such as ``needsHashSuffix``."""
+TRACKING = {
+    *(f"config.kubernetes.io/{name}" for name in ("path", "index", "origin")),
+    *(INTERNAL + name for name in ("path", "index", "id", "seqindent", "annotations-migration-resource-id")),
+    *("config.k8s.io/id", "alpha.config.kubernetes.io/transformations"),
+}
+"""The annotations in which tools record where an object came from. kustomize removes them from its output."""
 
 FIRST_KINDS = (
     *("Namespace", "ResourceQuota", "StorageClass", "CustomResourceDefinition", "ServiceAccount"),
@@ -72,11 +80,21 @@ def _build(directory: Directory) -> str:
     substitute(built.resources, built.variables, built.configuration.fields["varReference"])
     printed = []
     for resource in built.resources:
-        resource.normalize_annotations()
+        _finish_annotations(resource)
         if resource.metadata.get("annotations", {}).get(LOCAL, "false") == "false":
             printed.append(resource)
     ordered = sort_resources(printed, settings.get("sortOptions"))
     return "---\n".join(yamltext.dump(to_json(resource.data)) for resource in ordered)
+
+
+def _finish_annotations(resource: Resource) -> None:
+    """Prepare the annotations for printing. Raises NeedsKustomize if one is an instruction for kustomize."""
+    kept = {key: value for key, value in resource.pairs("annotations").items() if key not in TRACKING}
+    for key in kept:
+        if key.startswith(INTERNAL):
+            raise NeedsKustomize(f"{resource.id}: the annotation {key}")
+    resource.metadata["annotations"] = kept
+    resource.normalize_annotations()
 
 
 def _settings(directory: Directory, expected_kind: str = "") -> Settings:

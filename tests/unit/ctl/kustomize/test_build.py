@@ -125,6 +125,40 @@ def test_an_installed_kubectl_builds_what_needs_a_program(tmp_path: Path, monkey
         build(top)
 
 
+def write_annotated(key, value, top):
+    metadata = {"name": "a", "annotations": {key: value}}
+    config_map = json.dumps({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})
+    write(f"resources: [a.yaml]\n## a.yaml\n{config_map}", top)
+    return subprocess.check_output([KUBECTL, "kustomize", top], text=True, timeout=60)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "key",
+    [
+        *(f"config.kubernetes.io/{name}" for name in ("path", "index", "origin", "function")),
+        *(f"internal.config.kubernetes.io/{name}" for name in ("path", "index", "id", "seqindent")),
+        "internal.config.kubernetes.io/annotations-migration-resource-id",
+        "alpha.config.kubernetes.io/transformations",
+        "config.k8s.io/id",
+    ],
+)
+def test_annotations_that_track_a_source_are_dropped_as_by_kubectl(key, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    expected = write_annotated(key, "1", tmp_path)
+    assert build(tmp_path) == expected
+
+
+@pytest.mark.parametrize(("name", "value"), [("needsHashSuffix", "enabled"), ("generatorBehavior", "create")])
+def test_an_annotation_that_instructs_kustomize_is_not_ignored(name, value, tmp_path, monkeypatch):
+    expected = write_annotated(f"internal.config.kubernetes.io/{name}", value, tmp_path)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(KustomizeError, match=f"ConfigMap a: the annotation .*/{name} needs kustomize or kubectl"):
+        build(tmp_path)
+    monkeypatch.setenv("PATH", str(KUBECTL.parent))
+    assert build(tmp_path) == expected
+
+
 def test_an_installed_kubectl_decides_what_knarr_refuses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     inside_json = "replacements: [{sourceValue: b, targets: [{select: {name: a}, fieldPaths: [data.json.key]}]}]"
     config_map = """{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {json: '{"key": "a"}'}}"""
