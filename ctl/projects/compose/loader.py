@@ -206,8 +206,10 @@ def _project_name(explicit: str, documents: Sequence[tuple[Path, Any]], reader: 
                 if document["name"] and not written:
                     reader.warn(f"{file}: name is empty. {scalars.REFUSED_BY_COMPOSE}: set its variable")
                 name = written or name
-    name = explicit or re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
-    return name or fail(f"cannot derive a project name from {reader.directory}: set one with -p")
+    derived = explicit or re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-")
+    if not derived:
+        fail(f'cannot derive a project name from "{name}", which has no ASCII letters or digits: set one with -p')
+    return derived
 
 
 def _read_environment(key: str, service: Data, reader: "_Reader") -> None:

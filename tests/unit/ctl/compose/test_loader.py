@@ -112,6 +112,8 @@ def test_the_name_comes_from_flag_variable_file_or_directory(project):
     assert project(text, project_name="flag").model["networks"]["default"]["name"] == "flag_default"
     with pytest.raises(CtlError, match="invalid project name"):
         project(text, project_name="My Shop")
+    with pytest.raises(CtlError, match='from "магазин", which has no ASCII letters or digits: set one with -p'):
+        project("name: магазин\n" + app(""), {".env": ""})
 
 
 def test_the_files_are_found_from_a_subdirectory(project, tmp_path):
