@@ -25,6 +25,8 @@ _BATCH_FILES = 32
 class ParallelUnpacker(Unpacker):
     """An unpacker for a directory that no other program changes, and that is discarded after an error."""
 
+    may_start_helper = True
+
     def unpack(self, entries: Iterable[Entry], scratch: Path | None = None) -> None:
         """Unpack the entries. ``scratch`` is a directory for temporary files. Raises BadArchive, OSError."""
         self._helper: Helper | None = None
@@ -68,7 +70,7 @@ class ParallelUnpacker(Unpacker):
                 self._defer(entry, rel)
                 return
             self._small_files += 1
-            if self._small_files == FILES_BEFORE_HELPER and _has_two_cpus():
+            if self._small_files == FILES_BEFORE_HELPER and self.may_start_helper and _has_two_cpus():
                 with suppress(OSError):  # the limit of processes is reached, so this process does all the work
                     self._helper = Helper(self._tree)
         super()._create(entry, rel)

@@ -72,6 +72,7 @@ def unpack(
     implied_ns: int = 0,
     donor: Path | None = None,
     records_owners: bool = True,
+    may_start_helper: bool = True,
 ) -> Usage:
     """Unpack a tar stream or its entries into the empty directory ``target``, as the layer on top of ``lowers``.
 
@@ -82,6 +83,7 @@ def unpack(
         donor: the directory from which the layer was packed, if the caller is about to remove it. Its files are
             then moved instead of being written again.
         records_owners: whether to store the owners that this node cannot set (see :mod:`.layer_tree`).
+        may_start_helper: whether a second process may create some of the files (see :mod:`knarr.trees.parallel`).
 
     Reads the tar only up to its end marker; ``layer.diff_id()`` reads the rest. Blocks: call it in a thread.
     Raises UnsafeLayer with the entry's name, and OSError with the path. The caller then removes the partial ``target``.
@@ -94,6 +96,7 @@ def unpack(
         tree = opened.enter_context(Tree(target))
         donor_tree = opened.enter_context(Tree(donor)) if donor else None
         unpacker = _LayerUnpacker(tree, Whiteouts(tree, open_lower), whiteouts, below, implied_ns, donor_tree)
+        unpacker.may_start_helper = may_start_helper
         try:
             unpacker.unpack(_within_limits(layer, limits or Limits()), scratch=target.parent)
         except BadArchive as err:

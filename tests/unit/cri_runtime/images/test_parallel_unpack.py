@@ -5,6 +5,7 @@ import os
 import random
 import select
 import signal
+import tarfile
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -12,6 +13,7 @@ from unittest.mock import Mock
 import pytest
 from support.random_trees import describe_tree
 
+from knarr.cri_runtime.images import worker
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers import whiteouts
 from knarr.cri_runtime.images.layers.unpack import Usage, unpack
@@ -180,3 +182,13 @@ def test_a_tree_is_copied_even_if_no_process_can_be_started(tmp_path, monkeypatc
     copy_tree(tmp_path / "source", tmp_path / "copy", Keep())
     assert describe_tree(tmp_path / "copy") == describe_tree(tmp_path / "source")
     assert len(describe_tree(tmp_path / "copy")) == 63
+
+
+def test_a_worker_of_a_pull_starts_no_helper(helpers, tmp_path):
+    with tarfile.open(tmp_path / "blob", "w") as archive:
+        for name in "abc":
+            archive.addfile(tarfile.TarInfo(name))
+    (tmp_path / "layer").mkdir()
+    job = {"blob": tmp_path / "blob", "target": tmp_path / "layer", "lowers": [], "limits": {}}
+    assert worker._run_job(job, Mock(), Mock())["inodes"] == 3
+    assert helpers == []
