@@ -69,7 +69,9 @@ HEADLINES = (
         "Time to repeat the two-stage build of 20,000 files after editing one",
     ),
     Headline(
-        "Requests per second through an Ingress", "ingress", "GET requests per second over 64 keep-alive connections"
+        "GET requests per second through an Ingress",
+        "ingress",
+        "GET requests per second over 64 keep-alive connections",
     ),
 )
 """The README's rows. They cover common tasks, whether or not knarr is faster at them."""

@@ -84,7 +84,7 @@ def test_samples_are_divided_into_their_rounds() -> None:
 def test_the_readme_shows_the_figures_of_the_page() -> None:
     rows = [replace(row, measure="`ctl kind`: memory used by the idle cluster") for row in MEMORY.rows]
     memory = "| Memory used by an idle cluster with one node | 20 MiB | k8s: 80 MiB | 4.0 |\n"
-    requests = "| Requests per second through an Ingress | 1,000/s | haproxy: 2,000/s | **0.50** |\n"
+    requests = "| GET requests per second through an Ingress | 1,000/s | haproxy: 2,000/s | **0.50** |\n"
     text = written(ingress(1000), Section("kind", "kind", rows))
     assert page.with_headlines(README, text) == README.replace("| old | 1 | 2 | 3 |\n", memory + requests)
     text = written(Section("ingress", "Ingress", skipped="wrk not installed"), text=text)
