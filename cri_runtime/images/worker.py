@@ -60,7 +60,7 @@ def _run_job(job: dict[str, Any], channel: socket.socket, lines: TextIO) -> dict
         path = Path(job["blob"])
         ahead = AHEAD if path.stat().st_size >= THREAD_BYTES_MIN else 0
         with ReportingReader(path.open("rb"), on_read) as blob, LayerReader(blob, ahead) as reader:
-            # Other workers and the decompression already use the other cores, so a helper would only cost memory.
+            # Other workers and the decompression already use the other cores, so a helper is not worth its memory.
             usage = unpack(reader, Path(job["target"]), below, Limits(**job["limits"]), may_start_helper=False)
             return {**asdict(usage), "diff_id": reader.diff_id()}
     except UnsafeLayer as err:
