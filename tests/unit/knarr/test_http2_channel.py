@@ -203,7 +203,10 @@ async def test_a_blocking_call_may_have_any_timeout(channel: Channel, timeout_s:
     "option", [("max_concurrent_streams", 2), ("http2.hpack_table_size.decoder", 0), ("http2.lookahead_bytes", 1000)]
 )
 async def test_calls_keep_to_the_settings_of_the_server(option: tuple[str, int]) -> None:
-    server = grpc.aio.server(options=[(f"grpc.{option[0]}", option[1]), ("grpc.http2.bdp_probe", 0)])
+    # With its overload protection, grpcio also counts the closed streams that its threads have not freed yet, so a busy
+    # server refuses a client that keeps to the limit. Without it, the server counts open streams, as RFC 9113 does.
+    options = [option, ("http2.bdp_probe", 0), ("http.overload_protection", 0)]
+    server = grpc.aio.server(options=[(f"grpc.{name}", value) for name, value in options])
     port = serve(server)
     await server.start()
     try:
