@@ -40,13 +40,14 @@ class NodeLimits:
     hard_ulimits: Mapping[str, int]
     """The hard resource limits, keyed by ``--ulimit`` name, where -1 means unlimited. Only root can raise them."""
     oom_score_adj: int
+    may_set_groups: bool = True
 
     @classmethod
     def read(cls, cgroup_version: str) -> Self:
         # The engine inherits its limits from the runtime, just as containers do.
         hard = {name.removeprefix("RLIMIT_").lower(): resource.getrlimit(number)[1] for name, number in RLIMITS.items()}
         score = int(procfs.read("self", "oom_score_adj"))
-        return cls(available_controllers(cgroup_version), PRIVILEGES.is_confined, hard, score)
+        return cls(available_controllers(cgroup_version), PRIVILEGES.is_confined, hard, score, PRIVILEGES.may_set_groups)
 
     def warnings(self, host: Mapping[str, Any]) -> list[str]:
         """Return a warning for each limit in a full or partial HostConfig that this node cannot enforce."""
@@ -71,6 +72,8 @@ class NodeLimits:
             warnings.append("--oom-score-adj (OomScoreAdj) has no effect, because only root can lower the score.")
         if host.get("DeviceCgroupRules"):
             warnings.append("--device-cgroup-rule (DeviceCgroupRules) has no effect without root.")
+        if host.get("GroupAdd") and not self.may_set_groups:
+            warnings.append("--group-add (GroupAdd) has no effect without subordinate IDs. Run 'ctl doctor' for a fix.")
         return warnings
 
 
