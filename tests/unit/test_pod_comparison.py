@@ -1,7 +1,7 @@
 """The comparison of the two kubelets excuses a race in Kubernetes, but not one in knarr."""
 
 import pytest
-from support.pod_twin.outcome import is_excused, of_log
+from support.pod_twin.outcome import awaits_restart, is_excused, of_log, of_status
 
 UP = {"phase": "Running"}
 DOWN = {"phase": "Failed"}
@@ -24,3 +24,24 @@ def test_only_a_variation_of_kubernetes_is_an_excuse(attempts, expected):
 
 def test_the_namespace_of_an_attempt_is_no_variation():
     assert not is_excused([[({"log": []}, {"log": of_log(f"search twin{number}.svc")})] for number in (1, 2)])
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({"app log": [2], "app previous log": [2]}, True),
+        ({"app log": [2], "web log": [2]}, False),
+        ({"app log": [2], "app ready": True}, False),
+    ],
+)
+def test_only_the_log_of_a_crash_loop_may_be_late(change, expected):
+    reference = {"app state": ["crash loop"], "web state": ["running"], "app log": [1], "web log": [1]}
+    assert awaits_restart(reference | change, reference) is expected
+
+
+@pytest.mark.parametrize(("output", "is_compared"), [("", False), ("not well\n", True)])
+def test_a_failed_probe_is_compared_only_if_it_has_output(output, is_compared):
+    event = {"type": "Warning", "reason": "Unhealthy", "count": 1, "involvedObject": {}}
+    pod = {"metadata": {"generation": 1}, "spec": {}}
+    found = of_status(pod, [event | {"message": f"Readiness probe failed: {output}"}])
+    assert any(key.startswith("event") for key in found) is is_compared

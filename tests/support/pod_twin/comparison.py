@@ -6,6 +6,7 @@ Neither kubelet says when it is done with a pod, so each step ends in one of two
   to have none for ``NO_EFFECT_S``.
 - It fails when they differ, and neither has changed for ``DIFFERENT_S``. So being faster is no difference, but being
   much slower is one. Kubernetes gets ``LATE_S`` to react at all, because its retries have long delays.
+  Both kubelets get that long to renew the log of a container in a crash loop.
 
 Load can add events and change who wins a race. So a case that differs is repeated, and the results of each side are
 compared with one another. The case is excused only if Kubernetes' own result varies in the values that differed.
@@ -180,7 +181,8 @@ class Comparison:
             is_busy = outcome.is_busy(reference) or ((is_deleted or needs_effect) and not has_reacted)
             lines = outcome.differences(ours, reference)
             has_passed = not lines and not is_busy and now - changed >= (QUIET_S if has_reacted else NO_EFFECT_S)
-            has_settled = now - changed >= (DIFFERENT_S if has_reacted and not is_busy else LATE_S)
+            may_be_late = not has_reacted or is_busy or outcome.awaits_restart(ours, reference)
+            has_settled = now - changed >= (LATE_S if may_be_late else DIFFERENT_S)
             if has_passed or has_settled or now - began >= STEP_S:
                 self._steps[case.name].append(current)
                 return [f"after {name}: {line}" for line in lines and [*lines, *self._failures(case)]]

@@ -28,9 +28,10 @@ LINES_MAX = 6
 CAUSED_BY_LOAD = re.compile(
     r"failed to sync \w+ cache|not registered"
     r"|probe failed: .*:80\d\d\b.*(refused|reset|deadline|EOF|timeout)|Connect call failed .*, 80\d\d\)"
-    r"|probe errored .*(EXITED|not running|not found|no such container)"
+    r"|probe errored .*(EXITED|not running|not found|no such container)|probe failed: $"
 )
-"""Among these are the probes that reach a container just before it listens, or just after it has exited."""
+"""Among these are the probes that reach a container just before it listens, or just after it has exited. A probe's
+command that is killed with its container fails without any output."""
 
 
 def normalize(text):
@@ -128,6 +129,12 @@ def is_busy(found):
     if not found.get("is current") and found.get("phase") not in ("Succeeded", "Failed"):
         return True
     return not any(key.startswith(("event Warning", "event Normal Started")) for key in found)
+
+
+def awaits_restart(ours, reference):
+    """Whether only the logs of crash-looping containers differ. A change shows in those only after the next start."""
+    keys = _differing_keys(ours, reference)
+    return all(key.endswith("log") and reference.get(f"{key.split()[0]} state") == ["crash loop"] for key in keys)
 
 
 def differences(ours, reference):

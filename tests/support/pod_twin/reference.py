@@ -129,7 +129,8 @@ def _configuration(endpoint, directory, port, resolv_conf):
         "failCgroupV1": False,
         "makeIPTablesUtilChains": False,
         "protectKernelDefaults": True,  # exit instead of changing a sysctl
-        "eventRecordQPS": 0,
+        "eventRecordQPS": 500,  # with 0, its client would use the default of 5, and events would arrive late
+        "eventBurst": 500,
         "kubeAPIQPS": 500,
         "kubeAPIBurst": 500,
     }
