@@ -47,7 +47,8 @@ class NodeLimits:
         # The engine inherits its limits from the runtime, just as containers do.
         hard = {name.removeprefix("RLIMIT_").lower(): resource.getrlimit(number)[1] for name, number in RLIMITS.items()}
         score = int(procfs.read("self", "oom_score_adj"))
-        return cls(available_controllers(cgroup_version), PRIVILEGES.is_confined, hard, score, PRIVILEGES.may_set_groups)
+        controllers = available_controllers(cgroup_version)
+        return cls(controllers, PRIVILEGES.is_confined, hard, score, PRIVILEGES.may_set_groups)
 
     def warnings(self, host: Mapping[str, Any]) -> list[str]:
         """Return a warning for each limit in a full or partial HostConfig that this node cannot enforce."""
