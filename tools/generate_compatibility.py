@@ -213,7 +213,8 @@ def _pods() -> Iterator[str]:
     yield paragraph("""
         Load on the host can change the outcome of a race, so the test repeats any pod that behaves differently on the
         two kubelets. The difference is excused only if the values in question also vary between runs on Kubernetes' own
-        kubelet. A result that varies only on knarr counts as a failure.
+        kubelet. A result that varies only on knarr counts as a failure. The test ignores the events of probes that race
+        with a container's start or exit, including all probes that fail without output.
     """)
     yield paragraph("""
         The generated pods use none of the unsupported fields on this page. The generator also avoids three kinds of
