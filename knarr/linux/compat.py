@@ -1,8 +1,8 @@
-"""Functions of the standard library that some builds of Python lack.
+"""System calls and libc functions that some builds of Python do not offer.
 
 A Python that is built against an old glibc or old kernel headers, such as uv's or conda-forge's, omits them although
-the host supports them. Each function here uses Python's own if it exists, or else the system call or the host's libc.
-Small processes import this module, so it loads ctypes only for a fallback. All functions raise OSError.
+the host supports them. knarr therefore makes these calls itself, on every Python. Short commands import this module,
+so it loads ctypes only at the first call. All functions raise OSError.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 MFD_CLOEXEC, MFD_ALLOW_SEALING = 1, 2
 F_ADD_SEALS, F_GET_SEALS = 1033, 1034
 F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW, F_SEAL_WRITE = 1, 2, 4, 8
+RWF_DSYNC = 2
 _POSIX_SPAWN_SETSIGDEF = 0x04
 _POSIX_SPAWN_SETSID = 0x400 if sys.platform == "darwin" else 0x80
 _OPAQUE_WORDS = 128
@@ -32,55 +33,31 @@ def _syscall(name: str, *args: object) -> int:
 
 def pidfd_open(pid: int) -> int:
     """Return a file descriptor that refers to the process. See pidfd_open(2)."""
-    return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _syscall("pidfd_open", pid, 0)
+    return _syscall("pidfd_open", pid, 0)
 
 
 def pidfd_send_signal(pidfd: int, number: int) -> None:
     """Send a signal to the process that ``pidfd`` refers to."""
-    import signal
-
-    if hasattr(signal, "pidfd_send_signal"):
-        signal.pidfd_send_signal(pidfd, number)
-    else:
-        _syscall("pidfd_send_signal", pidfd, number, None, 0)
+    _syscall("pidfd_send_signal", pidfd, number, None, 0)
 
 
 def memfd_create(name: str, flags: int = MFD_CLOEXEC) -> int:
     """Create an anonymous in-memory file, and return its descriptor."""
-    if hasattr(os, "memfd_create"):
-        return os.memfd_create(name, flags)
     return _syscall("memfd_create", os.fsencode(name), flags)
-
-
-def splice(source: int, target: int, count: int, flags: int) -> int:
-    """Move up to ``count`` bytes between two descriptors with splice(2). Return the number of bytes moved."""
-    if hasattr(os, "splice"):
-        return os.splice(source, target, count, flags=flags)
-    return _syscall("splice", source, None, target, None, count, flags)
 
 
 def pwrite_durably(fd: int, data: bytes | memoryview, offset: int) -> int:
     """Write data at ``offset`` and flush it to disk. Return the number of bytes written."""
-    if hasattr(os, "RWF_DSYNC"):
-        return os.pwritev(fd, [data], offset, os.RWF_DSYNC)
-    written = os.pwrite(fd, data, offset)
-    os.fdatasync(fd)
-    return written
+    import ctypes
+
+    iovec = (ctypes.c_char_p * 2)(bytes(data), len(data))  # an address and a length
+    return _syscall("pwritev2", fd, iovec, 1, offset, 0, RWF_DSYNC)
 
 
 def spawn_session(
     argv: Sequence[str], env: Mapping[str, str], file_actions: Sequence[Any], setsigdef: Sequence[int] = ()
 ) -> int:
     """Start a program in a new session with posix_spawn, and return its pid."""
-    try:
-        return os.posix_spawn(argv[0], [*argv], env, file_actions=file_actions, setsid=True, setsigdef=setsigdef)
-    except NotImplementedError:
-        return _spawn_with_libc(argv, env, file_actions, setsigdef)
-
-
-def _spawn_with_libc(
-    argv: Sequence[str], env: Mapping[str, str], file_actions: Sequence[Any], setsigdef: Sequence[int]
-) -> int:
     import ctypes
 
     libc = ctypes.CDLL(None)

@@ -7,8 +7,8 @@ connection gets a pipe only after it has started to transfer data in bulk.
 import fcntl
 import os
 
-from knarr.linux import compat
 from knarr.linux.constants import F_GETPIPE_SZ, F_SETPIPE_SZ, SPLICE_F_MOVE, SPLICE_F_NONBLOCK
+from knarr.linux.libc import syscall
 
 PIPE_BYTES = 1 << 20
 """The capacity to request for each pipe. If the user's pipe quota is used up, the default size is kept."""
@@ -36,13 +36,13 @@ class Pipe:
 
         Raises BlockingIOError or OSError.
         """
-        moved = compat.splice(fd, self.write_fd, self.capacity, SPLICE_F_NONBLOCK | SPLICE_F_MOVE)
+        moved = syscall("splice", fd, None, self.write_fd, None, self.capacity, SPLICE_F_NONBLOCK | SPLICE_F_MOVE)
         self.held += moved
         return moved
 
     def drain_to(self, fd: int) -> None:
         """Move as much data from the pipe to ``fd`` as it accepts. Raises BlockingIOError or OSError."""
-        self.held -= compat.splice(self.read_fd, fd, self.held, SPLICE_F_NONBLOCK | SPLICE_F_MOVE)
+        self.held -= syscall("splice", self.read_fd, None, fd, None, self.held, SPLICE_F_NONBLOCK | SPLICE_F_MOVE)
 
     def close(self) -> None:
         """Close the pipe, discarding any data in it."""

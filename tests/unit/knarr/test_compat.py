@@ -1,4 +1,4 @@
-"""Fallbacks for features that some Python builds lack. tests/e2e/test_installation.py runs on such builds."""
+"""The calls that some Python builds lack. tests/e2e/test_installation.py runs on such builds."""
 
 import fcntl
 import os
@@ -6,19 +6,7 @@ import signal
 
 import pytest
 
-from knarr.linux import compat
-from knarr.linux.constants import SPLICE_F_NONBLOCK
-
-
-@pytest.fixture(params=["complete", "portable"], autouse=True)
-def python_build(request, monkeypatch):
-    def without_setsid(*args, **options):
-        raise NotImplementedError
-
-    if request.param == "portable":
-        for name in ("os.pidfd_open", "os.memfd_create", "os.RWF_DSYNC", "os.splice", "signal.pidfd_send_signal"):
-            monkeypatch.delattr(name, raising=False)
-        monkeypatch.setattr(os, "posix_spawn", without_setsid)
+from knarr.linux import compat, libc
 
 
 def test_a_program_starts_in_its_own_session_with_its_files_and_signals(tmp_path):
@@ -52,14 +40,13 @@ def test_a_file_in_memory_is_written_and_sealed():
             os.write(file.fileno(), b"c")
 
 
-def test_data_is_spliced_between_pipes():
-    (first, writer), (reader, second) = os.pipe(), os.pipe()
-    try:
-        os.write(writer, b"abc")
-        assert compat.splice(first, second, 2, SPLICE_F_NONBLOCK) == 2
-        assert os.read(reader, 9) == b"ab" and os.read(first, 9) == b"c"
-        with pytest.raises(BlockingIOError):
-            compat.splice(first, second, 2, SPLICE_F_NONBLOCK)
-    finally:
-        for fd in (first, writer, reader, second):
-            os.close(fd)
+def test_a_durable_write_takes_a_part_of_a_buffer_and_an_offset_above_4_gib(tmp_path):
+    with (tmp_path / "sparse").open("w+b") as file:
+        assert compat.pwrite_durably(file.fileno(), memoryview(b"ab\0cd")[1:], 5 << 30) == 4
+        assert os.pread(file.fileno(), 9, 5 << 30) == b"b\0cd"
+
+
+def test_an_unknown_architecture_gets_a_message_instead_of_another_system_call(monkeypatch):
+    monkeypatch.setattr(libc, "_MACHINE", "riscv64")
+    with pytest.raises(OSError, match="pidfd_open needs Linux on x86-64 or aarch64"):
+        compat.pidfd_open(os.getpid())

@@ -72,10 +72,6 @@ ALWAYS = {
     f"{module}.{name}" for table in (POSIX, EVERY_LINUX, PYTHON) for module in table for name in table[module].split()
 }
 FALLBACKS = {
-    "knarr/linux/compat.py": {
-        *("os.RWF_DSYNC", "os.memfd_create", "os.pidfd_open", "os.pwritev", "os.splice"),
-        *("signal.pidfd_send_signal", "setsid"),
-    },
     "knarr/installation/portable.py": {"getattr(socket)"},  # the options of other systems than Linux
 }
 

@@ -14,7 +14,7 @@ import sysconfig
 import time
 import urllib.request  # noqa: F401
 
-import knarr.linux.compat  # noqa: F401 - where Python lacks a function, it calls the real libc with that one's flags
+import knarr.linux.compat  # noqa: F401 - it calls the real libc, and so needs the flags of the real platform
 
 LINUX_PREFIXES = (
     *("pidfd_", "memfd_", "eventfd", "epoll", "posix_fa", "sched_get", "sched_set", "fdatasync", "pipe2", "splice"),
