@@ -10,7 +10,6 @@ from google.protobuf.message_factory import GetMessageClass
 
 from knarr.concurrency.tasks import TaskSet
 from knarr.containers import hidden_limits, id_sharing
-from knarr.cri_runtime.engine import legacy_runtime
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.pod.extensions import START_FAILURE
 from knarr.linux.id_swap import NO_SWAP, IdSwap
@@ -53,7 +52,6 @@ class Runtime:
         self.pods = cast("PodsStub", self._stub(pods_pb2.DESCRIPTOR, "Pods"))
         self.config: dict[str, Any] = {}
         """The runtime's flags."""
-        self._is_legacy = False
 
     def _stub(self, file: FileDescriptor, service: str) -> "Stub":
         return Stub(self.endpoint, self._channel, file.services_by_name[service])
@@ -63,12 +61,6 @@ class Runtime:
         if (name := (await self.cri.Version(cri.VersionRequest())).runtime_name) != "knarr":
             raise OSError(f"Docker containers need more than CRI, and {self.endpoint} is {name}: use 'ctl cri' instead")
         self.config = json.loads((await self.cri.Status(cri.StatusRequest(verbose=True))).info["config"])
-        try:
-            await self.pods.InspectContainer(pods_pb2.InspectContainerRequest())  # no container has an empty ID
-        except CallFailed as err:
-            if err.code not in ("NOT_FOUND", "UNIMPLEMENTED"):
-                raise
-            self._is_legacy = err.code == "UNIMPLEMENTED"
 
     async def aclose(self) -> None:
         """Cancel all calls and close the connection."""
@@ -76,7 +68,7 @@ class Runtime:
 
     @property
     def started_at(self) -> int:
-        """The runtime's start time in Unix nanoseconds, or 0 if the runtime's version does not report it."""
+        """The runtime's start time in Unix nanoseconds, or 0 if ``ctl down`` is stopping a runtime of knarr 0.1."""
         return int(self.config.get("started_at", 0))
 
     async def status(self, cri_id: str) -> tuple[cri.ContainerStatus, Process]:
@@ -87,9 +79,6 @@ class Runtime:
 
     async def layout(self, cri_id: str) -> pods_pb2.ContainerLayout:
         """The layers and mounts of a CRI container. Raises CallFailed."""
-        if self._is_legacy:
-            request = cri.ContainerStatusRequest(container_id=cri_id, verbose=True)
-            return legacy_runtime.parse_layout(await self.cri.ContainerStatus(request))
         layout: pods_pb2.ContainerLayout = await self.pods.InspectContainer(
             pods_pb2.InspectContainerRequest(container_id=cri_id)
         )
@@ -122,9 +111,7 @@ class Runtime:
         return warnings
 
     async def move_writable_layer(self, from_id: str, to_id: str) -> None:
-        """Give the writable layer of one CRI container to another, durably. Idempotent. Raises CallFailed, OSError."""
-        if self._is_legacy:
-            return await legacy_runtime.move_writable_layer(self.config["root"], from_id, to_id)
+        """Give the writable layer of one CRI container to another, durably. Idempotent. Raises CallFailed."""
         request = pods_pb2.MoveWritableLayerRequest(from_container_id=from_id, to_container_id=to_id)
         await self.pods.MoveWritableLayer(request)
 
@@ -132,8 +119,6 @@ class Runtime:
         """Extract the structured cause from the error of a failed container start or exec."""
         if not isinstance(err, CallFailed):
             return pods_pb2.StartFailure()
-        if self._is_legacy:
-            return legacy_runtime.parse_start_failure(err.details)
         data = err.metadata.get(START_FAILURE)
         return pods_pb2.StartFailure.FromString(data if isinstance(data, bytes) else b"")
 

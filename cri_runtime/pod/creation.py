@@ -180,12 +180,7 @@ async def _create(
         write_spec(home, document)
     # Prepare the main process while the record is synced to disk. Skip this if there are device hooks, because a
     # prepared process may be discarded and the hooks would then run twice.
-    if (
-        sandbox.supervisor
-        and sandbox.supervisor.forks
-        and config.annotations.get(DEFERRED_ROOTFS) != "true"
-        and not device_hooks
-    ):
+    if sandbox.supervisor and config.annotations.get(DEFERRED_ROOTFS) != "true" and not device_hooks:
         await sandbox.supervisor.connection.notify("prepare", container=container_id, directory=str(home))
     await durable
     return Container(record)

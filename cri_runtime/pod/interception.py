@@ -33,9 +33,6 @@ def _require_available(runtime: RuntimeState, container: Container, request: Int
     claim = runtime.claims.find(container.record)
     if claim is not None and claim.holder != request.holder:
         raise WrongState(f"it is already served by {claim.description}: stop that first")
-    supervisor = runtime.sandbox(container.record.sandbox_id).supervisor
-    if supervisor is not None and not supervisor.intercepts:
-        raise WrongState("an earlier release of knarr has started it: restart it, and try again")
 
 
 async def _begin(runtime: RuntimeState, container: Container, request: InterceptRequest) -> None:

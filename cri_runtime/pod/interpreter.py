@@ -1,4 +1,4 @@
-"""Starts the shim's interpreter so that no container can reach its file, and serves the supervisors of older versions.
+"""Starts the shim's interpreter so that no container can reach its file.
 
 A process that is entering a container is a fork of this interpreter. A container that opens its ``/proc/PID/exe``, or
 whose program is ``#!/proc/self/exe``, could later overwrite that file on the node (CVE-2019-5736). So the kernel
@@ -6,18 +6,12 @@ executes a sealed copy of the dynamic linker, which then loads Python.
 """
 
 import functools
-import json
 import os
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 from knarr.cri_runtime.images.host.elf import read_elf
-from knarr.cri_runtime.linux import calls
 from knarr.cri_runtime.linux.elf import sealed_memfd
-from knarr.linux.paths import Held
 
 SHIM = Path(__file__).parent.parent / "shim"
 
@@ -43,17 +37,3 @@ def command() -> tuple[str, list[str]]:
     """The executable and the arguments that start the shim. Raises OSError."""
     fd, first = _sealed_executable()
     return f"/proc/{os.getpid()}/fd/{fd}", [*first, "-I", "-S", "-X", "utf8", str(SHIM)]
-
-
-@contextmanager
-def program_for(request: dict[str, Any]) -> Iterator[int]:
-    """Yield an in-memory executable that starts a new shim process to handle ``request``. Raises OSError.
-
-    This is needed for pod supervisors from older versions, which survive an upgrade and expect an executable with each
-    request.
-    """
-    executable, arguments = command()
-    variables = (f"REQUEST={json.dumps(request)}".encode(), 0)
-    execute = calls.Call("execve", os.fsencode(executable), (*map(os.fsencode, arguments), 0), variables)
-    with Held(sealed_memfd("begin", calls.program([execute], os.uname().machine))) as fd:
-        yield fd

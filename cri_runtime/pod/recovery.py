@@ -26,7 +26,6 @@ from knarr.cri_runtime.pod.shim_client import Supervisor
 from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox, container_name, sandbox_name
 from knarr.cri_runtime.shim.status_file import read as read_report
-from knarr.cri_runtime.shim.supervisor import NETNS
 from knarr.linux.directories import remove_tree
 from knarr.linux.privileges import may_isolate
 
@@ -140,25 +139,6 @@ async def _reconnect(runtime: RuntimeState, sandboxes: Sandboxes, containers: Co
             log.warning("sandbox died while the daemon was down", extra={"sandbox": record.id[:13]})
         with _log_errors(record.id):
             await sandboxes.end(sandbox)
-    elif _conflicts_with_host_network(runtime, record):
-        log.warning("stopping a sandbox that predates the node's host network", extra={"sandbox": record.id[:13]})
-        with _log_errors(record.id):
-            await sandboxes.end(sandbox)
-
-
-def _conflicts_with_host_network(runtime: RuntimeState, record: SandboxRecord) -> bool:
-    """Return whether a sandbox from an older release conflicts with the node's own network namespace.
-
-    A sandbox conflicts if it has the node's IP address, or if it uses hostNetwork but is outside that namespace.
-    """
-    if (host := runtime.host_network) is None:
-        return False
-    if not record.host_network:
-        return host.address in record.ips
-    try:
-        return not host.netns.samefile(runtime.sandbox_state(record.id) / NETNS)
-    except FileNotFoundError:
-        return True
 
 
 @contextmanager

@@ -231,10 +231,6 @@ class Supervisor:
     def __init__(self, connection: Connection, state: Path, pid: int = 0) -> None:
         self.connection = connection
         self.pid = pid
-        self.forks = True
-        """Whether the supervisor forks container processes itself. Older versions must be sent an executable."""
-        self.intercepts = True
-        """Whether the supervisor supports the "intercept" request, which would crash older versions."""
         self._state = state
 
     @staticmethod
@@ -283,16 +279,11 @@ class Supervisor:
             await _kill_hung(state)
             return None
         supervisor.pid = int(ok["pid"])
-        supervisor.forks = "forks" in ok
-        supervisor.intercepts = "intercepts" in ok
         return supervisor, ok["containers"]
 
     async def request(self, op: str, fds: Sequence[int] = (), **fields: object) -> Response:
         """Send a request to the supervisor, and return the response. Raises ShimFailed."""
-        if self.forks or op not in ("start", "exec"):
-            return await self.connection.request(op, fds, **fields)
-        with interpreter.program_for(fields) as program:
-            return await self.connection.request(op, (program, *fds) if op == "exec" else (*fds, program), **fields)
+        return await self.connection.request(op, fds, **fields)
 
     async def kill_containers(self) -> None:
         """Ask the supervisor to kill all its containers, and wait for them to exit. A failure or timeout is logged."""

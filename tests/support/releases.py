@@ -20,6 +20,8 @@ WITH_BORROWED_PORT = "a0878d90"
 BEFORE_KEPT_CONTEXTS = "70e454e3"
 BEFORE_MOVES = "d82ec96e"
 BEFORE_RECORDED_OWNERS = "104700a96"
+PREVIOUS = "3d4c7cbc0"
+"""The only release that may run beside this one. Of the others, only the stored data must open."""
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 
 

@@ -1,13 +1,10 @@
-"""Converts from and to the legacy container format, which ``ctl container`` used before the engine existed.
+"""Migrates containers from the legacy container format, which ``ctl container`` used before the engine existed.
 
 In that format the annotation holds the command-line flags, and the directory has a small file for each later change.
-The engine migrates such containers, and adds the legacy fields to its own annotation so that a user can downgrade.
 """
 
 import json
-from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import asdict
 from pathlib import Path
 
 from knarr.cri_runtime.engine.model import settings
@@ -74,41 +71,6 @@ def convert(old: Document, image: Document, directory: Path) -> None:
     container = Container(*identity, config, host, endpoints, mounts, directory, state)
     container.save_state()
     container.save_settings()  # last, because this file marks the migration as complete
-
-
-def annotation(container: Container) -> str:
-    """Encode a container's settings as JSON that both the current and the legacy format can read."""
-    config = container.config
-    host = container.host
-    old = {field: config.get(name) for name, field in _CONFIG.items()} | {
-        field: host.get(name) for name, field in _HOST.items()
-    }
-    del old["pid"]  # the first engine would read it as the container's process ID
-    policy = host["RestartPolicy"]["Name"]
-    retries = host["RestartPolicy"]["MaximumRetryCount"]
-    restart = f"{policy}:{retries}" if retries else policy
-    old |= {
-        "network": old["network"] if old["network"] in ("bridge", "host") or container.joined else "none",
-        "entrypoint": config["Entrypoint"],
-        "restart": "" if policy == "no" else restart,
-        "ports": [*map(asdict, _single_ports(host))],
-        "stop_signal": config["StopSignal"],
-        "no_new_privileges": settings.security_options(host).get("no-new-privileges", "false") != "false",
-    }
-    new = json.loads(container.encode())
-    for mount in new["mounts"]:
-        if not mount["subpath"]:
-            del mount["subpath"]  # the old version fails on unknown mount fields
-    return json.dumps({field: value for field, value in old.items() if value} | new)
-
-
-def _single_ports(host: HostConfig) -> Iterator[Port]:
-    """Yield the container's port bindings, except for port ranges, which the legacy format cannot store."""
-    for key, bindings in host["PortBindings"].items():
-        number, _, protocol = key.partition("/")
-        for binding in bindings or ():
-            if (number + binding["HostPort"]).isdecimal() and number:
-                yield Port(int(number), int(binding["HostPort"] or 0), binding["HostIp"], protocol or "tcp")
 
 
 def _text(path: Path) -> str:

@@ -7,7 +7,7 @@ from typing import Any
 
 from knarr.containers import stop_plan
 from knarr.cri_runtime.engine.errors import BadRequest
-from knarr.cri_runtime.engine.model import keep_id, legacy_format
+from knarr.cri_runtime.engine.model import keep_id
 from knarr.cri_runtime.engine.model.docker_types import (
     DeviceRequest,
     HostConfig,
@@ -58,7 +58,7 @@ def sandbox_config(container: Container, attempt: int, wiring: SandboxConnection
         hostname=container.config["Hostname"] if wiring.network in ("", "none", "host") else "",
         log_directory=str(container.directory),
         labels=_labels(container),
-        annotations={extensions.CONTAINER: legacy_format.annotation(container)},
+        annotations={extensions.CONTAINER: container.encode()},
         port_mappings=map(port_mapping, wiring.ports),
     )
     if wiring.network not in ("", "host"):

@@ -1,4 +1,4 @@
-"""Supervisors outlive an upgrade, so the daemon starts processes in the pods of a released version."""
+"""Supervisors outlive an upgrade, so the daemon starts processes in the pods of the previous release."""
 
 from pathlib import Path
 from typing import Any
@@ -14,10 +14,10 @@ IDS = [{"host_id": 1 << 20, "length": 65536}]
 USERS = {"mode": cri.POD, "uids": IDS, "gids": IDS}
 
 
-def test_the_pods_of_a_released_version_accept_execs_and_containers(
+def test_the_pods_of_the_previous_release_accept_execs_and_containers(
     own_runtime: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    releases.unpack(releases.BEFORE_ENGINE, tmp_path)
+    releases.unpack(releases.PREVIOUS, tmp_path)
     own_runtime.stop()
     with monkeypatch.context() as older:
         older.chdir(tmp_path)

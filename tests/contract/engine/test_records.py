@@ -7,9 +7,7 @@ from pathlib import Path
 import pytest
 from docker.errors import APIError
 
-from knarr.cri_runtime.engine.legacy_runtime import parse_layout
 from knarr.cri_runtime.engine.runtime import Runtime
-from knarr.protos.cri import runtime_pb2 as cri
 from knarr.rpc.blocking_client import CallFailed
 
 COUNT = ["sh", "-c", "echo run >>/runs; wc -l </runs"]
@@ -152,7 +150,5 @@ async def test_the_runtime_moves_no_layer_of_a_running_container_or_outside_its_
             with pytest.raises(CallFailed, match=code):
                 await runtime.move_writable_layer(source, target)
         await runtime.move_writable_layer("0" * 64, created)  # as if it was already moved
-        request = cri.ContainerStatusRequest(container_id=running, verbose=True)
-        assert parse_layout(await runtime.cri.ContainerStatus(request)) == await runtime.layout(running)
     finally:
         await runtime.aclose()

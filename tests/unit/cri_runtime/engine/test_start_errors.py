@@ -1,4 +1,4 @@
-"""A failure in the shim becomes Docker's message and exit code, through the runtime of this or an earlier release."""
+"""A failure in the shim becomes Docker's message and exit code."""
 
 import errno
 import os
@@ -6,7 +6,6 @@ import os
 import pytest
 
 from knarr.cri_runtime.engine.errors import to_engine_error
-from knarr.cri_runtime.engine.legacy_runtime import parse_start_failure
 from knarr.cri_runtime.engine.model.start_errors import container_error, exec_error
 from knarr.cri_runtime.pod import extensions
 from knarr.cri_runtime.pod.errors import InvalidConfig, StartFailed, UnknownUser
@@ -41,7 +40,6 @@ def failed(step: str, number: int) -> Failure:
 def test_the_cause_decides_the_exit_code(shim: Failure, container_code: int, exec_code: int, words: str) -> None:
     message = start_error_text(shim.to_dict())
     failure = start_failure_of(StartFailed(message, shim.step, shim.errno)) or StartFailure()
-    assert parse_start_failure(message) == failure
     text, code = container_error(failure, message, "x")
     assert code == container_code and words in text
     text, code = exec_error(failure, message, "x", "/x")
@@ -56,7 +54,6 @@ def test_the_wording_of_a_message_decides_nothing() -> None:
 
 def test_an_unknown_user_is_named() -> None:
     failure = start_failure_of(err := UnknownUser("ann"))
-    assert failure == parse_start_failure(str(err))
     assert exec_error(failure, str(err), "x", "")[0].startswith("unable to find user ann:")
 
 
