@@ -13,9 +13,4 @@ if sys.platform == "win32":
 
     sys.exit(NEEDS_LINUX)
 
-if __name__ == "ctl":  # in a checkout, this directory is also the stand-in for its top-level name
-    from knarr.installation.aliases import resolve
-
-    resolve(__name__)
-else:
-    gc.set_threshold(100_000)  # startup creates no garbage, but collection took a tenth of its time
+gc.set_threshold(100_000)  # startup creates no garbage, but collection took a tenth of its time

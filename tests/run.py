@@ -15,7 +15,7 @@ sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package
 
 from support import skips, stopping
 
-from knarr.installation.aliases import PACKAGES
+from knarr.installation.packages import PACKAGES
 
 PROJECT = Path(__file__).parents[1]
 

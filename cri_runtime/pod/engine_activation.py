@@ -29,7 +29,7 @@ from knarr.cri_runtime.pod.engine_record import EngineRecord, read_engine_record
 from knarr.cri_runtime.pod.events import Kind, Lagging
 from knarr.cri_runtime.pod.socket_activation import LISTEN_FDS
 from knarr.cri_runtime.pod.state import RuntimeState
-from knarr.installation.aliases import python_command
+from knarr.installation.packages import python_command
 from knarr.linux import compat, procfs
 from knarr.processes.child import Child
 from knarr.processes.subprocesses import stop, wait_for_exit, wait_readable

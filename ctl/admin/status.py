@@ -37,7 +37,6 @@ from knarr.ctl.local.state.nodes import Node
 from knarr.ctl.local.state.nodes import nodes as local_nodes
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
-from knarr.installation.aliases import full_name
 from knarr.linux import procfs
 
 HEADER = ("COMPONENT", "STATUS", "PID", "UPTIME", "MEMORY", "ADDRESS", "RESTARTS", "REASON")
@@ -238,8 +237,7 @@ async def _etcd_row(cluster: LocalCluster) -> tuple[str, ...]:
 
 
 def _is_forwarder(pid: int, keeper_pid: int) -> bool:
-    words = [full_name(word) for word in processes.command_line(pid)[2:5]]
-    return words == ["-m", "knarr.ctl.outside", str(keeper_pid)]
+    return [*processes.command_line(pid)[2:5]] == ["-m", "knarr.ctl.outside", str(keeper_pid)]
 
 
 def _forwarder_rows(layout: Layout) -> list[tuple[str, ...]]:

@@ -2,10 +2,10 @@
 
 from pathlib import Path
 
-_PACKAGE = Path(__file__).resolve().parents[1]
+from knarr.installation.release import HOME
 
 
 def examples_dir() -> Path:
     """The directory with one subdirectory per example."""
-    installed = _PACKAGE / "examples"
-    return installed if installed.is_dir() else _PACKAGE.parent / "examples"
+    installed = HOME / "knarr/ctl/examples"
+    return installed if installed.is_dir() else HOME / "examples"

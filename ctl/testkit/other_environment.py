@@ -12,7 +12,7 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.lib.directories import user_cache
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-from knarr.installation import aliases
+from knarr.installation import packages
 from knarr.storage.files import replace_file
 
 LOADER = '''\
@@ -45,7 +45,7 @@ def pytest_path(context: Context) -> None:
     """
     key = hashlib.sha256(os.fsencode(sys.executable)).hexdigest()[:12]
     directory = user_cache().absolute() / "pytest" / key
-    loader = LOADER.format(package=f"{aliases.DIRECTORY}/__init__.py", python=sys.executable)
+    loader = LOADER.format(package=f"{packages.DIRECTORY}/__init__.py", python=sys.executable)
     try:
         directory.mkdir(parents=True, exist_ok=True)
         replace_file(directory / "knarr.py", loader, durable=False, shared=True)

@@ -19,6 +19,8 @@ from support.rootless_host import PROJECT, USER, Computer
 from versions.__main__ import NO_SOURCE
 from versions.downloads import WHEELS, python_of
 
+from knarr.installation.packages import PACKAGES
+
 UV = Path(sys.executable).with_name("uv")
 OFFLINE = ("--no-index", f"--find-links={WHEELS}")
 LAST_WITH_TOP_LEVEL_PACKAGES = "7395da3b"
@@ -103,7 +105,14 @@ def tool(directory: Path, wheel: Path):
 def test_the_wheel_has_one_top_level_name(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         names = {name.partition("/")[0] for name in archive.namelist()}
-    assert {name for name in names if not name.endswith(".dist-info")} == {"knarr", "zz_knarr.pth"}
+    assert {name for name in names if not name.endswith(".dist-info")} == {"knarr"}
+
+
+def test_the_wheel_has_the_data_files_of_every_package(wheel: Path) -> None:
+    tracked = run("git", "-C", PROJECT, "ls-files", *PACKAGES).splitlines()
+    expected = {f"knarr/{name}" for name in tracked if not name.endswith((".md", ".toml", ".S"))}
+    with zipfile.ZipFile(wheel) as archive:
+        assert {*expected, "knarr/protos/fields.tsv", "knarr/py.typed"} - {*archive.namelist()} == set()
 
 
 @pytest.mark.parametrize(
@@ -146,15 +155,15 @@ def test_knarr_and_other_distributions_leave_each_other_whole(directory: Path, w
         assert "node/" in run(ctl, "test-cluster", "--no-containers", "--", ctl, "get", "nodes", "-o", "name")
     environment.pip("uninstall", "--yes", *(["proxy.py", "control"] if knarr_is_first else ["knarr"]))
     assert before.items() <= environment.files().items()
-    module = "control.client, proxy.planning" if knarr_is_first else "proxy.http"
+    module = "knarr.control.client, knarr.proxy.planning" if knarr_is_first else "proxy.http"
     run(environment.python, "-c", f"import {module}")
 
 
 TYPED_PROGRAM = """
 import knarr
-from control.client import Client
+from knarr.control.client import Client
 from protos import orders_pb2
-from raftstore.replicated import register
+from knarr.raftstore.replicated import register
 
 client: knarr.Client = Client("127.0.0.1:1")
 reveal_type(client)
@@ -163,7 +172,7 @@ reveal_type(register)
 """
 
 
-def test_a_type_checker_sees_the_released_names_and_the_projects_own(directory: Path, wheel: Path, tmp_path) -> None:
+def test_a_type_checker_sees_the_public_names_and_the_projects_own(directory: Path, wheel: Path, tmp_path) -> None:
     environment = Environment(directory, "typed")
     environment.install("--no-deps", wheel)
     (tmp_path / "protos").mkdir()

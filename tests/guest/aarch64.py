@@ -13,7 +13,7 @@ from pathlib import Path
 from guest.parts import CACHE, LAYOUT, Parts, check_machine, run
 from support.cache_lock import cache_lock
 
-from knarr.installation.aliases import PACKAGES as SUBPACKAGES
+from knarr.installation.packages import PACKAGES as SUBPACKAGES
 
 PROJECT = Path(__file__).parents[2]
 PYTHON = "/usr/bin/python3"

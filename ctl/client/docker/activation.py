@@ -11,7 +11,7 @@ from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
-from knarr.installation.aliases import python_command
+from knarr.installation.packages import python_command
 from knarr.processes.child import start_daemon
 
 TIMEOUT_S = 60.0

@@ -24,7 +24,6 @@ from knarr.ctl.local.state.mirror import write_registries
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import reserve
 from knarr.ctl.local.state.settings_file import write_settings
-from knarr.installation.aliases import full_name
 from knarr.processes import subprocesses
 from knarr.storage.files import replace_file
 
@@ -145,9 +144,7 @@ def changed_flags(component: Component, process: processes.Process) -> list[str]
     """Return the component's expected flags that the running process lacks."""
     if not (running := processes.command_line(process.pid)):
         return []
-    # Older releases ran without -P, and used shorter module names.
-    present = {*running, *map(full_name, running), "-P"}
-    return [flag for flag in component.argv[1:] if flag not in present]
+    return [flag for flag in component.argv[1:] if flag not in running]
 
 
 async def converge(

@@ -16,7 +16,6 @@ from knarr.ctl.local.state.components import Component
 from knarr.ctl.local.state.errors import AddressTaken, NetworkTaken
 from knarr.ctl.local.state.reservations import offsets
 from knarr.ctl.local.state.settings import PORTS
-from knarr.installation.aliases import full_name
 from knarr.linux import compat, procfs
 from knarr.linux.port_holder import WILDCARDS, process_of, servers
 
@@ -189,7 +188,7 @@ def find_other_cluster(address: str, port: int, state_dir: Path) -> str:
         server.inode for server in servers(TCP) if server.port == port and server.address in (address, *WILDCARDS)
     }
     worker = process_of(inodes)
-    if not any(full_name(word).startswith("knarr.proxy.") for word in command_line(worker)):
+    if not any(word.startswith("knarr.proxy.") for word in command_line(worker)):
         return ""
     owner = _state_dir(_flags(command_line(parent_of(worker))))
     return owner if owner and Path(owner).resolve() != state_dir.resolve() else ""

@@ -18,7 +18,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, components
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
-from knarr.installation import aliases
+from knarr.installation import packages
 from knarr.linux import procfs
 from knarr.processes import subprocesses
 
@@ -62,7 +62,7 @@ def find_superseded(layout: Layout, desired: Sequence[Component]) -> list[Compon
 
 def _changed_at() -> float:
     """Return when the installed code last changed. This uses ctime, because moving a file here keeps its mtime."""
-    walk = os.walk(aliases.DIRECTORY, followlinks=True)  # in a checkout, the packages are links
+    walk = os.walk(packages.DIRECTORY, followlinks=True)  # in a checkout, the packages are links
     change_times = []
     for directory, _, names in walk:
         sources = [Path(directory, name) for name in names if name.endswith(".py")]

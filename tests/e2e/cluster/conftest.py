@@ -17,7 +17,7 @@ from support.abilities import require_root
 
 from knarr.ctl.client.context import environment_for
 from knarr.ctl.lab import cluster as lab
-from knarr.installation.aliases import PACKAGES
+from knarr.installation.packages import PACKAGES
 from knarr.linux import compat
 
 T = TypeVar("T")

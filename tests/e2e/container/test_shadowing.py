@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from knarr.installation.aliases import PACKAGES
+from knarr.installation.packages import PACKAGES
 
 
 def test_a_build_works_in_a_directory_with_shadowing_packages(node: Any, tmp_path: Path) -> None:

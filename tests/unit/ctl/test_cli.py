@@ -101,7 +101,7 @@ def test_ctrl_c_ends_the_line_of_the_terminal(capsys: pytest.CaptureFixture[str]
 
 
 def test_ctl_runs_with_closed_stdout_and_stderr() -> None:
-    result = subprocess.run(["sh", "-c", '"$0" -m ctl --help >&- 2>&-', sys.executable], check=False)
+    result = subprocess.run(["sh", "-c", '"$0" -m knarr.ctl --help >&- 2>&-', sys.executable], check=False)
     assert result.returncode == 0
 
 

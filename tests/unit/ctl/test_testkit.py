@@ -193,7 +193,7 @@ def test_an_invalid_option_is_not_blamed_on_the_host() -> None:
 def test_the_plugin_and_the_helpers_load_little() -> None:
     program = """if True:
         import sys, pytest
-        before = {*sys.modules, "knarr.installation", "knarr.installation.checkout"}  # only a checkout loads these
+        before = set(sys.modules)
         import knarr.pytest_plugin
         print(*sorted(set(sys.modules) - before))
         import knarr.ctl.testkit.cluster

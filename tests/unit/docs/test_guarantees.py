@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from knarr.installation.aliases import PACKAGES
+from knarr.installation.packages import PACKAGES
 
 ROOT = Path(__file__).resolve().parents[3]
 GUARANTEES = tomllib.loads(Path(__file__).with_name("guarantees.toml").read_text())

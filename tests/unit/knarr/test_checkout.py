@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from knarr.installation.aliases import PACKAGES
+from knarr.installation.packages import PACKAGES
 
 PROJECT = Path(__file__).resolve().parents[3]
 PROGRAM = "from knarr.ctl.lib.errors import fail\nfail('on purpose')\n"
@@ -43,11 +43,6 @@ def test_pytest_gets_the_same_file_if_its_import_hook_comes_after_knarr(tmp_path
     (tmp_path / "test_it.py").write_text("def test_it():\n    import knarr.ctl\n    print(knarr.ctl.__file__)\n")
     code = "import sys, knarr, pytest; pytest.main(['-s', sys.argv[1]])"
     assert f"{PROJECT}/ctl/__init__.py" in python("-c", code, tmp_path).stdout
-
-
-@pytest.mark.parametrize("name", ["tests", "tools", "knarr"])
-def test_no_other_directory_becomes_a_package_of_knarr(name):
-    assert f"No module named 'knarr.{name}'" in python("-c", f"import knarr.{name}").stderr
 
 
 def test_a_traceback_has_the_tracked_path(program):

@@ -1,8 +1,7 @@
-"""Public import names, which every later release must keep."""
+"""The public names of the package ``knarr``."""
 
 import subprocess
 import sys
-from importlib import import_module
 from inspect import signature
 from pathlib import Path
 
@@ -11,25 +10,6 @@ import pytest
 import knarr
 
 ROOT = Path(__file__).resolve().parents[3]
-RELEASED = [
-    ("knarr", "Client Cluster"),
-    ("knarr.control.client", "Client Informer WorkQueue errors"),
-    ("knarr.protos.k8s.core_v1_pb2", "Pod Service ConfigMap"),
-    ("knarr.protos.k8s.batch_v1_pb2", "CronJob"),
-    ("knarr.protos.etcd.rpc_pb2", "RangeRequest"),
-    ("knarr.protos.cri.runtime_pb2", "PodSandboxConfig"),
-    ("knarr.protos.knarr.cluster_pb2_grpc", "ClusterStub"),
-    ("knarr.protos.serving", "TLS add_flags configure_logging new_server run running"),
-    ("knarr.raftstore.client", "Client"),
-    ("knarr.raftstore.replicated", "Replicated ReplicatedDict ReplicatedList register wait_until_leader"),
-    ("knarr.ctl.lab.cluster", "Cluster"),
-]
-
-
-@pytest.mark.parametrize(("module", "names"), RELEASED, ids=[module for module, _ in RELEASED])
-def test_released_names_exist(module: str, names: str) -> None:
-    imported = import_module(module)
-    assert [name for name in names.split() if not hasattr(imported, name)] == []
 
 
 def test_a_cluster_keeps_its_methods() -> None:
@@ -52,5 +32,4 @@ def test_the_public_names_are_documented() -> None:
 def test_importing_knarr_loads_nothing_else() -> None:
     script = "import sys; before = set(sys.modules); import knarr; print(*(set(sys.modules) - before))"
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True, cwd=ROOT)
-    only_in_a_checkout = {"knarr.installation", "knarr.installation.checkout"}
-    assert set(result.stdout.split()) - only_in_a_checkout == {"knarr"}
+    assert set(result.stdout.split()) == {"knarr"}

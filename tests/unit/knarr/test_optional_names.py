@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from knarr.installation.aliases import PACKAGES
+from knarr.installation.packages import PACKAGES
 from knarr.linux import compat, constants
 
 PROJECT = Path(__file__).parents[3]

@@ -16,7 +16,7 @@ from knarr.concurrency.tasks import background
 from knarr.cri_runtime.pod import engine_activation, engine_pipe
 from knarr.cri_runtime.pod.engine_record import EngineRecord, read_engine_record
 from knarr.cri_runtime.pod.events import Events
-from knarr.installation.aliases import python_command
+from knarr.installation.packages import python_command
 from knarr.linux import procfs
 from knarr.processes import liveness
 

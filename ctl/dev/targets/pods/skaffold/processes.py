@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from knarr.ctl.lib.errors import fail
-from knarr.installation.aliases import python_command
+from knarr.installation.packages import python_command
 from knarr.processes.child import Child
 
 TERMINATION_S = 2

@@ -1,0 +1,20 @@
+"""Describes where knarr's packages are, and runs their modules by the names that stored records use."""
+# ruff: noqa: PTH120 -- pathlib takes long to load
+
+import os
+import sys
+from collections.abc import Sequence
+
+PACKAGES = ("protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
+"""The subpackages of ``knarr`` that are top-level directories in the repository."""
+DIRECTORY = os.path.dirname(os.path.dirname(__file__))
+"""The directory of the package ``knarr``."""
+
+
+def python_command(stored: Sequence[str]) -> list[str]:
+    """Build a command line from stored Python arguments, such as the engine's identity ``-m cri_runtime.engine``.
+
+    Pod records name knarr's modules without the ``knarr.`` prefix, so this function adds it.
+    """
+    words = (f"knarr.{word}" if word.partition(".")[0] in PACKAGES else word for word in stored)
+    return [sys.executable, "-P", *words]
