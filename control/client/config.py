@@ -71,7 +71,7 @@ def read_config(path: Path, warn: Callable[[str], object] = ignore_warning) -> d
     try:
         documents = yaml_documents(decode_text(read_file(path)), warn=warn) or [{}]
     except UnicodeDecodeError as err:
-        raise ConfigError(f"{path} is not UTF-8 text: save it in that encoding") from err
+        raise ConfigError(f"{path}: {err}") from err
     if (
         len(documents) != 1
         or not isinstance(documents[0], dict)

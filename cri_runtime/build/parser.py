@@ -117,9 +117,9 @@ def _text(data: bytes) -> str:
     Invalid bytes are preserved, because they may be part of a comment.
     """
     try:
-        return decode_text(data)
-    except UnicodeDecodeError:
-        return data.decode("utf-8", "surrogateescape").replace("\r\n", "\n")
+        return decode_text(data, "surrogateescape")
+    except UnicodeDecodeError as err:
+        raise DockerfileError(0, str(err)) from err
 
 
 def _check_syntax(line: int, image: str) -> None:

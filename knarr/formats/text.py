@@ -1,25 +1,18 @@
-"""Decode text files in any Unicode encoding, with or without a byte order mark.
+"""Decode text files in UTF-8, or in UTF-16 with a byte order mark, as Notepad and PowerShell save them.
 
 This module is pure (it does no I/O).
 """
 
 import codecs
 
-_BOMS = (  # longest first: the mark of UTF-32-LE begins with that of UTF-16-LE
-    (codecs.BOM_UTF32_LE, "utf-32-le"),
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
+UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
 class NotUnicode(UnicodeDecodeError):
-    """The file is not Unicode but in some legacy code page, which cannot be detected."""
+    """The file is neither UTF-8 nor UTF-16 with a byte order mark. The message gives the cause and the remedy."""
 
     def __str__(self) -> str:
-        line = self.object.count(b"\n", 0, self.start) + 1
-        return f"line {line} is not UTF-8 text: save the file in that encoding"
+        return f"{self.reason}: save the file as UTF-8"
 
 
 def to_unicode(text: str | bytes) -> str:
@@ -40,22 +33,19 @@ def reason(err: Exception) -> str:
     return (isinstance(err, OSError) and err.strerror) or str(err)
 
 
-def decode_text(data: bytes) -> str:
+def decode_text(data: bytes, errors: str = "strict") -> str:
     """Return the text of a file with ``\\n`` line endings. Raises NotUnicode, a ValueError."""
+    return decode_verbatim(data, errors).replace("\r\n", "\n").replace("\r", "\n")
+
+
+def decode_verbatim(data: bytes, errors: str = "strict") -> str:
+    """Return the text of a file with its own line endings. Raises NotUnicode, a ValueError."""
+    encoding = "utf-16" if data.startswith(UTF16_MARKS) else "utf-8"
+    if "\0" in data[:4].decode(encoding, "replace"):  # such a file may decode without an error, but to nonsense
+        cause = "the text starts with zero bytes, like UTF-32 or like UTF-16 without a byte order mark"
+        raise NotUnicode(encoding, data, 0, 1, cause)
     try:
-        return _normalize_newlines(_decode(data))
+        return data.decode(encoding, errors).removeprefix("\ufeff")
     except UnicodeDecodeError as err:
-        raise NotUnicode(err.encoding, data, err.start, err.end, err.reason) from err
-
-
-def _decode(data: bytes) -> str:
-    for mark, encoding in _BOMS:
-        if data.startswith(mark):
-            return data[len(mark) :].decode(encoding)
-    if b"\0" in data[:2]:  # UTF-16 without a mark: no other text has a zero in its first two bytes
-        return data.decode("utf-16-be" if data[:1] == b"\0" else "utf-16-le")
-    return data.decode()
-
-
-def _normalize_newlines(text: str) -> str:
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+        line = data[: err.start].decode(encoding, "replace").count("\n") + 1
+        raise NotUnicode(encoding, data, err.start, err.end, f"line {line} is not {encoding.upper()} text") from err

@@ -33,9 +33,7 @@ def read_listeners(path: Path, node: str) -> dict[str, list[Listener]]:
         objects = from_yaml_documents(decode_text(path.read_bytes()))
     except OSError as err:
         raise ManifestError(f"cannot read {path}: {err.strerror}") from err
-    except UnicodeDecodeError as err:
-        raise ManifestError(f"{path}: not UTF-8 text") from err
-    except DecodeError as err:
+    except (DecodeError, UnicodeDecodeError) as err:
         raise ManifestError(f"{path}: {err}") from err
     for obj in objects:
         if not isinstance(obj, KINDS):

@@ -152,9 +152,9 @@ def read_config_or_warn(path: str) -> dict[str, Any]:
 
 
 def _parse_config(path: str, text: bytes | str) -> dict[str, Any]:
-    import json  # most users have no such file and save the time of these imports
-
+    # Most users have no such file, and save the time of these imports.
     from knarr.formats.go_json import Map, loads
+    from knarr.formats.text import decode_verbatim
 
     login = dict.fromkeys(("auth", "username", "password", "identitytoken", "registrytoken"), str)
     schema = {
@@ -166,9 +166,7 @@ def _parse_config(path: str, text: bytes | str) -> dict[str, Any]:
         "HttpHeaders": Map(str),
     }
     try:  # editors on Windows may add a byte order mark or use UTF-16
-        config = loads(
-            text if isinstance(text, str) else text.decode(json.detect_encoding(text), "surrogateescape"), schema
-        )
+        config = loads(text if isinstance(text, str) else decode_verbatim(text, "surrogateescape"), schema)
     except ValueError as err:
         raise CtlError(f"cannot read {path}: {err}") from err
     if not isinstance(config, dict):

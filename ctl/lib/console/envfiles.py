@@ -3,10 +3,9 @@
 This module is pure (it does no I/O).
 """
 
-import codecs
 from collections.abc import Iterator
 
-UTF16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+from knarr.formats.text import decode_verbatim
 
 
 def env_lines(data: bytes) -> Iterator[str]:
@@ -14,17 +13,8 @@ def env_lines(data: bytes) -> Iterator[str]:
 
     A byte order mark at the beginning is ignored. Raises ValueError if the data is not text.
     """
-    if data.startswith(UTF16_MARKS):  # as Notepad and PowerShell save
-        try:
-            data = data.decode("utf-16").encode()
-        except UnicodeDecodeError as err:
-            raise ValueError(f"it starts as UTF-16, but is invalid at byte {err.start}") from None
-    if b"\n" not in data:
-        data = data.replace(b"\r", b"\n")  # classic Mac OS line endings
-    for number, line in enumerate(data.removeprefix(codecs.BOM_UTF8).split(b"\n"), 1):
-        try:
-            text = line.removesuffix(b"\r").decode().lstrip()
-        except UnicodeDecodeError as err:
-            raise ValueError(f"line {number} is not valid UTF-8: save the file as UTF-8") from err
-        if text and not text.startswith("#"):
-            yield text
+    text = decode_verbatim(data)
+    for line in text.split("\n" if "\n" in text else "\r"):  # in a file with line feeds, a value may contain "\r"
+        entry = line.removesuffix("\r").lstrip()
+        if entry and not entry.startswith("#"):
+            yield entry

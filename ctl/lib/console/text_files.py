@@ -1,4 +1,4 @@
-"""Reads user-supplied text from files, stdin and URLs, accepting any Unicode encoding and line ending."""
+"""Reads user-supplied text from files, stdin and URLs, in UTF-8 or UTF-16 and with any line ending."""
 
 import sys
 from collections.abc import Callable, Iterable, Iterator

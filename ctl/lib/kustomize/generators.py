@@ -1,7 +1,6 @@
 """Implements kustomize's ConfigMap and Secret generators, including the hash suffixes of their names."""
 
 import base64
-import codecs
 import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -13,6 +12,7 @@ from knarr.ctl.lib.console.text_files import limit_total
 from knarr.ctl.lib.kustomize.portability import Difference
 from knarr.ctl.lib.kustomize.resource import KustomizeError, Resource, Resources
 from knarr.ctl.lib.kustomize.scalars import as_text, to_json
+from knarr.formats.text import UTF16_MARKS
 
 LINE = 70
 """Characters per line of base64."""
@@ -69,7 +69,7 @@ def _encode_base64(value: bytes) -> str:
 def _contents(args: Mapping[str, Any], read: Read) -> Iterator[tuple[str, bytes]]:
     for name in [*(args.get("envs") or []), *([args["env"]] if args.get("env") else [])]:
         content = read(name)
-        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        if content.startswith(UTF16_MARKS):
             Difference.ENCODING.warn(name)
         try:
             lines = list(env_lines(content))

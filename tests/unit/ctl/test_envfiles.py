@@ -19,11 +19,15 @@ def test_lines_are_the_same_however_a_file_is_saved(encoding: str, end: str) -> 
     assert list(env_lines(CLEAN.replace("\n", end).encode(encoding))) == LINES
 
 
+def test_a_value_keeps_a_carriage_return() -> None:
+    assert list(env_lines(b"A=1\r2\r\nB=3\n")) == ["A=1\r2", "B=3"]
+
+
 def test_unicode_separators_do_not_split_lines() -> None:
     assert list(env_lines("A=1\u20282\x0b3\x854".encode())) == ["A=1\u20282\x0b3\x854"]
 
 
-@pytest.mark.parametrize(("data", "text"), [(b"A=1\nB=\xff\n", "line 2 is not valid UTF-8"), (b"\xff\xfeA", "UTF-16")])
+@pytest.mark.parametrize(("data", "text"), [(b"A=1\nB=\xff\n", "line 2 is not UTF-8"), (b"\xff\xfeA", "UTF-16")])
 def test_a_file_that_is_not_text_is_reported(data: bytes, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         list(env_lines(data))

@@ -5,12 +5,17 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from knarr.control.api.codec import DecodeError, from_yaml_documents, yaml_documents
-from knarr.control.client.config import read_target
+from knarr.control.client.config import ConfigError, read_target
+from knarr.cri_runtime.build import parser
+from knarr.cri_runtime.build.errors import DockerfileError
+from knarr.ctl.client.images.credentials import read_config
 from knarr.ctl.client.objects.manifests import read_objects
+from knarr.ctl.lib.console.envfiles import env_lines
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.verbs.create.configuration import entries
 from knarr.ctl.verbs.modify.patch import parse_patch
@@ -28,8 +33,7 @@ data:
 FORMS = {
     "marked": MANIFEST.encode("utf-8-sig"),
     "utf-16": MANIFEST.encode("utf-16"),
-    "utf-16 without a mark": MANIFEST.removeprefix("# Grüße 🚀\n").encode("utf-16-le"),
-    "utf-32": MANIFEST.encode("utf-32"),
+    "utf-16, big-endian": f"\ufeff{MANIFEST}".encode("utf-16-be"),
     "windows": MANIFEST.replace("\n", "\r\n").encode(),
     "old mac": MANIFEST.replace("\n", "\r").encode(),
     "trailing blanks": MANIFEST.replace(":\n", ":  \t\n").encode(),
@@ -51,8 +55,29 @@ def test_concatenated_files_with_byte_order_marks_are_read(tmp_path: Path) -> No
 
 def test_a_file_in_a_code_page_is_refused_with_its_line(tmp_path: Path) -> None:
     (tmp_path / "a.yml").write_bytes(MANIFEST.replace("🚀", "").encode("cp1252"))
-    with pytest.raises(CtlError, match=r"a\.yml: line 1 is not UTF-8 text: save the file in that encoding"):
+    with pytest.raises(CtlError, match=r"a\.yml: line 1 is not UTF-8 text: save the file as UTF-8"):
         read_objects([str(tmp_path / "a.yml")])
+
+
+@pytest.mark.parametrize("start", ["", "é"])
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32", "utf-32-le", "utf-32-be"])
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda path: read_objects([str(path)]),
+        lambda path: list(env_lines(path.read_bytes())),
+        lambda path: read_config(str(path)),
+        read_target,
+        lambda path: parser.parse(path.read_bytes()),
+    ],
+    ids=["manifest", "env file", "docker config", "kubeconfig", "Dockerfile"],
+)
+def test_another_encoding_is_refused_with_the_cause(read: Any, encoding: str, start: str, tmp_path: Path) -> None:
+    (tmp_path / "a.yml").write_text(start + HEAD, encoding)
+    with pytest.raises(
+        (CtlError, ConfigError, DockerfileError, ValueError), match="UTF-16 without a byte order mark: save the file as"
+    ):
+        read(tmp_path / "a.yml")
 
 
 def test_an_empty_file_is_an_error_only_if_it_is_the_only_input(tmp_path: Path) -> None:
@@ -123,7 +148,7 @@ def test_a_yaml_error_is_reported_with_its_line(text: str, message: str) -> None
         yaml_documents(text)
 
 
-def test_a_kubeconfig_may_have_a_bom_and_any_unicode_encoding(tmp_path: Path) -> None:
+def test_a_kubeconfig_may_have_a_bom_and_be_in_utf_16(tmp_path: Path) -> None:
     clusters = "[{name: é, cluster: {server: 'a:1'}}]"
     contexts = "[{name: c, context: {cluster: é}}]"
     text = f"clusters: {clusters}\r\ncontexts: {contexts}\r\ncurrent-context: c\r\n"

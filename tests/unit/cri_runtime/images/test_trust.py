@@ -313,7 +313,7 @@ async def test_a_mirror_with_a_path_and_a_login(
     assert namespaces == {"gone.test"}
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_the_file_may_use_common_encodings_and_spellings(tmp_path: Path, encoding: str) -> None:
     text = """
 [Registry.K8s.IO]
