@@ -7,7 +7,6 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 
 from knarr.concurrency.tasks import gather
 from knarr.cri_runtime.build import history, plan, portability
@@ -22,6 +21,7 @@ from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import EPOCH, Descriptor, HistoryEntry, ImageConfig, Platform, chain_ids
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import Hold
+from knarr.formats.rfc3339 import format_time
 from knarr.trees.tree import Tree
 
 _EPOCH_ARG = "SOURCE_DATE_EPOCH"
@@ -272,5 +272,4 @@ def _without_epoch(arguments: Mapping[str, str]) -> dict[str, str]:
 def _timestamp(epoch: str | None) -> str:
     if epoch is not None and not (epoch.isdecimal() and len(epoch) <= _EPOCH_DIGITS_MAX):
         raise PlanError(0, f'{_EPOCH_ARG} must be a number of seconds since 1970, not "{epoch}"')
-    seconds = int(epoch) if epoch is not None else time.time()
-    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return format_time(int(time.time() if epoch is None else epoch))

@@ -13,7 +13,6 @@ import socket
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Literal
 
@@ -26,6 +25,7 @@ from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.pod.rootfs import settle_volume
+from knarr.formats.rfc3339 import format_time
 from knarr.linux import constants as linux
 from knarr.linux.directories import disk_usage, make_top, remove_tree
 from knarr.linux.mount import mount
@@ -69,7 +69,7 @@ class Volume:
     def document(self) -> JsonObject:
         """The response for ``docker volume inspect``."""
         return {
-            "CreatedAt": datetime.fromtimestamp(self.created_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+            "CreatedAt": format_time(int(self.created_s)),
             "Driver": "local",
             "Labels": dict(self.labels) or None,
             "Mountpoint": str(self.data),

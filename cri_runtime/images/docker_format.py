@@ -2,12 +2,13 @@
 
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from knarr.cri_runtime.images.errors import ImageInputError
 from knarr.cri_runtime.images.oci.reference import parse
 from knarr.formats import wildcards
+from knarr.formats.rfc3339 import docker_time
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2 import HistoryEntry, Image, InspectResponse
@@ -102,8 +103,6 @@ def document_of(response: "InspectResponse", steps: Sequence["HistoryEntry"] = (
         "Variant": config.get("variant"),
         "DockerVersion": config.get("docker_version"),
     }
-    seconds, nanoseconds = divmod(response.tagged_ns, 10**9)
-    tagged = f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanoseconds:09d}Z"
     return {
         "Id": image.id,
         "Parent": steps[1].id if len(steps) > 1 else "",
@@ -116,5 +115,5 @@ def document_of(response: "InspectResponse", steps: Sequence["HistoryEntry"] = (
         "Config": config.get("config") or {},
         "RootFS": {"Type": rootfs.get("type", "layers"), "Layers": rootfs.get("diff_ids") or []},
         "GraphDriver": {"Data": None, "Name": "overlayfs"},
-        "Metadata": {"LastTagTime": tagged if seconds else "0001-01-01T00:00:00Z"},
+        "Metadata": {"LastTagTime": docker_time(response.tagged_ns)},
     }

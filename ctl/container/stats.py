@@ -29,7 +29,6 @@ COLUMNS = {
     "PIDs": "PIDS",
 }
 UNKNOWN = "-- / --"
-BINARY_UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 
 @engine_command("stats")
@@ -89,21 +88,12 @@ def usage_row(before: "Stats", now: "Stats", full: bool = False) -> dict[str, st
     disk = [sum(entry["value"] for entry in blocks if entry["op"].lower() == op) for op in ("read", "write")]
     return row | {
         "CPUPerc": f"{max(cpu_ns, 0) / elapsed_s / 1e7 if elapsed_s > 0 else 0:.2f}%",
-        "MemUsage": f"{binary_size(used)} / {binary_size(memory['limit'])}",
+        "MemUsage": f"{human_size(used, binary=True)} / {human_size(memory['limit'], binary=True)}",
         "MemPerc": f"{100 * used / memory['limit']:.2f}%",
         "NetIO": " / ".join(human_size(size, 3) for size in traffic),
         "BlockIO": " / ".join(human_size(size, 3) for size in disk),
         "PIDs": str(now["pids_stats"].get("current", 0)),
     }
-
-
-def binary_size(size: float) -> str:
-    """Format a byte count with binary units and four significant digits, such as ``1.944GiB``."""
-    unit = 0
-    while size >= 1024 and unit < len(BINARY_UNITS) - 1:
-        size = size / 1024
-        unit = unit + 1
-    return f"{size:.4g}{BINARY_UNITS[unit]}"
 
 
 @engine_command("top", options_first=True)

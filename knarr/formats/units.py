@@ -79,6 +79,11 @@ def format_duration(nanos: int) -> str:
     return f"{sign}{head}{_decimal(rest, 9)}s"
 
 
+def format_duration_s(seconds: float, digits: int = 0) -> str:
+    """Round a number of seconds to ``digits`` decimals, and format it like :func:`format_duration`."""
+    return format_duration(round(seconds * 10**digits) * 10 ** (9 - digits))
+
+
 def _below_second(nanos: int) -> str:
     for unit, digits in (("ms", 6), ("µs", 3), ("ns", 0)):
         if nanos >= 10**digits and nanos:
@@ -111,12 +116,14 @@ def human_duration(seconds: float) -> str:
 
 
 SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
+BINARY_UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB")
 
 
-def human_size(size: float, precision: int = 4) -> str:
-    """Format a byte count in decimal units, such as ``12.5MB``. Source: HumanSizeWithPrecision in docker/go-units."""
+def human_size(size: float, precision: int = 4, *, binary: bool = False) -> str:
+    """Format a byte count, such as ``12.5MB``, or ``1.944GiB`` if ``binary``. Source: size.go in docker/go-units."""
+    base, names = (1024, BINARY_UNITS) if binary else (1000, SIZE_UNITS)
     unit = 0
-    while size >= 1000 and unit < len(SIZE_UNITS) - 1:
-        size = size / 1000
+    while size >= base and unit < len(names) - 1:
+        size = size / base
         unit = unit + 1
-    return f"{size:.{precision}g}{SIZE_UNITS[unit]}"
+    return f"{size:.{precision}g}{names[unit]}"

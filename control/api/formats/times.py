@@ -3,8 +3,8 @@
 import re
 import time
 from datetime import UTC, datetime, timedelta
-from functools import lru_cache
 
+from knarr.formats.rfc3339 import format_time
 from knarr.protos.k8s.meta_v1_pb2 import MicroTime, Time
 
 RFC3339 = re.compile(r"(\d{4})-(\d\d)-(\d\d)[Tt](\d\d):(\d\d):(\d\d)(?:\.(\d{1,9})\d*)?([Zz]|[+-]\d\d:\d\d)", re.ASCII)
@@ -33,21 +33,12 @@ def is_zero(instant: Time | MicroTime) -> bool:
 
 def format_seconds(seconds: int) -> str:
     """Format a Unix time as RFC 3339, such as ``2026-01-31T12:00:00Z``."""
-    return f"{_text(seconds)}Z"
+    return format_time(seconds)
 
 
 def format_micros(seconds: int, nanos: int) -> str:
     """Format a Unix time as RFC 3339 with microseconds, such as ``2026-01-31T12:00:00.000000Z``."""
-    return f"{_text(seconds)}.{nanos // 1000:06d}Z"
-
-
-@lru_cache(maxsize=256)
-def _text(seconds: int) -> str:
-    """Format a Unix time as ISO 8601 without a zone. Unlike strftime, this always pads the year to four digits."""
-    try:
-        return (EPOCH + timedelta(seconds=seconds)).replace(tzinfo=None).isoformat()
-    except OverflowError as err:
-        raise TimeError(f"{seconds} seconds since 1970 is outside the years 1 to 9999") from err
+    return format_time(seconds, nanos, digits=6)
 
 
 def parse_rfc3339(text: str) -> tuple[int, int]:

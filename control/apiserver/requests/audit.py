@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from io import TextIOWrapper
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
@@ -28,6 +27,7 @@ from knarr.control.api.security import auditpolicy
 from knarr.control.api.serialization.encode import without_managed_fields
 from knarr.control.apiserver.requests.flow_control import Busy, Fairness, Seat
 from knarr.control.apiserver.requests.metrics import RequestMetrics
+from knarr.formats.rfc3339 import format_time
 
 if TYPE_CHECKING:
     from knarr.control.apiserver.identity import User
@@ -55,7 +55,7 @@ class Entry:
     uri: str
     source: str
     agent: str
-    started_at: datetime = field(default_factory=lambda: datetime.now(UTC))
+    started_ns: int = field(default_factory=time.time_ns)
     caller: "User | None" = None
     user: "User | None" = None
     about: "Attributes | None" = None
@@ -218,8 +218,8 @@ def _event(entry: Entry, user: "User", attributes: "Attributes", rule: Rule, cod
         "userAgent": entry.agent,
         "objectRef": {key: value for key, value in {**reference, "subresource": part}.items() if value},
         "responseStatus": {"metadata": {}, "code": code},
-        "requestReceivedTimestamp": _format_time(entry.started_at),
-        "stageTimestamp": _format_time(datetime.now(UTC)),
+        "requestReceivedTimestamp": format_time(*divmod(entry.started_ns, 10**9), digits=6),
+        "stageTimestamp": format_time(*divmod(time.time_ns(), 10**9), digits=6),
         **({"annotations": entry.annotations} if entry.annotations else {}),
     }
     if level in (REQUEST, RESPONSE) and entry.sent is not None:
@@ -237,10 +237,6 @@ def _plain(content: object, rule: Rule) -> object:
     if not isinstance(content, Message):
         return content
     return without_managed_fields(content) if rule.omit_managed_fields else to_json(content)
-
-
-def _format_time(at: datetime) -> str:
-    return at.isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
 def read_policy(path: Path) -> list[Rule]:

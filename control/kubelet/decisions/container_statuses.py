@@ -13,6 +13,7 @@ from knarr.control.kubelet.decisions.plan import Failure, ephemeral_specs, is_ou
 from knarr.control.kubelet.decisions.restart import LOST_EXIT_CODE, is_backing_off, is_sidecar
 from knarr.control.kubelet.decisions.state import Container, PodRuntime, State
 from knarr.control.kubelet.decisions.status_inputs import Observed, time_of
+from knarr.formats.units import format_duration_s
 from knarr.protos.k8s import core_v1_pb2 as core
 
 IMAGE_BACKOFF_SHOWS_AFTER_S = 1.0
@@ -243,11 +244,7 @@ def waiting_of(failure: Failure, image: str, now: float) -> core.ContainerStateW
 
 def crash_loop(pod: core.Pod, name: str, container: Container) -> core.ContainerStateWaiting:
     """Return the CrashLoopBackOff waiting state for a container."""
-    delay = (
-        f"{int(container.backoff_s) // 60}m{int(container.backoff_s) % 60}s"
-        if container.backoff_s >= 60
-        else f"{int(container.backoff_s)}s"
-    )
+    delay = format_duration_s(container.backoff_s)
     where = f"pod={pod.metadata.name}_{pod.metadata.namespace}({pod.metadata.uid})"
     return core.ContainerStateWaiting(
         reason="CrashLoopBackOff", message=f"back-off {delay} restarting failed container={name} {where}"

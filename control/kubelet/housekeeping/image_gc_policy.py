@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from knarr.control.kubelet.config.settings import ImagePolicy
 from knarr.control.kubelet.decisions.eviction.pressure import Level
+from knarr.formats.units import human_size
 
 
 @dataclass(frozen=True)
@@ -76,18 +77,10 @@ def target_free_bytes(policy: ImagePolicy, level: Level) -> int:
 
 def shortage_message(level: Level, freed_bytes: int) -> str:
     """The event text for a collection that did not free enough space."""
+    capacity = human_size(level.capacity, binary=True)
     return (
         f"Insufficient free disk space on the node's image filesystem ({used_percent(level)}% of "
-        f"{_size(level.capacity)} used). Failed to free sufficient space by deleting unused images (freed "
+        f"{capacity} used). Failed to free sufficient space by deleting unused images (freed "
         f"{freed_bytes} bytes). Investigate disk usage, as it could be used by active images, logs, volumes, or other "
         "data."
     )
-
-
-def _size(size_bytes: int) -> str:
-    value = float(size_bytes)
-    units = ["B", "KiB", "MiB", "GiB", "TiB"]
-    while value >= 1024 and len(units) > 1:
-        value = value / 1024
-        units = units[1:]
-    return f"{value:.0f} B" if units[0] == "B" else f"{value:.1f} {units[0]}"

@@ -19,10 +19,10 @@ from knarr.cri_runtime.engine.api.httputils import (
 from knarr.cri_runtime.engine.errors import BadRequest, Forbidden, NotFound
 from knarr.cri_runtime.engine.model.request_types import NetworkConnect, NetworkCreate, NetworkDisconnect
 from knarr.cri_runtime.engine.model.response_types import JsonObject
-from knarr.cri_runtime.engine.model.views import timestamp
 from knarr.cri_runtime.engine.networks import endpoints
 from knarr.cri_runtime.engine.networks.definition import Network, unsupported_settings
 from knarr.cri_runtime.engine.networks.networks import Networks
+from knarr.formats.rfc3339 import docker_time
 
 routes = web.RouteTableDef()
 
@@ -141,7 +141,7 @@ def _document(network: Network, networks: Networks | None) -> JsonObject:
     return {
         "Name": network.name,
         "Id": network.id,
-        "Created": timestamp(network.created_at),
+        "Created": docker_time(network.created_at),
         "Scope": "local",
         "Driver": network.driver,
         "EnableIPv4": True,

@@ -23,6 +23,7 @@ from knarr.cri_runtime.engine.model import views
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.engine.model.settings import LOG_DRIVERS
 from knarr.cri_runtime.images.oci.manifest import Platform
+from knarr.formats.rfc3339 import docker_time
 from knarr.installation.release import release
 from knarr.linux import forwarding, procfs
 from knarr.linux.privileges import PRIVILEGES
@@ -128,7 +129,7 @@ def _host_info() -> JsonObject:
         "NCPU": len(os.sched_getaffinity(0)),
         "MemTotal": os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         "IPv4Forwarding": forwarding.IPV4.is_set("lo"),
-        "SystemTime": views.timestamp(time.time_ns()),
+        "SystemTime": docker_time(time.time_ns()),
     }
 
 
@@ -186,8 +187,8 @@ async def _build_cache(engine: Engine) -> list[BuildCacheRecord]:
             "InUse": False,
             "Shared": entry.is_shared,
             "Size": entry.size_bytes,
-            "CreatedAt": views.timestamp(entry.used_s * 10**9),
-            "LastUsedAt": views.timestamp(entry.used_s * 10**9),
+            "CreatedAt": docker_time(entry.used_s * 10**9),
+            "LastUsedAt": docker_time(entry.used_s * 10**9),
             "UsageCount": 1,
         }
         for entry in await cache.entries(engine)

@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
 from typing import Literal
 
 from knarr.containers import interception
@@ -17,6 +16,7 @@ from knarr.cri_runtime.engine.model.record import Container, Mount
 from knarr.cri_runtime.engine.model.response_types import EndpointSettings, JsonObject, ListEntry, NetworkSettings
 from knarr.cri_runtime.engine.model.settings import clean_path, parse_port, security_options
 from knarr.cri_runtime.pod.system_paths import MASKED, READONLY
+from knarr.formats.rfc3339 import docker_time
 from knarr.formats.units import human_duration
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 
@@ -43,7 +43,7 @@ def to_inspect_response(
     attempt = container.attempts[0].number if container.attempts else 0
     return {
         "Id": container.id,
-        "Created": timestamp(container.created_ns),
+        "Created": docker_time(container.created_ns),
         "Path": container.command[0],
         "Args": container.command[1:],
         "State": {
@@ -56,8 +56,8 @@ def to_inspect_response(
             "Pid": pid,
             "ExitCode": state.exit_code,
             "Error": state.error,
-            "StartedAt": timestamp(state.started_at),
-            "FinishedAt": timestamp(state.finished_at if state.started_at else 0),
+            "StartedAt": docker_time(state.started_at),
+            "FinishedAt": docker_time(state.finished_at if state.started_at else 0),
             **({"Health": state.health} if state.health else {}),
         },
         "Image": container.image_id,
@@ -215,13 +215,6 @@ def _mount_point(mount: Mount) -> JsonObject:
         "RW": not mount.readonly,
         "Propagation": mount.propagation if mount.kind == "bind" else "",
     }
-
-
-def timestamp(time_ns: int) -> str:
-    """Format Unix nanoseconds as RFC 3339 in UTC. As in Docker, 0 becomes ``0001-01-01T00:00:00Z``."""
-    seconds, nanoseconds = divmod(time_ns, 10**9)
-    text = f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanoseconds:09d}Z"
-    return text if time_ns else "0001-01-01T00:00:00Z"
 
 
 def check_filters(filters: Filters) -> None:

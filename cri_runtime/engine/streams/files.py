@@ -19,7 +19,6 @@ from knarr.cri_runtime.engine.containers.rootfs import root_of_running
 from knarr.cri_runtime.engine.errors import BadRequest, EngineError, NotFound
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import PathStat
-from knarr.cri_runtime.engine.model.views import timestamp
 from knarr.cri_runtime.engine.runtime import Runtime, runtime_paths
 from knarr.cri_runtime.engine.streams.archives import pack_path, unpack_archive
 from knarr.cri_runtime.engine.volumes import Volumes
@@ -27,6 +26,7 @@ from knarr.cri_runtime.id_emulation.exported_owners import ExportedOwners
 from knarr.cri_runtime.id_emulation.owners import ContainerOwners
 from knarr.cri_runtime.images.layers.changes import changes_in
 from knarr.cri_runtime.pod.rootfs import Bind, mount_root
+from knarr.formats.rfc3339 import docker_time
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held, openat2
 from knarr.linux.privileges import PRIVILEGES
@@ -195,7 +195,7 @@ def stat_of(container: Container, root: int, path: str) -> PathStat:
         "name": posixpath.basename(full_path.rstrip("/")) or "/",
         "size": info.st_size,
         "mode": mode | sum(bit for mask, bit in GO_BITS.items() if info.st_mode & mask),
-        "mtime": timestamp(info.st_mtime_ns or 1),
+        "mtime": docker_time(info.st_mtime_ns or 1),
         "linkTarget": "" if target is None else "/" + "/".join(target),
     }
 

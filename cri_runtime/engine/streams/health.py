@@ -18,10 +18,10 @@ from knarr.cri_runtime.engine.model.docker_types import (
     HealthResult,
 )
 from knarr.cri_runtime.engine.model.record import Container
-from knarr.cri_runtime.engine.model.views import timestamp
 from knarr.cri_runtime.engine.streams.client_io import OutputBuffer
 from knarr.cri_runtime.engine.streams.execs import Execs
 from knarr.formats.go_json import zero_value
+from knarr.formats.rfc3339 import docker_time
 from knarr.formats.units import format_duration
 from knarr.streams.channels import STDERR, STDOUT
 
@@ -134,8 +134,8 @@ class HealthMonitor:
             if container.is_paused:
                 continue
             result: HealthResult = {
-                "Start": timestamp(started_at),
-                "End": timestamp(time.time_ns()),
+                "Start": docker_time(started_at),
+                "End": docker_time(time.time_ns()),
                 "ExitCode": code,
                 "Output": output,
             }

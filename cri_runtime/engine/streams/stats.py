@@ -8,7 +8,7 @@ from knarr.containers.docker_responses import BlkioEntry, CpuStats, MemoryStats,
 from knarr.cri_runtime.cgroups import Cgroups, Usage
 from knarr.cri_runtime.cgroups.files import read
 from knarr.cri_runtime.engine.errors import EngineError, Unsupported
-from knarr.cri_runtime.engine.model.views import timestamp
+from knarr.formats.rfc3339 import docker_time
 from knarr.linux import procfs
 from knarr.linux.constants import CLOCK_BOOTTIME
 from knarr.processes import subprocesses
@@ -31,7 +31,7 @@ def sample(cgroups: Cgroups, cgroup: str, pid: int, has_network: bool) -> Sample
     usage = cgroups.usage(cgroup) if cgroup and pid else None
     counters = cgroups.counters(cgroup) if usage else {}
     stats: Sample = {
-        "read": timestamp(time.time_ns() if usage else 0),
+        "read": docker_time(time.time_ns() if usage else 0),
         "pids_stats": {},
         "blkio_stats": {f"{name}_recursive": None for name in IO_LISTS},
         "num_procs": 0,

@@ -22,12 +22,13 @@ from knarr.concurrency.cancellation import keep_cancellation
 from knarr.cri_runtime.images.client.auth import authorization
 from knarr.cri_runtime.images.client.bodies import chunks, read_bounded
 from knarr.cri_runtime.images.client.challenges import Challenge, parse_challenges
-from knarr.cri_runtime.images.client.responses import error_from_response, format_duration, retry_after_s
+from knarr.cri_runtime.images.client.responses import error_from_response, retry_after_s
 from knarr.cri_runtime.images.client.session import Session, Token, absolute, origin_of
 from knarr.cri_runtime.images.client.unreachable import unreachable
 from knarr.cri_runtime.images.errors import ImageError, RegistryDenied, RegistryError, RegistryUnavailable
 from knarr.cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
 from knarr.formats import go_json
+from knarr.formats.units import human_duration
 from knarr.network.http_proxy import is_loopback, proxy_of
 
 if TYPE_CHECKING:
@@ -220,7 +221,7 @@ class Remote:
         """
         is_long = wait_s >= _REPORTED_WAIT_S_MIN
         if self._on_wait is not None and (is_long or isinstance(cause, TimeoutError)):
-            delay = f" in {format_duration(wait_s)}" if is_long else ""
+            delay = f" in {human_duration(wait_s).lower()}" if is_long else ""
             self._on_wait(f"registry {self.host} {reason}: trying again{delay}")
         await asyncio.sleep(wait_s)
 

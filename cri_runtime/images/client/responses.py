@@ -12,6 +12,7 @@ from email.utils import parsedate_to_datetime
 
 from knarr.cri_runtime.images.errors import NotInRegistry, RegistryDenied, RegistryError, RegistryUnavailable
 from knarr.formats.redaction import redact
+from knarr.formats.units import INT64_MAX, human_duration
 
 RETRIED = (408, 425, 429, 500, 502, 503, 504)
 """Status codes of temporary failures."""
@@ -68,15 +69,7 @@ def error_from_response(
 
 
 def _after(wait_s: float | None) -> str:
-    return "" if wait_s is None else f", in {format_duration(wait_s)}"
-
-
-def format_duration(seconds: float) -> str:
-    """Format a duration in a readable unit: ``90 s``, ``5 min``, ``6 h``."""
-    for unit, size in (("h", 3600), ("min", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds:.0f} s"
+    return "" if wait_s is None else f", in {human_duration(wait_s).lower()}"
 
 
 def message(body: bytes, secrets: Iterable[str] = ()) -> str:
@@ -107,7 +100,8 @@ def retry_after_s(headers: Mapping[str, str], now_s: float) -> float | None:
     """Parse ``Retry-After``, which holds seconds or a date. Return None if it is absent or invalid."""
     text = headers.get("Retry-After", "").strip()
     try:
-        return max(float(text), 0.0) if text.replace(".", "", 1).isdecimal() else _until(text, now_s)
+        # The limit keeps a very long number from becoming infinity.
+        return min(float(text), INT64_MAX) if text.replace(".", "", 1).isdecimal() else _until(text, now_s)
     except (ValueError, TypeError, OverflowError):
         return None
 

@@ -4,7 +4,6 @@ import asyncio
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
@@ -28,6 +27,7 @@ from knarr.cri_runtime.images.oci.manifest import HistoryEntry, ImageConfig, Pla
 from knarr.cri_runtime.images.oci.reference import normalize
 from knarr.cri_runtime.images.storage.image import Image
 from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.formats.rfc3339 import format_time
 from knarr.trees.pack import pack as pack_entries
 
 _DLOPENED = {"libc.so.6": ("libnss_files.so.2", "libnss_dns.so.2", "libgcc_s.so.1")}
@@ -247,7 +247,7 @@ def _write_layer(store: ImageStore, layout: Layout) -> tuple[WrittenLayer, int]:
 
 
 def _config(plan: Plan, diff_id: Digest, newest: int) -> ImageConfig:
-    created = datetime.fromtimestamp(newest, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    created = format_time(newest)
     names = " ".join(program.name for program in plan.programs)
     host = Platform.host()
     variables = [f"{name}={value}" for name, value in plan.variables.items()]

@@ -5,10 +5,12 @@ import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 
+from knarr.control.api.formats.times import human_duration
 from knarr.control.insight.log_errors import find_error
 from knarr.ctl.dev.targets.status import ServiceStatus, State
 from knarr.ctl.lib.printing.table import render
 from knarr.ctl.projects.watch.builder import Build
+from knarr.formats.units import format_duration_s
 
 ERROR_LINES = 3
 LONG_BUILD_S = 2
@@ -81,7 +83,7 @@ def _shared_lines(statuses: Sequence[ServiceStatus], columns: int) -> list[str]:
     for number, status in enumerate(statuses, 1):
         details = status.url if status.is_settled else f"({status.state})"
         if status.build.elapsed_s >= LONG_BUILD_S:
-            details = f"({status.state} {_format_elapsed(status.build.elapsed_s)})"
+            details = f"({status.state} {format_duration_s(status.build.elapsed_s)})"
         text = f"{number} {status.name} {details}".rstrip()
         if rows and len(rows[-1] + separator + text) <= columns:
             rows[-1] += separator + text
@@ -114,16 +116,11 @@ def _build_progress(build: Build) -> str:
     """Return the elapsed time and the step of a long build, or an empty string if no such build is running."""
     if build.elapsed_s < LONG_BUILD_S:
         return ""
-    return " ".join([_format_elapsed(build.elapsed_s), *build.step.split()])
-
-
-def _format_elapsed(seconds: int) -> str:
-    return f"{seconds}s" if seconds < 60 else f"{seconds // 60}m{seconds % 60:02}s"
+    return " ".join([format_duration_s(build.elapsed_s), *build.step.split()])
 
 
 def _last_build(build: Build, now: float) -> str:
     if not build.finished_at:
         return "-"
-    age_s = int(now - build.finished_at)
-    age = f"{age_s}s" if age_s < 120 else f"{age_s // 60}m"
+    age = human_duration(now - build.finished_at)
     return f"{build.seconds:.1f}s, {age} ago"

@@ -40,10 +40,9 @@ def timestamp(nanoseconds: int) -> str:
     if nanoseconds == 0:
         return "0001-01-01T00:00:00Z"
     seconds, fraction = divmod(nanoseconds, 1_000_000_000)
-    local = datetime.fromtimestamp(seconds).astimezone()
+    iso = datetime.fromtimestamp(seconds).astimezone().isoformat()  # 2026-01-31T12:00:00+01:00
     digits = f".{fraction:09d}".rstrip("0").rstrip(".")
-    zone = local.strftime("%z")
-    return f"{local:%Y-%m-%dT%H:%M:%S}{digits}" + ("Z" if zone == "+0000" else f"{zone[:3]}:{zone[3:]}")
+    return f"{iso[:19]}{digits}{iso[19:]}".replace("+00:00", "Z")
 
 
 def go_time(nanoseconds: int) -> str:

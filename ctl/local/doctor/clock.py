@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.finding import Finding, as_root, error, note, ok, warning
+from knarr.formats.units import human_duration
 
 TOLERANCE_S = 300
 ENABLE_NTP = "timedatectl set-ntp true"
@@ -13,13 +14,13 @@ def time(facts: Facts) -> Iterator[Finding]:
     """Check that the system clock is not behind the cluster's certificates or the last write to its store."""
     issued_s = max((certificate.not_before_s for certificate in facts.certificates), default=0.0)
     if facts.now_s < issued_s:
-        lag = _format_duration(issued_s - facts.now_s)
+        lag = human_duration(issued_s - facts.now_s).lower()
         message = f"the clock is {lag} behind the cluster's certificates, which are not valid yet"
         yield error(
             message, f"if the clock is correct, '{facts.ctl} up' reissues them; otherwise set it as root: {ENABLE_NTP}"
         )
     elif facts.now_s < facts.store_written_s - TOLERANCE_S:
-        lag = _format_duration(facts.store_written_s - facts.now_s)
+        lag = human_duration(facts.store_written_s - facts.now_s).lower()
         message = f"the clock is {lag} behind the last write of the cluster's store"
         yield warning(message, f"if the clock is wrong, set it as root: {ENABLE_NTP}")
     else:
@@ -34,9 +35,3 @@ def check_synchronization(facts: Facts) -> Iterator[Finding]:
         yield note(
             "the clock is not synchronized: registry certificates and logins fail once it drifts", as_root(ENABLE_NTP)
         )
-
-
-def _format_duration(seconds: float) -> str:
-    if seconds >= 2 * 86400:
-        return f"{seconds / 86400:.0f} days"
-    return f"{seconds / 3600:.0f} hours" if seconds >= 2 * 3600 else f"{seconds / 60:.0f} minutes"

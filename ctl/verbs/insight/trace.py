@@ -13,6 +13,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.table import render
 from knarr.ctl.verbs.insight.history import reference
+from knarr.formats.units import format_duration_s
 from knarr.protos.knarr import insight_pb2 as pb
 
 ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
@@ -58,20 +59,14 @@ def rows(spans: Sequence[pb.Span]) -> Iterator[tuple[str, ...]]:
         bar = " " * begin + ("█" if span.seconds else "·") * min(length, WIDTH - begin)
         detail = f" ({span.detail})" if span.detail else ""
         label = f"{span.name}{detail}{' FAILED' if span.is_error else ''}"
+        start, took = (format_duration_s(s, digits=3 if s < 1 else 1) for s in (span.offset_seconds, span.seconds))
         yield (
-            format_duration(span.offset_seconds),
-            format_duration(span.seconds) if span.seconds else "",
+            start,
+            took if span.seconds else "",
             bar.ljust(WIDTH),
             span.service,
             label,
         )
-
-
-def format_duration(seconds: float) -> str:
-    """Format a duration compactly, such as ``12ms`` or ``3.4s``."""
-    if seconds < 1:
-        return f"{seconds * 1000:.0f}ms"
-    return f"{seconds:.1f}s" if seconds < 120 else f"{seconds / 60:.0f}m"
 
 
 def _send(endpoint: str, response: pb.TraceResponse) -> None:

@@ -333,8 +333,8 @@ async def test_the_client_honors_retry_after(add: Make, store: ImageStore, tmp_p
         seen = list[Progress]()
         await puller.pull(f"{address}/k", report=seen.append)
         assert request_times[1] - request_times[0] >= 1
-        assert f"registry {address} is busy: trying again in 1 s" in [p.text for p in seen]
-        for wait, message in (("3600", "in 60 min"), (formatdate(4e9, usegmt=True), r"in \d+ h")):
+        assert f"registry {address} is busy: trying again in 1 second" in [p.text for p in seen]
+        for wait, message in (("3600", "in about an hour"), (formatdate(4e9, usegmt=True), r"in \d+ years")):
             waits = [wait]
             count = len(request_times)
             with pytest.raises(RegistryUnavailable, match=rf"429, too many requests; try again later, {message}"):

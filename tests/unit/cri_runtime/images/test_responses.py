@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from knarr.cri_runtime.images.client.challenges import Challenge, parse_challenges, scopes
-from knarr.cri_runtime.images.client.responses import error_from_response, format_duration, message, retry_after_s
+from knarr.cri_runtime.images.client.responses import error_from_response, message, retry_after_s
 from knarr.cri_runtime.images.errors import RegistryUnavailable
 from knarr.network.http_proxy import is_exempt, proxy_of
 
@@ -66,6 +66,7 @@ NOW_S = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC).timestamp()
         (" 1.5 ", 1.5),
         ("Fri, 02 Jan 2026 03:05:05 GMT", 60),
         ("Fri, 02 Jan 2026 03:00:00 GMT", 0),
+        pytest.param("9" * 400, 2**63 - 1, id="huge"),
         ("-5", None),
         ("soon", None),
         ("", None),
@@ -73,17 +74,6 @@ NOW_S = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC).timestamp()
 )
 def test_retry_after_is_read_as_seconds_or_as_a_date(value: str, expected: float | None) -> None:
     assert retry_after_s({"Retry-After": value}, NOW_S) == expected
-
-
-def test_durations() -> None:
-    assert [format_duration(s) for s in (3, 119, 120, 7199, 7200, 21600)] == [
-        "3 s",
-        "119 s",
-        "2 min",
-        "120 min",
-        "2 h",
-        "6 h",
-    ]
 
 
 @pytest.mark.parametrize(
@@ -107,7 +97,7 @@ def test_a_rate_limit_is_reported_with_its_remedy() -> None:
     body = b'{"errors":[{"code":"TOOMANYREQUESTS","message":"You have reached your pull rate limit."}]}'
     err = error_from_response(429, body, "nginx", "registry-1.docker.io", "docker.io/library/nginx", wait_s=21600)
     assert isinstance(err, RegistryUnavailable)
-    for part in ("TOOMANYREQUESTS: You have reached", "try again later, in 6 h", "'ctl image login docker.io'"):
+    for part in ("TOOMANYREQUESTS: You have reached", "try again later, in 6 hours", "'ctl image login docker.io'"):
         assert part in str(err)
     assert "login" not in str(error_from_response(429, body, "nginx", "r", "docker.io/library/nginx", "me"))
 

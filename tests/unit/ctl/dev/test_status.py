@@ -139,8 +139,8 @@ def test_a_workload_can_be_selected_by_any_valid_name(name, tmp_path, monkeypatc
 def test_a_long_build_shows_its_time_and_step():
     build = Build(is_running=True, elapsed_s=65, step="step 2/3: RUN make     all")
     statuses = with_builds([], {"web": build, "worker": Build(is_running=True, elapsed_s=1, step="a")}, {})
-    assert summary_lines(statuses, 80, 5) == ["1 web     building   1m05s step 2/3: RUN make all", "2 worker  building"]
-    assert summary_lines(statuses, 80, 1) == ["1 web (building 1m05s) | 2 worker (building)"]
+    assert summary_lines(statuses, 80, 5) == ["1 web     building   1m5s step 2/3: RUN make all", "2 worker  building"]
+    assert summary_lines(statuses, 80, 1) == ["1 web (building 1m5s) | 2 worker (building)"]
 
 
 def test_the_step_of_a_build_outlasts_its_output():

@@ -258,7 +258,7 @@ def disk_with(**changes: Any) -> Any:
             clock.time,
             {"certificates": [], "store_written_s": 7200, "now_s": 3600},
             WARNING,
-            "60 minutes",
+            "is about an hour behind",
             "timedatectl",
         ),
         (

@@ -44,7 +44,7 @@ def test_a_maximum_age_counts_once_the_kubelet_is_that_old() -> None:
 
 
 def test_the_shortage_message_names_the_disk_usage() -> None:
-    assert "(97% of 1.0 GiB used)" in shortage_message(Level(40 << 20, 1 << 30), 7)
+    assert "(97% of 1GiB used)" in shortage_message(Level(40 << 20, 1 << 30), 7)
 
 
 def test_a_nearly_full_disk_keeps_its_images_while_it_has_the_spare_bytes() -> None:
