@@ -230,10 +230,6 @@ ROOT = _Root(
 
 def run(words: Sequence[str]) -> Any:
     """Run a command line, and return the command's result. Errors propagate to the caller."""
-    if "_CTL_COMPLETE" in os.environ:
-        from knarr.ctl.completion.legacy import complete_legacy
-
-        return echo(complete_legacy(ROOT, SECTIONS), nl=False)
     if "--version" in words[:1]:
         from knarr.installation.release import release
 

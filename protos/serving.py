@@ -1,3 +1,5 @@
-"""Re-exports :mod:`knarr.rpc.serving`, because released programs import it by this name."""
+"""The public name of :class:`knarr.rpc.serving.TLS`."""
 
-from knarr.rpc.serving import *  # noqa: F403
+from knarr.rpc.serving import TLS
+
+__all__ = ["TLS"]

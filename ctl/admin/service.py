@@ -1,4 +1,4 @@
-"""The program that systemd and the supervisor run: ``python -m knarr.ctl.local.service ACTION DIR``.
+"""The program that systemd and the supervisor run: ``python -m knarr.ctl.admin.service ACTION DIR``.
 
 systemd passes the pid of the unit's main process, the supervisor, in MAINPID. A user's unit has no such process.
 The action ``runtime`` starts the node runtime alone, and ``docker`` serves Docker's socket for systemd.

@@ -47,6 +47,7 @@ from knarr.ctl.local.host.proxy_settings import changed_proxy_warning
 from knarr.ctl.local.host.relocation import check_move
 from knarr.ctl.local.host.restart import find_outdated, restart_components
 from knarr.ctl.local.host.rootless.namespaces import as_root, print_limitations
+from knarr.ctl.local.host.stored_commands import update_stored_commands
 from knarr.ctl.local.membership import kubeadm, members, registry_hosting
 from knarr.ctl.local.membership.pod_ranges import check_ranges
 from knarr.ctl.local.membership.upgrade_lock import upgrade_lock
@@ -250,16 +251,16 @@ def configure_boot(layout: Layout, enable: bool | None) -> Iterator[None]:
     A newly installed systemd unit is removed again if the block fails. Raises LocalClusterError.
     """
     was_installed = systemd.is_installed(layout)
-    program = supervisor_client.supervisor(layout).argv
-    if enable or (was_installed and enable is None and not systemd.is_current(layout, program)):
-        systemd.install(layout, program)
-        if enable:
-            systemd.write_environment(layout, os.environ)
-        if enable and systemd.IS_USER_UNIT:
+    if enable:
+        systemd.install(layout, supervisor_client.supervisor(layout).argv)
+        systemd.write_environment(layout, os.environ)
+        if systemd.IS_USER_UNIT:
             cli.echo("note: the cluster starts when you log in; after 'loginctl enable-linger', at boot", err=True)
     elif enable is False and was_installed:
+        systemd.update_module_names(layout)  # systemd is about to run the unit's stop command
         supervisor_client.stop(layout)  # a supervisor without systemd replaces it
         systemd.remove(layout)
+    update_stored_commands(layout)
     try:
         yield
     except BaseException:

@@ -19,6 +19,7 @@ from knarr.ctl.local.host.converge import prepare
 from knarr.ctl.local.host.firewall import firewall_warnings
 from knarr.ctl.local.host.restart import find_superseded, restart_components
 from knarr.ctl.local.host.rootless.namespaces import as_root
+from knarr.ctl.local.host.stored_commands import update_stored_commands
 from knarr.ctl.local.membership.overview import Machine
 from knarr.ctl.local.membership.upgrade_lock import upgrade_lock
 from knarr.ctl.local.membership.upgrade_order import upgrade_blockers
@@ -68,6 +69,7 @@ def upgrade(
         cluster = LocalCluster(layout, settings)
         running = [component for component in components(cluster) if processes.find(component, layout)]
         if not running:
+            update_stored_commands(layout)
             raise LocalClusterError(
                 "no component is running here: 'ctl up' starts the cluster with the installed version"
             )
@@ -75,6 +77,7 @@ def upgrade(
         with upgrade_notes.report_after(layout, cli.inform):
             old = find_superseded(layout, running)
             if not old and not attempt.is_resumed:  # an interruption may have left the last component stopped
+                update_stored_commands(layout)
                 return cli.inform(f"nothing to do: all components run knarr {release()}")
             if {component.name for component in running} <= {node.runtime for node in nodes(settings)}:
                 _replace_runtimes(cluster, running, old)

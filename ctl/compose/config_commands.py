@@ -113,7 +113,7 @@ def _list_template(model: Data, kind: str, form: str | None) -> None:
 
 
 def _format(data: Data, form: str | None) -> str:
-    from knarr.ctl.lib.printing.yamltext import dump
+    from knarr.control.commands.yaml_output import dump
 
     text = json.dumps(data, indent=2)
     return text + "\n" if form == "json" else dump(json.loads(text))

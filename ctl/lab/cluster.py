@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from knarr.ctl.lab.lab import Lab
     from knarr.ctl.lab.machine import Machine
 
-SHIFTS = PORT_OFFSETS  # a released name
 OFFSETS = PORT_OFFSETS[37:]
 """Port offsets to choose from, above the ports of the default cluster."""
 

@@ -1,4 +1,4 @@
-"""An alias of ``knarr.ctl.admin.service``. Installed systemd units and running supervisors refer to this name."""
+"""The name under which a running 0.8 cluster starts ``knarr.ctl.admin.service``, until it is upgraded."""
 
 import runpy
 

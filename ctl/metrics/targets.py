@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from knarr.ctl.lib.printing.yamltext import dump
+from knarr.control.commands.yaml_output import dump
 from knarr.ctl.local.state.components import Component, Probe
 from knarr.rpc.tls import TLS
 

@@ -28,7 +28,7 @@ PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "
 def unpack(commit: str, directory: Path) -> Path:
     """Write the packages of a commit and their generated code to ``directory``, for use as PYTHONPATH."""
     shutil.copytree(_build_once(commit), directory, symlinks=True, dirs_exist_ok=True)
-    if not (directory / "knarr/installation/aliases.py").exists():
+    if not _has_one_package(directory):
         give_todays_names(directory)
     return directory
 
@@ -54,13 +54,18 @@ def _build(commit: str, directory: Path) -> None:
     archive = subprocess.run(["git", "-C", PROJECT, "archive", commit, *PACKAGES], capture_output=True, check=True)
     directory.chmod(0o755)
     subprocess.run(["tar", "-xC", directory], input=archive.stdout, check=True)
-    if (directory / "knarr/installation/aliases.py").exists():
+    if _has_one_package(directory):
         for name in PACKAGES[1:]:
             with suppress(FileExistsError):  # later commits track the links
                 (directory / "knarr" / name).symlink_to(f"../{name}")
         subprocess.run([sys.executable, "-m", "knarr.protos.generate"], check=True, cwd=directory)
     else:
         subprocess.run([sys.executable, directory / "protos/generate.py"], check=True, cwd=directory)
+
+
+def _has_one_package(directory: Path) -> bool:
+    """Return whether the commit in ``directory`` imports its packages as subpackages of ``knarr``."""
+    return any((directory / "knarr/installation" / name).exists() for name in ("aliases.py", "packages.py"))
 
 
 def give_todays_names(directory: Path) -> None:

@@ -37,7 +37,7 @@ for module in pkgutil.walk_packages(importlib.import_module("knarr").__path__, "
         count += 1
 print(count, "modules load")
 """
-NOT_INSTALLED = ("knarr.protos.generate", "knarr.ctl.fixture", "knarr.pytest_plugin")
+NOT_INSTALLED = ("knarr.protos.generate", "knarr.pytest_plugin")
 """Modules that need build dependencies, or the dependencies of users' tests."""
 NO_SOURCE = shutil.ignore_patterns(".*", "tests", "__pycache__", "*_pb2*", "*.tsv")
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from knarr.control.commands import yaml_output
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.kustomize import portability, schema
 from knarr.ctl.lib.kustomize.configuration import Configuration
@@ -20,7 +21,6 @@ from knarr.ctl.lib.kustomize.steps import Settings, apply_builtin, apply_fields
 from knarr.ctl.lib.kustomize.variables import Variable, declare, substitute
 from knarr.ctl.lib.kustomize.yaml_loader import load
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.lib.printing import yamltext
 
 KUSTOMIZATION = "Kustomization"
 COMPONENT = "Component"
@@ -84,7 +84,7 @@ def _build(directory: Directory) -> str:
         if resource.metadata.get("annotations", {}).get(LOCAL, "false") == "false":
             printed.append(resource)
     ordered = sort_resources(printed, settings.get("sortOptions"))
-    return "---\n".join(yamltext.dump(to_json(resource.data)) for resource in ordered)
+    return "---\n".join(yaml_output.dump(to_json(resource.data)) for resource in ordered)
 
 
 def _finish_annotations(resource: Resource) -> None:

@@ -23,7 +23,7 @@ from knarr.storage.files import replace_file
 
 DEFAULT_SOCKET = Path("/run/docker.sock")
 """The default socket of Docker clients, also known as /var/run/docker.sock."""
-UNIT = "knarr-docker"
+UNIT = systemd.DOCKER_UNIT
 SYSTEMD_FD = 3
 IDLE_S = 60.0
 SOCKET_UNIT = """\

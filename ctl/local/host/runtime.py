@@ -58,7 +58,7 @@ def start_runtime(layout: Layout) -> None:
 
 def _start_in_namespaces(layout: Layout) -> str:
     """Start a rootless runtime from a child process, so that this process stays in the host's network."""
-    if code := subprocess.call([sys.executable, "-P", "-m", "knarr.ctl.local.service", "runtime", layout.state_dir]):
+    if code := subprocess.call([sys.executable, "-P", "-m", "knarr.ctl.admin.service", "runtime", layout.state_dir]):
         raise Failure(code)
     return layout.runtime_endpoint
 

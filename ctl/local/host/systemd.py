@@ -8,6 +8,7 @@ A rootless cluster has a unit of the user's systemd instead, which only runs the
 
 import json
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -27,6 +28,12 @@ RUNNING = Path("/run/systemd/system")
 """A directory that exists only if the host was booted with systemd. See sd_booted(3)."""
 STOP_TIMEOUT_S = 15.0
 """How long the removal of a unit waits for that unit to stop."""
+
+SERVICE_MODULE = "knarr.ctl.admin.service"
+FORMER_MODULES = re.compile(r"(?<= -m )(knarr\.)?ctl\.(local|lab)\.service(?= )")
+"""The names under which installed units may still run ``SERVICE_MODULE``."""
+DOCKER_UNIT = "knarr-docker"
+"""The name of the socket unit and the service unit that ``docker_socket.py`` installs."""
 
 PYTHON_VARIABLES = ("PYTHONPATH", "LD_LIBRARY_PATH")
 """The environment variables that Python may need to find knarr and libpython."""
@@ -114,7 +121,7 @@ def unit_text(layout: Layout, supervisor: Sequence[str], environment: Mapping[st
 
 def action(name: str, layout: Layout) -> list[str]:
     """Return the command line that runs an action of ``knarr.ctl.admin.service``, such as "start" or "stop"."""
-    return [sys.executable, "-P", "-m", "knarr.ctl.local.service", name, str(layout.state_dir.absolute())]
+    return [sys.executable, "-P", "-m", SERVICE_MODULE, name, str(layout.state_dir.absolute())]
 
 
 def command(words: Sequence[str]) -> str:
@@ -137,6 +144,27 @@ def is_current(layout: Layout, supervisor: Sequence[str]) -> bool:
     """Return whether the installed systemd unit points to this installation of knarr."""
     start = next(line for line in unit_text(layout, supervisor).splitlines() if line.startswith("ExecStart="))
     return f"\n{start}\n" in (UNITS / unit_name(layout)).read_text()
+
+
+def update_module_names(layout: Layout) -> None:
+    """Replace the former names of ``SERVICE_MODULE`` in the cluster's units. Raises LocalClusterError.
+
+    The rest of each unit stays as it is, and a disabled unit stays disabled.
+    """
+    last_argument = f" {command([str(layout.state_dir.absolute())])}\n"
+    for file in (UNITS / unit_name(layout), UNITS / f"{DOCKER_UNIT}.service"):
+        try:
+            text = file.read_text()
+        except OSError:
+            continue
+        is_own = file.name == unit_name(layout) or last_argument in text  # only one cluster can have Docker's socket
+        if is_own and FORMER_MODULES.search(text):
+            try:
+                replace_file(file, FORMER_MODULES.sub(SERVICE_MODULE, text))
+            except OSError as err:
+                raise LocalClusterError(f"cannot update the systemd unit {file}: {err.strerror}") from err
+            if RUNNING.is_dir():
+                systemctl("daemon-reload")
 
 
 def is_usable(layout: Layout) -> bool:
@@ -197,6 +225,7 @@ def set_user_unit(layout: Layout, is_active: bool) -> None:
 
 def start(layout: Layout) -> None:
     """Have systemd start the supervisor, without waiting for it. Raises LocalClusterError."""
+    update_module_names(layout)
     systemctl("start", "--no-block", unit_name(layout))
 
 

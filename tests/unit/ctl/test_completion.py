@@ -134,27 +134,3 @@ def _type(terminal: int, text: str, expected: str) -> str:
         assert ready, f"not within 30 s: {expected!r} in {output!r}"
         output += os.read(terminal, 65536).decode(errors="replace")
     return output
-
-
-@pytest.mark.parametrize(
-    ("kind", "words", "place", "expected"),
-    [
-        ("bash_complete", "ctl ge", "1", "plain,get\n"),
-        ("bash_complete", "ctl apply -f ", "3", "file,\n"),
-        ("zsh_complete", "ctl -n a unc", "3", "plain\nuncordon\nMark a node as schedulable\n"),
-        ("fish_complete", "ctl unc", "unc", "plain,uncordon\tMark a node as schedulable\n"),
-    ],
-)
-def test_scripts_of_earlier_versions_still_work(
-    kind: str,
-    words: str,
-    place: str,
-    expected: str,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    monkeypatch.setenv("_CTL_COMPLETE", kind)
-    monkeypatch.setenv("COMP_WORDS", words)
-    monkeypatch.setenv("COMP_CWORD", place)
-    run([])
-    assert capsys.readouterr().out == expected

@@ -197,7 +197,7 @@ def test_the_option_is_suggested_once_if_no_daemon_answers(tmp_path: Path, file:
 
 
 def test_a_conftest_can_add_the_options_with_only_a_parser():
-    from knarr.ctl.fixture import pytest_addoption
+    from knarr.pytest_plugin import pytest_addoption
 
     parser = pytest.Parser(_ispytest=True)
     pytest_addoption(parser)

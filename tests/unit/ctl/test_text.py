@@ -3,9 +3,10 @@
 import pytest
 
 from knarr.control.api.formats.times import human_duration
+from knarr.control.commands import yaml_output
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing.durations import parse_duration
-from knarr.ctl.lib.printing import tabwriter, yamltext
+from knarr.ctl.lib.printing import tabwriter
 from knarr.ctl.lib.printing.table import render
 
 MINUTE, HOUR, DAY = 60, 3600, 86400
@@ -67,4 +68,4 @@ def test_a_second_column_is_measured_inside_the_block_of_the_first() -> None:
 
 
 def test_ambiguous_yaml_strings_are_quoted() -> None:
-    assert yamltext.dump({"n": "y", "a": "1", "b": "yet"}) == 'a: "1"\nb: yet\n"n": "y"\n'
+    assert yaml_output.dump({"n": "y", "a": "1", "b": "yet"}) == 'a: "1"\nb: yet\n"n": "y"\n'

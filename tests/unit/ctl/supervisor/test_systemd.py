@@ -40,7 +40,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path, state_dir: str) -> None:
 
 def test_paths_are_quoted_for_systemd() -> None:
     text = systemd.unit_text(Layout(Path(ODD)), ["/bin/python"])
-    assert r'''knarr.ctl.local.service stop "/tmp/a dir/o'dd $$HOME 100%%n \"x\""''' in text
+    assert r'''knarr.ctl.admin.service stop "/tmp/a dir/o'dd $$HOME 100%%n \"x\""''' in text
 
 
 def test_a_cluster_whose_directory_is_gone_is_not_started() -> None:

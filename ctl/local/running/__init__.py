@@ -1,1 +1,0 @@
-"""Compatibility entry points, which supervisors from earlier releases still run."""
