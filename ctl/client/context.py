@@ -174,7 +174,10 @@ class Context(GlobalFlags):
         if is_listening(path):  # avoids importing gRPC's health service and most of ctl.lab
             return f"unix://{path}"
         if self.state_dir and os.environ.get(TEST_ENGINE_VARIABLE) == os.fspath(self.state_dir):
-            _wake_test_engine(os.fspath(self.state_dir.with_name("docker.sock")))
+            from knarr.containers.engine_ping import ping
+
+            # The test run's keeper answers when it has started the runtime with the user's images.
+            ping(os.fspath(self.state_dir.with_name("docker.sock")))
             if is_listening(path):
                 return f"unix://{path}"
             is_listing = False  # a second attempt reports why the runtime does not start
@@ -256,16 +259,6 @@ def environment_for(state_dir: os.PathLike[str]) -> dict[str, str]:
     """Return the environment for running ctl against ``state_dir``, without the user's runtime overrides."""
     inherited = {name: value for name, value in os.environ.items() if name not in RUNTIME_CHOICES}
     return {**inherited, "KNARR_STATE_DIR": os.fspath(state_dir), KUBECONFIG_VARIABLE: "no"}
-
-
-def _wake_test_engine(path: str) -> None:
-    """Make a test run's keeper start the runtime with the user's images, and wait for that. Raises OSError."""
-    import socket
-
-    with socket.socket(socket.AF_UNIX) as connection:
-        connection.connect(path)
-        connection.sendall(b"HEAD /_ping HTTP/1.0\r\n\r\n")
-        connection.recv(1024)
 
 
 def is_listening(path: str) -> bool:

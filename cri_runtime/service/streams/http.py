@@ -8,6 +8,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 
+from knarr.formats import http_head
+
 HEAD_BYTES = 64 << 10
 """The maximum combined size of the request line and headers."""
 
@@ -51,22 +53,13 @@ async def read_request(reader: asyncio.StreamReader) -> Request | None:
 
 def parse_head(head: bytes) -> Request:
     """Decode a request line and its headers. Raises BadRequest."""
-    first, *lines = head.decode("latin-1").rstrip("\r\n").split("\r\n")
     try:
-        method, target, version = first.split(" ")
-        headers = [_header(line) for line in lines]
+        (method, target, version), headers = http_head.parse_head(head.decode("latin-1"))
     except ValueError as err:
-        raise BadRequest("malformed request line or header") from err
-    if not version.startswith("HTTP/1."):
-        raise BadRequest(f"{version} is not HTTP/1.1")
+        raise BadRequest(str(err)) from err
+    if version not in ("HTTP/1.0", "HTTP/1.1"):
+        raise BadRequest("the request line does not end with HTTP/1.1")
     return Request(method, target.partition("?")[0], headers)
-
-
-def _header(line: str) -> tuple[str, str]:
-    name, colon, value = line.partition(":")
-    if not colon or not name or name != name.strip():
-        raise ValueError(line)
-    return name.lower(), value.strip()
 
 
 def response(status: int, headers: Iterable[tuple[str, str]] = (), body: str = "") -> bytes:

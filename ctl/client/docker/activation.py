@@ -1,9 +1,9 @@
 """Finds the Docker API socket for a container runtime, and starts a Docker engine if necessary."""
 
-import socket
 import time
 from pathlib import Path
 
+from knarr.containers.engine_ping import ping
 from knarr.cri_runtime.engine import SOCKET, arguments, own_socket
 from knarr.ctl.client.context import is_listening
 from knarr.ctl.lib.errors import unreachable
@@ -52,11 +52,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
 
 def _responds(path: Path) -> bool:
     """Return whether a Docker engine answers a ping on the socket. The ping also keeps an idle engine from exiting."""
-    with socket.socket(socket.AF_UNIX) as probe:
-        try:
-            probe.settimeout(TIMEOUT_S)
-            probe.connect(str(path))
-            probe.sendall(b"HEAD /_ping HTTP/1.0\r\n\r\n")
-            return bool(probe.recv(1024))
-        except OSError:
-            return False
+    try:
+        return bool(ping(str(path), TIMEOUT_S))
+    except OSError:
+        return False

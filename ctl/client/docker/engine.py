@@ -13,6 +13,7 @@ import socket
 from knarr.ctl.client.docker.errors import DaemonError
 from knarr.ctl.client.images.docker_contexts import warn_about_ignored_settings
 from knarr.ctl.lib.errors import CtlError
+from knarr.formats.http_head import parse_response_head
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -228,10 +229,10 @@ class Response:
                 self.socket.sendall(piece)
         except ConnectionError:
             pass  # the engine rejected the request before the end of the body; its response has the reason
-        self.status = int(self._read_line().split()[1])
-        while line := self._read_line():
-            name, _, value = line.partition(":")
-            self.headers[name.lower()] = value.strip()
+        try:
+            self.status, _, self.headers = parse_response_head("\r\n".join(iter(self._read_line, "")))
+        except ValueError as err:
+            raise CtlError(f"the response is not HTTP ({err}): check that the socket is a container engine's") from err
         self._has_body = self.status not in (204, 304) and not head.startswith(b"HEAD ")
         if self.status >= 400:
             text = self.read().decode(errors="replace").strip()

@@ -1,11 +1,12 @@
 """Checks the health of components."""
 
 import asyncio
-from contextlib import closing, suppress
+from contextlib import suppress
 
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from knarr.containers.engine_ping import ping
 from knarr.ctl.local.host.clients import store_tls
 from knarr.ctl.local.state.components import Component, Probe
 from knarr.ctl.local.state.layout import Layout
@@ -87,22 +88,17 @@ async def check(component: Component, layout: Layout, timeout_s: float = CHECK_T
 
 async def engine_problem(path: str, timeout_s: float = CHECK_TIMEOUT_S) -> str:
     """Ping the container engine at the socket ``path``. Return what is wrong with it, or an empty string."""
-    try:
-        async with asyncio.timeout(timeout_s):
-            # An idle engine may exit just as the first ping arrives.
-            status_line = await _ping(path) or await _ping(path)
-    except TimeoutError:
-        return _no_response(timeout_s)
-    return "" if b" 200 " in status_line else "it fails to answer a ping; the runtime's log may say why"
-
-
-async def _ping(path: str) -> bytes:
-    with suppress(OSError):
-        reader, writer = await asyncio.open_unix_connection(path)
-        with closing(writer):
-            send_nowait(writer, b"HEAD /_ping HTTP/1.0\r\n\r\n")
-            return await reader.readline()
-    return b""
+    response = b""
+    for _ in range(2):  # an idle engine may exit just as the first ping arrives
+        try:
+            response = response or await asyncio.to_thread(ping, path, timeout_s)
+        except TimeoutError:
+            return _no_response(timeout_s)
+        except OSError:
+            continue
+    return (
+        "" if b" 200 " in response.partition(b"\n")[0] else "it fails to answer a ping; the runtime's log may say why"
+    )
 
 
 def _no_response(timeout_s: float) -> str:

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from urllib.parse import urlsplit
 
+from knarr.formats.http_head import parse_response_head
 from knarr.streams.spdy.link import SpdyLink
 from knarr.streams.transport import SocketStream, send_nowait
 
@@ -49,19 +50,15 @@ async def connect(url: str, protocols: Sequence[str], tls: ssl.SSLContext | None
 
 async def _expect_upgrade(reader: asyncio.StreamReader) -> None:
     try:
-        head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
-    except (asyncio.IncompleteReadError, asyncio.LimitOverrunError) as err:
+        head = await reader.readuntil(b"\r\n\r\n")
+        status, reason, headers = parse_response_head(head.decode("latin-1"))
+    except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ValueError) as err:
         raise ConnectionResetError("the server did not send an HTTP/1.1 response") from err
-    _, code, reason = (head.partition("\r\n")[0] + "  ").split(" ", 2)
-    if code != "101":
-        raise UpgradeRefused(
-            int(code) if code.isdecimal() else 500, await _read_error_body(reader, head) or reason.strip()
-        )
+    if status != 101:
+        raise UpgradeRefused(status, await _read_error_body(reader, headers.get("content-length", "")) or reason)
 
 
-async def _read_error_body(reader: asyncio.StreamReader, head: str) -> str:
-    fields = {name.strip().lower(): value.strip() for name, _, value in (x.partition(":") for x in head.split("\r\n"))}
-    length = fields.get("content-length", "")
+async def _read_error_body(reader: asyncio.StreamReader, length: str) -> str:
     if not length.isdecimal():
         return ""
     with suppress(TimeoutError, asyncio.IncompleteReadError):

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from urllib.parse import urlsplit
 
+from knarr.formats.http_head import parse_response_head
 from knarr.streams.transport import send_nowait
 from knarr.streams.websocket.connection import ConnectionBroken, WebSocket
 
@@ -77,12 +78,14 @@ async def _handshake(
         f"Sec-WebSocket-Key: {key}\r\n\r\n".encode(),
     )
     try:
-        status, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
+        head = await reader.readuntil(b"\r\n\r\n")
+        status, reason, fields = parse_response_head(head.decode("latin-1"))
     except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError) as err:
         raise ConnectionBroken("incomplete handshake response") from err
-    fields = {name.strip().lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
-    if not status.startswith("HTTP/1.1 101"):
-        raise UpgradeRefused(status.partition(" ")[2])
+    except ValueError as err:
+        raise UpgradeRefused("the server did not send an HTTP/1.1 response") from err
+    if status != 101:
+        raise UpgradeRefused(f"{status} {reason}".strip())
     if fields.get("sec-websocket-accept") != _accept(key):
         raise UpgradeRefused("Sec-WebSocket-Accept does not match the request")
     return fields.get("sec-websocket-protocol", "")

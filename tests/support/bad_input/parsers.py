@@ -36,7 +36,7 @@ from knarr.ctl.lib.kustomize import build
 from knarr.ctl.lib.printing import templates
 from knarr.ctl.projects.compose import interpolation, loader
 from knarr.dns.server import Resolver
-from knarr.formats import go_json, units
+from knarr.formats import go_json, http_head, units
 from knarr.proxy.ingress.http2.fields import interpret
 from knarr.rpc.http2 import core, frames, headers
 from knarr.rpc.x509.certificate import Certificate
@@ -239,6 +239,7 @@ PARSERS = {
     "time": Parser(times.parse_rfc3339, times.TimeError, ["2020-05-06T07:08:09.5-02:30", "9999-12-31T23:59:59Z"]),
     "indexes": Parser(lambda text: indexes.parse(text, 10), indexes.IndexesError, ["0,2-4,9"]),
     "duration": Parser(units.duration_s, ValueError, ["2h45m0.5s", "+3us"]),
+    "http-head": Parser(http_head.parse_response_head, ValueError, ["HTTP/1.1 404 Not Found\r\nA: b\r\n\r\n"]),
     "size": Parser(units.parse_size, ValueError, ["2.5MiB", "64m"]),
     "jsonpath": Parser(lambda text: jsonpath.render(text, DEPLOYMENT), jsonpath.JSONPathError, JSON_PATHS),
     "go-template": Parser(lambda text: templates.fill("go-template", text, DEPLOYMENT, True), CtlError, TEMPLATES, 3),
