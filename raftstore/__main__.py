@@ -109,12 +109,6 @@ def parser() -> argparse.ArgumentParser:
     add(
         "--auth-token-ttl", type=int, default=300, metavar="S", help="time without use after which simple tokens expire"
     )
-    add(
-        "--front-end",
-        choices=["native", "grpcio"],
-        default="native",
-        help="the gRPC server: 'native' is the store's own, which is faster, 'grpcio' the reference",
-    )
     add("--cert-file", type=Path, help="this server's certificate for clients, PEM")
     add("--key-file", type=Path, help="private key of --cert-file, PEM")
     add("--trusted-ca-file", type=Path, help="accept only clients with a certificate that this CA signed, PEM")
@@ -201,7 +195,6 @@ def config_from(flags: argparse.Namespace) -> Config:
         strict_reconfig_check=flags.strict_reconfig_check,
         lease_reads=flags.lease_reads,
         unsafe_no_fsync=flags.unsafe_no_fsync,
-        front_end=flags.front_end,
         listen_metrics_urls=split_urls(flags.listen_metrics_urls),
         auto_compaction_mode=flags.auto_compaction_mode,
         auto_compaction_retention=flags.auto_compaction_retention,

@@ -37,8 +37,6 @@ class Config:
     max_request_bytes: int = limits.REQUEST_BYTES_MAX
     max_txn_ops: int = limits.TXN_OPS_MAX
     watch_progress_notify_interval_s: float = limits.PROGRESS_INTERVAL_S
-    front_end: str = "native"
-    """The gRPC server for clients: "native" (``knarr/rpc/http2``), or "grpcio" as the reference."""
     tls: TLS | None = None
     client_cert_auth: bool = False
     """Whether the common name in a client's certificate is its user name."""

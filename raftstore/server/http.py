@@ -21,7 +21,7 @@ _CLUSTER_VERSION = ETCD_VERSION.rpartition(".")[0]
 
 
 @asynccontextmanager
-async def serving_http(member: Member, url: str, clients: http2.Server | None) -> AsyncIterator[None]:
+async def serving_http(member: Member, url: str, clients: http2.Server) -> AsyncIterator[None]:
     """Serve the metrics, health and version endpoints on ``url`` for the duration of the block."""
     runner = web.ServerRunner(web.Server(Pages(member, clients).handle_request, access_log=None))
     await runner.setup()
@@ -37,10 +37,10 @@ async def serving_http(member: Member, url: str, clients: http2.Server | None) -
 class Pages:
     """The HTTP handlers for /metrics, /health, /livez, /readyz and /version.
 
-    ``clients`` is the gRPC server whose calls are reported in the metrics, or None to omit those metrics.
+    ``clients`` is the gRPC server whose calls are reported in the metrics.
     """
 
-    def __init__(self, member: Member, clients: http2.Server | None) -> None:
+    def __init__(self, member: Member, clients: http2.Server) -> None:
         self._member = member
         self._clients = clients
         self._pages = {
@@ -113,7 +113,7 @@ def _status(reason: str) -> int:
     return 503 if reason else 200
 
 
-def render(member: Member, clients: http2.Server | None) -> str:
+def render(member: Member, clients: http2.Server) -> str:
     """Build the metrics page."""
     text = Text()
     state_machine = member.state_machine
@@ -168,8 +168,7 @@ def render(member: Member, clients: http2.Server | None) -> str:
     text.histogram(
         "etcd_disk_backend_commit_duration_seconds", "Latency of database commits.", member.backend.commit_durations
     )
-    if clients is not None:
-        _add_client_metrics(text, clients)
+    _add_client_metrics(text, clients)
     text.process()
     return text.render()
 

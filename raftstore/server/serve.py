@@ -19,7 +19,6 @@ from knarr.raftstore.limits import (
     RECEIVE_OVERHEAD_BYTES,
 )
 from knarr.raftstore.member import Member, open_member
-from knarr.raftstore.server import grpcio_server
 from knarr.raftstore.server.auth import Auth
 from knarr.raftstore.server.cluster import Cluster
 from knarr.raftstore.server.compaction import compact_repeatedly
@@ -32,7 +31,7 @@ from knarr.raftstore.server.maintenance import Maintenance
 from knarr.raftstore.server.peer import Raft
 from knarr.raftstore.server.watch import add_watch
 from knarr.rpc import http2
-from knarr.rpc.serving import TLS, AddressInUse, running
+from knarr.rpc.serving import AddressInUse, running
 from knarr.rpc.shared_port import SharedServer
 
 SERVICES = [
@@ -67,11 +66,10 @@ async def serve(config: Config) -> None:
                 serving_http,  # imported lazily: it is rarely needed and takes 12 MiB
             )
 
-            counted = server if isinstance(server, http2.Server) else None
-            await stack.enter_async_context(serving_http(member, url, counted))
+            await stack.enter_async_context(serving_http(member, url, server))
         secure = [url for url in config.listen_client_urls if url.startswith("https:")]
         plain = [url for url in config.listen_client_urls if not url.startswith("https:")]
-        await stack.enter_async_context(running(server, secure, _tls(config, config.tls), SERVICES, insecure=plain))
+        await stack.enter_async_context(running(server, secure, config.tls, SERVICES, insecure=plain))
         stack.callback(member.drain)
         stack.push_async_callback(member.hand_over)  # runs first, so that clients need not wait for an election
         async with TaskGroup() as tasks:
@@ -83,23 +81,15 @@ async def serve(config: Config) -> None:
 async def serving_peers(member: Member) -> AsyncIterator[None]:
     """Serve other members for the duration of the block."""
     config = member.config
-    limits = (PEER_RECEIVE_BYTES_MAX, PEER_PING_INTERVAL_S, PEER_PING_TIMEOUT_S)
-    server = http2.Server(*limits) if config.front_end == "native" else grpcio_server.new_server(*limits)
+    server = http2.Server(PEER_RECEIVE_BYTES_MAX, PEER_PING_INTERVAL_S, PEER_PING_TIMEOUT_S)
     raft_pb2_grpc.add_RaftServicer_to_server(Raft(member), server)
     secure = [url for url in config.listen_peer_urls if url.startswith("https:")]
     plain = [url for url in config.listen_peer_urls if not url.startswith("https:")]
-    async with running(server, secure, _tls(config, config.peer_tls), ["knarr.raft.v1.Raft"], insecure=plain):
+    async with running(server, secure, config.peer_tls, ["knarr.raft.v1.Raft"], insecure=plain):
         try:
             yield
         finally:
             await server.stop(0)  # the streams of other members do not end by themselves
-
-
-def _tls(config: Config, files: TLS | None) -> TLS | None:
-    """Convert the TLS files to the form that the configured server needs."""
-    if files is None or config.front_end == "native":
-        return files
-    return grpcio_server.ReferenceTLS(files.cert, files.key, files.ca, files.mutual)
 
 
 def _check_free(url: str) -> None:
@@ -130,17 +120,12 @@ def client_server(member: Member) -> Any:
     return server
 
 
-def _front_end(member: Member) -> Any:
-    limits = (member.config.max_request_bytes + RECEIVE_OVERHEAD_BYTES, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S)
-    if member.config.front_end == "native":
+def _front_end(member: Member) -> SharedServer:
+    def load_gateway() -> Callable[[], Any]:
+        from knarr.raftstore.server.gateway import http_server  # at the first HTTP/1 request, since aiohttp is large
 
-        def load_gateway() -> Callable[[], Any]:
-            from knarr.raftstore.server.gateway import (
-                http_server,  # at the first HTTP/1 request, since aiohttp is large
-            )
+        return lambda: http_server(member, server)
 
-            return lambda: http_server(member, server)
-
-        server = SharedServer(load_gateway, *limits)
-        return server
-    return grpcio_server.new_server(*limits)
+    receive_bytes_max = member.config.max_request_bytes + RECEIVE_OVERHEAD_BYTES
+    server = SharedServer(load_gateway, receive_bytes_max, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S)
+    return server

@@ -90,8 +90,9 @@ def knarr(directory: Path, *flags: str, extra_client_url: str = "", bug: str = "
     def command(url: str, peer: str) -> list[str]:
         listen = f"{url},{extra_client_url}".rstrip(",")
         urls = ["--listen-client-urls", listen, "--advertise-client-urls", url, "--listen-peer-urls", peer]
-        front_end = ["--front-end", os.environ.get("KNARR_FRONT_END", "native")]
-        return [*program(bug), "--data-dir", str(directory / "data"), *urls, *front_end, *flags]
+        on_grpcio = os.environ.get("KNARR_FRONT_END") == "grpcio" and not bug
+        store = ["support.grpcio_server"] if on_grpcio else program(bug)
+        return [*store, "--data-dir", str(directory / "data"), *urls, *flags]
 
     return ServerProcess(command, directory / "knarr.log")
 

@@ -13,12 +13,17 @@ from etcd_members import PATIENT
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.etcd import rpc_pb2_grpc as rpc
 
-FRONT_ENDS = pytest.mark.parametrize("front_end", ["native", "grpcio"])
+FRONT_ENDS = pytest.mark.usefixtures("front_end")
+
+
+@pytest.fixture(params=["native", "grpcio"])
+def front_end(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KNARR_FRONT_END", request.param)
 
 
 @FRONT_ENDS
-def test_etcdctl_reads_writes_watches_and_keeps_leases(start_knarr: Any, any_etcdctl: str, front_end: str) -> None:
-    server = start_knarr("--front-end", front_end)
+def test_etcdctl_reads_writes_watches_and_keeps_leases(start_knarr: Any, any_etcdctl: str) -> None:
+    server = start_knarr()
 
     def etcdctl(*words: str, **more: Any) -> str:
         command = [any_etcdctl, "--endpoints", server.address, *PATIENT, *words]
@@ -48,8 +53,8 @@ def test_etcdctl_reads_writes_watches_and_keeps_leases(start_knarr: Any, any_etc
 
 
 @FRONT_ENDS
-def test_mutual_tls_admits_only_clients_with_a_certificate(start_knarr_tls: Any, front_end: str) -> None:
-    authority, url = start_knarr_tls("--front-end", front_end, mutual=True)
+def test_mutual_tls_admits_only_clients_with_a_certificate(start_knarr_tls: Any) -> None:
+    authority, url = start_knarr_tls(mutual=True)
     files = authority.issue("client")
     target = url.removeprefix("https://")
     ca = files.ca.read_bytes()
@@ -65,8 +70,8 @@ def test_mutual_tls_admits_only_clients_with_a_certificate(start_knarr_tls: Any,
 
 
 @FRONT_ENDS
-def test_a_deadline_a_rejection_and_a_missing_method_have_their_status_codes(start_knarr: Any, front_end: str) -> None:
-    server = start_knarr("--front-end", front_end)
+def test_a_deadline_a_rejection_and_a_missing_method_have_their_status_codes(start_knarr: Any) -> None:
+    server = start_knarr()
     with grpc.insecure_channel(server.address) as channel:
         with pytest.raises(grpc.RpcError) as refused:
             rpc.KVStub(channel).Put(pb.PutRequest())
@@ -87,9 +92,9 @@ def _forever() -> Any:
 
 
 @FRONT_ENDS
-def test_a_client_that_half_closes_still_watches(start_knarr: Any, front_end: str) -> None:
+def test_a_client_that_half_closes_still_watches(start_knarr: Any) -> None:
     """As with etcd: the client has no more requests, but still receives events."""
-    with grpc.insecure_channel(start_knarr("--front-end", front_end).address) as channel:
+    with grpc.insecure_channel(start_knarr().address) as channel:
         watch = rpc.WatchStub(channel).Watch(iter([pb.WatchRequest(create_request={"key": b"a"})]), timeout=20)
         assert next(watch).created
         for value in (b"1", b"2"):
@@ -99,8 +104,8 @@ def test_a_client_that_half_closes_still_watches(start_knarr: Any, front_end: st
 
 
 @FRONT_ENDS
-def test_an_oversized_message_is_rejected_and_the_channel_stays_usable(start_knarr: Any, front_end: str) -> None:
-    server = start_knarr("--front-end", front_end)
+def test_an_oversized_message_is_rejected_and_the_channel_stays_usable(start_knarr: Any) -> None:
+    server = start_knarr()
     with grpc.insecure_channel(server.address) as channel:
         kv = rpc.KVStub(channel)
         with pytest.raises(grpc.RpcError) as refused:

@@ -7,6 +7,7 @@ from typing import Any
 
 import grpc
 import pytest
+from support.grpcio_server import use_grpcio
 
 from knarr.protos.etcd import election_pb2, election_pb2_grpc, lock_pb2, lock_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from knarr.raftstore.config import Config
@@ -49,6 +50,8 @@ async def wait_until_queued(channel: grpc.aio.Channel, prefix: bytes) -> None:
 async def test_open_calls_do_not_delay_shutdown(
     front_end: str, tmp_path: Path, start_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    if front_end == "grpcio":
+        use_grpcio(monkeypatch)
     monkeypatch.setattr(serving, "DRAIN_S", 3600.0)
     url = f"http://127.0.0.1:{start_port()}"
     peer = f"http://127.0.0.1:{start_port()}"
@@ -57,7 +60,6 @@ async def test_open_calls_do_not_delay_shutdown(
         listen_client_urls=(url,),
         listen_peer_urls=(peer,),
         initial_advertise_peer_urls=(peer,),
-        front_end=front_end,
     )
     serving_it = asyncio.create_task(serve(config))
     async with grpc.aio.insecure_channel(url.removeprefix("http://")) as channel:

@@ -8,6 +8,7 @@ from typing import Any
 
 import grpc
 import pytest
+from support.grpcio_server import use_grpcio
 
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.etcd import rpc_pb2_grpc as rpc
@@ -159,7 +160,8 @@ async def test_other_requests_are_served_between_the_slices_of_a_long_range(
         return reading.value
 
     monkeypatch.setattr(kv, "read_slices", patient)
-    object.__setattr__(member.config, "front_end", front_end)
+    if front_end == "grpcio":
+        use_grpcio(monkeypatch)
     server = client_server(member)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
