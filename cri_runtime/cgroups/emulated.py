@@ -17,9 +17,10 @@ from knarr.cri_runtime.cgroups import oom
 from knarr.cri_runtime.cgroups.base import Join, Usage
 from knarr.cri_runtime.cgroups.files import ancestors, read, read_int, read_table, subdirectory_names
 from knarr.cri_runtime.cgroups.limits import Limits
-from knarr.cri_runtime.linux.container_pids import pids_by_container, signal_all
+from knarr.cri_runtime.linux.container_pids import pids_by_container, pids_of_container, signal_all
 from knarr.linux import procfs
 from knarr.linux.libc import syscall
+from knarr.linux.signals import signal_found
 from knarr.storage.files import replace_file
 
 CACHE_S = 0.5
@@ -119,10 +120,9 @@ class EmulatedCgroups:
             self._killed.update(pid for pid in members if members[pid] == cgroup)
             signal_all(cgroup.name, signal.SIGKILL)
             return
-        for pid in [pid for pid in members if pid == victim.pid or _share_memory(pid, victim.pid)]:
-            self._killed.add(pid)
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+        victims = [pid for pid in members if pid == victim.pid or _share_memory(pid, victim.pid)]
+        self._killed.update(victims)
+        signal_found(victims, signal.SIGKILL, lambda: pids_of_container(cgroup.name))
 
     def missing_ancestors(self, path: str) -> list[str]:
         return [above for above in ancestors(path) if not self._dir(above).exists()]
@@ -159,7 +159,7 @@ class EmulatedCgroups:
         return read(self._dir(path) / "cgroup.freeze") == "1"
 
     def pids(self, path: str) -> list[int]:
-        return list(pids_by_container().get(self._dir(path).name, ()))
+        return pids_of_container(self._dir(path).name)
 
     def remove(self, path: str) -> bool:
         directory = self._dir(path)

@@ -2,11 +2,13 @@
 
 import asyncio
 import logging
-import os
 import signal
+from contextlib import suppress
 
 from knarr.cri_runtime.cgroups.base import Cgroups
 from knarr.linux import compat
+from knarr.linux.paths import Held
+from knarr.linux.signals import open_if_running, signal_found
 from knarr.processes.subprocesses import wait_readable
 
 log = logging.getLogger(__name__)
@@ -21,8 +23,8 @@ async def remove_cgroup(cgroups: Cgroups, path: str) -> None:
     while not cgroups.remove(path):
         if remaining := cgroups.pids(path):
             cgroups.kill(path)
-            for pid in remaining:
-                await _kill_and_wait(pid)
+            signal_found(remaining, signal.SIGKILL, lambda: cgroups.pids(path))  # before Linux 5.14, v2 cannot kill
+            await _kill_and_wait(cgroups, path, remaining[0])
         elif asyncio.get_running_loop().time() > deadline:
             log.warning("cannot remove an empty cgroup; the next start removes it", extra={"cgroup": path})
             return
@@ -30,15 +32,10 @@ async def remove_cgroup(cgroups: Cgroups, path: str) -> None:
             await asyncio.sleep(0.002)
 
 
-async def _kill_and_wait(pid: int) -> None:
-    try:
-        pidfd = compat.pidfd_open(pid)
-    except ProcessLookupError:
-        return
-    try:
-        compat.pidfd_send_signal(pidfd, signal.SIGKILL)
-        await wait_readable(pidfd)
-    except ProcessLookupError:
-        pass
-    finally:
-        os.close(pidfd)
+async def _kill_and_wait(cgroups: Cgroups, path: str, pid: int) -> None:
+    if (pidfd := open_if_running(pid)) is not None:
+        with Held(pidfd):
+            if pid in cgroups.pids(path):  # otherwise, another process may have the pid by now
+                with suppress(ProcessLookupError):
+                    compat.pidfd_send_signal(pidfd, signal.SIGKILL)
+                await wait_readable(pidfd)

@@ -26,6 +26,7 @@ from knarr.cri_runtime.cgroups.files import (
 )
 from knarr.cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits, v1_writes, v2_writes
 from knarr.cri_runtime.cgroups.v2 import V2
+from knarr.linux.signals import signal_every
 
 REQUIRED_CONTROLLERS = ("cpu", "cpuacct", "memory", "pids", "devices")
 """The controllers in which every container gets a cgroup. Other controllers are used only when needed."""
@@ -94,7 +95,7 @@ class V1:
         if self._unified and os.path.exists(switch):
             write(switch, "1")
         else:
-            self._kill_each(path)
+            signal_every(lambda: self.pids(path), signal.SIGKILL)
         # A process that v1 has frozen dies only when it is thawed, and a container may freeze cgroups below its own.
         for directory, _, _ in os.walk(self._dir("freezer", path)):
             with suppress(CgroupError):  # the cgroup is gone
@@ -245,17 +246,6 @@ class V1:
                 if not read(f"{child}/{file}"):
                     write(f"{child}/{file}", read(f"{parent}/{file}"))
             parent = child
-
-    def _kill_each(self, path: str) -> None:
-        """Send SIGKILL to each process in the cgroup. This is the fallback if cgroup.kill is unavailable."""
-        signaled: set[int] = set()
-        while remaining := set(self.pids(path)) - signaled:
-            for pid in remaining:
-                try:
-                    os.kill(pid, signal.SIGKILL)
-                except ProcessLookupError:
-                    pass
-            signaled |= remaining
 
 
 def _grow_first(writes: list[tuple[str, str]]) -> list[tuple[str, str]]:

@@ -1,12 +1,18 @@
 """Finds the processes of containers when cgroups are not available.
 
 Each container has its own mount namespace. The root mount is an overlay whose upper directory contains the container's
-ID in its path.
+ID in its path. A process belongs to the container if its root directory is on one of that namespace's mounts.
+
+A process can change its namespace between any two reads of /proc, so what one process shows proves nothing about
+another. A namespace is therefore only a hint of where to look, and each process is checked by itself.
 """
 
 import os
 
 from knarr.linux import procfs
+from knarr.linux.constants import O_PATH
+from knarr.linux.paths import Held
+from knarr.linux.signals import signal_every
 
 
 def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, list[int]]:
@@ -27,36 +33,64 @@ def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, 
             foreign.add((name, inode))
         except OSError:  # the process has exited
             continue
+    namespaces.pop(procfs.namespace("self", "mnt"), None)
     containers: dict[str, list[int]] = {}
     for pids in namespaces.values():
-        if container := next(filter(None, map(_container_of, pids)), ""):
-            containers.setdefault(container, []).extend(pids)
+        for witness in pids:
+            container, members = _members_beside(witness, pids)
+            if members:
+                containers.setdefault(container, []).extend(members)
+                break
     return containers
 
 
-def _container_of(pid: int) -> str:
-    root = _root_of(pid)
-    home, name = os.path.split(root.option("upperdir") if root else "")
+def _members_beside(witness: int, pids: list[int]) -> tuple[str, list[int]]:
+    """Return the ID of the container that the process ``witness`` is in, and those of ``pids`` that belong to it.
+
+    The list is empty if the witness has exited, is in a chroot, or is in no container.
+    """
+    try:
+        # The open file keeps the namespace alive, so that no other mount gets the ID of one of its mounts.
+        with open(f"/proc/{witness}/mountinfo", "rb") as file:
+            lines = file.readlines()
+            container = _container_of(lines)
+            if not container:
+                return "", []
+            mounts = {int(line.partition(b" ")[0]) for line in lines}
+            return container, [pid for pid in pids if _is_member(pid, mounts)]
+    except OSError:
+        return "", []
+
+
+def _container_of(mountinfo: list[bytes]) -> str:
+    root = next((line for line in mountinfo if line.split(b" ", 5)[4] == b"/"), b"")
+    upper = procfs.Mount(os.fsdecode(root.rstrip(b"\n"))).option("upperdir") if root else ""
+    home, name = os.path.split(upper)
     return os.path.basename(home) if name == "upper" else ""
 
 
-def _root_of(pid: int) -> procfs.Mount | None:
-    """Return a process's root mount, or None if the process has exited or is in a chroot."""
+def _is_member(pid: int, mounts: set[int]) -> bool:
+    """Return whether a process belongs to the container whose mounts have these IDs."""
     try:
-        with open(f"/proc/{pid}/mountinfo", "rb") as lines:
-            root = next((line for line in lines if line.split(b" ", 5)[4] == b"/"), b"")
-    except OSError:
-        return None
-    return procfs.Mount(os.fsdecode(root.rstrip(b"\n"))) if root else None
+        if _mount_id(f"/proc/{pid}/root") not in mounts:
+            return False
+        # A pod's supervisor and 'ctl intercept' enter a container for a moment, in order to copy mounts.
+        program = f"/proc/{pid}/exe"
+        return _mount_id(program) in mounts or not os.path.samefile(program, "/proc/self/exe")
+    except OSError:  # the process has exited
+        return False
+
+
+def _mount_id(path: str) -> int:
+    with Held(os.open(path, O_PATH | os.O_CLOEXEC)) as fd:
+        return procfs.mount_id(fd)
+
+
+def pids_of_container(container: str) -> list[int]:
+    """Return the pids that belong to a container now."""
+    return pids_by_container().get(container, [])
 
 
 def signal_all(container: str, number: int) -> None:
     """Send a signal to all processes of a container, including processes that are forked in the meantime."""
-    signaled: set[int] = set()
-    while pids := set(pids_by_container().get(container, ())) - signaled:
-        signaled |= pids
-        for pid in pids:
-            try:
-                os.kill(pid, number)
-            except ProcessLookupError:
-                pass
+    signal_every(lambda: pids_of_container(container), number)

@@ -9,6 +9,7 @@ import signal
 import time
 
 from knarr.linux import procfs
+from knarr.linux.signals import signal_found
 
 POLL_S = 0.01
 KILL_TIMEOUT_S = 30
@@ -33,21 +34,16 @@ def members(namespace: int, network: str = "") -> list[int]:
 
 def stop_members(namespace: int, grace_s: float, network: str = "") -> None:
     """Send SIGTERM to all processes in a mount namespace, send SIGKILL after ``grace_s``, and wait for them to exit."""
+
+    def find() -> list[int]:
+        return members(namespace, network)
+
     kill_at = time.monotonic() + grace_s
     terminated: set[int] = set()
-    while (pids := members(namespace, network)) and time.monotonic() < kill_at + KILL_TIMEOUT_S:
-        is_overdue = time.monotonic() >= kill_at
-        for pid in pids:
-            if is_overdue:
-                _send(pid, signal.SIGKILL)
-            elif pid not in terminated:
-                _send(pid, signal.SIGTERM)
+    while (pids := find()) and time.monotonic() < kill_at + KILL_TIMEOUT_S:
+        if time.monotonic() >= kill_at:
+            signal_found(pids, signal.SIGKILL, find)
+        else:
+            signal_found(set(pids) - terminated, signal.SIGTERM, find)
         terminated.update(pids)
         time.sleep(POLL_S)
-
-
-def _send(pid: int, number: int) -> None:
-    try:
-        os.kill(pid, number)
-    except (ProcessLookupError, PermissionError):
-        pass

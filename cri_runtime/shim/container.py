@@ -34,6 +34,7 @@ from knarr.cri_runtime.shim.watchdog import Watchdog
 from knarr.linux import procfs
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held, openat2
+from knarr.linux.signals import signal_found
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -365,24 +366,24 @@ def _kill_all(cgroup: "Cgroup", is_reused: bool = False) -> None:
         with open(cgroup["directory"] + "/cgroup.kill", "w") as file:
             file.write("1")
     else:
-        _kill_each(os.path.dirname(cgroup["tasks"][0]) if cgroup["tasks"] else cgroup["directory"])
+        top = os.path.dirname(cgroup["tasks"][0]) if cgroup["tasks"] else cgroup["directory"]
+        signal_found(_pids_below(top), signal.SIGKILL, lambda: _pids_below(top))
     # A process that v1 has frozen dies only when it is thawed, and a container may freeze cgroups below its own.
     for directory, _, _ in os.walk(_v1_freezer(cgroup)):
         with suppress(OSError):  # the cgroup is gone
             write(f"{directory}/freezer.state", "THAWED")
 
 
-def _kill_each(top: str) -> None:
+def _pids_below(top: str) -> list[int]:
+    pids: list[int] = []
     for directory, _, _ in os.walk(top):
         try:
             with open(f"{directory}/cgroup.procs") as file:
-                pids = file.read().split()
+                pids += map(int, file.read().split())
         except OSError as err:
             if err.errno not in (errno.ENOENT, errno.ENODEV, errno.EOPNOTSUPP):  # removed, or it has only threads
                 raise
-            continue
-        for pid in pids:
-            kill(int(pid))
+    return pids
 
 
 def _v1_freezer(cgroup: "Cgroup") -> str:

@@ -1,7 +1,6 @@
 """The steps of the demo, one function each. A step shows what a user would type, and checks the result."""
 
 import json
-import os
 import re
 import signal
 import time
@@ -17,6 +16,7 @@ from knarr.ctl.demo.terminal import TerminalSession
 from knarr.ctl.demo.traffic import Traffic, http_get
 from knarr.ctl.lib.examples import examples_dir
 from knarr.ctl.local.host import processes
+from knarr.linux.signals import signal_found
 
 PORT = 8080
 EXAMPLE = (examples_dir() / "kubia").resolve()
@@ -132,7 +132,7 @@ def heal(stage: DemoRun) -> None:
     pid = _pid_of(stage, first)
     stage.print_comment(f"pod {name_of(first)} has PID {pid} on this host")
     stage.prompt("kill", "-9", str(pid))
-    os.kill(pid, signal.SIGKILL)
+    signal_found([pid], signal.SIGKILL, lambda: [_pid_of(stage, first)])
     stage.ctl("delete", "pod", name_of(second))
     stage.until("three pods run again", lambda: _is_healed(stage, name_of(first), name_of(second)), 90)
     stage.record_markers()
@@ -203,7 +203,7 @@ def survive(stage: DemoRun) -> None:
                 raise StepFailed(f"{name} is not running")
             stage.print_comment(f"{name} is process {victim.pid}")
             stage.prompt("kill", "-9", str(victim.pid))
-            os.kill(victim.pid, signal.SIGKILL)
+            victim.send_signal(signal.SIGKILL)
         expect(traffic.settle(50), "the service stopped responding")
         status = stage.until("the supervisor has restarted both", partial(_healthy_status, stage))
         stage.prompt("ctl", "status")

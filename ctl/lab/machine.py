@@ -8,7 +8,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Mapping
-from contextlib import AbstractContextManager, closing
+from contextlib import AbstractContextManager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -22,6 +22,7 @@ from knarr.ctl.local.state.reservations import TABLE
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.installation import installed
 from knarr.linux import netns, procfs
+from knarr.linux.paths import Held
 from knarr.processes.child import Child, stop
 
 BOOT = """
@@ -107,7 +108,10 @@ class Machine:
 
     def signal(self, name: str) -> None:
         """Send a signal to all of the machine's processes except init. This is atomic, so no new child is missed."""
-        subprocess.run(self.words("sh", "-c", f"kill -s {name} -- -1"), capture_output=True, check=False, cwd="/")
+        with suppress(FileNotFoundError), Held(os.open(f"/proc/{self.process.pid}/ns/pid", os.O_RDONLY)) as namespace:
+            if self.is_on:  # checked after the open, because a later process with this pid would lead to the host
+                enter = ["nsenter", f"--pid=/proc/{os.getpid()}/fd/{namespace}"]
+                subprocess.run([*enter, "sh", "-c", f"kill -s {name} -- -1"], capture_output=True, check=False, cwd="/")
 
     def network(self) -> AbstractContextManager[int]:
         """Open the machine's network namespace as a file descriptor."""

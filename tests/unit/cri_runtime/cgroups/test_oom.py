@@ -47,3 +47,15 @@ def test_the_kubelets_setting_kills_the_whole_container(tmp_path, monkeypatch, u
         cgroups.create("/c", Limits(memory_bytes=30 * MIB, unified=unified))
         cgroups._check_due_limits()
     assert [process.returncode == -9 for process in processes] == killed
+
+
+def test_a_victim_that_no_longer_belongs_to_the_container_is_spared(tmp_path, monkeypatch):
+    program = "import sys; print(flush=True); sys.stdin.read()"
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline()
+        monkeypatch.setattr(emulated, "pids_by_container", lambda *_: {"c": [process.pid]})
+        cgroups = emulated.EmulatedCgroups(tmp_path)
+        cgroups.create("/c", Limits(memory_bytes=1))
+        cgroups._check_due_limits()
+    assert (tmp_path / "c" / "memory.events").exists()
+    assert process.returncode == 0

@@ -20,6 +20,7 @@ from contextlib import suppress
 from knarr.linux import procfs
 from knarr.linux.constants import PR_SET_CHILD_SUBREAPER
 from knarr.linux.libc import libc
+from knarr.linux.signals import signal_every, signal_found
 from knarr.processes.child import Child, stop
 
 
@@ -33,14 +34,10 @@ class _Descendants:
         return bool(self._find())
 
     def send_signal(self, number: int) -> None:
-        signaled: set[int] = set()
-        while pids := self._find() - signaled:  # a process may fork just before it is killed
-            for pid in pids:
-                with suppress(ProcessLookupError, PermissionError):
-                    os.kill(pid, number)
-            if number != signal.SIGKILL:  # the programs that a hook starts in order to clean up may finish
-                return
-            signaled |= pids
+        if number == signal.SIGKILL:  # a process may fork just before it is killed
+            signal_every(self._find, number)
+        else:  # the programs that a hook starts in order to clean up may finish
+            signal_found(self._find(), number, self._find)
 
     def _find(self) -> set[int]:
         children = defaultdict(list)
