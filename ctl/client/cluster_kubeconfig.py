@@ -1,7 +1,7 @@
 """Adds the cluster to the user's kubeconfig during ``ctl up``, and removes it during ``ctl down --purge``.
 
-As with minikube, the cluster becomes the current context. A plain ``ctl down`` keeps the entries, but restores the
-previous context. The changed files are listed in kubectl.json in the state directory. Each file is written with the
+As with minikube, the cluster becomes the current context. A plain ``ctl down`` keeps the entries, but leaves no
+context selected. The changed files are listed in kubectl.json in the state directory. Each file is written with the
 invoking user's permissions, so that ``sudo ctl up`` does not leave root-owned files in a home directory.
 """
 
@@ -121,7 +121,7 @@ def add(config: Config, others: Config, layout: Layout, new_entries: dict[str, C
     if is_current or not (current or others.get("current-context")):
         config["current-context"] = names["contexts"]
         was_own = belongs_to(entries(config, "contexts").get(current, {}), state_dir)
-        if before := mark_of(old).get("before") if was_own else current:
+        if before := mark_of(old).get("before") if was_own or not current else current:
             context = _with_extension(context, before=before)
     for section, entry in {**new_entries, "contexts": context}.items():
         put(config, section, names[section], entry)
@@ -129,10 +129,7 @@ def add(config: Config, others: Config, layout: Layout, new_entries: dict[str, C
 
 
 def put_current(config: Config, name: str, new_entries: dict[str, Config]) -> None:
-    """Put a cluster, user and context into ``config`` under exactly this ``name``, and make the context current.
-
-    The previous context is not recorded: a script that continues after the deletion must not reach another cluster.
-    """
+    """Put a cluster, user and context into ``config`` under exactly this ``name``, and make the context current."""
     for key, value in (("apiVersion", "v1"), ("kind", "Config")):
         config.setdefault(key, value)
     context = {**new_entries["contexts"], "cluster": name, "user": name}
@@ -146,16 +143,28 @@ def _with_extension(entry: Config, **fields: str) -> Config:
     return {**entry, "extensions": [{"name": EXTENSION, "extension": {**mark_of(entry), **fields}}]}
 
 
-def unset(config: Config, others: Config, state_dir: str) -> str:
-    """If the current context belongs to this cluster, restore the previous context. Return its name, or ""."""
+def unset(config: Config, others: Config, state_dir: str, selected: str = "") -> str:
+    """Deselect the current context if it belongs to this cluster. Return a message for the user, or "".
+
+    No other context takes its place, because a script that continues must not reach another cluster. ``selected`` is
+    the context that kubectl gets from all files in $KUBECONFIG together.
+    """
     contexts = entries(others, "contexts") | entries(config, "contexts")
-    if not belongs_to(contexts.get(str(config.get("current-context") or ""), {}), state_dir):
+    current = str(config.get("current-context") or "")
+    if not belongs_to(contexts.get(current, {}), state_dir):
         return ""
+    fallback = str(others.get("current-context") or current)
+    if selected == current != fallback:  # kubectl takes the first current context that is not empty
+        return (
+            f"kubectl's current context stays {current}, so that kubectl does not fall back to another file's context: "
+            f"'kubectl config use-context {shlex.quote(fallback)}' selects that one"
+        )
+    config["current-context"] = ""
     before = mark_of(contexts.get(own_name(config, "contexts", state_dir), {})).get("before")
-    config["current-context"] = (
-        str(before) if before in contexts and not belongs_to(contexts[before], state_dir) else ""
-    )
-    return str(config["current-context"])
+    if before not in contexts or belongs_to(contexts[before], state_dir):
+        return ""
+    command = f"kubectl config use-context {shlex.quote(str(before))}"
+    return f"kubectl has no current context now: '{command}' selects the previous one"
 
 
 def remove(config: Config, state_dir: str) -> None:
@@ -266,17 +275,18 @@ def _kubeconfig_flag(layout: Layout) -> str:
 
 
 def release_context(layout: Layout, is_purged: bool) -> Iterator[str]:
-    """Switch kubectl away from the cluster's context, and yield any warnings.
+    """Deselect the cluster's context, and yield any warnings.
 
     If ``is_purged`` is set, also remove the cluster's kubeconfig entries.
     """
     state_dir = str(layout.state_dir.absolute())
+    selected = str(_merge_other_files(None).get("current-context") or "")
 
     def edit(config: Config, others: Config) -> str:
-        before = unset(config, others, state_dir)
+        message = unset(config, others, state_dir, selected)
         if is_purged:
             remove(config, state_dir)
-        return before and f"kubectl's current context is {before} again"
+        return message
 
     return _change_all(layout, edit, "still refers to the cluster")
 
@@ -366,11 +376,11 @@ def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise
                 cli.inform(message)
 
 
-def _merge_other_files(file: File) -> Config:
+def _merge_other_files(file: File | None) -> Config:
     """Merge all files in $KUBECONFIG except ``file``, skipping any that cannot be read."""
     configs = []
     for path in kubeconfig_env_files():
-        if path.absolute() != Path(file.path):
+        if file is None or path.absolute() != Path(file.path):
             with suppress(OSError, ValueError):
                 configs.append((path, read_config(path)))
     return merge(configs)

@@ -103,9 +103,9 @@ def test_up_merges_into_an_existing_kubeconfig_and_purge_removes_only_its_entrie
     assert add_cluster(home.parent / "state").endswith(f"(context knarr-2 in {file})")
     assert file.read_text() == text, "twice is once"
     assert list(cluster_kubeconfig.release_context(Layout(home.parent / "state"), is_purged=False)) == []
-    assert file.read_text() == text.replace("current-context: knarr-2", "current-context: prod")
+    assert file.read_text() == text.replace("current-context: knarr-2", "current-context: ''")
     assert list(cluster_kubeconfig.release_context(Layout(home.parent / "state"), is_purged=True)) == []
-    assert file.read_text() == render(parse(EXISTING))
+    assert file.read_text() == render({**parse(EXISTING), "current-context": ""})
 
 
 def test_user_changes_to_the_context_are_preserved(home: Path) -> None:
@@ -168,7 +168,7 @@ def test_clusters_with_the_same_basename_get_unique_names_across_merged_files(
     assert "current-context" not in read_config(tmp_path / "front")
 
 
-def test_down_restores_only_a_context_that_up_replaced(
+def test_down_leaves_no_context_selected_unless_the_user_has_chosen_another(
     home: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = home / ".kube/config"
@@ -183,10 +183,22 @@ def test_down_restores_only_a_context_that_up_replaced(
         assert list(cluster_kubeconfig.release_context(Layout(state), is_purged=True)) == []
         return str(read_config(file)["current-context"])
 
-    assert current_after_down(lambda config: None) == "prod"
-    assert capsys.readouterr().out == "kubectl's current context is prod again\n"
+    assert current_after_down(lambda config: None) == ""
+    assert "'kubectl config use-context prod' selects the previous one" in capsys.readouterr().out
     assert current_after_down(lambda config: config.update({"current-context": "chosen"})) == "chosen"
     assert current_after_down(lambda config: config["contexts"].pop(0)) == ""
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+def test_down_does_not_uncover_the_current_context_of_a_later_file(home: Path, monkeypatch, capsys, is_purged) -> None:
+    first, later = home.parent / "first", home.parent / "later"
+    first.touch()
+    later.write_text(EXISTING)
+    monkeypatch.setenv("KUBECONFIG", f"{first}:{later}")
+    add_cluster(home.parent / "state")
+    assert list(cluster_kubeconfig.release_context(Layout(home.parent / "state"), is_purged)) == []
+    assert (read_config(first)["current-context"], later.read_text()) == ("knarr-2", EXISTING)
+    assert "'kubectl config use-context prod'" in capsys.readouterr().out
 
 
 def test_a_new_user_gets_a_context_with_an_unused_name(home: Path, tmp_path: Path) -> None:
@@ -203,7 +215,7 @@ def test_a_new_user_gets_a_context_with_an_unused_name(home: Path, tmp_path: Pat
     assert users == {name: name for name in ("prod", "knarr-2", "ann", "knarr-2-prod")}
     change(file, lambda config: config.update({"current-context": "ann"}))
     list(cluster_kubeconfig.release_context(layout, is_purged=True))
-    assert file.read_text() == render(parse(EXISTING))
+    assert file.read_text() == render({**parse(EXISTING), "current-context": ""})
 
 
 @pytest.mark.parametrize("line", ["status", "down", "image ls", "container ps", "container volume ls"])
