@@ -50,7 +50,7 @@ def pwrite_durably(fd: int, data: bytes | memoryview, offset: int) -> int:
     """Write data at ``offset`` and flush it to disk. Return the number of bytes written."""
     import ctypes
 
-    iovec = (ctypes.c_char_p * 2)(bytes(data), len(data))  # an address and a length
+    iovec = (ctypes.c_char_p * 2)(bytes(data), ctypes.c_char_p(len(data)))  # an address and a length
     return _syscall("pwritev2", fd, iovec, 1, offset, 0, RWF_DSYNC)
 
 
