@@ -152,6 +152,7 @@ class ServiceWatch:
         async with aclosing(self._health_ports), TaskGroup() as tasks:
             policies_known = asyncio.Event()
             tasks.create_task(self._enforcer.run(policies_known, self._wake.set), name="policies")
+            tasks.create_task(self._enforcer.report(self._node), name="policies' obstacle")
             for informer in informers:
                 tasks.create_task(informer.run(), name="informer")
             for informer in informers:
@@ -265,6 +266,7 @@ class ServiceWatch:
     def renew_policies(self) -> None:
         """Write the table of network policies again, after another program flushed it."""
         if self._enforcer.forget():
+            self._enforcer.filter_bridges(self._executors.kernel.clients)
             self._wake.set()
 
     def _mark(self, old: "ObjectT | None", new: "ObjectT | None", key_of: "Callable[[ObjectT], str]") -> None:

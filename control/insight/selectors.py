@@ -7,6 +7,7 @@ import re
 from collections.abc import Sequence
 
 from knarr.control.api import meta
+from knarr.control.api.cluster.nodes import POLICY_OBSTACLE
 from knarr.control.api.formats.selectors import budget_selector, from_labels, from_message
 from knarr.control.api.meta import ApiObject
 from knarr.control.insight import portability, progress, remedies
@@ -107,6 +108,9 @@ def why_policy(policy: networking.NetworkPolicy, cluster: ClusterView) -> pb.Why
         checks.checked.append("selector")
     if candidates and not pods and not any(progress.workloads_matching(selector, policy.metadata.namespace, cluster)):
         checks.warnings.append(Issue("its podSelector matches no pod, so it has no effect", [_show_labels(policy)]))
+    for node in cluster.visible("nodes") or ():
+        if obstacle := node.metadata.annotations.get(POLICY_OBSTACLE):
+            checks.issues.append(Issue(f"is not enforced on node {node.metadata.name}, because {obstacle}"))
     peers = [peer for rule in policy.spec.ingress for peer in getattr(rule, "from")]
     peers += [peer for rule in policy.spec.egress for peer in rule.to]
     namespaces = cluster.visible("namespaces")

@@ -8,10 +8,13 @@ firewalls that were not written for them. All functions act on the calling threa
 import shutil
 import struct
 import subprocess
-from collections.abc import Iterable
+import sys
+from collections.abc import Collection, Iterable
 from contextlib import suppress
+from functools import cache
 from ipaddress import IPv4Network
 from pathlib import Path
+from typing import NamedTuple
 
 from knarr.linux import procfs
 from knarr.linux.netlink import NLM_F_DUMP, Netlink, Request, attr, nested, parse_attrs, text
@@ -19,16 +22,33 @@ from knarr.linux.netlink import NLM_F_DUMP, Netlink, Request, attr, nested, pars
 SYSCTLS = Path("/proc/sys/net/bridge")
 RTM_NEWLINK, RTM_GETLINK = 16, 18
 IFLA_IFNAME, IFLA_LINKINFO, IFLA_INFO_KIND, IFLA_INFO_DATA, IFLA_BR_NF_CALL_IPTABLES = 3, 18, 1, 2, 36
+IFLA_ADDRESS, IFLA_MASTER = 1, 10
 ANY_LINK = bytes(16)
+
+
+class Layout(NamedTuple):
+    """The subnets of some bridges, each with its bridge's MAC address, and the names of all other bridges' ports."""
+
+    subnets: dict[IPv4Network, bytes]
+    other_ports: list[str]
+
+
+def _list_links(*filters: bytes) -> dict[int, dict[int, bytes]]:
+    """Return the attributes of the network devices by index. Raises OSError."""
+    with Netlink() as routes:
+        messages = routes.request(Request(RTM_GETLINK, NLM_F_DUMP, ANY_LINK + b"".join(filters), "list the devices"))
+    # The index is at offset 4 of struct ifinfomsg.
+    return {_number(message.payload[4:8]): parse_attrs(message.payload[len(ANY_LINK) :]) for message in messages}
+
+
+def _number(encoded: bytes) -> int:
+    return int.from_bytes(encoded, sys.byteorder)
 
 
 def list_bridges() -> dict[str, bool]:
     """Return the name of each bridge, and whether it has the option ``nf_call_iptables``. Raises OSError."""
-    body = ANY_LINK + nested(IFLA_LINKINFO, attr(IFLA_INFO_KIND, "bridge"))
-    with Netlink() as routes:
-        messages = routes.request(Request(RTM_GETLINK, NLM_F_DUMP, body, "list the bridges"))
     bridges = {}
-    for link in (parse_attrs(message.payload[len(ANY_LINK) :]) for message in messages):
+    for link in _list_links(nested(IFLA_LINKINFO, attr(IFLA_INFO_KIND, "bridge"))).values():
         info = parse_attrs(link.get(IFLA_LINKINFO, b""))
         if text(info.get(IFLA_INFO_KIND, b"")) == "bridge":
             option = parse_attrs(info.get(IFLA_INFO_DATA, b"")).get(IFLA_BR_NF_CALL_IPTABLES, b"")
@@ -36,17 +56,33 @@ def list_bridges() -> dict[str, bool]:
     return bridges
 
 
-def bridges_of(networks: Iterable[IPv4Network]) -> dict[str, bool]:
-    """Like :func:`list_bridges`, but return only the bridges whose subnets overlap ``networks``."""
-    bridges = list_bridges()
-    connected = {}
+def _subnets(bridges: Collection[str], networks: Iterable[IPv4Network]) -> dict[IPv4Network, str]:
+    """Return those subnets of ``bridges`` that overlap ``networks``, each with the name of its bridge."""
+    subnets = {}
     requested = list(networks) if bridges else []
     for route in procfs.routes():
         if route.device in bridges and route.is_connected:
             network = IPv4Network((route.destination, route.prefix_length))
             if any(map(network.overlaps, requested)):
-                connected[route.device] = bridges[route.device]
-    return connected
+                subnets[network] = route.device
+    return subnets
+
+
+def bridges_of(networks: Iterable[IPv4Network]) -> dict[str, bool]:
+    """Like :func:`list_bridges`, but return only the bridges whose subnets overlap ``networks``."""
+    bridges = list_bridges()
+    return {name: bridges[name] for name in _subnets(bridges, networks).values()}
+
+
+def layout_of(networks: Iterable[IPv4Network]) -> Layout:
+    """Describe the bridges whose subnets overlap ``networks``. Raises OSError."""
+    links = _list_links()
+    names = {index: text(link[IFLA_IFNAME]) for index, link in links.items()}
+    macs = {names[index]: link.get(IFLA_ADDRESS, b"") for index, link in links.items()}
+    subnets = _subnets(list_bridges().keys() & macs.keys(), networks)
+    masters = {names[index]: _number(link[IFLA_MASTER]) for index, link in links.items() if IFLA_MASTER in link}
+    other_ports = sorted(port for port, master in masters.items() if names.get(master) not in subnets.values())
+    return Layout({network: macs[name] for network, name in subnets.items()}, other_ports)
 
 
 def is_filtered(networks: Iterable[IPv4Network]) -> bool:
@@ -60,10 +96,8 @@ def is_filtered(networks: Iterable[IPv4Network]) -> bool:
 
 
 def enable_filtering(networks: Iterable[IPv4Network]) -> None:
-    """Send the traffic on the bridges of ``networks`` through netfilter. Raises OSError."""
+    """Send the traffic on the bridges of ``networks`` through br_netfilter. Raises OSError."""
     bridges = bridges_of(networks)
-    if bridges and not SYSCTLS.exists():
-        _load_module()
     option = nested(IFLA_INFO_DATA, attr(IFLA_BR_NF_CALL_IPTABLES, struct.pack("B", True)))
     info = nested(IFLA_LINKINFO, attr(IFLA_INFO_KIND, "bridge"), option)
     with Netlink() as routes:
@@ -71,9 +105,24 @@ def enable_filtering(networks: Iterable[IPv4Network]) -> None:
             routes.request(Request(RTM_NEWLINK, 0, ANY_LINK + attr(IFLA_IFNAME, name) + info, f"change bridge {name}"))
 
 
-def _load_module() -> None:
-    """Load br_netfilter, and turn off its sysctls, which are on by default. Raises OSError."""
+def has_module() -> bool:
+    """Return whether br_netfilter is loaded."""
+    return (SYSCTLS / "bridge-nf-call-iptables").exists()
+
+
+def load_module() -> bool:
+    """Load br_netfilter if necessary, and return whether it is loaded now."""
+    if not has_module():
+        _try_modprobe()
+    return has_module()
+
+
+@cache
+def _try_modprobe() -> None:
+    """Try once to load br_netfilter, and turn off its sysctls, which are on by default."""
     if modprobe := shutil.which("modprobe"):
         subprocess.run([modprobe, "br_netfilter"], check=False, capture_output=True)
-    for family in ("ip", "ip6", "arp"):
-        (SYSCTLS / f"bridge-nf-call-{family}tables").write_text("0")
+    if has_module():
+        for family in ("ip", "ip6", "arp"):
+            with suppress(OSError):
+                (SYSCTLS / f"bridge-nf-call-{family}tables").write_text("0")

@@ -4,14 +4,17 @@ Pods, namespaces and nodes are watched only while at least one policy exists.
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import reduce
 from typing import Any
 
+from knarr.concurrency.clock import until_tick
 from knarr.concurrency.tasks import TaskGroup
+from knarr.control.api.cluster.nodes import POLICY_OBSTACLE
 from knarr.control.api.networking.isolation import Isolation, isolate
-from knarr.control.client import Client, Informer
+from knarr.control.client import Client, Informer, errors
 from knarr.network import ranges
 from knarr.protos.k8s.core_v1_pb2 import Namespace, Node, Pod
 from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
@@ -21,7 +24,10 @@ from knarr.proxy.planning.services import Listener
 from knarr.proxy.policy.packetfilter import PacketFilter
 from knarr.proxy.policy.ruleset import Closed
 
+log = logging.getLogger(__name__)
+
 LOOPBACK = "127.0.0.0/8"
+REPORT_INTERVAL_S = 3.0
 
 
 class Enforcer:
@@ -33,7 +39,7 @@ class Enforcer:
 
     def __init__(self, client: Client, services: Sequence[str]) -> None:
         """``services`` lists the Service CIDRs. The nftables table is named after the first one."""
-        self._filter = PacketFilter(table_of(services, "policy"))
+        self._filter = PacketFilter(table_of(services, "policy"), table_of(services, "detour"))
         # The source addresses of a node's connections to its own services.
         self._own = ranges.union(span for cidr in (*services, LOOPBACK) for span in ranges.network(cidr))
         self._client = client
@@ -82,6 +88,25 @@ class Enforcer:
             self._others = others
             note(None, None)
             ready.set()
+
+    async def report(self, node: str) -> None:
+        """Keep the node's annotation that says why it cannot enforce policies up to date, until canceled."""
+        reported = None
+        while True:
+            obstacle = self._filter.find_obstacle()
+            if obstacle != reported:
+                try:
+                    annotations = (await self._client.get(Node, node)).metadata.annotations
+                    if annotations.get(POLICY_OBSTACLE, "") != obstacle:
+                        patch = {"metadata": {"annotations": {POLICY_OBSTACLE: obstacle or None}}}
+                        await self._client.patch(Node, node, patch)
+                    reported = obstacle
+                except errors.ApiError as err:
+                    if obstacle:
+                        log.error("network policies are not enforced", extra={"cause": obstacle, "report": str(err)})
+                    elif isinstance(err, errors.NotFound):  # the node will register without the annotation
+                        reported = obstacle
+            await asyncio.sleep(until_tick(REPORT_INTERVAL_S))
 
     def refresh(self) -> bool:
         """Evaluate the policies again if objects have changed. Return whether the result is different."""

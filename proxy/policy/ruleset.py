@@ -59,7 +59,7 @@ def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> 
     """Return the transaction that creates or replaces the table."""
     table = Table(name)
     services, nodeports = _service_chains(table, closed)
-    source, destination = nft.load_ipv4("source", nft.R0), nft.load_ipv4("destination", nft.R0)
+    destination = nft.load_ipv4("destination", nft.R0)
     service = nft.load_original_destination(nft.R0)
     nodeport = [*nft.match_local_destination(), nft.load_protocol(nft.R0), nft.load_port(nft.R1)]
     mark = cut_mark(name)
@@ -69,7 +69,7 @@ def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> 
         [*nft.match_established(), ACCEPT],
         other,
         [*table.match("source", isolation.hosts), ACCEPT],
-        table.jump("senders", ADDRESS, [source], _pod_chains(table, "egress", isolation.egress, isolation)),
+        check_senders(table, isolation),
         table.jump("receivers", ADDRESS, [destination], _pod_chains(table, "ingress", isolation.ingress, isolation)),
     ]
     entering = [
@@ -82,6 +82,12 @@ def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> 
     table.base_chain("forward", nft.FORWARD, forward)
     table.base_chain("input", nft.INPUT, entering)
     return table.replacement()
+
+
+def check_senders(table: Table, isolation: Isolation) -> list[bytes]:
+    """Return the rule that drops the IPv4 packets that their sender's egress rules do not allow."""
+    source = nft.load_ipv4("source", nft.R0)
+    return table.jump("senders", ADDRESS, [source], _pod_chains(table, "egress", isolation.egress, isolation))
 
 
 def _pod_chains(table: Table, kind: str, pods: dict[int, int], isolation: Isolation) -> dict[bytes, str]:

@@ -15,8 +15,9 @@ Rule = Iterable[bytes]
 class Table:
     """Collects the netlink requests that build an nftables table. Identical sets and chains are created only once."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, family: int = nft.NFPROTO_INET) -> None:
         self._name = name
+        self._family = family
         self._requests: list[Request] = []
         self._numbers: dict[str, int] = {}  # ids of sets and maps within the transaction
         self._sets: dict[Ranges, str] = {}
@@ -25,7 +26,7 @@ class Table:
     def replacement(self) -> list[Request]:
         """Return the transaction that creates the table, or replaces its whole content."""
         fresh = [nft.add_table(self._name), nft.delete_table(self._name), nft.add_table(self._name)]
-        return nft.transaction([*fresh, *self._requests])
+        return nft.transaction(nft.in_family(self._family, request) for request in (*fresh, *self._requests))
 
     def match(self, end: str, addresses: Ranges) -> list[bytes]:
         """Return expressions that match a packet whose "source" or "destination" (``end``) is in ``addresses``."""

@@ -13,6 +13,7 @@ from typing import Any
 from knarr.concurrency.cpu_budget import leave_loop
 from knarr.control.api import meta
 from knarr.control.api.admission import limits, quotas
+from knarr.control.api.cluster.nodes import ALLOW_UNENFORCED, POLICY_OBSTACLE
 from knarr.control.api.errors import NAMESPACE_TERMINATING, Cause, MethodNotAllowed, about, forbidden, not_found
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_name
@@ -21,7 +22,7 @@ from knarr.control.api.networking import ingress
 from knarr.control.api.pods import devices, priorities
 from knarr.control.api.pods.resources import amounts
 from knarr.control.api.storage import claims
-from knarr.control.apiserver.admission import opt_in, plugins, resize
+from knarr.control.apiserver.admission import opt_in, plugins, resize, warnings
 from knarr.control.apiserver.admission.certificates import admit_certificate_request, authorize_signer, restrict_subject
 from knarr.control.apiserver.admission.noderestriction import restrict_node
 from knarr.control.apiserver.auth import rbac
@@ -264,6 +265,20 @@ def ingress_warnings(request: Request, feed: Feed) -> list[str]:
     return list(ingress.write_warnings(request.obj, {entry.obj.metadata.name: entry.obj for entry in entries}))
 
 
+def _enforceable_policy(request: Request, feed: Feed) -> None:
+    """Refuse a new NetworkPolicy if a node cannot enforce it. If the user has accepted that, only warn."""
+    if request.kind.native != "NetworkPolicy" or request.verb != "create":
+        return
+    for entry in feed.cache(NODES).items(NODES.registry_prefix):
+        node = entry.obj.metadata
+        if obstacle := node.annotations.get(POLICY_OBSTACLE):
+            text = f"node {node.name} cannot enforce network policies, because {obstacle}"
+            if node.annotations.get(ALLOW_UNENFORCED) != "true":
+                command = f"ctl annotate node {node.name} {ALLOW_UNENFORCED}=true"
+                raise forbidden(request.kind, request.name, f"{text}. To accept policies anyway, run: {command}")
+            warnings.add(text)
+
+
 def _creation_time(obj: ApiObject) -> int:
     return obj.metadata.creationTimestamp.seconds
 
@@ -381,6 +396,7 @@ CHECKING_HOOKS: tuple[tuple[str, Hook], ...] = (
     (plugins.NODE_SELECTOR, opt_in.add_node_selector),
     (plugins.OWNER_PERMISSIONS, opt_in.check_owner_permissions),
     (plugins.CLAIM_RESIZE, _claim_resize),
+    (plugins.UNSUPPORTED_SETTINGS, _enforceable_policy),
     (ALWAYS, _admin_access),
     (ALWAYS, _no_escalation),
     (ALWAYS, admit_certificate_request),

@@ -97,8 +97,10 @@ def remove(settings: Settings) -> list[str]:
     with Netlink(NETLINK_NETFILTER) as socket:
         rules = kernel.Firewall(f"services of {settings.service_cidr}", socket)
         steps: dict[str, Callable[[], object]] = {f"firewall rules for {settings.service_cidr}": rules.close}
-        for table in (f"knarr_{kind}_{suffix}" for kind in ("policy", "services", "outside", "pods", "redirects")):
-            deletion = nft.transaction([nft.delete_table(table, MISSING)])
+        for kind in ("policy", "detour", "services", "outside", "pods", "redirects"):
+            table = f"knarr_{kind}_{suffix}"
+            family = nft.NFPROTO_BRIDGE if kind == "detour" else nft.NFPROTO_INET
+            deletion = nft.transaction([nft.delete_table(table, MISSING, family)])
             steps[f"nftables table {table}"] = partial(socket.request, *deletion)
         steps["IP forwarding"] = partial(forwarding.release, socket, external=suffix)
         for what, step in steps.items():

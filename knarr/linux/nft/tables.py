@@ -44,6 +44,11 @@ def request(
     return Request(SUBSYSTEM << 8 | message, flags, header + body, what, tolerated)
 
 
+def in_family(family: int, message: Request) -> Request:
+    """Return the same message for a table of another family. The builders use the family ``inet`` by default."""
+    return replace(message, body=bytes([family]) + message.body[1:])
+
+
 def transaction(requests: Iterable[Request]) -> list[Request]:
     """Wrap ``requests`` into one atomic batch, for one :meth:`Netlink.request`.
 

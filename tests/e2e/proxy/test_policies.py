@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 
 from knarr.control.api.networking.isolation import isolate
+from knarr.linux import bridges
 from knarr.linux.bridges import list_bridges
+from knarr.linux.netlink import attr
 from knarr.protos.k8s.core_v1_pb2 import Namespace as KubernetesNamespace
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
@@ -17,6 +19,7 @@ from knarr.proxy.policy.packetfilter import PacketFilter
 
 pytestmark = pytest.mark.root
 
+TABLES = ("knarr_policy_test", "knarr_detour_test")
 ADDRESSES = {"client": "10.244.1.2", "server": "10.244.2.2"}
 
 
@@ -60,7 +63,7 @@ def test_a_new_policy_blocks_an_established_connection_even_if_only_the_server_s
     network: dict[str, Any], kind: int
 ) -> None:
     node, client, server = network.values()
-    packet_filter = PacketFilter("knarr_policy_test")
+    packet_filter = PacketFilter(*TABLES)
     node.call(packet_filter.keep, isolation_for(), [])
     listening = server.call(socket.socket, socket.AF_INET, kind)
     listening.bind((ADDRESSES["server"], 7))
@@ -94,7 +97,7 @@ def test_a_new_policy_blocks_an_established_connection_even_if_only_the_server_s
 
 def test_an_isolated_pod_keeps_its_connection_to_its_node(network: dict[str, Any]) -> None:
     node, client, _ = network.values()
-    packet_filter = PacketFilter("knarr_policy_test")
+    packet_filter = PacketFilter(*TABLES)
     node.call(packet_filter.keep, isolation_for(), [])
     listening = node.call(socket.create_server, ("10.244.1.1", 7))
     client_sock = client.call(socket.create_connection, ("10.244.1.1", 7), 10)
@@ -110,7 +113,7 @@ def test_an_isolated_pod_keeps_its_connection_to_its_node(network: dict[str, Any
 
 
 def test_policies_are_restored_after_a_ruleset_flush(ns: Any) -> None:
-    packet_filter = PacketFilter("knarr_policy_test")
+    packet_filter = PacketFilter(*TABLES)
     assert not packet_filter.forget()  # there is nothing to write
     ns.call(packet_filter.keep, isolation_for(deny("server", "Ingress")), [])
     written = ns.run("nft", "list", "ruleset")
@@ -128,7 +131,7 @@ def test_policies_apply_within_the_pods_bridge_and_within_no_other(ns: Any) -> N
     for name, pod in pods.items():
         ns.connect_to(pod, name, f"{ADDRESSES[name]}/16")
         ns.run("ip", "link", "set", name, "master", "pods")
-    packet_filter = PacketFilter("knarr_policy_test")
+    packet_filter = PacketFilter(*TABLES)
     isolation = isolation_for(deny("server", "Ingress"))
     ns.call(packet_filter.keep, isolation, [])
     with pods["server"].listen(ADDRESSES["server"], 7):
@@ -140,3 +143,83 @@ def test_policies_apply_within_the_pods_bridge_and_within_no_other(ns: Any) -> N
     assert ns.run("sysctl", "-n", "net.bridge.bridge-nf-call-iptables").strip() == "0"
     for pod in pods.values():
         pod.close()
+
+
+@pytest.fixture
+def without_module(ns: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the node behave as if br_netfilter were missing."""
+    ns.run("sysctl", "-qw", "net.bridge.bridge-nf-call-iptables=0", "net.ipv4.ip_forward=1")
+    monkeypatch.setattr(bridges, "has_module", lambda: False)
+    monkeypatch.setattr(bridges, "load_module", lambda: False)
+
+
+@pytest.fixture
+def plug(ns: Any, without_module: None) -> Iterator[Any]:
+    """A function that adds a pod to one of two bridges. Only the bridge "pods" belongs to the cluster."""
+    ns.run("sh", "-ec", "ip link add pods address 02:00:00:00:00:01 up type bridge; ip link add vms up type bridge")
+    ns.run("ip", "address", "add", "10.244.0.1/16", "dev", "pods")
+    pods = []
+
+    def add(name: str, bridge: str = "pods") -> Any:
+        pods.append(pod := type(ns)())
+        ns.connect_to(pod, f"{bridge}-{name}", f"{ADDRESSES[name]}/16")
+        ns.run("ip", "link", "set", f"{bridge}-{name}", "master", bridge)
+        return pod
+
+    yield add
+    for pod in pods:
+        pod.close()
+
+
+def connects(pod: Any, name: str, timeout_s: float) -> bool:
+    try:
+        pod.call(socket.create_connection, (ADDRESSES[name], 7), timeout_s).close()
+    except TimeoutError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("policy", [deny("server", "Ingress"), deny("client", "Egress")], ids=["ingress", "egress"])
+def test_without_br_netfilter_a_policy_blocks_one_direction_also_for_a_new_pod(ns: Any, plug: Any, policy: Any) -> None:
+    server = plug("server")
+    packet_filter = PacketFilter(*TABLES)
+    isolation = isolation_for(policy)
+    assert ns.call(packet_filter.find_obstacle) == ""
+    for _ in range(2):  # the second time, both tables must be restored
+        ns.run("nft", "flush", "ruleset")
+        packet_filter.forget()
+        ns.call(packet_filter.keep, isolation, [])
+        ns.call(packet_filter.filter_bridges, isolation, [])
+    client = plug("client")
+    with server.listen(ADDRESSES["server"], 7), client.listen(ADDRESSES["client"], 7) as listening:
+        assert connects(server, "client", 10)
+        accepted, (peer, _) = listening.accept()
+        accepted.close()
+        assert peer == ADDRESSES["server"]
+        assert not connects(client, "server", 0.3)
+        names, values = (line.split() for line in server.run("grep", "^Icmp:", "/proc/net/snmp").splitlines())
+        assert values[names.index("InRedirects")] == "0"
+        ns.call(packet_filter.remove)
+        assert connects(client, "server", 10)
+    assert ns.run("nft", "list", "ruleset") == ""
+
+
+def test_without_br_netfilter_the_same_addresses_on_another_bridge_are_left_alone(ns: Any, plug: Any) -> None:
+    client, server = (plug(name, "vms") for name in ADDRESSES)
+    packet_filter = PacketFilter(*TABLES)
+    isolation = isolation_for(deny("client", "Egress"))
+    ns.call(packet_filter.keep, isolation, [])
+    ns.call(packet_filter.filter_bridges, isolation, [])
+    assert "knarr_detour_test" in ns.run("nft", "list", "tables")
+    with server.listen(ADDRESSES["server"], 7):
+        assert connects(client, "server", 10)
+
+
+def test_a_kernel_that_can_filter_bridges_in_neither_way_is_an_obstacle_until_the_module_is_loaded(
+    ns: Any, without_module: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("knarr.linux.nft.deliver_to_bridge", lambda _: [attr(1, "no_such_expression")])
+    packet_filter = PacketFilter(*TABLES)
+    assert "sudo modprobe br_netfilter" in ns.call(packet_filter.find_obstacle)
+    monkeypatch.setattr(bridges, "has_module", lambda: True)
+    assert ns.call(packet_filter.find_obstacle) == ""

@@ -102,6 +102,7 @@ def test_the_leftovers_of_a_killed_proxy_are_removed(machine: None) -> None:
     for kind in ("pods", "outside", "policy"):
         name = table_of([SETTINGS.service_cidr], kind)
         subprocess.run(["nft", "add", "table", "inet", name], check=True)
+    subprocess.run(["nft", "add", "table", "bridge", table_of([SETTINGS.service_cidr], "detour")], check=True)
     assert "knarr: services" in saved() and "knarr_services_" in saved()
     assert firewall.remove(SETTINGS) == []
     assert saved() == before
