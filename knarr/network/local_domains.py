@@ -6,6 +6,10 @@ The local CA issues certificates for these names. This module is pure (it does n
 import re
 
 DOMAINS = ("localhost", "test")
+UNREGISTERED = (*DOMAINS, "example", "invalid")
+"""The domains in which no real server has a name."""
+PRIVATE = ("local", "internal", "home.arpa")
+"""The domains that are not public, but that the user's own network may use."""
 NAME_LENGTH_MAX = 253
 
 _NAME = re.compile(rf"(?:[a-z0-9_-]{{1,63}}\.)*(?:{'|'.join(DOMAINS)})")
@@ -19,3 +23,12 @@ def is_local_name(name: str) -> bool:
 def is_local_pattern(pattern: str) -> bool:
     """Like :func:`is_local_name`, but also accept a leading wildcard, as in ``*.app.test``."""
     return is_local_name(pattern.lower().lstrip("*").removeprefix("."))
+
+
+def is_reserved_pattern(pattern: str) -> bool:
+    """Return whether a cluster may resolve a lowercase hostname or wildcard without being asked to.
+
+    That is never true of a public name. A wildcard in a private domain could hide the servers of the user's network.
+    """
+    domains = UNREGISTERED if pattern.startswith("*") else (*UNREGISTERED, *PRIVATE)
+    return pattern.endswith(tuple(f".{domain}" for domain in domains))

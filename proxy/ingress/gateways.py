@@ -13,7 +13,7 @@ from knarr.control.api.gateway.precedence import backend_protocol, host_pattern,
 from knarr.control.api.gateway.references import Cluster, covers
 from knarr.control.api.gateway.routes import Backend, Route, Rule, attach_routes, parse_duration
 from knarr.control.api.networking.precedence import find_port
-from knarr.proxy.ingress.plan import AUTOMATIC, Plan, Planner, dns_names, is_http_service, pem_of
+from knarr.proxy.ingress.plan import AUTOMATIC, Plan, Planner, dns_names, is_http_service, pem_of, requests_dns
 
 
 def add_gateways(planner: Planner, cluster: Cluster) -> None:
@@ -43,7 +43,13 @@ def _add_gateway(planner: Planner, cluster: Cluster, gateway: Gateway, routes: S
         is_tls = served[0].protocol == "HTTPS"
         certificates = [pair for listener in served for pair in _certificates(listener, cluster)] if is_tls else []
         router = {"tls": is_tls, "hosts": hosts, "certificates": certificates}
-        planner.add_router(service, port, router)
+        requested = {
+            entry.hostname or host_pattern(listener.hostname)
+            for listener in served
+            for entry in ordered_matches(listener, routes)
+            if requests_dns(gateway.obj) or requests_dns(entry.route.obj)
+        }
+        planner.add_router(service, port, router, requested)
 
 
 def _certificates(listener: Listener, cluster: Cluster) -> Iterator[list[str]]:

@@ -25,7 +25,16 @@ from knarr.control.api.networking.precedence import (
 from knarr.network.local_domains import is_local_pattern
 from knarr.protos.k8s.core_v1_pb2 import Secret, Service, ServicePort
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressClass
-from knarr.proxy.ingress.plan import AUTOMATIC, INGRESS_SERVICE, Plan, Planner, dns_names, is_http_service, pem_of
+from knarr.proxy.ingress.plan import (
+    AUTOMATIC,
+    INGRESS_SERVICE,
+    Plan,
+    Planner,
+    dns_names,
+    is_http_service,
+    pem_of,
+    requests_dns,
+)
 
 HTTPS = "https"
 """The name of the Service port that serves HTTPS. All other ports serve plain HTTP."""
@@ -43,6 +52,7 @@ def add_ingresses(
     access = {meta.key(ingress): _access(ingress, secrets) for ingress in served}
     by_host = paths_by_host(served)
     secured = tls_hosts(served)
+    requested = {host for ingress in served if requests_dns(ingress) for host in hosts_of(ingress)}
     for port in service.spec.ports:
         is_tls = port.name == HTTPS
         redirect = None if is_tls else _redirect_to_tls(service, port)
@@ -56,7 +66,7 @@ def add_ingresses(
         if is_tls and planner.local_ca:
             certificates += [[host, AUTOMATIC] for host in _hosts_without_certificate(served, certificates, secrets)]
         router = {"tls": is_tls, "hosts": {"": routes}, "certificates": certificates, "self_signed": is_tls}
-        planner.add_router(service, port, router, planner.directory.host_addresses)
+        planner.add_router(service, port, router, requested, planner.directory.host_addresses)
 
 
 def _access(ingress: Ingress, secrets: Mapping[str, Secret]) -> Plan:

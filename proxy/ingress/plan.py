@@ -28,12 +28,14 @@ from knarr.control.api.gateway.names import is_gateway_service
 from knarr.control.api.networking.ingress import NAME, NAMESPACE
 from knarr.control.api.networking.precedence import H2C, find_port
 from knarr.linux.host_access import shift_port
+from knarr.network.local_domains import is_reserved_pattern
 from knarr.network.ranges import Ranges
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.proxy.planning.services import affinity_of, backends_of, is_port, plan_listeners, policy_of, without_silent
 from knarr.proxy.userspace.sockets import is_host_local
 
+RESOLVE_IN_PODS = "knarr.dev/resolve-in-pods"
 INGRESS_SERVICE = f"{NAMESPACE}/{NAME}"
 LOCALHOST = "127.0.0.1"
 AUTOMATIC = ""
@@ -91,6 +93,11 @@ def dns_names(pem: str) -> list[str]:
     return [name.lower() for name in names.get_values_for_type(x509.DNSName)]
 
 
+def requests_dns(obj: meta.ApiObject) -> bool:
+    """Return whether an Ingress, a Gateway or a route asks that pods resolve even its public hostnames to it."""
+    return bool(obj.metadata.annotations.get(RESOLVE_IN_PODS) == "true")
+
+
 class Planner:
     """Builds the HTTP server's routing table from listeners, routes and backends."""
 
@@ -121,8 +128,13 @@ class Planner:
         if all((entry["address"], entry["port"]) != (address, port) for entry in self._listeners):
             self._listeners.append({"address": address, "port": port, "router": router, "private": is_private})
 
-    def add_router(self, service: Service, port: ServicePort, router: Plan, more_addresses: Iterable[str] = ()) -> None:
-        """Serve ``router`` at all addresses of a service port, and at ``more_addresses``."""
+    def add_router(
+        self, service: Service, port: ServicePort, router: Plan, requested: set[str], more_addresses: Iterable[str] = ()
+    ) -> None:
+        """Serve ``router`` at all addresses of a service port, and at ``more_addresses``.
+
+        The cluster's DNS resolves the router's hostnames if they are in a reserved domain, or in ``requested``.
+        """
         name = f"{meta.key(service)}:{port.port}"
         self.routers[name] = {"port": port.port, **router}
         addresses = [
@@ -133,7 +145,8 @@ class Planner:
         addresses += [(address, port.port, ()) for address in more_addresses]
         hosts = router["hosts"].items()
         if hostnames := {route.get("hostname") or host for host, routes in hosts for route in routes} - {""}:
-            self.hostnames = dict.fromkeys(hostnames, service.spec.clusterIP) | self.hostnames
+            resolved = (host for host in hostnames if host in requested or is_reserved_pattern(host))
+            self.hostnames = dict.fromkeys(resolved, service.spec.clusterIP) | self.hostnames
             shifted = shift_port(port.port, self.lowest_port)
             if all(other.port != shifted for other in service.spec.ports):
                 addresses.append((service.spec.clusterIP, shifted, ()))
