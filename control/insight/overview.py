@@ -19,6 +19,7 @@ from knarr.protos.knarr import insight_pb2 as pb
 PLURALS = (
     *("nodes", *remedies.OWNERS.values(), "pods"),
     *("services", "ingresses", "persistentvolumeclaims", "horizontalpodautoscalers", "poddisruptionbudgets"),
+    "networkpolicies",
     *(gateway_api.GATEWAYS, *gateway_api.ROUTES.values()),
 )
 EXPLAINED_MAX = 200

@@ -223,3 +223,4 @@ def test_a_policy_may_be_for_pods_that_do_not_run_now(view, objects, is_mentione
     policy = manifest("NetworkPolicy", "web", "networking.k8s.io/v1", spec={"podSelector": {"matchLabels": LABELS}})
     cluster = view(policy, pod("other", "10.0.0.1"), *objects)
     assert ("has no effect" in why(cluster.get("networkpolicies", "default/web"), cluster).summary) == is_mentioned
+    assert any("has no effect" in reason.text for reason in overview(cluster, "default").reasons) == is_mentioned
