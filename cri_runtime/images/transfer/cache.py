@@ -129,10 +129,14 @@ class ImageCache:
             with self._locked():
                 entries = with_entry(self._read(), entry, self._bytes_max)
                 self._write(entries)  # first, to make room
-                for digest in {digest for kept in entries for digest in kept.blobs} & entry.blobs.keys():
-                    if not self._path(digest).exists():
-                        _link_or_copy(store.path(digest), draft := self._blobs / "draft")
-                        draft.replace(self._path(digest))
+                try:
+                    for digest in {digest for kept in entries for digest in kept.blobs} & entry.blobs.keys():
+                        if not self._path(digest).exists():
+                            _link_or_copy(store.path(digest), draft := self._blobs / "draft")
+                            draft.replace(self._path(digest))
+                except OSError:  # the disk may be full, so remove the draft and the blobs of the incomplete image
+                    self._write([kept for kept in entries if not kept.provides(entry.reference, entry.platform)])
+                    raise
         except (OSError, NewerFormat) as err:
             log.warning("cannot add an image to the cache", extra={"image": str(entry.reference), "cause": str(err)})
 

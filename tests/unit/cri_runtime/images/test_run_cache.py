@@ -205,6 +205,26 @@ async def test_adding_applies_the_limit_and_using_an_image_keeps_it(tmp_path: Pa
     assert not shared.take(b, ImageStore(tmp_path / "later").blobs)
 
 
+async def test_an_image_that_does_not_fit_on_the_disk_leaves_nothing_behind(tmp_path, store, monkeypatch) -> None:
+    shared = ImageCache(tmp_path / "cache", 100)
+    for name in (b"a", b"b", b"c"):
+        (draft := store.blobs.scratch()).write_bytes(name)
+        store.blobs.adopt(draft, Digest.of(name))
+    small = entry("small", a=1)
+    large = entry("large", a=1, b=1, c=1)
+    shared.add(small, store.blobs)
+
+    def copy_until_full(source: Path, target: Path) -> None:
+        target.write_bytes(source.read_bytes())
+        if len(list(target.parent.iterdir())) == 3:
+            raise OSError("No space left on device")
+
+    monkeypatch.setattr(cache, "_link_or_copy", copy_until_full)
+    shared.add(large, store.blobs)
+    assert [path.read_text() for path in (tmp_path / "cache/blobs").iterdir()] == ["a"]
+    assert [shared.find(item.reference, item.platform) for item in (small, large)] == [small, None]
+
+
 def test_an_entry_serves_only_its_own_repository_and_platform() -> None:
     app = entry("app")
     assert app.provides(normalize(f"app@{app.target.digest}"), "linux/amd64")
