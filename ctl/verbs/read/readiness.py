@@ -36,9 +36,10 @@ from knarr.ctl.verbs.common.rollout_status import REVISION, progress
 from knarr.protos.k8s.apps_v1_pb2 import ReplicaSet
 from knarr.protos.k8s.core_v1_pb2 import Event, Pod
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 
 if TYPE_CHECKING:
-    from knarr.protos.k8s.core_v1_pb2 import Service
+    from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim, Service
 
 POLL_S = 0.05
 POLL_S_MAX = 0.5
@@ -52,8 +53,9 @@ The second restart comes after 10 seconds, so a short outage of a dependency is 
 IMAGE_ERRORS = ("ErrImageNeverPull", "InvalidImageName", "ErrImagePull", "ImagePullBackOff")
 START_ERRORS = ("CreateContainerConfigError", "CreateContainerError", FAILED_MOUNT)
 CONTROLLERS = ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job")
-NEEDS_PODS = (("PersistentVolumeClaim", "Pending"), ("HorizontalPodAutoscaler", "ScalingActive=False"))
-"""The kinds and reasons that are not waited for, because they may last until a pod runs or has reported metrics."""
+NEEDS_PODS = (("HorizontalPodAutoscaler", "ScalingActive=False"),)
+"""The kinds and reasons that are not waited for, because they may last until a pod has reported metrics."""
+FIRST_CONSUMER = "WaitForFirstConsumer"
 
 
 class State(IntEnum):
@@ -147,6 +149,8 @@ async def check_target(client: Client, target: Target) -> Verdict:
         return Verdict(State.PROGRESSING, "it does not exist")
     if target.kind.native == "Service":
         return await _check_service(client, obj)
+    if target.kind.native == "PersistentVolumeClaim" and obj.status.phase == "Pending" and not meta.is_deleting(obj):
+        return await _check_pending_claim(client, obj)
     events: Sequence[Event] = ()
     if target.kind.custom:
         with suppress(errors.Forbidden):
@@ -199,6 +203,30 @@ async def _check_service(client: Client, service: "Service") -> Verdict:
     for pod in pods:
         if meta.pod_is_ready(pod) and not meta.is_deleting(pod) and pod.metadata.name not in published:
             return Verdict(State.PROGRESSING, f"pod {pod.metadata.name} is not one of its endpoints")
+    return READY
+
+
+async def _check_pending_claim(client: Client, claim: "PersistentVolumeClaim") -> Verdict:
+    """Check a claim that is not bound. It counts as ready only if it waits for its first pod."""
+    namespace = claim.metadata.namespace
+    class_name = claim.spec.storageClassName
+    if claim.spec.volumeName or not class_name:
+        return Verdict(State.PROGRESSING, "it is not bound to a volume")
+    try:
+        storage_class = await client.get(StorageClass, class_name)
+    except errors.NotFound:
+        return Verdict(State.PROGRESSING, f"its storage class {class_name} does not exist")
+    except errors.Forbidden:  # the volume controller's events give the same information
+        events = await client.list(Event, namespace, field_selector=f"involvedObject.uid={claim.metadata.uid}")
+        waits_for_pod = any(event.reason == FIRST_CONSUMER for event in events.items)
+    else:
+        waits_for_pod = storage_class.volumeBindingMode == FIRST_CONSUMER
+    if not waits_for_pod:
+        return Verdict(State.PROGRESSING, "its volume has not been provisioned")
+    for pod in (await client.list(Pod, namespace)).items:
+        names = (volume.volumeSource.persistentVolumeClaim.claimName for volume in pod.spec.volumes)
+        if claim.metadata.name in names and not (meta.pod_is_finished(pod) or pod.spec.schedulingGates):
+            return Verdict(State.PROGRESSING, f"it is not bound, although pod {pod.metadata.name} uses it")
     return READY
 
 

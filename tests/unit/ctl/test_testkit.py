@@ -13,15 +13,28 @@ from typing import Any
 import pytest
 
 from knarr.control.api.codec import from_json
+from knarr.control.api.kinds import by_name
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.images import share_images
 from knarr.ctl.testkit.cluster import TemporaryCluster
 from knarr.ctl.testkit.environment import client_environment
 from knarr.ctl.testkit.namespace import Namespace
-from knarr.ctl.verbs.read.readiness import READY, SETTLE_S, STABLE_S, Progress, State, Verdict, check_object, check_pod
-from knarr.protos.k8s.core_v1_pb2 import Event
+from knarr.ctl.verbs.read.readiness import (
+    READY,
+    SETTLE_S,
+    STABLE_S,
+    Progress,
+    State,
+    Verdict,
+    check_object,
+    check_pod,
+    check_target,
+)
+from knarr.protos.k8s.core_v1_pb2 import Event, PersistentVolumeClaim, Pod
 from knarr.protos.k8s.meta_v1_pb2 import PartialObjectMetadata
+from knarr.protos.k8s.storage_v1_pb2 import StorageClass
 from tests.support import crash_loops
+from tests.support.memory_client import MemoryClient
 
 STARTING = Verdict(State.PROGRESSING, "starting")
 
@@ -96,7 +109,6 @@ def test_a_custom_resource_is_judged_as_in_ctl_why_but_never_ends_the_wait(statu
 @pytest.mark.parametrize(
     ("version", "kind", "status", "state"),
     [
-        ("v1", "PersistentVolumeClaim", {"phase": "Pending"}, State.READY),
         ("v1", "PersistentVolumeClaim", {"phase": "Lost"}, State.PROGRESSING),
         ("autoscaling/v2", "HorizontalPodAutoscaler", condition("ScalingActive", "False", "Failed"), State.READY),
         ("autoscaling/v2", "HorizontalPodAutoscaler", condition("AbleToScale", "False", "Failed"), State.PROGRESSING),
@@ -104,6 +116,29 @@ def test_a_custom_resource_is_judged_as_in_ctl_why_but_never_ends_the_wait(statu
 )
 def test_the_wait_skips_what_needs_a_running_pod(version: str, kind: str, status: Any, state: State) -> None:
     assert check_object(kind, from_json({"apiVersion": version, "kind": kind, "status": status})).state == state
+
+
+@pytest.mark.parametrize(
+    ("spec", "is_used", "reason"),
+    [
+        ({"storageClassName": "late"}, False, ""),
+        ({"storageClassName": "late"}, True, "it is not bound, although pod p uses it"),
+        ({"storageClassName": "late", "volumeName": "missing"}, False, "it is not bound to a volume"),
+        ({"storageClassName": ""}, False, "it is not bound to a volume"),
+        ({"storageClassName": "early"}, False, "its volume has not been provisioned"),
+        ({"storageClassName": "missing"}, False, "its storage class missing does not exist"),
+    ],
+)
+async def test_a_pending_claim_is_ready_only_if_it_waits_for_its_first_pod(spec, is_used: bool, reason: str) -> None:
+    volume = {"volumeSource": {"persistentVolumeClaim": {"claimName": "data" if is_used else "other"}}}
+    client = MemoryClient(
+        PersistentVolumeClaim(metadata={"name": "data", "namespace": "a"}, spec=spec, status={"phase": "Pending"}),
+        Pod(metadata={"name": "p", "namespace": "a"}, spec={"volumes": [volume]}),
+        StorageClass(metadata={"name": "late"}, volumeBindingMode="WaitForFirstConsumer"),
+        StorageClass(metadata={"name": "early"}, volumeBindingMode="Immediate"),
+    )
+    target = SimpleNamespace(kind=by_name("pvc"), name="data", namespace="a")
+    assert await check_target(client, target) == (Verdict(State.PROGRESSING, reason) if reason else READY)
 
 
 def test_a_pod_is_not_ready_between_two_crashes(monkeypatch) -> None:
