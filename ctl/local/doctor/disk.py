@@ -61,6 +61,9 @@ def upper_layer(facts: Facts) -> Iterator[Finding]:
         message = f"{disk.path} is on {disk.filesystem}, which overlayfs cannot write to: containers do not start"
         volume = f"start the container with a volume: -v knarr:{facts.layout.state_dir}"
         yield error(message, volume if CONTAINER in facts.places else _other_disk_remedy())
+    elif not disk.has_xattrs:
+        message = f"{disk.path} is on {disk.filesystem}, which lacks the extended attributes that overlayfs needs"
+        yield error(f"{message}: containers cannot replace directories", _other_disk_remedy())
     else:
         yield ok(f"overlayfs can write to {disk.filesystem}")
 

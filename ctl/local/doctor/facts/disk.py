@@ -1,5 +1,6 @@
 """Facts about the disk and the clock."""
 
+import errno
 import os
 import time
 from functools import cached_property
@@ -8,6 +9,7 @@ from typing import NamedTuple
 
 from knarr.ctl.local.doctor.facts.kernel import Kernel
 from knarr.ctl.local.doctor.facts.parsing import mount_of
+from knarr.linux.privileges import PRIVILEGES
 
 
 class Disk(NamedTuple):
@@ -21,6 +23,17 @@ class Disk(NamedTuple):
     total_bytes: int
     free_inodes: int
     total_inodes: int
+    has_xattrs: bool = True
+    """Whether it stores the extended attributes that overlayfs needs for this user."""
+
+
+def _supports_xattrs(path: Path, namespace: str) -> bool:
+    """Return whether the file system of ``path`` knows a namespace of extended attributes. This writes nothing."""
+    try:
+        os.getxattr(path, f"{namespace}.knarr")
+    except OSError as err:
+        return err.errno != errno.ENOTSUP
+    return True
 
 
 class DiskAndClock(Kernel):
@@ -43,6 +56,7 @@ class DiskAndClock(Kernel):
             total_bytes=stats.f_blocks * stats.f_frsize,
             free_inodes=stats.f_favail,
             total_inodes=stats.f_files,
+            has_xattrs=_supports_xattrs(path, "user" if self.user or PRIVILEGES.is_confined else "trusted"),
         )
 
     @cached_property

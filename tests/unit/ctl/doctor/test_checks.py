@@ -30,7 +30,7 @@ from knarr.ctl.local.doctor.checks import CHECKS, QUICK
 from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.doctor.facts import Facts, container_check
 from knarr.ctl.local.doctor.facts.cluster import Certificate
-from knarr.ctl.local.doctor.facts.disk import Disk
+from knarr.ctl.local.doctor.facts.disk import Disk, _supports_xattrs
 from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, PI, WSL
 from knarr.ctl.local.doctor.facts.kernel import Cgroups
 from knarr.ctl.local.doctor.facts.parsing import mount_of, parse_config, parse_mounts
@@ -238,6 +238,7 @@ def disk_with(**changes: Any) -> Any:
         (disk.inodes, disk_with(free_inodes=20), ERROR, "20 inodes", "ctl --state-dir DIR up"),
         (disk.inodes, disk_with(free_inodes=0, total_inodes=0), OK, "not limited", ""),
         (disk.upper_layer, disk_with(), OK, "ext4", ""),
+        (disk.upper_layer, disk_with(filesystem="tmpfs", has_xattrs=False), ERROR, "attributes", "--state-dir"),
         (disk.upper_layer, disk_with(filesystem="nfs4"), ERROR, "nfs4", "ctl --state-dir DIR up"),
         (disk.upper_layer, disk_with(filesystem="overlay"), ERROR, "overlay", "ctl --state-dir DIR up"),
         (disk.upper_layer, disk_with(filesystem="fuse.sshfs"), ERROR, "sshfs", "ctl --state-dir DIR up"),
@@ -559,3 +560,8 @@ def test_docker_networks_are_compared_with_the_routes_of_other_devices(routes: d
     parsed = [(ip_network(subnet), device) for subnet, device in routes.items()]
     [finding] = network.docker_networks(facts_with(docker_networks=[shop], all_routes=parsed))
     assert finding.level is level and text in finding.text
+
+
+def test_the_kernel_is_asked_whether_a_file_system_has_extended_attributes() -> None:
+    assert not _supports_xattrs(Path("/proc"), "user")
+    assert _supports_xattrs(Path("/dev/shm"), "security")
