@@ -49,37 +49,6 @@ SCORE_DESCRIPTIONS = {
     "ImageLocality": "having the pod's images",
     "DynamicResources": "the pod's preferred devices",
 }
-LEGACY_FILTER_NAMES = {
-    "NodeName": "node_name",
-    "NodeUnschedulable": "unschedulable",
-    "NodeReady": "ready",
-    "TaintToleration": "taints",
-    "NodeAffinity": "affinity",
-    "NodePorts": "ports",
-    "NodeResourcesFit": "fit",
-    "VolumeRestrictions": "volumes",
-    "NodeVolumeLimits": "volumes",
-    "VolumeBinding": "volumes",
-    "VolumeZone": "volumes",
-    "DynamicResources": "devices",
-    "InterPodAffinity": "neighbours",
-    "PodTopologySpread": "neighbours",
-}
-"""Maps scheduler filter names to the older names in ``NodeVerdict.refused_by``.
-
-Clients depend on the exact spelling.
-"""
-LEGACY_SCORE_NAMES = {
-    "NodeResourcesFit": "least-allocated",
-    "NodeResourcesBalancedAllocation": "balanced",
-    "PodTopologySpread": "spread",
-    "NodeAffinity": "preferred-affinity",
-    "InterPodAffinity": "preferred-neighbours",
-    "TaintToleration": "preferred-taints",
-    "ImageLocality": "images",
-    "DynamicResources": "preferred-devices",
-}
-"""Maps scheduler score plugin names to the older names in ``Score.name``. Clients depend on the exact spelling."""
 CONDITION_TAINT_PREFIX = "node.kubernetes.io/"
 """The prefix of the taints that are derived from node conditions. If a user removes one, it is added again."""
 
@@ -156,10 +125,9 @@ class Placement:
                 node=verdict.node,
                 fits=verdict.fits,
                 plugin=verdict.refused_by,
-                refused_by="" if verdict.fits else LEGACY_FILTER_NAMES[verdict.refused_by],
                 reasons=verdict.reasons,
                 scores=[
-                    pb.Score(plugin=name, name=LEGACY_SCORE_NAMES[name], points=points, weight=SCORES[name][1])
+                    pb.Score(plugin=name, points=points, weight=SCORES[name][1])
                     for name, points in verdict.scores.items()
                 ],
                 total=verdict.total,

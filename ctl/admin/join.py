@@ -1,9 +1,10 @@
 """``ctl join``: adds this host to an existing cluster, as a node or as a control plane."""
 
 import os
+import tempfile
 import time
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -22,7 +23,7 @@ from knarr.ctl.local.host.clients import peer_of
 from knarr.ctl.local.host.firewall import firewall_warnings
 from knarr.ctl.local.host.ports import check_available
 from knarr.ctl.local.host.rootless.namespaces import as_root
-from knarr.ctl.local.membership import controlplane, discovery, kubeadm
+from knarr.ctl.local.membership import controlplane, discovery, kubeadm, running_release
 from knarr.ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, read_shared
 from knarr.ctl.local.membership.discovery import DiscoveredCluster, Refused
 from knarr.ctl.local.state import unfinished
@@ -38,6 +39,15 @@ from knarr.ctl.local.state.settings import Settings, flag
 from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.rpc.tls import default_context
 from knarr.storage.files import replace_file
+
+
+@dataclass(frozen=True)
+class _NodeLogin:
+    """The joining node's key and client certificate, and an API client that uses them."""
+
+    key: ec.EllipticCurvePrivateKey
+    certificate: bytes
+    api: discovery.ClusterApi
 
 
 @cli.command()
@@ -129,13 +139,16 @@ def join(
         if (read_settings(layout) if layout.settings.exists() else None) != before:
             raise LocalClusterError(f"another command has just changed {layout.state_dir}: run this command again")
         _check_name_is_free(cluster, settings)
+        login = _log_in(cluster, nodes(settings)[0].name)  # a token may not list the nodes
+        if shared:
+            running_release.check_other_hosts(login.api)
         if before:
             _reset_membership(layout)
         check_available(components(joining))
         write_settings(layout, settings)  # first, because the rollback reads them to find what to remove
         try:
             if bundle is None:
-                _get_certificates(joining, cluster, published)
+                _get_certificates(joining, cluster, login, published)
             else:
                 controlplane.add_member(joining, bundle)
             bring_up(joining, cli.inform)
@@ -235,31 +248,40 @@ def _check_name_is_free(cluster: DiscoveredCluster, settings: Settings) -> None:
     )
 
 
-def _get_certificates(local: LocalCluster, cluster: DiscoveredCluster, published: kubeadm.KubeadmConfig | None) -> None:
-    """Get the certificates of this node. Raises LocalClusterError, NotWritable."""
+def _log_in(cluster: DiscoveredCluster, node_name: str) -> _NodeLogin:
+    """Get a client certificate for the node, without storing it on this host. Raises LocalClusterError, OSError."""
+    key = nodecertificates.generate_key()
+    certificate = discovery.certificate(cluster.api, nodecertificates.CLIENT, key, node_name)
+    tls = default_context(cadata=cluster.ca.decode())
+    with tempfile.NamedTemporaryFile(buffering=0) as file:  # ssl reads keys only from files
+        file.write(certificate + nodecertificates.to_pem(key))
+        tls.load_cert_chain(file.name)
+    return _NodeLogin(key, certificate, discovery.ClusterApi(cluster.api.host, cluster.api.port, tls))
+
+
+def _get_certificates(
+    local: LocalCluster, cluster: DiscoveredCluster, login: _NodeLogin, published: kubeadm.KubeadmConfig | None
+) -> None:
+    """Get and store the certificates of this node. Raises LocalClusterError, NotWritable."""
     layout = local.layout
     node = nodes(local.settings)[0]
-    keys = {node.kubelet: nodecertificates.generate_key(), SERVING: nodecertificates.generate_key()}
-    client_certificate = discovery.certificate(cluster.api, nodecertificates.CLIENT, keys[node.kubelet], node.name)
+    serving_key = nodecertificates.generate_key()
     try:
         layout.pki.mkdir(mode=0o700, parents=True, exist_ok=True)
         _write(layout, "ca.crt", cluster.ca)
-        _write_pair(layout, node.kubelet, keys[node.kubelet], client_certificate)
+        _write_pair(layout, node.kubelet, login.key, login.certificate)
         for suffix in ("crt", "key"):  # commands on this host have the permissions of its node
             (layout.pki / f"admin.{suffix}").symlink_to(f"{node.kubelet}.{suffix}")
-        tls = default_context(cadata=cluster.ca.decode())
-        tls.load_cert_chain(layout.tls(node.kubelet).cert, layout.tls(node.kubelet).key)
-        api = discovery.ClusterApi(cluster.api.host, cluster.api.port, tls)
         if published is not None:
             if local.settings.proxy:
-                kubeadm.check_permissions(api)
-            served = kubeadm.serving_certificate(local.settings, keys[SERVING], published)
-            _write_pair(layout, SERVING, keys[SERVING], served)
+                kubeadm.check_permissions(login.api)
+            served = kubeadm.serving_certificate(local.settings, serving_key, published)
+            _write_pair(layout, SERVING, serving_key, served)
             _write(layout, "ca.crt", cluster.ca + served)  # commands on this host verify the kubelet's certificate
             return
         hosts = (node.name, node.ip)
-        served = discovery.certificate(api, nodecertificates.SERVING, keys[SERVING], node.name, hosts)
-        _write_pair(layout, SERVING, keys[SERVING], served)
+        served = discovery.certificate(login.api, nodecertificates.SERVING, serving_key, node.name, hosts)
+        _write_pair(layout, SERVING, serving_key, served)
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
 

@@ -33,8 +33,8 @@ OWN_BUNDLES = (
     "respectively, to the system's (/etc/ssl/certs/ca-certificates.crt on Debian)."
 )
 REPLACED = (
-    "The CA of knarr 0.3 has been replaced, and its key deleted. Run 'ctl upgrade' for each cluster that still runs "
-    "0.3, and update the copies that you have made with 'ctl trust --print'."
+    "The CA of knarr 0.3 has been replaced, and its key deleted. Run 'ctl down' and 'ctl up' for each cluster that "
+    "still runs 0.3, and update the copies that you have made with 'ctl trust --print'."
 )
 NOT_REPLACED = "the CA of knarr 0.3 stays in use: fix this and run 'ctl trust' again, or skip these stores with --only"
 

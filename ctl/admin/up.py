@@ -50,6 +50,7 @@ from knarr.ctl.local.host.rootless.namespaces import as_root, print_limitations
 from knarr.ctl.local.host.stored_commands import update_stored_commands
 from knarr.ctl.local.membership import kubeadm, members, registry_hosting
 from knarr.ctl.local.membership.pod_ranges import check_ranges
+from knarr.ctl.local.membership.running_release import check_this_host
 from knarr.ctl.local.membership.upgrade_lock import upgrade_lock
 from knarr.ctl.local.membership.worker_certificates import renew_worker
 from knarr.ctl.local.state import unfinished, upgrade_notes, wireguard
@@ -282,6 +283,7 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
         raise LocalClusterError("a rootless host cannot encrypt traffic: use root here, or a cluster without --encrypt")
     if settings.wireguard:
         wireguard.check_kernel()
+    check_this_host(cluster)
     address_change.stop_outdated_components(cluster, report)
     desired = components(cluster)
     absent = missing(layout, desired)
@@ -305,10 +307,10 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
         address_change.check_own_node(cluster, report)
     try:
         prepare(cluster)
-        with supervisor_client.ensure_running(layout) as is_new:
+        with supervisor_client.ensure_running(layout):
             ensure_keys = partial(_ensure_keys, cluster, report, overdue.keys(), is_starting=bool(absent))
-            # A supervisor that was running may be of a version that cannot load modules later.
-            supervisor_client.warm(layout, [*absent, *old], meanwhile=ensure_keys, loads_all=not is_new)
+            # Loading modules later would lengthen the pause while an old component is being replaced.
+            supervisor_client.warm(layout, [*absent, *old], meanwhile=ensure_keys, loads_all=bool(old))
             if settings.store:
                 asyncio.run(register(cluster))
             if old:

@@ -21,6 +21,7 @@ from knarr.ctl.local.host.restart import find_superseded, restart_components
 from knarr.ctl.local.host.rootless.namespaces import as_root
 from knarr.ctl.local.host.stored_commands import update_stored_commands
 from knarr.ctl.local.membership.overview import Machine
+from knarr.ctl.local.membership.running_release import check_this_host
 from knarr.ctl.local.membership.upgrade_lock import upgrade_lock
 from knarr.ctl.local.membership.upgrade_order import upgrade_blockers
 from knarr.ctl.local.state import unfinished, upgrade_notes
@@ -37,6 +38,10 @@ from knarr.installation.stale_code import stale_code_error
 
 TRIES = 5
 """How many times an unresponsive control plane is queried."""
+ADVICE = (
+    "The other components are running. Fix the cause and run 'ctl upgrade' to continue. To go back to the previous "
+    "version, restore a full backup from before the upgrade (see docs/upgrading.md)."
+)
 
 
 @cli.command()
@@ -73,6 +78,7 @@ def upgrade(
             raise LocalClusterError(
                 "no component is running here: 'ctl up' starts the cluster with the installed version"
             )
+        check_this_host(cluster)
         hosts: list[Machine] = []
         with upgrade_notes.report_after(layout, cli.inform):
             old = find_superseded(layout, running)
@@ -104,7 +110,7 @@ def _replace_cluster(
             with _new_supervisor(cluster, running):
                 bring_up(cluster, cli.inform, old)
         except LocalClusterError as err:
-            raise LocalClusterError(f"{err}\n{_rollback_advice(cluster.settings, hosts)}") from err
+            raise LocalClusterError(f"{err}\n{ADVICE}") from err
     return hosts
 
 
@@ -117,7 +123,7 @@ def _replace_runtimes(cluster: LocalCluster, running: Sequence[Component], old: 
             supervisor_client.supervise(cluster, running)
     except (LocalClusterError, ExceptionGroup) as failure:
         text = "; ".join(map(str, expected_errors(failure, LocalClusterError)))
-        raise LocalClusterError(f"{text}\n{_rollback_advice(cluster.settings, [])}") from failure
+        raise LocalClusterError(f"{text}\n{ADVICE}") from failure
 
 
 def _list_hosts(layout: Layout) -> list[Machine]:
@@ -137,15 +143,6 @@ def _new_supervisor(cluster: LocalCluster, running: Sequence[Component]) -> Iter
         supervisor_client.ensure(cluster.layout)
         supervisor_client.supervise(cluster, running)
         yield
-
-
-def _rollback_advice(settings: Settings, hosts: Sequence[Machine]) -> str:
-    """Return instructions for continuing or rolling back a failed upgrade."""
-    previous = next((release_of(host.node) for host in hosts if host.name == settings.node_name and host.node), "")
-    return (
-        f"The other components are running. Fix the cause and run 'ctl upgrade' to continue; to roll back, install "
-        f"knarr {previous or 'in its previous version'} and run 'ctl upgrade --force'."
-    )
 
 
 def next_steps(settings: Settings, hosts: Sequence[Machine]) -> list[str]:

@@ -16,7 +16,6 @@ from knarr.ctl.lib.console.spinner import Upload, spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.build.output import write_layout, write_stream
-from knarr.rpc.blocking_client import is_implemented
 from knarr.trees.entry import CHUNK_BYTES
 
 if TYPE_CHECKING:
@@ -77,7 +76,7 @@ async def load(
 
 async def _upload(images: "ImagesStub", chunks: "Iterable[pb.Chunk]", quiet: bool) -> list[str]:
     """Load an archive, and return the names of its images. As in Docker, only a terminal shows the progress."""
-    if quiet or not sys.stdout.isatty() or not await is_implemented(images.LoadWithProgress([pb.Chunk()])):
+    if quiet or not sys.stdout.isatty():
         return [*(await images.Load(chunks)).images]
     display = Transfer()
     result = ""

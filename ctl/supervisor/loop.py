@@ -24,7 +24,7 @@ from knarr.ctl.supervisor import children, logs, policy, probe
 from knarr.ctl.supervisor.address_watcher import AddressWatcher
 from knarr.ctl.supervisor.fork_client import ForkServer
 from knarr.ctl.supervisor.renewer import Renewer
-from knarr.ctl.supervisor.spec import ComponentSpec, Job, describe_exit, exit_reason, read_jobs
+from knarr.ctl.supervisor.spec import ComponentSpec, Job, describe_exit, exit_reason
 from knarr.ctl.supervisor.state import Child, Request, unknown_status
 from knarr.linux import compat
 from knarr.processes import liveness
@@ -455,7 +455,7 @@ class Supervisor:
         self.log_bytes_max = message["log_bytes_max"]
         self.log_files = message["log_files"]
         self.events_argv = message["news"]
-        jobs = read_jobs(message)
+        jobs = {name: Job(**fields) for name, fields in message["jobs"].items()}
         self.backup = jobs["backup"]
         self.renewer.configure(jobs["renewal"].argv, jobs["renewal"].env, time.monotonic())
         parts = {spec["name"]: spec for spec in message["parts"]}

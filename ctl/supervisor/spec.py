@@ -55,20 +55,6 @@ class Job:
         return {"argv": self.argv, "env": self.env, "directory": self.directory}
 
 
-def write_jobs(backup: Job, renewal: Job) -> dict[str, Any]:
-    """Serialize the backup and renewal jobs, both in the current format and in the format of older supervisors."""
-    released = {"backups": [backup.directory, backup.argv, backup.env], "renewal": [renewal.argv, renewal.env]}
-    return {"jobs": {"backup": backup.fields(), "renewal": renewal.fields()}, **released}
-
-
-def read_jobs(message: Mapping[str, Any]) -> dict[str, Job]:
-    """Parse the backup and renewal jobs from a request, in either the current or the older format."""
-    if "jobs" in message:
-        return {name: Job(job["argv"], job["env"], job["directory"]) for name, job in message["jobs"].items()}
-    directory, argv, env = message.get("backups", ("", [], {}))
-    return {"backup": Job(argv, env, directory), "renewal": Job(*message.get("renewal", ()))}
-
-
 INTENTIONAL_EXIT_CODES = (0, -signal.SIGKILL, -signal.SIGTERM, -signal.SIGINT)
 """Exit codes of a process that was stopped on purpose."""
 

@@ -61,7 +61,6 @@ class Family(NamedTuple):
         return ["default", *(path.name for path in self.devices.iterdir() if path.name not in ("all", "default"))]
 
 
-# Earlier releases recorded their change in empty tables of these names, and still remove them after a downgrade.
 IPV4 = Family("knarr_turned_on_forwarding", Path("/proc/sys/net/ipv4/conf"))
 IPV6 = Family("knarr_turned_on_ipv6_forwarding", Path("/proc/sys/net/ipv6/conf"))
 IPV6_ADDRESSES = Path("/proc/thread-self/net/if_inet6")

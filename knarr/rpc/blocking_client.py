@@ -16,7 +16,7 @@ from knarr.rpc.targets import NOT_CONNECTED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterable, Callable, Coroutine, Generator, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
     from typing import Any, Self, TypeVar
 
     from google.protobuf.descriptor import ServiceDescriptor
@@ -57,19 +57,6 @@ def failure_of(err: BaseException) -> CallFailed | None:
     pairs = iter(err.trailing_metadata() or ())  # dict() of grpcio's own type fails before 1.80
     details = err.details() or ""
     return CallFailed(err.code().name, details, dict(pairs), is_unsent=details.startswith(NOT_CONNECTED))
-
-
-async def is_implemented(probe: AsyncIterable[object]) -> bool:
-    """Run ``probe``, a streaming call without any effect, and return False if the server is too old for its method.
-
-    Use this before you upload data that cannot be read again for a second attempt, such as standard input.
-    """
-    try:
-        async for _ in probe:
-            pass
-    except CallFailed as err:
-        return err.code != "UNIMPLEMENTED"
-    return True
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:

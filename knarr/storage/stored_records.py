@@ -26,7 +26,7 @@ def check_version(row: object, supported: int, source: object) -> None:
 
 
 def from_stored(cls: type[T], row: Mapping[str, Any]) -> T:
-    """Create a dataclass instance from a stored record. Unknown fields are ignored, so that users can downgrade.
+    """Create a dataclass instance from a stored record. Unknown fields are ignored.
 
     Raises TypeError if a field is missing or ``row`` is not a mapping.
     """

@@ -272,10 +272,9 @@ class KernelTable:
             self._send(self._removal())
 
     def _removal(self) -> list[Request]:
-        """Return the requests that delete the table, and the ``_outside_`` table of older versions, if they exist."""
-        names = (self.name, self.name.replace("_pods_", "_outside_"))
+        """Return the requests that delete the table, if it exists."""
         # Adding a table first keeps the deletion from failing if it does not exist.
-        return [request for name in names for request in (nft.add_table(name), nft.delete_table(name))]
+        return [nft.add_table(self.name), nft.delete_table(self.name)]
 
     def _send(self, requests: list[Request]) -> None:
         self._kernel().request(*nft.transaction(requests))

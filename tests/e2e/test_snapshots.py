@@ -167,7 +167,7 @@ def test_a_snapshot_of_the_last_release_opens_and_is_verified() -> None:
         assert "files" not in json.loads((user.home / "old/snapshot.json").read_text())
         read = "ctl exec db-0 -- busybox grep -c start /data/log"
         assert sh(user, f"ctl test-cluster --snapshot old --save new -- {read}") == "2\n"
-        assert sh(user, f"{old} test-cluster --snapshot new -- {read}") == "3\n"
+        assert sh(user, f"ctl test-cluster --snapshot new -- {read}") == "3\n"
         for damage in (
             "truncate -s 512 volumes/*",
             "echo [] >cri/images/catalog.json",

@@ -12,7 +12,7 @@ RELEASE = "knarr.dev/release"
 TUNNEL = "knarr.dev/wireguard"
 """The node annotation with the host's WireGuard public key and port, as ``KEY:PORT``, if traffic is encrypted."""
 RESTRICTED = "knarr.dev/restricted"
-"""The annotation that marks a node as needing only the node authorizer's permissions. The node cannot remove it."""
+"""The annotation that keeps an API server of knarr 0.8 from granting a node wider rights. The node cannot remove it."""
 LEFT = "knarr.dev/left"
 """The annotation that marks a node whose host has left the cluster.
 
@@ -42,11 +42,6 @@ def runs_knarr_kubelet(node: Node) -> bool:
     """Return whether the node runs knarr's kubelet. Also return True if the node has not reported a version yet."""
     version = node.status.nodeInfo.kubeletVersion
     return not version or version.endswith(VERSION_SUFFIX)
-
-
-def is_unrestricted(node: Node) -> bool:
-    """Whether the node runs a version of knarr from before the node authorizer."""
-    return node.status.nodeInfo.kubeletVersion.endswith(VERSION_SUFFIX) and RESTRICTED not in node.metadata.annotations
 
 
 def admin_taints(node: Node) -> list[str]:

@@ -64,8 +64,7 @@ def _node(node: str, request: Request, feed: Feed) -> Iterator[str]:
     yield from _own_name(node, request, feed)
     new, old = request.obj, request.old or core.Node()
     if new is None:
-        if not nodes.is_unrestricted(old):
-            yield "may not delete itself, since it would re-register without its taints: ask an administrator"
+        yield "may not delete itself, since it would re-register without its taints: ask an administrator"
         return
     if request.old is not None and new.spec.taints != old.spec.taints:
         yield "is not allowed to modify taints"
@@ -77,7 +76,7 @@ def _node(node: str, request: Request, feed: Feed) -> Iterator[str]:
     has_returned = request.old is None and revocations.has_returned(request.user.valid_from_s, time.time())
     if has_returned or revocations.RETURNED in old.metadata.annotations:
         new.metadata.annotations[revocations.RETURNED] = "true"
-    if nodes.is_unrestricted(new) and not nodes.is_unrestricted(old):  # a node never regains the wider permissions
+    if nodes.RESTRICTED in old.metadata.annotations:
         new.metadata.annotations[nodes.RESTRICTED] = "true"
 
 

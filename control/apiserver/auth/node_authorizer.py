@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from knarr.control.api.cluster import apiservers
-from knarr.control.api.cluster.nodes import LEASE_NAMESPACE, UPGRADE_LEASE, is_unrestricted
+from knarr.control.api.cluster.nodes import LEASE_NAMESPACE, UPGRADE_LEASE
 from knarr.control.api.formats.selectors import required_value
 from knarr.control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
 from knarr.control.api.kinds import by_name
@@ -52,7 +52,7 @@ def is_node_allowed(node: str, request: Attributes, feed: Feed) -> bool:
         return True
     if any(rbac.allows(node_rule, request.verb, request.group, request.resource) for node_rule in EVERY_NODE):
         return True
-    return is_proxy_allowed(request, feed) or (_is_needed_before_upgrade(request) and is_legacy_node(node, feed))
+    return is_proxy_allowed(request, feed)
 
 
 def is_proxy_allowed(request: Attributes, feed: Feed) -> bool:
@@ -88,21 +88,6 @@ class _GatewayObjects:
     def get(self, resource: str, key: str) -> None:
         # The proxy's permissions do not depend on any other objects.
         return None
-
-
-def is_legacy_node(node: str, feed: Feed) -> bool:
-    """Return whether the node runs an older version of knarr, which needs broader permissions."""
-    obj = _get("nodes", "", node, feed)
-    return obj is not None and is_unrestricted(obj)
-
-
-def _is_needed_before_upgrade(request: Attributes) -> bool:
-    """Return whether kubelets and proxies of older knarr versions need to make this request."""
-    if request.group or request.verb not in READ.split():
-        return False
-    if request.resource == "secrets":
-        return required_value(request.field_selector, "type") == ingress.TLS_SECRET
-    return request.resource in ("pods", "persistentvolumeclaims", "persistentvolumes")
 
 
 def _get(plural: str, namespace: str, name: str, feed: Feed) -> Any:

@@ -234,7 +234,7 @@ async def _targets(registry: Registry, client: "Client", request: pb.RemoveReque
     """Kind, namespace and name of the objects to delete. Raises an ApiError if something is wrong with the request."""
     has_selectors = bool(request.label_selector or request.field_selector or request.everything)
     if request.manifests:
-        if has_selectors:  # an older ctl sends them; after this error it does the command itself
+        if has_selectors:
             raise errors.BadRequest("selectors cannot be combined with manifests")
         manifests = await compute(_parse_manifests, request)
         return [(kind, manifest.obj.metadata.namespace, manifest.obj.metadata.name) for kind, manifest in manifests]

@@ -114,11 +114,7 @@ class Sessions:
         """Serialize the sessions as JSON, omitting sessions that are not tied to a Linux user."""
         self._forget()
         return json.dumps(
-            {
-                key: asdict(session, dict_factory=_to_stored_fields)
-                for key, session in self._sessions.items()
-                if session.owner is not None
-            }
+            {key: asdict(session) for key, session in self._sessions.items() if session.owner is not None}
         )
 
     def load(self, text: str) -> bool:
@@ -140,11 +136,6 @@ class Sessions:
             key: invitation for key, invitation in self._invitations.items() if invitation.is_valid(now, INVITATION_S)
         }
         self._sessions = {key: session for key, session in self._sessions.items() if session.is_valid(now, SESSION_S)}
-
-
-def _to_stored_fields(fields: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Convert dataclass fields to a dict, omitting ``manager``, which earlier releases could not load."""
-    return {name: value for name, value in fields if name != "manager"}
 
 
 def _user(fields: dict[str, Any]) -> User:

@@ -19,7 +19,6 @@ from knarr.cri_runtime.engine.runtime import runtime_paths
 from knarr.cri_runtime.images.docker_format import familiar
 from knarr.formats.redaction import redact
 from knarr.protos.knarr import images_pb2 as pb
-from knarr.rpc.blocking_client import is_implemented
 
 
 async def commit(engine: Engine, container: Container, new: pb.NewImage, config: Config, pause: bool) -> str:
@@ -86,7 +85,7 @@ async def load(engine: Engine, archive: AsyncIterator[bytes], quiet: bool) -> As
     """Load the images in an archive, and yield the messages that ``docker load`` prints."""
     chunks = (pb.Chunk(data=data) async for data in archive)
     loaded: Sequence[str] = []
-    if quiet or not await is_implemented(engine.images.LoadWithProgress(_empty_archive())):
+    if quiet:
         loaded = (await engine.images.Load(chunks)).images
     else:
         async for progress in engine.images.LoadWithProgress(chunks):
@@ -100,10 +99,6 @@ async def load(engine: Engine, archive: AsyncIterator[bytes], quiet: bool) -> As
         publish(engine, "load", image)
     for name in loaded:
         yield {"stream": f"Loaded image: {familiar(name)}\n" if name in names else f"Loaded image ID: {name}\n"}
-
-
-async def _empty_archive() -> AsyncIterator[pb.Chunk]:
-    yield pb.Chunk()
 
 
 async def save(engine: Engine, names: Sequence[str]) -> AsyncIterator[bytes]:

@@ -38,13 +38,8 @@ def store_access(cluster: LocalCluster) -> "tuple[list[str], TLS | None]":
 
 
 def store_tls(layout: Layout) -> "TLS":
-    """Return the client credentials for the local store. A store from an older release needs the admin certificate."""
-    from knarr.ctl.local.host import processes
-
-    admin = layout.admin_tls()
-    process = processes.read_pid_file(layout.pid_file("store"))
-    is_older = process is not None and f"--trusted-ca-file={admin.ca}" in processes.command_line(process.pid)
-    return admin if is_older else layout.tls(STORE_CLIENT)
+    """Return the client credentials for the local store."""
+    return layout.tls(STORE_CLIENT)
 
 
 def api_servers(cluster: LocalCluster) -> list[str]:

@@ -1,6 +1,5 @@
 """Restarts components that run an outdated version of knarr, while pods keep running."""
 
-import asyncio
 import os
 import sys
 import time
@@ -10,20 +9,15 @@ from dataclasses import replace
 from pathlib import Path
 
 from knarr.ctl.local.host import processes, supervisor_client
-from knarr.ctl.local.host.clients import api_servers, store_tls
+from knarr.ctl.local.host.clients import api_servers
 from knarr.ctl.local.host.connection_hold import hold_connections
 from knarr.ctl.local.host.converge import STOP_GRACE_S, Reporter, changed_flags, converge, stored_command_lines
-from knarr.ctl.local.host.port_forwarder.start import REPORT, knows_borrowed_ports
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import Component, components
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.installation import packages
-from knarr.linux import procfs
 from knarr.processes import subprocesses
-
-FORWARDER_TIMEOUT_S = 30.0
-"""How long to wait for the monitor to start a new port forwarder."""
 
 
 def find_outdated(layout: Layout, desired: Sequence[Component]) -> list[Component]:
@@ -110,7 +104,7 @@ async def restart_components(cluster: LocalCluster, old: Sequence[Component], re
     """
     layout = cluster.layout
     all_components = components(cluster)
-    together = len(api_servers(cluster)) > 1 or store_tls(layout) == layout.admin_tls()
+    together = len(api_servers(cluster)) > 1
     for step in restart_groups(old, all_components, together):
         others = [
             component for component in all_components if component not in step and processes.find(component, layout)
@@ -120,8 +114,7 @@ async def restart_components(cluster: LocalCluster, old: Sequence[Component], re
         if not running:
             continue  # it has exited meanwhile; the caller starts missing components
         before = [replace(component, argv=processes.command_line(process.pid)) for component, process in running]
-        if is_proxy := step[0].name == "proxy":
-            await _replace_old_forwarder(layout)
+        is_proxy = step[0].name == "proxy"
         try:
             with hold_connections(cluster.settings) if is_proxy else nullcontext():
                 for _, process in reversed(running):
@@ -135,20 +128,3 @@ async def restart_components(cluster: LocalCluster, old: Sequence[Component], re
                     supervisor_client.launch(component, layout).release()
                 supervisor_client.supervise(cluster, [*others, *before])
             raise
-
-
-async def _replace_old_forwarder(layout: Layout) -> None:
-    """Restart the port forwarder if it is too old to understand the new proxy's NAT rules."""
-    if not layout.rootless.exists() or knows_borrowed_ports(layout.logs):
-        return
-    for pid in procfs.pids():
-        argv = [*processes.command_line(pid)]
-        is_forwarder = argv[-4:-2] in (["-m", "ctl.outside"], ["-m", "knarr.ctl.outside"])
-        if not is_forwarder or Path(argv[-1]).resolve() != (layout.logs / REPORT).resolve():
-            continue
-        if process := processes.identify(pid):
-            await subprocesses.stop(process, STOP_GRACE_S)
-            deadline = time.monotonic() + FORWARDER_TIMEOUT_S
-            while not knows_borrowed_ports(layout.logs) and time.monotonic() < deadline:  # noqa: ASYNC110 - a file
-                await asyncio.sleep(0.05)
-            return

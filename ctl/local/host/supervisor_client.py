@@ -20,7 +20,7 @@ from knarr.ctl.local.state.errors import ComponentFailed, LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.supervisor.children import writable_log
 from knarr.ctl.supervisor.policy import BACKOFF_MAX_S, BACKOFF_SHORT_S
-from knarr.ctl.supervisor.spec import Job, write_jobs
+from knarr.ctl.supervisor.spec import Job
 from knarr.linux import procfs
 from knarr.processes import child, subprocesses
 
@@ -194,7 +194,7 @@ def warm(layout: Layout, absent: Sequence[Component], meanwhile: Callable[[], No
             meanwhile()
         finally:  # a fork server that is still importing would outlive the supervisor of a failed start
             with waiting_for("Python to load the components"), suppress(OSError, ValueError):
-                connection.receive()  # an error, if the supervisor is of an older version
+                connection.receive()
 
 
 async def load(component: Component, layout: Layout) -> None:
@@ -265,7 +265,7 @@ def supervise(cluster: LocalCluster, desired: Sequence[Component]) -> None:
         "log_bytes_max": settings.log_bytes_max,
         "log_files": settings.log_files,
         "news": [sys.executable, "-P", "-m", "knarr.ctl.local.host.restart_events", str(layout.state_dir)],
-        **write_jobs(backup, renewal),
+        "jobs": {"backup": backup.fields(), "renewal": renewal.fields()},
     }
     if (connection := _connect(layout, TIMEOUT_S)) is None:
         log = layout.log(NAME)
@@ -293,7 +293,7 @@ def expect(cluster: LocalCluster, is_due: bool) -> None:
 def renewal_failure(layout: Layout) -> str:
     """Return the error from the supervisor's last certificate renewal, or an empty string."""
     if (connection := _connect(layout)) is not None:
-        with closing(connection), suppress(LocalClusterError):  # an older supervisor does not know the request
+        with closing(connection), suppress(LocalClusterError):  # 'ctl status' reports a supervisor that hangs
             return str(connection.request({"do": "renewal"})["failure"])
     return ""
 
@@ -304,7 +304,7 @@ def interrupt(layout: Layout) -> None:
 
 
 def _notify(layout: Layout, request: Mapping[str, Any]) -> None:
-    """Send a request to the supervisor and ignore errors, since an older supervisor may not support the request."""
+    """Send a request to the supervisor and ignore errors, which must not keep ``ctl down`` from stopping it."""
     if (connection := _connect(layout)) is not None:
         with suppress(LocalClusterError):
             connection.request(request)

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from knarr.control.api.cluster.nodes import release_of, runs_knarr_kubelet
 from knarr.ctl.local.membership.overview import Machine
 
-MAX_MINOR_SKEW = 7
+MAX_MINOR_SKEW = 1
 """The maximum version skew between the hosts of a cluster, in minor versions."""
 
 
@@ -17,15 +17,15 @@ def upgrade_blockers(target: str, name: str, hosts: Sequence[Machine]) -> Iterat
     """Yield each reason why the node ``name`` cannot be upgraded to the release ``target`` yet."""
     others = [host for host in hosts if host.name != name]
     planes = [host for host in others if host.is_control_plane]
-    for host in others:
+    for host in hosts:
         if (
             host.node is not None
             and runs_knarr_kubelet(host.node)
             and not are_compatible(target, release_of(host.node))
         ):
             yield (
-                f"{host.name} runs knarr {release_of(host.node)}, which is not compatible with {target}: upgrade all "
-                "hosts to the minor versions in between, one at a time"
+                f"{host.name} runs knarr {release_of(host.node) or '0.1'}, which cannot run beside {target}: run "
+                "'ctl down' on every host, install the same version on all, and run 'ctl up' on each"
             )
     is_external = any(
         host.member and host.member.has_external_store for host in hosts

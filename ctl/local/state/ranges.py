@@ -6,7 +6,7 @@ from ipaddress import IPv4Network
 NETWORKS = 50
 """The number of values for ``--network``, which limits how many clusters can run at once."""
 FIRST_NETWORKS = 10
-"""The number of ``--network`` values that older releases support. ``ctl kind`` clusters avoid these values."""
+"""The number of ``--network`` values whose pod ranges begin at 10.244. ``ctl kind`` clusters avoid these values."""
 LOAD_BALANCERS = IPv4Network("10.98.0.0/16")
 """The addresses of all clusters' load balancers."""
 NODE_PREFIX = 24

@@ -14,10 +14,7 @@ from knarr.ctl.local.state.upgrade_notes import mark_current
 from knarr.storage.files import replace_file
 
 UPSTREAM_NODE_NAME = "kubernetes_node_name"
-"""The JSON key that replaces ``node_name`` for a cluster created with ``--kubernetes``.
-
-Older releases reject a file without ``node_name``, which keeps them from running their API server on Kubernetes' data.
-"""
+"""The key under which knarr 0.8 and earlier stored ``node_name`` for a cluster created with ``--kubernetes``."""
 
 
 def read_settings(layout: Layout) -> Settings:
@@ -66,14 +63,9 @@ def _follow_move(layout: Layout, settings: Settings) -> Settings:
 
 
 def write_settings(layout: Layout, settings: Settings) -> None:
-    """Store ``settings``. The file is replaced atomically, so a crash leaves the old or the new one.
-
-    Defaults are omitted: after a downgrade, the earlier version may not know all settings.
-    """
+    """Store ``settings``. The file is replaced atomically, so a crash leaves the old or the new one."""
     defaults = {field.name: field.default for field in fields(Settings)}
     non_default = {name: value for name, value in asdict(settings).items() if value != defaults[name]}
-    if settings.kubernetes_version:
-        non_default[UPSTREAM_NODE_NAME] = non_default.pop("node_name")
     if not layout.settings.exists():
         mark_current(layout)
     replace_file(layout.settings, json.dumps(non_default, indent=2) + "\n", durable=True)

@@ -9,10 +9,9 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, cast
 
 from knarr.cri_runtime.build.context.ignore import Ignore
-from knarr.cri_runtime.build.context.packing import OnDenied, open_context, tar_directory
+from knarr.cri_runtime.build.context.packing import OnDenied, open_context
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.projects.build.changes import FORMAT, Comparison
-from knarr.rpc.blocking_client import CallFailed
 from knarr.trees.pack import pack
 from knarr.trees.tar_reader import chunks_of
 
@@ -38,15 +37,10 @@ Files = Directory | Iterable[bytes]
 async def send_build(images: "ImagesStub", start: pb.BuildStart, files: Files) -> AsyncIterator[pb.Progress]:
     """Run a build, and yield its progress. Raises BuildError, CallFailed."""
     if isinstance(files, Directory):
-        try:
-            async for progress in _build_directory(images, start, files):
-                yield progress
-            return
-        except CallFailed as err:
-            if err.code != "UNIMPLEMENTED":  # a runtime of an older release gets the whole directory
-                raise
-            files = tar_directory(files.path, files.ignore, files.on_denied)
-    async for progress in images.Build(_archive_requests(start, files)):
+        stream = _build_directory(images, start, files)
+    else:
+        stream = images.Build(_archive_requests(start, files))
+    async for progress in stream:
         yield progress
 
 

@@ -1,4 +1,4 @@
-"""One host is upgraded from a released version and rolled back, with its pods, containers and data."""
+"""One host is upgraded from the previous release while it runs, and from older ones after ``ctl down``."""
 
 import json
 import subprocess
@@ -43,13 +43,16 @@ LOGINS = {
 
 
 @pytest.fixture(scope="module")
-def with_engine(tmp_path_factory):
-    return releases.unpack(releases.WITH_ENGINE, tmp_path_factory.mktemp("release"))
+def previous(tmp_path_factory):
+    return releases.unpack(releases.PREVIOUS, tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture(scope="module")
 def before_engine(tmp_path_factory):
-    return releases.unpack(releases.BEFORE_ENGINE, tmp_path_factory.mktemp("release"))
+    tree = releases.unpack(releases.BEFORE_ENGINE, tmp_path_factory.mktemp("release"))
+    (tree / "knarr-0.1.0.dist-info").mkdir()  # this release reads its version from there
+    (tree / "knarr-0.1.0.dist-info/METADATA").write_text("Name: knarr\nVersion: 0.1.0\n")
+    return tree
 
 
 @pytest.fixture
@@ -76,68 +79,100 @@ def wait_for_starts(host, count):
     until(lambda: host.run(*page, check=False).stdout == "v\n" * count, timeout_s=60)
 
 
-def test_a_cluster_is_upgraded_and_rolled_back(host, with_engine):
-    old = partial(ctl_of, with_engine, host)
+def fill(host, old):
+    """Start a cluster with the pod web and the container web."""
     old("up")
     start_web(host.state_dir, old, "hello")
     old("image", "from-host", "busybox", "--tag", "busybox")
     old("container", "network", "create", "--label=kept=yes", "back")
     old("container", "run", "-d", "--name=web", "--network=back", *WEB)
+
+
+def pid_files(host):
+    return {path.name: path.read_text() for path in (host.state_dir / "run").glob("*.pid")}
+
+
+def test_the_previous_release_is_upgraded_while_it_runs_and_comes_back_from_a_backup(host, previous, tmp_path):
+    old = partial(ctl_of, previous, host)
+    fill(host, old)
+    old("backup", "create", "--full", str(tmp_path / "backup"))  # it restarts the container
+    wait_for_starts(host, 2)
+    old("rollout", "status", "daemonset/web", "--timeout=120s")
+    until(lambda: "Running" in old("get", "pods"), timeout_s=60)
     pod = old("get", "pods", "-o", "name").strip()
     identity = ("get", pod, "-o", "jsonpath={.status.containerStatuses[0].containerID}")
     before = old(*identity)
     address = old("get", "service", "web", "-o", "jsonpath={.spec.clusterIP}")
 
-    output = host.ctl("upgrade")
-    assert "ReadWriteOncePod is enforced" in output and "own CA" not in output
+    assert "upgraded to" in host.ctl("upgrade")
     assert host.ctl("upgrade").startswith("nothing to do") and host.ctl(*identity) == before
     assert host.ctl("exec", pod, "--", "busybox", "cat", "/w/index.html") == "hello\n"
     assert host.run("curl", "--silent", "--retry", "5", "--retry-all-errors", address).stdout == "hello\n"
-    assert host.ctl("container", "exec", "web", "cat", "/f") == "l\n"
-    wait_for_starts(host, 1)
+    assert host.ctl("container", "exec", "web", "cat", "/f") == "l\n" * 2
     host.ctl("container", "restart", "web")
-    wait_for_starts(host, 2)
-    host.ctl("container", "create", "--name=new", "--network=back", "-vdata:/data:ro", "busybox", "cat", "/data/f")
-    host.ctl("create", "configmap", "new")
-
-    host.ctl("down")
-    old("up")
     wait_for_starts(host, 3)
-    assert old("container", "exec", "web", "cat", "/f") == "l\n" * 3
-    assert old("container", "start", "-a", "new") == "v\n" * 3
-    assert old("container", "network", "inspect", "-f", "{{.Labels.kept}}", "back") == "yes\n"
-    old("get", "configmap", "new")
+
+    host.ctl("down", "--purge")
+    old("backup", "restore", str(tmp_path / "backup"))
+    old("up")
+    assert old("container", "run", "--rm", "--pull=never", "-vdata:/data", "busybox", "cat", "/data/f") == "v\n"
     old("rollout", "status", "daemonset/web", "--timeout=120s")
 
 
-def test_a_host_with_only_containers_is_upgraded_and_rolled_back(host, before_engine):
+@pytest.mark.parametrize(
+    "commit",
+    [
+        releases.WITH_ENGINE,
+        *(
+            pytest.param(commit, marks=pytest.mark.long)
+            for commit in (releases.WITH_SNAPSHOTS, releases.WITH_KIND, releases.BEFORE_RECORDED_OWNERS)
+        ),
+    ],
+)
+def test_an_older_cluster_is_refused_until_it_is_stopped_and_keeps_its_data(commit, tmp_path):
+    with Machines(2) as (host, other):
+        try:
+            old = partial(ctl_of, releases.unpack(commit, tmp_path), host)
+            fill(host, old)
+            join = old("token", "create").split()[1:]
+            before = pid_files(host)
+            for command in (("upgrade",), ("upgrade", "--force"), ("up",)):
+                assert "run 'ctl down' and then 'ctl up'" in host.refused(*command)
+            assert "run 'ctl down' on every host" in other.refused(*join)
+            assert pid_files(host) == before != {} and not (other.state_dir / "up.json").exists()
+            wait_for_starts(host, 1)
+
+            assert "cannot" not in host.ctl("down")
+            assert not (host.state_dir / "run").exists()
+            host.ctl("up")
+            wait_for_starts(host, 2)
+            assert host.ctl("container", "exec", "web", "cat", "/f") == "l\n" * 2
+            assert host.ctl("container", "network", "inspect", "-f", "{{.Labels.kept}}", "back") == "yes\n"
+            host.ctl("rollout", "status", "daemonset/web", "--timeout=120s")
+        finally:
+            host.run("ctl", "down", "--purge", check=False)
+
+
+def test_the_containers_of_the_first_format_are_stopped_in_order_and_keep_their_data(host, before_engine):
     old = partial(ctl_of, before_engine, host)
     old("image", "from-host", "busybox", "--tag", "busybox")
     old("container", "run", "-d", "--name=first", *WEB)
     old("container", "rename", "first", "web")
     old("container", "create", "--name=made", "busybox", "echo", "made")
-    assert host.ctl("container", "start", "-a", "made") == "made\n"  # the old runtime still runs
-    assert "run 'ctl upgrade'" in host.refused("container", "restart", "web")
+    orderly = "trap 'echo flushed; exit' TERM; echo ready; sleep 600 & wait"
+    old("container", "run", "-d", "--name=db", "busybox", "sh", "-c", orderly)
+    until(lambda: old("container", "logs", "db") == "ready\n")
+    assert "run 'ctl down' and then 'ctl up'" in host.refused("upgrade")
     wait_for_starts(host, 1)
 
-    output = host.ctl("upgrade")
-    assert [line.split()[0] for line in output.splitlines() if " is up " in line] == ["cri_runtime"]
-    assert not (host.state_dir / "pki").exists()
-    assert host.ctl("container", "exec", "web", "cat", "/f") == "l\n"
-    host.ctl("container", "restart", "web")
-    wait_for_starts(host, 2)
-    assert host.ctl("container", "port", "web") == "80/tcp -> 0.0.0.0:8080\n"
-    command = ("sh", "-c", "echo $A $(id -u); touch /x 2>/dev/null || echo read-only")
-    host.ctl("container", "create", "--name=new", "-eA=b", "-u7", "--read-only", "busybox", *command)
-
     host.ctl("down")
-    assert old("container", "start", "-a", "new") == "b 7\nread-only\n"
-    old("container", "start", "web")
-    wait_for_starts(host, 3)
-    assert old("container", "exec", "web", "cat", "/f") == "l\n" * 3
-    old("down")
+    assert host.ctl("container", "start", "-a", "made") == "made\n"
+    assert host.ctl("container", "logs", "db") == "ready\nflushed\n"
     host.ctl("container", "start", "web")
-    wait_for_starts(host, 4)
+    wait_for_starts(host, 2)
+    assert host.ctl("container", "exec", "web", "cat", "/f") == "l\n" * 2
+    assert host.ctl("container", "port", "web") == "80/tcp -> 0.0.0.0:8080\n"
+    assert not (host.state_dir / "pki").exists()
 
 
 def test_up_after_an_install_reports_what_changed(host, before_engine):
@@ -147,7 +182,7 @@ def test_up_after_an_install_reports_what_changed(host, before_engine):
     manifest.write_text(json.dumps(LOGINS))
     old("apply", "-f", str(manifest))
     old("wait", "--for=condition=Established", "crd/logins.example.com")
-    old("down")
+    host.ctl("down")
     output = host.ctl("up")
     assert all(text in output for text in ("ctl env", "--registry-pushes", "view, edit and admin", "RE2"))
     assert "RE2" not in host.ctl("up")
@@ -157,8 +192,7 @@ def test_up_after_an_install_reports_what_changed(host, before_engine):
 
 
 @pytest.mark.skipif(not BUILDX.exists(), reason="needs docker buildx")
-def test_a_project_is_built_at_each_stage_of_an_upgrade_and_a_rollback(host, tmp_path):
-    release = releases.unpack(releases.BEFORE_KEPT_CONTEXTS, tmp_path / "release")
+def test_a_project_is_built_at_each_stage_of_an_upgrade(host, previous, tmp_path):
     installed = tmp_path / "installed"
     ctl = partial(ctl_of, installed, host)
     project = tmp_path / "project"
@@ -178,7 +212,7 @@ def test_a_project_is_built_at_each_stage_of_an_upgrade_and_a_rollback(host, tmp
         for stage in stages:
             assert ctl("container", "run", "--rm", stage, "cat", "/base", "/app/stage") == f"base\n{stage}"
 
-    install(release)
+    install(previous)
     ctl("image", "from-host", "busybox", "--tag", "busybox")
     (project / "stage").write_text("old")
     ctl("image", "build", "--tag=old", str(project))
@@ -188,17 +222,11 @@ def test_a_project_is_built_at_each_stage_of_an_upgrade_and_a_rollback(host, tmp
     build("new")
     check("old", "mixed", "new")
 
-    ctl("down")
-    install(release)
-    check("new")
-    build("reverted")
-    check("reverted")
-
 
 @pytest.mark.long
 @pytest.mark.skipif(not BUILDX.exists(), reason="needs docker buildx")
-@pytest.mark.parametrize("commit", [releases.BEFORE_MOVES, releases.BEFORE_RECORDED_OWNERS])
-def test_compose_pods_host_paths_and_kept_contexts_survive_an_upgrade_and_a_rollback(rootless, commit):
+@pytest.mark.parametrize("commit", [releases.BEFORE_MOVES, releases.BEFORE_RECORDED_OWNERS, releases.PREVIOUS])
+def test_compose_pods_host_paths_and_kept_contexts_survive_an_upgrade(rootless, commit):
     old = releases.unpack(commit, rootless.home / "release")
     project = rootless.home / "project"
     project.mkdir()
@@ -235,9 +263,10 @@ def test_compose_pods_host_paths_and_kept_contexts_survive_an_upgrade_and_a_roll
             dev.terminate()
     use(old, "old", "old\n")
 
-    assert "upgraded to" in ctl_of(releases.PROJECT, rootless, "upgrade")
+    if commit == releases.PREVIOUS:
+        assert "upgraded to" in ctl_of(releases.PROJECT, rootless, "upgrade")
+    else:
+        assert "cannot run beside" in rootless.run("ctl", "upgrade", check=False).stderr
+        rootless.ctl("down")
+        rootless.ctl("up")
     use(releases.PROJECT, "new", "old new\n")
-
-    rootless.ctl("down")
-    ctl_of(old, rootless, "up")
-    use(old, "reverted", "old new reverted\n")

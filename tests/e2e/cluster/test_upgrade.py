@@ -1,5 +1,5 @@
-"""Three control planes and a node of an older version are upgraded in turn, while objects are written and a service is
-used. ``KNARR_OLD`` names other commits to upgrade from."""
+"""Three control planes and a node of the previous release are upgraded in turn, while objects are written and a
+service is used. ``KNARR_OLD`` names other commits to upgrade from."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -15,12 +15,7 @@ from support.web_pods import start_web
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.long, pytest.mark.timeout(1800)]
 
 Ctl = Callable[..., str]
-COMMITS = os.environ.get("KNARR_OLD", "").split() or [
-    releases.WITH_ENGINE,
-    releases.WITH_KIND,
-    releases.WITH_BORROWED_PORT,
-    releases.BEFORE_KEPT_CONTEXTS,
-]
+COMMITS = os.environ.get("KNARR_OLD", "").split() or [releases.PREVIOUS]
 
 
 @pytest.fixture(scope="module", params=COMMITS)

@@ -9,7 +9,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
-from support import csi_driver, releases
+from support import csi_driver
 from support.machines import Machine, Machines
 from support.programs import require, system_program
 from support.waiting import until
@@ -208,7 +208,7 @@ def test_renewed_certificates_are_served_without_a_restart(plane) -> None:
     pid = layout.pid_file("apiserver").read_text()
     for name in ("apiserver", "controllers", "scheduler", "addons", "front-proxy-client", "apiserver-client"):
         layout.tls(name).cert.write_text("")
-    plane.run(sys.executable, "-m", "knarr.ctl.local.service", "renew", str(layout.state_dir))
+    plane.run(sys.executable, "-m", "knarr.ctl.admin.service", "renew", str(layout.state_dir))
     plane.wait_for_status("addons", is_healthy=True)  # it compares each served certificate with its file
     # kube-apiserver closes its connections to kubelets when it first loads the new client certificate.
     page = ("exec", "daemonset/web", "--", "busybox", "cat", "/w/index.html")
@@ -234,20 +234,6 @@ def test_another_host_joins_restarts_and_leaves(plane, hosts) -> None:
     plane.ctl("delete", "pods", "--all", "--grace-period=1")
     assert "'ctl delete node b'" in worker.ctl("leave")
     plane.ctl("delete", "node", "b")
-
-
-def test_the_last_release_refuses_the_state_the_backup_and_the_join(plane, hosts, tmp_path) -> None:
-    def refusal(host: Machine, *words: str) -> str:
-        result = host.run("env", f"PYTHONPATH={release}", sys.executable, "-P", "-m", "knarr.ctl", *words, check=False)
-        assert result.returncode, result.stdout
-        return result.stderr
-
-    release = releases.unpack(releases.WITH_SNAPSHOTS, tmp_path)
-    backup = str(tmp_path / "backup.tar")
-    plane.ctl("backup", "create", backup)
-    assert "up.json" in refusal(plane, "up")
-    assert "newer than this one" in refusal(hosts[1], "backup", "restore", backup)
-    assert "another version of knarr" in refusal(hosts[1], *shlex.split(plane.ctl("token", "create"))[1:])
 
 
 def test_a_backup_is_restored_to_etcd_with_the_saved_choice(plane, tmp_path) -> None:

@@ -10,7 +10,6 @@ from knarr.ctl.local.membership.upgrade_lock import LEASE_S, holder
 from knarr.ctl.local.membership.upgrade_order import are_compatible, upgrade_blockers
 from knarr.ctl.local.state.components import Component, Probe
 from knarr.ctl.local.state.settings import Settings
-from knarr.installation.release import VERSION
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.coordination_v1_pb2 import Lease
 
@@ -45,11 +44,13 @@ def test_additional_nodes_are_upgraded_with_their_host() -> None:
 
 
 def test_excessive_version_skew_blocks_the_upgrade() -> None:
-    [blocker] = upgrade_blockers("0.10.0", "a", [machine("a", OLD), machine("b", NEW)])
-    assert blocker.startswith(f"b runs knarr {NEW}, which is not compatible with 0.10.0")
+    [blocker] = upgrade_blockers("0.3.0", "a", [machine("a", NEW), machine("b", OLD)])
+    assert blocker.startswith(f"b runs knarr {OLD}, which cannot run beside 0.3.0: run 'ctl down' on every host")
+    [blocker] = upgrade_blockers("0.3.0", "a", [machine("a", OLD), machine("b", NEW)])
+    assert blocker.startswith(f"a runs knarr {OLD}")
     external = machine("b", is_plane=False, member=None)
     external.node.status.nodeInfo.kubeletVersion = "v1.36.2"
-    assert [*upgrade_blockers("0.4.0", "a", [machine("a", OLD), external])] == []
+    assert [*upgrade_blockers(NEW, "a", [machine("a", OLD), external])] == []
 
 
 @pytest.mark.parametrize(
@@ -57,14 +58,15 @@ def test_excessive_version_skew_blocks_the_upgrade() -> None:
     [
         ("0.1.0", "0.2.9+abc", True),
         ("0.3.0", "0.2.0", True),
-        (VERSION, "0.1.0", True),
-        ("0.9.0", "0.1.0", False),
+        ("0.9.0", "0.8.0+3d4c7cbc", True),
+        ("0.10.0", "0.9.0", True),
+        ("0.9.0", "0.7.0", False),
         ("1.0.0", "0.1.0", False),
         ("0.2.0", "", True),
         ("0.9.0", "", False),
     ],
 )
-def test_a_skew_of_seven_minor_versions_is_allowed(one: str, other: str, do: bool) -> None:
+def test_a_skew_of_one_minor_version_is_allowed(one: str, other: str, do: bool) -> None:
     assert are_compatible(one, other) is are_compatible(other, one) is do
 
 

@@ -168,7 +168,6 @@ def test_the_kernel_forwards_external_clients_to_pods_with_their_source_address(
         ([], [], 0),
         (both, ["192.0.2.0/24"], 0),
     ]
-    host.run("nft", "add table inet knarr_outside_test")  # as a killed proxy of an older version leaves it
     host.run(sys.executable, "-c", APPLY, json.dumps(desired))
     assert "numgen inc mod 2" in host.run("nft", "list", "ruleset")
     seen = [f"{pod} 192.0.2.7" for pod in both]

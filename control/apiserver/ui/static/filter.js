@@ -8,7 +8,6 @@ import { count } from "./quantities.js";
 import { HEALTH } from "./status.js";
 
 const MAX_LISTED = 30;
-const ALIASES = new Map(Object.entries({ waiting: "pending", lost: "unreachable", ending: "terminating", done: "completed" })); // of earlier releases
 const ADDRESS = "#/filter/";
 
 /** The URL that sets the filter. */
@@ -50,7 +49,7 @@ export class Filter {
 
   /** Whether something with this name and state matches. */
   matches(name, health) {
-    const hasState = (state) => health?.startsWith(state) || (health && ALIASES.get(state) === health);
+    const hasState = (state) => health?.startsWith(state);
     return this.text.split(/\s+/).every((word) => (word.startsWith("is:") ? hasState(word.slice(3)) : name.includes(word)));
   }
 

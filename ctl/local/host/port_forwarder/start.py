@@ -95,13 +95,6 @@ def borrowed_ports(directory: Path) -> set[str]:
     return set()
 
 
-def knows_borrowed_ports(directory: Path) -> bool:
-    """Return whether the running forwarder is new enough to publish both of the registry's ports."""
-    with suppress(OSError, ValueError):
-        return "borrowed" in json.loads((directory / REPORT).read_text())
-    return False
-
-
 def history(keeper_pid: int, directory: Path) -> dict[str, Any]:
     """Return the forwarder's restart count and last exit, or an empty dict if it has never exited."""
     with suppress(OSError, ValueError):

@@ -8,7 +8,6 @@ import subprocess
 import tarfile
 from contextlib import closing, suppress
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -20,7 +19,6 @@ from knarr.cri_runtime.service.kept_directory import receive_changes
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.projects.build import changes, upload
 from knarr.protos.knarr.images_pb2 import BuildRequest
-from knarr.rpc.blocking_client import CallFailed
 
 pytestmark = pytest.mark.root
 
@@ -171,15 +169,3 @@ async def test_a_removal_does_not_follow_a_link_out_of_the_context(project, kept
     requests = [pb.BuildRequest(removed=b"link/a\0"), pb.BuildRequest(context_bytes=0)]
     kept.update(await receive_changes(arriving(requests), io.BytesIO(), True))
     assert (project / "a").exists()
-
-
-async def test_an_older_runtime_gets_the_whole_directory(project):
-    def refuse(requests):
-        raise CallFailed("UNIMPLEMENTED", "")
-
-    (project / "a").write_text("content")
-    images = SimpleNamespace(BuildDirectory=refuse, Build=arriving)
-    sent = [
-        item.context async for item in upload.send_build(images, pb.BuildStart(), upload.Directory(project, Ignore()))
-    ]
-    assert sent == [b"", *packing.tar_directory(project, Ignore())]

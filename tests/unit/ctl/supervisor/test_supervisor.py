@@ -22,7 +22,7 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.supervisor.loop import Child, Supervisor
-from knarr.ctl.supervisor.spec import ComponentSpec, Job, read_jobs, write_jobs
+from knarr.ctl.supervisor.spec import ComponentSpec, Job
 from knarr.linux import compat
 from knarr.processes import liveness
 
@@ -93,15 +93,6 @@ def test_components_restart_even_if_logs_and_pid_files_cannot_be_written(layout:
     kill(start(layout, one))
     until(lambda: supervisor_client.history(layout)["one"]["restarts"], "it is started again")
     assert until(lambda: processes.find(one, layout), "it runs").alive()
-
-
-def test_jobs_are_also_exchanged_in_the_lists_of_earlier_releases() -> None:
-    jobs = {"backup": Job(["backup"], {"A": "1"}, "/backups"), "renewal": Job(["renew"], {"B": "2"})}
-    released = {"backups": ["/backups", ["backup"], {"A": "1"}], "renewal": [["renew"], {"B": "2"}]}
-    message = write_jobs(**jobs)
-    assert released.items() <= message.items()
-    for received in ({"jobs": message["jobs"]}, released):
-        assert {name: job.fields() for name, job in read_jobs(received).items()} == message["jobs"]
 
 
 def test_a_backup_is_started_when_the_newest_is_half_a_day_old(tmp_path: Path) -> None:

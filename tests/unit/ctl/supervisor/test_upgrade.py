@@ -1,11 +1,7 @@
 """``ctl up`` takes over what another version has started. The components are small programs."""
 
-import json
-import subprocess
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 
 import pytest
@@ -107,35 +103,3 @@ def test_components_are_superseded_by_code_that_is_newer_or_elsewhere(
     monkeypatch.delenv("PYTHONPATH")
     monkeypatch.setattr(restart, "_changed_at", lambda: time.time() + 1)
     assert restart.find_superseded(layout, desired) == desired[2:4]
-
-
-@contextmanager
-def fake_forwarder(report: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a process with the arguments of a port forwarder."""
-    argv = [sys.executable, "-c", "print(flush=True); input()", "-m", "ctl.outside", "1", report]
-    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
-        try:
-            assert child.stdout.readline()
-            yield child
-        finally:
-            child.kill()
-
-
-@pytest.mark.parametrize("is_current", [False, True])
-async def test_a_forwarder_that_does_not_know_redirects_is_replaced_with_the_proxy(
-    layout: Layout, monkeypatch: pytest.MonkeyPatch, is_current: bool
-) -> None:
-    proxy = server("proxy", free_port())
-    monkeypatch.setattr(restart, "components", lambda *_: [proxy])
-    monkeypatch.setattr(restart, "hold_connections", lambda _: nullcontext())
-    monkeypatch.setattr(restart, "FORWARDER_TIMEOUT_S", 0)
-    supervisor_client.ensure(layout)
-    supervisor_client.launch_when_ready(proxy, layout).release()
-    layout.rootless.write_text("{}")
-    report = layout.logs / "outside.json"
-    report.write_text(
-        json.dumps({"ports": []} | ({"requests": [], "borrowed": []} if is_current else {"requests": []}))
-    )
-    with fake_forwarder(str(report)) as own, fake_forwarder(f"{report}.other") as other:
-        await restart.restart_components(LocalCluster(layout, SETTINGS), [proxy], lambda line: None)
-        assert (own.poll() is None, other.poll() is None) == (is_current, True)

@@ -115,15 +115,10 @@ def test_a_volume_of_an_earlier_claim_with_the_same_name_grants_nothing():
     assert verbs(feed, "secrets", "a/key") == READ
 
 
-def test_only_a_node_of_an_earlier_release_has_the_wider_permissions(cluster):
-    assert verbs(cluster, "secrets", selector=TLS, node="old") == READ
-    assert verbs(cluster, "persistentvolumeclaims", node="old") == READ
-    for resource in ("secrets", "configmaps", "persistentvolumeclaims example.com"):
-        assert verbs(cluster, resource, node="old") == ""
-    status = "status: {nodeInfo: {kubeletVersion: v1.36.0-knarr}}"
-    upgraded = feed_of(make("nodes", "old", status, annotations={"knarr.dev/restricted": "true"}))
-    for feed, node in ((cluster, "n1"), (cluster, "unregistered"), (upgraded, "old")):
-        assert verbs(feed, "secrets", selector=TLS, node=node) == ""
+def test_a_node_of_an_earlier_release_has_no_wider_permissions(cluster):
+    for node in ("old", "n1", "unregistered"):
+        assert verbs(cluster, "secrets", selector=TLS, node=node) == ""
+        assert verbs(cluster, "persistentvolumeclaims", node=node) == ""
 
 
 @pytest.mark.parametrize(

@@ -67,6 +67,7 @@ def test_a_node_cannot_change_what_keeps_pods_away_from_it():
     assert may_write(make("nodes", "n1", tainted, labels=labeled | {"disk": "ssd"}), old)
     assert not may_write(old)
     assert not may_write(None, old)
+    assert not may_write(None, make("nodes", "n1", "status: {nodeInfo: {kubeletVersion: v1.36.0-knarr}}"))
     assert not may_write(make("nodes", "n1", labels=labeled), old)
     assert not may_write(make("nodes", "n1", tainted), old)
     assert not may_write(make("nodes", "n1", tainted, labels=dict.fromkeys(labeled, "yes")), old)
