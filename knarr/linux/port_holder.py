@@ -130,9 +130,7 @@ def _module_of(pid: int) -> str:
     """Return a process's ``python -m`` module, such as ``knarr.control kubelet``, or an empty string."""
     with suppress(OSError, ValueError):
         words = procfs.command_line(pid)
-        name, *arguments = words[words.index("-m") + 1 :]
-        is_older_knarr = "-P" in words and not name.startswith("knarr.")  # without -P, "proxy" is PyPI's proxy.py
-        module = f"knarr.{name}" if is_older_knarr else name
+        module, *arguments = words[words.index("-m") + 1 :]
         return " ".join([module, *arguments[:1]]) if module == "knarr.control" else module
     return ""
 
