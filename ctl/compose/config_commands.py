@@ -12,6 +12,7 @@ from knarr.ctl.lib.parsing.flags import refuse_with, warn_ignored
 from knarr.ctl.projects.compose.project import Project, check_container_names
 from knarr.ctl.projects.compose.schema import Data
 from knarr.ctl.projects.progress import report_progress
+from knarr.storage.files import writing_privately
 
 OUTPUT = cli.option("-o", "--output", type=cli.PATH, metavar="FILE", help="Write to FILE [stdout].")
 LISTS = ("services", "volumes", "networks", "profiles", "images")
@@ -138,6 +139,7 @@ def convert(session: Session, names: Sequence[str], output: Path | None) -> None
 
 def _write(text: str, output: Path | None) -> None:
     if output:
-        output.write_text(text, encoding="utf-8")
+        with writing_privately(output) as file:
+            file.write(text.encode())
     else:
         cli.echo(text, nl=False, raw=True)

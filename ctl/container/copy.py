@@ -23,7 +23,7 @@ from knarr.ctl.lib.container_paths import Found
 from knarr.ctl.lib.copies import list_directories, save_archive, without_existing
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
-from knarr.storage.full_disk import writing_to
+from knarr.storage.files import writing_privately
 from knarr.trees.entry import Entry
 from knarr.trees.keep import Keep, is_capability
 from knarr.trees.pack import pack
@@ -151,7 +151,7 @@ def export(
         _require_redirect("use -o FILE, or redirect")
         _save(client.open("GET", f"{path_of(name)}/export"), 1)
         return
-    with client.open("GET", f"{path_of(name)}/export") as archive, writing_to(output), output.open("wb") as file:
+    with client.open("GET", f"{path_of(name)}/export") as archive, writing_privately(output) as file:
         _save(archive, file.fileno())
 
 

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -22,7 +23,12 @@ def replacing(path: Path, mode: int = 0o666, *, durable: bool = True, shared: bo
     With ``shared``, other processes may write to the directory, so the temporary file gets a hidden, random name.
     """
     temp_path = path.with_name(SHARED_TEMP_PREFIX + os.urandom(8).hex()) if shared else path.with_suffix(TEMP_SUFFIX)
-    fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | (os.O_EXCL if shared else os.O_TRUNC), mode)
+    try:
+        fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | (os.O_EXCL if shared else os.O_TRUNC), mode)
+    except OSError as err:
+        if shared:  # the random name means nothing to the user
+            err.filename = str(path)
+        raise
     try:
         with full_disk.writing_to(path), os.fdopen(fd, "wb") as file:
             yield file
@@ -44,6 +50,23 @@ def replace_file(
     """Atomically replace a file's content, encoding text as UTF-8. See ``replacing`` for options. Raises OSError."""
     with replacing(path, mode, durable=durable, shared=shared) as file:
         file.write(content.encode() if isinstance(content, str) else content)
+
+
+@contextmanager
+def writing_privately(path: Path) -> Iterator[BinaryIO]:
+    """Open an output file that may contain secrets, so that only its owner can read it. Raises OSError.
+
+    A regular file is replaced if the block succeeds. A symbolic link, a pipe or a device such as /dev/null stays.
+    """
+    if not path.exists() or (path.is_file() and not path.is_symlink()):
+        with replacing(path, 0o600, shared=True) as draft:
+            yield draft
+        return
+    with full_disk.writing_to(path), path.open("wb") as file:
+        if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+            with suppress(PermissionError):  # it is another user's file, who decides about its mode
+                os.fchmod(file.fileno(), 0o600)
+        yield file
 
 
 def overwrite_file(path: Path, text: str) -> None:

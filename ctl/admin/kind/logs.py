@@ -16,7 +16,7 @@ def export_logs(cluster: LocalCluster, destination: Path) -> None:
     remaining = set(layout.logs.glob("*.log"))
     for node in reversed(nodes(settings)):
         directory = destination / node.name
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(0o700, parents=True, exist_ok=True)
         own = {layout.log(node.kubelet), layout.log(node.runtime)} & remaining if node.mark else remaining.copy()
         remaining -= own
         for log in own:

@@ -14,7 +14,7 @@ from knarr.ctl.client.images.client import pb
 from knarr.ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import CallFailed
 from knarr.storage import full_disk
-from knarr.storage.files import replacing
+from knarr.storage.files import writing_privately
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2_grpc import ImagesStub
@@ -107,19 +107,16 @@ async def write_stream(stream: AsyncIterable[pb.Chunk], path: str) -> None:
         await _copy(stream, sys.stdout.buffer)
         return
     target = Path(path)
-    if target.exists() and (target.is_symlink() or not target.is_file()):  # do not replace /dev/null and the like
-        with target.open("wb") as file:  # noqa: ASYNC230 (nothing else runs meanwhile)
-            await _copy(stream, file)
-        return
     _check_parent(target)
-    with replacing(target, shared=True) as draft:
-        await _copy(stream, draft)
+    with writing_privately(target) as file:
+        await _copy(stream, file)
 
 
 async def write_layout(stream: AsyncIterable[pb.Chunk], target: Path) -> None:
-    """Write the files of an archive into the new directory ``target``, which appears only when it is complete."""
+    """Write the files of an archive into the new private directory ``target``, which appears when it is complete."""
     _check_parent(target)
     scratch = target.with_name(f".{target.name}.{os.getpid()}")
+    scratch.mkdir(0o700)
     try:
         await _unpack(stream, scratch)
         scratch.rename(target)

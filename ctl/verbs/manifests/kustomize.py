@@ -4,6 +4,7 @@ from pathlib import Path
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.parsing import cli
+from knarr.storage.files import writing_privately
 
 
 @cli.command()
@@ -17,6 +18,7 @@ def kustomize(
 
     text = build(Path(directory))
     if file:
-        Path(file).write_text(text, encoding="utf-8")
+        with writing_privately(Path(file)) as output:
+            output.write(text.encode())
     else:
         cli.echo(text, nl=False, raw=True)

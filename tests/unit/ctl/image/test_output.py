@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from knarr.ctl.compose import config_commands
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.build.flags import read_agent, read_secret
 from knarr.ctl.projects.build.output import Output, parse_output, write_layout, write_stream
@@ -96,3 +97,20 @@ async def test_a_special_file_is_not_replaced(tmp_path: Path) -> None:
         os.close(reader)
     await write_stream(chunks(), str(tmp_path / "link"))
     assert (tmp_path / "link").is_symlink() and (tmp_path / "file").read_bytes() == b"a"
+
+
+@pytest.mark.parametrize("name", ["new", "existing", "link"])
+async def test_only_the_owner_can_read_what_is_saved(tmp_path: Path, name: str) -> None:
+    async def empty_archive() -> AsyncIterator[Chunk]:
+        yield Chunk(data=bytes(1024))
+
+    image, manifests, layout = paths = [tmp_path / kind / name for kind in ("image", "manifests", "layout")]
+    for path in paths:
+        path.parent.mkdir()
+    for path in (image, manifests):
+        path.with_name("existing").touch(0o644)
+        path.with_name("link").symlink_to("existing")
+    await write_stream(empty_archive(), str(image))
+    await write_layout(empty_archive(), layout)
+    config_commands._write("password: secret", manifests)
+    assert [path.stat().st_mode & 0o777 for path in paths] == [0o600, 0o600, 0o700]
