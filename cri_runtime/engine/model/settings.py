@@ -28,7 +28,7 @@ MEMORY_MIN = 6 << 20
 SHM_BYTES = 64 << 20
 CPU_TIME_MIN_US, CPU_PERIOD_MAX_US = 1000, 1_000_000
 LOG_SIZE, LOG_FILES = "20m", "5"
-"""The default log file size and count, from Docker's ``local`` driver. knarr also applies them to ``json-file``."""
+"""The default log file size and count, of Docker's ``local`` driver. By default, ``json-file`` keeps everything."""
 LOG_DRIVERS = ("json-file", "local", "none")
 _LOCAL_OPTIONS = ("max-size", "max-file", "compress", "mode", "max-buffer-size")
 DRIVER_OPTIONS = {
@@ -246,8 +246,8 @@ def log_limits(host: HostConfig) -> tuple[int, int]:
     options = host["LogConfig"]["Config"]
     if driver not in LOG_DRIVERS:
         raise BadRequest(f"logger: no log driver named '{driver}' is registered")
-    size = options.get("max-size", LOG_SIZE)
-    files = options.get("max-file", "1" if driver == "json-file" and "max-size" in options else LOG_FILES)
+    size = options.get("max-size", "-1" if driver == "json-file" else LOG_SIZE)
+    files = options.get("max-file", "1" if driver == "json-file" else LOG_FILES)
     try:
         limits = 0 if size == "-1" else parse_size(size), int(files)
     except ValueError as err:

@@ -167,11 +167,6 @@ NOTES = (
         "publish a Docker container's port with -p, on an address other than 127.0.0.1, if other hosts need it",
     ),
     Note(
-        "Container logs are rotated",
-        _has_containers,
-        "a Docker container keeps 5 files of 20 MiB from its next start; --log-opt max-size=-1 keeps everything",
-    ),
-    Note(
         "Containers are isolated as in Docker",
         _has_containers,
         "mounts below a read-only mount are read-only, --privileged has a private cgroup namespace on cgroup v2, and "

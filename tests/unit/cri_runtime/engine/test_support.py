@@ -327,3 +327,11 @@ def test_a_mount_takes_the_booleans_of_go():
 def test_a_directive_that_asks_for_build_checks_is_reported():
     assert parser.parse(b"# check=skip=A;error=true\nFROM a").warnings
     assert not parser.parse(b"# check=skip=all\nFROM a").warnings
+
+
+@pytest.mark.parametrize(
+    ("driver", "options", "limits"),
+    [("json-file", {}, (0, 1)), ("json-file", {"max-size": "1k"}, (1 << 10, 1)), ("local", {}, (20 << 20, 5))],
+)
+def test_a_log_is_rotated_only_where_docker_rotates_it(driver: str, options: dict, limits: tuple[int, int]) -> None:
+    assert settings.log_limits({"LogConfig": {"Type": driver, "Config": options}}) == limits
