@@ -105,10 +105,11 @@ def restart(
     """Restart the services' containers, and dependents with 'restart: true'. Only 'up' applies changed files."""
     _, project, containers = session.existing(names)
     if session.pods:
-        from knarr.ctl.compose.pods.services import restart_services
+        from knarr.ctl.compose.pods.services import start_existing
 
         warn_ignored("on pods", {"--timeout": timeout is not None})
-        restart_services(session.pods, session.pods.deployments(project, names))
+        session.pods.require_no_containers(session.pods.deployments(project, names), starts_again=True)
+        start_existing(session.pods, project, names, wait=False, timeout_s=0)
     elif project := project or _project_of(containers):
         selected = {*names}
         while not no_deps and (dependents := {*project.restarted_with(selected)} - selected):

@@ -21,7 +21,7 @@ from knarr.ctl.projects.engine.containers import (
 )
 from knarr.ctl.projects.progress import report_detail, report_progress
 
-PAUSE_ON_PODS = "Pods cannot be paused: use 'ctl compose stop' and 'ctl compose start'"
+PAUSE_ON_PODS = "Pods cannot be paused: use 'ctl compose rm --stop' and 'ctl compose start'"
 
 
 @compose_command("down")
@@ -98,7 +98,7 @@ def stop(session: Session, names: Sequence[str], timeout: int | None) -> None:
     project, containers = session.replicas(names)
     if session.pods:
         warn_ignored("on pods", {"--timeout": timeout is not None})
-        session.pods.stop(session.pods.deployments(project, names))
+        session.pods.require_no_containers(session.pods.deployments(project, names), starts_again=False)
         return
     run_in_reverse_order(containers, lambda container: stop_container(session.client, container, timeout, project))
 
@@ -115,7 +115,7 @@ def kill(
 ) -> None:
     """Send a signal to the services' containers, including one-off containers."""
     _, project, containers = session.existing(names)
-    session.require_engine("Use 'ctl compose stop', or send a signal with 'ctl compose exec SERVICE kill -SIGNAL 1'")
+    session.require_engine("Use 'ctl compose rm --stop', or signal it with 'ctl compose exec SERVICE kill -SIGNAL 1'")
     for container in of_services(containers, names):
         if container.is_up and (remove_orphans or not project or container.service in project.services):
             session.client.post(f"{container.path}/kill", signal=signal)
@@ -133,7 +133,15 @@ def rm(
 ) -> None:
     """Remove the services' stopped containers."""
     project, containers = session.replicas(names)
-    session.require_engine("'ctl compose stop' removes a service's pods, and '{dev} --reset SERVICE' deletes its data")
+    if volumes:
+        session.require_engine("Omit --volumes, or delete a service's data with '{dev} --reset SERVICE'")
+    if pods := session.pods:
+        deployments = pods.deployments(project, names)
+        deployments = deployments if stops else pods.exited(deployments)
+        listed = ", ".join(deployment.metadata.name for deployment in deployments)
+        if deployments and (force or confirm(f"This will remove the pods of {listed}.")):
+            pods.remove_pods(deployments)
+        return
     containers = [container for container in containers if stops or not container.is_up]
     if containers and (force or confirm(f"This will remove {', '.join(container.name for container in containers)}.")):
         run_in_reverse_order(containers, lambda container: stop_container(session.client, container, None, project))

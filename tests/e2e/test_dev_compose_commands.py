@@ -60,6 +60,13 @@ def test_the_commands_act_on_the_pods(project: Directory) -> None:
     taken = project.sh(f"ctl port-forward -n {project.path.name} deployment/db 8440:8000", check=False)
     assert f"in use by deployment/db in namespace {project.path.name}" in taken
 
+    notes = "ctl compose exec -T db sh -c 'ls /notes; touch /notes' 2>/dev/null"
+    project.sh(notes)
+    recreate = project.sh("ctl compose restart db", check=False).split("anyway, run '")[1].split("'")[0]
+    assert project.sh(notes) == "/notes\n"
+    project.sh(recreate)
+    assert project.sh(notes) == ""
+
     assert "Second copy" in project.sh("ctl compose --run-on engine create seed")
     assert "also has separate containers or volumes" in project.sh("ctl compose down")
     assert "_data Removed" in project.sh("ctl compose --run-on engine down --volumes")

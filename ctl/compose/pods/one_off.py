@@ -107,7 +107,7 @@ def _prepare_objects(pods: PodProject, project: Project, name: str, pod_name: st
     own_ports = [port for pod in pods.pods_of(name) for port in ports_of(pod)]
     for request, cause in run_blocking(find_taken(pods.context, pods.client, [workload], "", node)).items():
         if any(map(request.port.collides, own_ports)):
-            cause = f"the service's own pod has it: run '{suggest(f'ctl compose stop {name}')}' first"
+            cause = f"the service's own pod has it: run '{suggest(f'ctl compose rm --stop {name}')}' first"
         fail(f'service "{name}": cannot publish port {request.port}, because {cause}')
     services.create_missing(pods, [item for item in others if item["kind"] == manifests.CLAIM])
     services.new_deployment(pods).adjust(project, [workload], {})

@@ -21,12 +21,13 @@ from knarr.ctl.dev.project.choice import Selection
 from knarr.ctl.dev.project.documents import PROJECT
 from knarr.ctl.dev.targets.pods.objects.objects import DELETION_S, Objects
 from knarr.ctl.dev.targets.pods.objects.rules import has_data
+from knarr.ctl.dev.targets.pods.pod_states import has_completed
 from knarr.ctl.dev.targets.pods.tracker import workload_name
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.names import object_name
-from knarr.ctl.projects.progress import report_detail, warn
+from knarr.ctl.projects.progress import report_detail
 from knarr.linux.host_access import LOWEST_PORT
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
@@ -115,10 +116,22 @@ class PodProject:
         """Set the number of pods of a Deployment."""
         run_blocking(self.client.patch(Deployment, name, {"spec": {"replicas": replicas}}, self.copy.namespace))
 
-    def stop(self, deployments: Sequence[Deployment]) -> None:
+    def require_no_containers(self, deployments: Sequence[Deployment], starts_again: bool) -> None:
+        """Raise CtlError if these services have containers, because a pod cannot keep a stopped container's files."""
+        if names := " ".join(item.spec.template.spec.containers[0].name for item in deployments if item.spec.replicas):
+            start = f" && ctl compose start {names}" if starts_again else ""
+            command = suggest(f"ctl compose rm --stop --force {names}{start}")
+            self.refuse(
+                "A container there cannot be stopped or started again without losing the files outside its volumes. "
+                f"To {'recreate' if starts_again else 'remove'} it anyway, run '{command}'"
+            )
+
+    def exited(self, deployments: Sequence[Deployment]) -> list[Deployment]:
+        """Return the Deployments whose container has exited for good."""
+        return [item for item in deployments if any(map(has_completed, self.pods_of(item.metadata.name)))]
+
+    def remove_pods(self, deployments: Sequence[Deployment]) -> None:
         """Scale Deployments to zero, and wait until their pods have released their ports and volumes."""
-        if deployments:
-            warn("stopping a service deletes its pods, so only the files in volumes and bind mounts are kept")
         for deployment in deployments:
             self.scale(deployment.metadata.name, 0)
         for deployment in deployments:
@@ -128,7 +141,7 @@ class PodProject:
                 if time.monotonic() > deadline:
                     fail(f'service "{name}" has not stopped: {self.why(f"deployment/{name}")}')
                 time.sleep(POLL_S)
-            report_detail(f"Service {name} Stopped")
+            report_detail(f"Service {name} Removed")
 
     def why(self, target: str) -> str:
         """Return the advice to run ``ctl why`` for an object such as ``deployment/web``."""
@@ -142,7 +155,7 @@ class PodProject:
         if deletes_data and not (project and self.is_unambiguous and self._defines_all_data(project)):
             self.refuse(f"To delete it with all its volumes, run '{dev} --down --volumes --run-on pods'")
         if names:
-            self.refuse(f"To stop only some services, run '{suggest('ctl compose stop')} {' '.join(names)}'")
+            self.refuse(f"To remove only some services, run '{suggest('ctl compose rm --stop')} {' '.join(names)}'")
         if not project:  # a name does not prove whose project it is
             self.refuse(f"To delete it, run '{dev} --down' in its directory")
         defined = {object_name(name) for name in project.services | project.inactive}

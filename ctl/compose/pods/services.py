@@ -27,7 +27,6 @@ from knarr.ctl.projects.compose.project import Project, replicas_of
 from knarr.ctl.projects.markers import PART_OF
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_detail, warn
-from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.batch_v1_pb2 import Job
 from knarr.rpc.blocking_client import run_blocking
 
@@ -113,12 +112,12 @@ def start_services(pods: PodProject, project: Project, names: Collection[str], t
 
 
 def start_existing(pods: PodProject, project: Project | None, names: Sequence[str], wait: bool, timeout_s: int) -> None:
-    """Start the deployed services that are stopped or have exited. ``wait`` also waits until they are healthy."""
+    """Start the deployed services that have no pods. ``wait`` also waits until they are healthy."""
     dev = pods.copy.dev_command
     deployments = pods.deployments(project, names)
     if not project or not deployments:
         pods.refuse(f"To start it, run '{dev}' in its directory")
-    pods.stop([item for item in deployments if any(map(has_completed, pods.pods_of(item.metadata.name)))])
+    pods.require_no_containers(pods.exited(deployments), starts_again=True)
     project = project.choose(names)
     workloads = pods.workloads()
     deployed = [name for name in project.services if object_name(name) in workloads]
@@ -128,20 +127,6 @@ def start_existing(pods: PodProject, project: Project | None, names: Sequence[st
     for name in deployed:
         limit_s = timeout_s or START_S + unhealthy_after_s(project.services[name])
         wait_for(pods, name, HEALTHY if wait else STARTED, limit_s)
-
-
-def restart_services(pods: PodProject, deployments: Sequence[Deployment]) -> None:
-    """Replace the pods of Deployments. The old pods stop first, because two databases must not share their files."""
-    if not deployments:
-        pods.refuse(f"To start it, run '{pods.copy.dev_command}'")
-    try:
-        pods.stop(deployments)
-    finally:
-        for deployment in deployments:
-            pods.scale(deployment.metadata.name, deployment.spec.replicas or 1)
-    for deployment in deployments:
-        wait_for(pods, deployment.metadata.name, STARTED, START_S)
-        report_detail(f"Service {deployment.metadata.name} Started")
 
 
 def wait_for_dependencies(pods: PodProject, project: Project, name: str, timeout_s: float = 0) -> None:

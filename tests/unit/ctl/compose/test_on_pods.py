@@ -25,6 +25,7 @@ from knarr.ctl.lib.parsing import cli, parser
 from knarr.ctl.projects.compose import labels
 from knarr.ctl.projects.compose.local import LocalConversion
 from knarr.ctl.projects.compose.security import network_policy
+from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.core_v1_pb2 import Pod
 
 HERE, OTHER, GONE = Path("/a/shop"), Path("/b/shop"), Path("/c/old")
@@ -177,7 +178,8 @@ def compose(project, monkeypatch, tmp_path):
     ("line", "advice"),
     [
         *((line, "run 'ctl dev'") for line in ("up", "up -d db", "up --watch", "watch", "create", "scale db=2")),
-        *((line, "'ctl compose stop") for line in ("kill", "rm -fsv", "pause", "unpause", "down db")),
+        *((line, "'ctl compose rm --stop") for line in ("kill", "pause", "unpause", "down db")),
+        ("rm -fsv", "--reset SERVICE"),
         ("down --remove-orphans -v", "ctl dev --down --volumes --run-on pods"),
         ("down --remove-orphans --rmi all", "omit --rmi"),
         ("down", "do not define its service worker"),
@@ -187,6 +189,25 @@ def test_a_command_that_cannot_act_on_pods_names_one_that_can(compose, line, adv
     with pytest.raises(CtlError, match=advice):
         compose(line)
     down.take_down.assert_not_called()
+
+
+def test_only_rm_deletes_the_files_of_a_container(compose, monkeypatch):
+    template = {"spec": {"containers": [{"name": "db"}]}}
+    db = Deployment(metadata={"name": "db"}, spec={"replicas": 1, "template": template})
+    monkeypatch.setattr(PodProject, "deployments", lambda *_: [db])
+    monkeypatch.setattr(PodProject, "pods_of", lambda *_: [])
+    monkeypatch.setattr(PodProject, "scale", scale := MagicMock())
+    with pytest.raises(CtlError, match="'ctl compose rm --stop --force db'"):
+        compose("stop")
+    with pytest.raises(CtlError, match="'ctl compose rm --stop --force db && ctl compose start db'"):
+        compose("restart db")
+    compose("rm --force")
+    monkeypatch.setattr(PodProject, "exited", lambda *_: [db])
+    with pytest.raises(CtlError, match="To recreate it anyway"):
+        compose("start")
+    scale.assert_not_called()
+    compose("rm --stop --force db")
+    scale.assert_called_once_with("db", 0)
 
 
 def test_down_needs_the_directory_and_keeps_all_data(compose):

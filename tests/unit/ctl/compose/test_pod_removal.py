@@ -1,4 +1,4 @@
-"""Which objects ``ctl compose run``, ``stop`` and ``restart`` delete on pods."""
+"""Which objects ``ctl compose run`` and ``rm`` delete on pods."""
 
 from contextlib import ExitStack
 from unittest.mock import AsyncMock, MagicMock
@@ -15,7 +15,6 @@ from knarr.ctl.compose.pods.project import PodProject
 from knarr.ctl.dev.targets.origin import Origin, project_id
 from knarr.ctl.dev.targets.ownership import Mark
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.projects.progress import warn
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, Pod
 
@@ -62,7 +61,7 @@ def test_run_deletes_only_the_objects_that_it_has_created(pods):
 )
 def test_only_the_selected_services_of_the_project_are_stopped(pods, project, has_file, names, stopped):
     loaded = project("services: {db: {image: a}, web: {image: a}, cache: {image: a}}")
-    pods.stop(pods.deployments(loaded if has_file else None, names))
+    pods.remove_pods(pods.deployments(loaded if has_file else None, names))
     expected = [(Deployment, name, {"spec": {"replicas": 0}}, "a") for name in stopped.split()]
     assert [call.args for call in pods.client.patch.call_args_list] == expected
 
@@ -70,11 +69,3 @@ def test_only_the_selected_services_of_the_project_are_stopped(pods, project, ha
 def test_the_deployment_of_another_project_cannot_be_selected(pods):
     with pytest.raises(CtlError, match="cache has no Deployment"):
         pods.deployments(None, ["web", "cache"])
-
-
-def test_stopping_warns_that_other_files_are_lost(pods, capsys):
-    warn.cache_clear()
-    pods.stop([])
-    assert not capsys.readouterr().err
-    pods.stop(pods.deployments(None, ["db"]))
-    assert "only the files in volumes" in capsys.readouterr().err
