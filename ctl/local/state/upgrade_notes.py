@@ -33,10 +33,6 @@ def _has_cluster(layout: Layout) -> bool:
     return layout.admin_tls().ca.exists()
 
 
-def _has_additional_nodes(layout: Layout) -> bool:
-    return (layout.state_dir / "nodes").is_dir()
-
-
 def _has_containers(layout: Layout) -> bool:
     return layout.containers.is_dir() and any(layout.containers.iterdir())
 
@@ -86,17 +82,6 @@ NOTES = (
         "about it: replace the pattern by a validation rule",
     ),
     Note(
-        "The API server refuses more of what Kubernetes refuses",
-        _has_cluster,
-        "stored objects keep working, but creating one again can fail: correct the field that the error names",
-    ),
-    Note(
-        "Pods resolve the hosts of Ingresses",
-        _has_cluster,
-        "such a name now leads to the cluster's own Ingress or Gateway: give a pod that needs the public host "
-        "hostAliases or dnsPolicy: Default",
-    ),
-    Note(
         "ReadWriteOncePod is enforced",
         _has_cluster,
         "a second pod with such a claim stays Pending: give its Deployment the strategy Recreate",
@@ -108,20 +93,10 @@ NOTES = (
         "the others",
     ),
     Note(
-        "exec outlives its client",
-        _has_cluster,
-        "a command such as 'tail -f' keeps running after its client disconnects: run it under 'timeout', or kill it",
-    ),
-    Note(
         "Certificates are renewed automatically",
         _has_cluster,
         "copies that you made, such as a kubeconfig for CI, still expire: copy them again within a year. To retire a "
         "node, delete it or revoke its certificate",
-    ),
-    Note(
-        "Default tokens are valid for a year",
-        _has_cluster,
-        "give programs that verify tokens offline a projected token with its own audience and expirationSeconds",
     ),
     Note(
         "apply merges as kubectl does",
@@ -141,22 +116,6 @@ NOTES = (
         "selects",
     ),
     Note(
-        "The first node is labeled control-plane",
-        _has_cluster,
-        "pods whose affinity avoids node-role.kubernetes.io/control-plane need another node",
-    ),
-    Note(
-        "Additional nodes have their own host network",
-        _has_additional_nodes,
-        "their host ports and hostNetwork pods are no longer reachable on localhost: use the node's new address, which "
-        "'ctl get nodes -o wide' shows",
-    ),
-    Note(
-        "Containers are durable after a restart",
-        _has_containers,
-        "restart running Docker containers: until then, fsync has no effect in them",
-    ),
-    Note(
         "Firewall rules see the proxy's own ports",
         _has_cluster,
         "a rule that denies port 80 no longer blocks an Ingress or a load balancer: deny the client's address instead",
@@ -165,17 +124,6 @@ NOTES = (
         "Other hosts reach only published ports",
         _has_containers,
         "publish a Docker container's port with -p, on an address other than 127.0.0.1, if other hosts need it",
-    ),
-    Note(
-        "Containers are isolated as in Docker",
-        _has_containers,
-        "mounts below a read-only mount are read-only, --privileged has a private cgroup namespace on cgroup v2, and "
-        "conditions in seccomp profiles apply: see bind-recursive=writable, --cgroupns=host and --cap-add",
-    ),
-    Note(
-        "An unusable KUBECONFIG is an error",
-        _has_cluster,
-        "if its files are missing, empty or damaged, ctl no longer uses the local administrator: correct or unset it",
     ),
     Note(
         "Compose applies changed networks",
@@ -188,12 +136,6 @@ NOTES = (
         "'ctl dev' and the pytest fixture run install hooks only once: add pre-upgrade or post-upgrade to a migration",
     ),
     Note(
-        "The packages are below knarr",
-        _has_cluster,
-        "imports such as control.client keep working unless another module has that name; loggers and the command "
-        "lines of components now begin with 'knarr.'",
-    ),
-    Note(
         "Taking over a project needs proof",
         _has_cluster,
         "after a new clone or a move to another file system, 'ctl dev' stops and prints the --take-over command",
@@ -202,11 +144,6 @@ NOTES = (
         "Certificates are verified as in Go",
         _has_cluster,
         "the certificate of a webhook, a registry or your own etcd needs a subject alternative name",
-    ),
-    Note(
-        "Mounted Secrets and tokens are in memory",
-        _has_cluster,
-        "a pod that ran during the upgrade keeps its files on disk until it is recreated or the cluster is stopped",
     ),
     Note(
         "The local CA must be replaced",
@@ -247,6 +184,11 @@ NOTES = (
         "Images that were built without subordinate IDs can lack owners",
         _has_rootless_images,
         "if a RUN step has given files to another user, build the image again, starting with your own base images",
+    ),
+    Note(
+        "Pods no longer resolve the public hostnames of Ingresses to the cluster",
+        _has_cluster,
+        'if a pod needs such a name, give the Ingress the annotation knarr.dev/resolve-in-pods: "true"',
     ),
 )
 

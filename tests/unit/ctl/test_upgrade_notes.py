@@ -50,8 +50,8 @@ def test_only_the_notes_that_apply_are_printed(tmp_path):
     text = printed_notes(state(tmp_path, "pki/ca.crt"))
     assert "ReadWriteOncePod" in text and "ctl env" not in text and "Docker" not in text
     text = printed_notes(state(tmp_path, "containers/a/log"))
-    assert "restart running Docker containers" in text and "Additional nodes" not in text
-    assert "Additional nodes" in printed_notes(state(tmp_path, "nodes/node-2/cri/lock"))
+    assert "published ports" in text and "port 5000" not in text
+    assert "port 5000" in printed_notes(state(tmp_path, "registry/lock"))
 
 
 def test_a_host_without_a_cluster_gets_the_notes_about_images(tmp_path):
