@@ -21,7 +21,7 @@ from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.local.backup import anonymous_volumes, capacity, full
+from knarr.ctl.local.backup import anonymous_volumes, capacity, full, workloads
 from knarr.ctl.local.backup.archive import FORMAT as FORMAT
 from knarr.ctl.local.backup.archive import STORE, pack, settings_of, unpack
 from knarr.ctl.local.backup.host_path import HostPath, held
@@ -152,7 +152,7 @@ def _write_full(context: Context, destination: HostPath) -> None:
         cli.inform(f"saved {saved} to {destination.path} ({size >> 10} KiB)")
     if anonymous_volumes.find_names(layout):
         cli.echo("note: anonymous volumes are saved, but a restore does not attach them to new containers", err=True)
-    omitted = "Docker's containers and networks, logs, emptyDir and hostPath volumes, bind mounts, data on other hosts"
+    omitted = "Docker's containers and networks, logs, emptyDir volumes, directories of this or another host"
     if settings.runtime:
         omitted += f", images in {settings.runtime}"
     cli.echo(f"note: not in the backup: {omitted}", err=True)
@@ -218,10 +218,14 @@ def _is_up(running: set[str]) -> bool:
 
 @contextmanager
 def _stopped(cluster: LocalCluster) -> Iterator[None]:
-    """Keep the cluster stopped during the block, so that objects and volumes are saved consistently."""
+    """Keep the cluster stopped during the block, so that objects and volumes are saved consistently.
+
+    Raises LocalClusterError before it stops anything if a workload could not start again.
+    """
     layout = cluster.layout
+    running = _running(cluster)
+    containers = workloads.check_stoppable(cluster, has_pods=_is_up(running))
     with unfinished.recorded(layout.state_dir, unfinished.BACKUP) as attempt:
-        running = _running(cluster)
         try:
             bring_down(layout, cli.inform)
             yield
@@ -232,6 +236,7 @@ def _stopped(cluster: LocalCluster) -> Iterator[None]:
             elif running:
                 start_runtime(layout)
             attempt.is_undone = True
+            workloads.start_again(containers)
 
 
 def _copy_store(data_dir: Path, file: Path, scratch: Path) -> None:
@@ -362,7 +367,7 @@ def _check_state_dir(layout: Layout, stage: Layout, file: Path, contents: full.C
 
 
 def _restore_data(directory: Path, contents: full.Contents, stage: Layout) -> None:
-    for warning in full.restore_data(directory, contents, stage):
+    for warning in full.restore_data(directory, contents, stage, stage.state_dir.parent):
         cli.echo(f"warning: {warning}", err=True)
 
 

@@ -8,6 +8,8 @@ import pytest
 from support.host_shell import Shell, host_shell
 from support.waiting import until
 
+from knarr.ctl.local.backup.selection import is_left_out
+
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 DATABASE = """
@@ -91,16 +93,27 @@ def test_databases_and_images_survive_a_purge_in_a_full_backup(sh: Shell, nodes:
         )
         return [in_pod, sh('ctl container exec db python3 -c "$QUERY"', QUERY=QUERY)]
 
+    def list_files() -> set[str]:
+        return set(sh.as_root("find state -type f -printf '%P\\n'").splitlines())
+
     sh(f"ctl up --nodes {nodes} --node-spec {nodes}:label=disk=fast; ctl image from-host python3 --tag db:1")
     sh('ctl container volume create --label kept=yes data; printf %s "$POD" | ctl apply -f -', POD=POD)
     assert query_both() == ["999 start\n", "0 start\n"]
     sh("ctl container create --name cache -v /rows db:1 true; ctl container rename cache queue; mkdir disk")
     sh.as_root("mount -t tmpfs disk disk; mkdir -m 700 disk/lost+found")  # a rootless cluster does not see this mount
-    output = sh("ln -s disk saved; ctl backup create --full saved 2>&1; ctl get pod db")
+    sh("ctl container run -d --rm --name brief db:1 python3 -c 'import signal; signal.pause()'")
+    refusal = sh("ln -s disk saved; ! ctl backup create --full saved 2>&1; ctl container kill brief")
+    assert "the container brief, which --rm" in refusal and "stopped" not in refusal
+    sh("echo '# edited' >>state/registries.toml")
+    used = list_files()
+    output = sh("ctl backup create --full saved 2>&1; ctl get pod db")
+    assert sh("ctl container inspect -f '{{.State.Status}}' db") == "running\n"
     assert "the images and 3 volumes" in output and "not in the backup: Docker's containers" in output
     assert "(was /rows in the container queue)" in sh(
         "ctl down --purge; test ! -e state; ctl backup restore saved 2>&1"
     )
+    assert [name for name in used - list_files() if not is_left_out(name)] == []
+    assert "# edited" in sh("cat state/registries.toml")
     sh.as_root("test -d disk/lost+found; umount -l disk")
     sh("ctl up")
     assert query_both() == ["999 start stop start\n", "0 start stop start\n"]

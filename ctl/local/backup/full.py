@@ -5,47 +5,47 @@
 | ``contents.json`` | the version of the format, and the fields of :class:`Contents` |
 | ``backup.tar`` | the objects, keys and settings (``archive.py``); absent if the host has only run Docker containers |
 | ``cri/images/``, ``nodes/NAME/cri/images/`` | each node's images and build cache, as in a state directory |
-| ``volumes/*.tar`` | each volume of a claim or of Docker, and the local registry (``volume_archives.py``) |
+| ``volumes/*.tar`` | each volume, the local registry, and whatever else ``selection.py`` does not leave out |
 """
 
 import json
-import re
+import os
 from collections.abc import Set
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from knarr.ctl.local.backup import anonymous_volumes, capacity, volume_archives
+from knarr.ctl.local.backup import anonymous_volumes, capacity, selection, volume_archives
 from knarr.ctl.local.backup.checksums import Checksum, Damaged, is_checksums, record_files, verify_files
 from knarr.ctl.local.backup.images import BLOBS, STORE, check_images, share_images
 from knarr.ctl.local.backup.scratch import content_of, recover
+from knarr.ctl.local.state import mirror
+from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.storage.files import make_directory
+from knarr.storage.moved_paths import rewrite
 from knarr.trees.bulk_sync import sync_tree
 
-FORMAT = 1
+FORMAT = 2
 CONTENTS = "contents.json"
 OBJECTS = "backup.tar"
 VOLUMES = "volumes"
 RESTORED = ("cri", "kubelet", "nodes", "registry", "volumes")
 """The entries of a state directory that a restore of images and volumes creates."""
-_ARCHIVED = re.compile(r"registry|(nodes/\w[\w.-]*/)?(kubelet/(pulled-images|claims/[\w-]+)|volumes/\w[\w.-]*)")
-"""Matches the directories that a full backup archives. A restore accepts archives for no other directories.
-
-``pulled-images`` is included because it records which images need a pull secret.
-"""
 
 
 @dataclass(frozen=True)
 class Contents:
-    """The table of contents of a full backup. All paths are relative."""
+    """The table of contents of a full backup. The paths of its entries are relative."""
 
     archives: dict[str, str]
     """Maps each saved directory to its tar archive in the backup."""
     files: dict[str, Checksum]
     uses: dict[str, str] = field(default_factory=dict)
     """Describes where each anonymous volume was mounted. This is empty in backups from earlier releases."""
+    state_dir: str = ""
+    """The absolute path of the state directory that was saved. This is empty in backups from earlier releases."""
 
     @property
     def summary(self) -> str:
@@ -91,7 +91,7 @@ def check_source(layout: Layout) -> None:
 def sizes_to_save(layout: Layout, directory: Path) -> list[int]:
     """Estimate the size of each file that a full backup will write. Raises LocalClusterError, OSError."""
     top = layout.state_dir
-    sizes = [capacity.archive_size(top / name) for name in _archived_directories(top)]
+    sizes = [capacity.archive_size(top / name) for name in _archived_names(layout)]
     store_bytes = sum(capacity.file_sizes(top / "store" / "member" / "db"))
     sizes += [store_bytes] * 3  # a copy of the database, its snapshot, and the archive with that
     for node in _node_directories(top):
@@ -116,10 +116,10 @@ def save_data(layout: Layout, directory: Path) -> Contents:
     for node in _node_directories(top):
         share_images(top / node, directory / node, is_independent=True)
         check_images(directory / node)
-    names = _archived_directories(top)
+    names = _archived_names(layout)
     archives = {name: f"{VOLUMES}/{number}-{Path(name).name[:100]}.tar" for number, name in enumerate(names, 1)}
     volume_archives.transfer(volume_archives.PACK, layout, {top / name: directory / archives[name] for name in names})
-    contents = Contents(archives, record_files(directory), anonymous_volumes.find_uses(layout))
+    contents = Contents(archives, record_files(directory), anonymous_volumes.find_uses(layout), str(top.absolute()))
     (directory / CONTENTS).write_text(json.dumps({"format": FORMAT, **asdict(contents)}, indent=2) + "\n")
     return contents
 
@@ -132,28 +132,35 @@ def verify(directory: Path, contents: Contents) -> None:
         raise _damaged(directory, str(err)) from err
 
 
-def restore_data(directory: Path, contents: Contents, layout: Layout) -> list[str]:
-    """Put the images and volumes into a new state directory. Returns warnings. Raises CtlError, OSError."""
+def restore_data(directory: Path, contents: Contents, layout: Layout, target: Path) -> list[str]:
+    """Put the images and volumes into ``layout``, from which they will move to the state directory ``target``.
+
+    Returns warnings. Raises CtlError, OSError.
+    """
     for node in _node_directories(directory):
         node_files = Layout(layout.state_dir / node)
         for private in (node_files.runtime_root, node_files.kubelet, node_files.volumes):
             make_directory(private, 0o700)
         share_images(directory / node, layout.state_dir / node, is_independent=True)
-    files = {layout.state_dir / name: directory / archive for name, archive in contents.archives.items()}
-    warnings = volume_archives.transfer(volume_archives.UNPACK, layout, files)
+    kept = [name for name in contents.archives if (target / name).is_file()]  # the user may prepare registries.toml
+    files = {layout.state_dir / name: directory / file for name, file in contents.archives.items() if name not in kept}
+    warnings = [f"{target / name} exists, so the backup's copy of it was not restored" for name in kept]
+    warnings += volume_archives.transfer(volume_archives.UNPACK, layout, files)
+    old, new = (os.fsencode(f'"{path}/') for path in (contents.state_dir, target.absolute()))
+    for file in filter(Path.is_file, files if contents.state_dir else ()):  # such as the settings of a kubelet
+        rewrite(file, lambda text: text.replace(old, new))
     sync_tree(layout.state_dir)
     if names := anonymous_volumes.find_names(layout):
         warnings.append(anonymous_volumes.format_warning(names, contents.uses))
     return warnings
 
 
-def _archived_directories(top: Path) -> list[str]:
-    paths = [top / "registry"]
-    for node in _node_directories(top):
-        files = Layout(top / node)
-        paths += [files.kubelet / "pulled-images", *files.kubelet.glob("claims/*"), *files.volumes.glob("*")]
-    directories = [str(path.relative_to(top)) for path in paths if path.is_dir()]
-    return sorted(filter(_ARCHIVED.fullmatch, directories))
+def _archived_names(layout: Layout) -> list[str]:
+    names = list(selection.find_archived(layout.state_dir))
+    # An unedited registries.toml is written again, with the port of the new cluster's registry.
+    if layout.registries.name in names and mirror.is_generated(LocalCluster.load(layout)):
+        names.remove(layout.registries.name)
+    return names
 
 
 def _node_directories(top: Path) -> list[Path]:
@@ -175,9 +182,11 @@ def read_contents(directory: Path) -> Contents:
         case {"format": int(number)} if number > FORMAT:
             raise LocalClusterError(f"the backup in {directory} was created by a newer version: upgrade knarr")
         case {"format": int(), "archives": dict(archives), "files": files} if is_checksums(files):
-            if all(_ARCHIVED.fullmatch(name) and str(archive) in files for name, archive in archives.items()):
+            if all(selection.is_archived(name) and str(archive) in files for name, archive in archives.items()):
                 uses = stored.get("uses")
-                return Contents(archives, files, uses if isinstance(uses, dict) else {})
+                return Contents(
+                    archives, files, uses if isinstance(uses, dict) else {}, str(stored.get("state_dir", ""))
+                )
     raise _damaged(directory, f"{CONTENTS} cannot be read")
 
 

@@ -88,8 +88,8 @@ def _unpack(directory: Path, file: Path) -> list[Owner]:
     with file.open("rb") as source, Tree(scratch) as tree:
         unpacker = Unpacker(tree, _KEEP)
         unpacker.unpack(read_archive(source))
-    if not stat.S_ISDIR((scratch / TOP).lstat().st_mode):
-        raise BadArchive(f"{file} does not contain a directory")
+    if stat.S_IFMT((scratch / TOP).lstat().st_mode) not in (stat.S_IFDIR, stat.S_IFREG):
+        raise BadArchive(f"{file} does not contain a directory or a file")
     (scratch / TOP).rename(directory)
     scratch.rmdir()
     return sorted(unpacker.lost_owners)

@@ -70,6 +70,12 @@ def write_registries(cluster: LocalCluster) -> None:
             )
 
 
+def is_generated(cluster: LocalCluster) -> bool:
+    """Return whether registries.toml is still as :func:`write_registries` has written it. Raises OSError."""
+    table = _table(name_of(cluster.settings.mirror), f"http://{cluster.settings.address('registry')}")
+    return read_file(cluster.layout.registries) in (TEMPLATE.encode(), f"{TEMPLATE}\n{table}".encode())
+
+
 def _table(name: str, url: str) -> str:
     return f'["{name}"]\nmirrors = ["{url}"]\n'
 

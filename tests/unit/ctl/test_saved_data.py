@@ -16,7 +16,7 @@ from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, Descriptor
 from knarr.cri_runtime.images.storage import catalog
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.backup import anonymous_volumes, capacity, full, volume_archives
+from knarr.ctl.local.backup import anonymous_volumes, capacity, full, volume_archives, workloads
 from knarr.ctl.local.backup.checksums import record_files
 from knarr.ctl.local.backup.images import blob_path, read_catalog
 from knarr.ctl.local.backup.scratch import partial_directory, recover
@@ -25,6 +25,7 @@ from knarr.ctl.testkit.cluster import TemporaryCluster
 from knarr.ctl.testkit.images import add_snapshot_images, add_user_images
 from knarr.ctl.testkit.snapshots.metadata import Snapshot, write_metadata
 from knarr.ctl.testkit.snapshots.verify import verify_snapshot
+from knarr.protos.k8s.core_v1_pb2 import Pod
 
 NAME = "docker.io/library/app:1"
 
@@ -138,10 +139,13 @@ def test_a_full_backup_replaces_only_another_and_has_no_damaged_image(tmp_path: 
 @pytest.mark.parametrize(
     ("changes", "why"),
     [
-        ({"format": 2}, "newer version"),
+        ({"format": full.FORMAT + 1}, "newer version"),
         ({"files": []}, "is damaged"),
         ({"archives": {"volumes/data": "missing.tar"}}, "is damaged"),
-        ({"archives": {"volumes/../../other": "cri/images/catalog.json"}}, "is damaged"),
+        *(
+            ({"archives": {name: "cri/images/catalog.json"}}, "is damaged")
+            for name in ("volumes/../../other", "/registry", "nodes/../registry", "volumes/a/link", "pki", "notes")
+        ),
     ],
 )
 def test_invalid_contents_of_a_full_backup_are_refused(tmp_path: Path, changes: dict[str, object], why: str) -> None:
@@ -151,6 +155,37 @@ def test_invalid_contents_of_a_full_backup_are_refused(tmp_path: Path, changes: 
     file.write_text(json.dumps(json.loads(file.read_text()) | changes))
     with pytest.raises(CtlError, match=why):
         full.read_contents(file.parent)
+
+
+@pytest.mark.root
+def test_a_full_backup_restores_whatever_is_not_listed_as_left_out(tmp_path: Path) -> None:
+    old, new = tmp_path / "old", tmp_path / "new"
+    restored = ["kubelet/host-paths/mnt+data/table", "nodes/2/kubelet/node/srv/table", "kubelet/unheard-of"]
+    restored += ["kubelet/claims/pvc-1/table", "volumes/data/_data/table", "kubelet/plugins/driver/table"]
+    for name in (*restored, "kubelet/pods/1/table", "nodes/2/logs/a.log", "volumes/.removed-1/table", "notes"):
+        (old / name).parent.mkdir(parents=True, exist_ok=True)
+        (old / name).write_text(f'"{old}/logs"')
+        os.setxattr(old / name, "user.owner", b"999")
+    (tmp_path / "saved").mkdir()
+    full.save_data(Layout(old), tmp_path / "saved")
+    assert full.restore_data(tmp_path / "saved", full.read_contents(tmp_path / "saved"), Layout(new), new) == []
+    assert {str(path.relative_to(new)) for path in new.rglob("*") if path.is_file()} == {*restored}
+    assert {os.getxattr(new / name, "user.owner") for name in restored if name.endswith("table")} == {b"999"}
+    assert (new / "kubelet/unheard-of").read_text() == f'"{new}/logs"'
+    assert (new / restored[0]).read_text() == f'"{old}/logs"'
+
+
+def test_a_full_backup_does_not_stop_what_could_not_start_again(tmp_path: Path) -> None:
+    def pod(name: str, policy: str, state: str) -> Pod:
+        spec = {"restartPolicy": policy, "containers": [{}]}
+        status = {"containerStatuses": [{"state": {state: {}}}]}
+        return Pod(metadata={"name": name, "namespace": "a"}, spec=spec, status=status)
+
+    files = Layout(tmp_path)
+    containers = [workloads.RunningContainer(files, name, is_removed_on_exit=name == "db") for name in ("db", "web")]
+    pods = [pod("job", "Never", "running"), pod("done", "Never", "terminated"), pod("web", "Always", "running")]
+    losses = workloads.describe_losses(containers, pods)
+    assert [loss.partition(",")[0] for loss in losses] == ["the container db", "the pod a/job"]
 
 
 @pytest.mark.root
