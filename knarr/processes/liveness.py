@@ -60,7 +60,7 @@ def request_stacks(pid: int) -> None:
     if status["State"][0] in "Tt":
         raise OSError("it is paused by a signal or a debugger; resume it first")
     if not int(status["SigCgt"], 16) & 1 << (STACKS_SIGNAL - 1):  # the signal would kill it
-        raise OSError("it is still starting, or an older version of knarr has started it")
+        raise OSError("it is still starting")
     os.kill(pid, STACKS_SIGNAL)
 
 

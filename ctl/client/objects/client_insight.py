@@ -167,7 +167,7 @@ class _NodeProxy:
         try:
             return getattr(node_pb2, f"{rpc}Response").FromString(await self._client.read_bytes(path))
         except errors.NotFound as err:
-            raise errors.Unavailable("the node runs an older version of knarr") from err
+            raise errors.Unavailable("the node's kubelet does not offer knarr's diagnostics") from err
 
     async def callers(self, nodes: Sequence[Node], request: node_pb2.CallersRequest) -> list[node_pb2.CallersResponse]:
         responses = []

@@ -104,13 +104,12 @@ class Layout:
     @property
     def purging(self) -> Path:
         """A marker file that exists while ``ctl down --purge`` is deleting the cluster's files."""
-        # Older releases also delete files with this prefix.
         return self.state_dir / ".scratch-purging"
 
     @property
     def location(self) -> Path:
         """The file that lists the current and former paths of the state directory."""
-        return self.state_dir / ".scratch-location"  # with this prefix, older releases also purge it
+        return self.state_dir / ".scratch-location"
 
     @property
     def rootless(self) -> Path:

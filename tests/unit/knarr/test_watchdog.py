@@ -168,7 +168,7 @@ def test_a_silent_process_is_asked_for_its_threads_even_if_it_is_stuck_in_c(tmp_
 def test_a_process_that_cannot_write_stacks_gets_no_signal() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
         until(lambda: procfs.Stat(process.pid).state == "S")
-        with pytest.raises(OSError, match="older version"):
+        with pytest.raises(OSError, match="still starting"):
             liveness.request_stacks(process.pid)
         process.send_signal(signal.SIGSTOP)
         try:
