@@ -172,11 +172,20 @@ def find_all(components: Sequence[Component], layout: Layout) -> dict[str, Proce
     missing = {tuple(item.argv): item.name for item in components if item.name not in found}
     for pid in procfs.pids() if missing else ():
         name = missing.get(tuple(command_line(pid)))
-        if name and name not in found and (process := identify(pid)):
+        if name and name not in found and (process := identify(pid)) and _uses_state_dir(pid, layout):
             found[name] = process
             if layout.run.is_dir():
                 _write_pid(layout.pid_file(name), process)
     return found
+
+
+def _uses_state_dir(pid: int, layout: Layout) -> bool:
+    """Return whether a process sees this state directory. A cluster in a container can have the same command lines."""
+    path = layout.state_dir.resolve()
+    try:
+        return path.samefile(f"/proc/{pid}/root{path}")
+    except OSError:
+        return False
 
 
 def read_pid_file(path: Path) -> Process | None:

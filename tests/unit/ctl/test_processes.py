@@ -4,6 +4,7 @@ import json
 import os
 import select
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -228,3 +229,12 @@ def test_only_the_lines_of_this_run_are_shown(tmp_path: Path) -> None:
         file.write("".join(f"line {number}\n" for number in range(30)))
     assert processes.log_tail(log, since, lines=2) == ["line 28", "line 29"]
     assert processes.log_tail(tmp_path / "none") == []
+
+
+@pytest.mark.root
+def test_a_component_of_a_cluster_in_a_container_is_not_taken_for_ours(layout: Layout) -> None:
+    argv = [PYTHON, "-c", "import sys; print(flush=True); sys.stdin.read()", str(layout.state_dir)]
+    hide = ["unshare", "--mount", "sh", "-c", 'mount -t tmpfs none "$0" && exec "$@"', str(layout.state_dir)]
+    with subprocess.Popen([*hide, *argv], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as nested:
+        assert nested.stdout.readline() and processes.command_line(nested.pid) == argv
+        assert processes.find(replace(sleeper(), argv=argv), layout) is None
