@@ -60,7 +60,7 @@ def test_the_commands_act_on_the_pods(project: Directory) -> None:
     taken = project.sh(f"ctl port-forward -n {project.path.name} deployment/db 8440:8000", check=False)
     assert f"in use by deployment/db in namespace {project.path.name}" in taken
 
-    notes = "ctl compose exec -T db sh -c 'ls /notes; touch /notes' 2>/dev/null"
+    notes = "ctl compose exec -T db sh -c 'test ! -e /notes || echo /notes; : >/notes'"
     project.sh(notes)
     recreate = project.sh("ctl compose restart db", check=False).split("anyway, run '")[1].split("'")[0]
     assert project.sh(notes) == "/notes\n"

@@ -94,7 +94,8 @@ def test_databases_and_images_survive_a_purge_in_a_full_backup(sh: Shell, nodes:
         return [in_pod, sh('ctl container exec db python3 -c "$QUERY"', QUERY=QUERY)]
 
     def list_files() -> set[str]:
-        return set(sh.as_root("find state -type f -printf '%P\\n'").splitlines())
+        # A database deletes its journals when it stops.
+        return set(sh.as_root("find state -type f ! -name 'db-*' -printf '%P\\n'").splitlines())
 
     sh(f"ctl up --nodes {nodes} --node-spec {nodes}:label=disk=fast; ctl image from-host python3 --tag db:1")
     sh('ctl container volume create --label kept=yes data; printf %s "$POD" | ctl apply -f -', POD=POD)

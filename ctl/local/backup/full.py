@@ -50,7 +50,8 @@ class Contents:
     @property
     def summary(self) -> str:
         """A short description for messages, such as "the images and 2 volumes"."""
-        count = sum(Path(name).parent.name in ("claims", "volumes") for name in self.archives)
+        paths = map(Path, self.archives)  # beside a claim's volume, a name with a suffix is the kubelet's own record
+        count = sum(path.match("volumes/*") or (path.match("claims/*") and not path.suffix) for path in paths)
         return f"the images and {count} volume{'' if count == 1 else 's'}"
 
 
