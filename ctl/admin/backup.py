@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from knarr.ctl.admin import backup_workloads
 from knarr.ctl.admin.down import bring_down, check_not_purged, finish_interrupted_stop
 from knarr.ctl.admin.snapshot import partial_file, save_to
 from knarr.ctl.admin.up import bring_up
@@ -21,7 +22,7 @@ from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.local.backup import anonymous_volumes, capacity, full, workloads
+from knarr.ctl.local.backup import anonymous_volumes, capacity, full
 from knarr.ctl.local.backup.archive import FORMAT as FORMAT
 from knarr.ctl.local.backup.archive import STORE, pack, settings_of, unpack
 from knarr.ctl.local.backup.host_path import HostPath, held
@@ -224,7 +225,7 @@ def _stopped(cluster: LocalCluster) -> Iterator[None]:
     """
     layout = cluster.layout
     running = _running(cluster)
-    containers = workloads.check_stoppable(cluster, has_pods=_is_up(running))
+    containers = backup_workloads.check_stoppable(cluster, has_pods=_is_up(running))
     with unfinished.recorded(layout.state_dir, unfinished.BACKUP) as attempt:
         try:
             bring_down(layout, cli.inform)
@@ -236,7 +237,7 @@ def _stopped(cluster: LocalCluster) -> Iterator[None]:
             elif running:
                 start_runtime(layout)
             attempt.is_undone = True
-            workloads.start_again(containers)
+            backup_workloads.start_again(containers)
 
 
 def _copy_store(data_dir: Path, file: Path, scratch: Path) -> None:

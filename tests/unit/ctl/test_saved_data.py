@@ -15,8 +15,9 @@ from support.waiting import until
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, Descriptor
 from knarr.cri_runtime.images.storage import catalog
+from knarr.ctl.admin.backup_workloads import RunningContainer, describe_losses
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.backup import anonymous_volumes, capacity, full, volume_archives, workloads
+from knarr.ctl.local.backup import anonymous_volumes, capacity, full, volume_archives
 from knarr.ctl.local.backup.checksums import record_files
 from knarr.ctl.local.backup.images import blob_path, read_catalog
 from knarr.ctl.local.backup.scratch import partial_directory, recover
@@ -182,9 +183,9 @@ def test_a_full_backup_does_not_stop_what_could_not_start_again(tmp_path: Path) 
         return Pod(metadata={"name": name, "namespace": "a"}, spec=spec, status=status)
 
     files = Layout(tmp_path)
-    containers = [workloads.RunningContainer(files, name, is_removed_on_exit=name == "db") for name in ("db", "web")]
+    containers = [RunningContainer(files, name, is_removed_on_exit=name == "db") for name in ("db", "web")]
     pods = [pod("job", "Never", "running"), pod("done", "Never", "terminated"), pod("web", "Always", "running")]
-    losses = workloads.describe_losses(containers, pods)
+    losses = describe_losses(containers, pods)
     assert [loss.partition(",")[0] for loss in losses] == ["the container db", "the pod a/job"]
 
 
