@@ -51,7 +51,7 @@ from knarr.control.kubelet.storage.csi.plugins import Plugins
 from knarr.control.kubelet.storage.provisioner import Provisioner
 from knarr.control.kubelet.storage.volumes import Volumes
 from knarr.installation.release import release
-from knarr.linux import procfs, resolver
+from knarr.linux import bridges, procfs, resolver
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr.node_pb2_grpc import add_NodeServicer_to_server
@@ -165,6 +165,7 @@ async def serve(args: argparse.Namespace) -> None:
         machine = with_capacity(read_machine(args.root_dir), args.capacity)
         network = PodNetwork(shared.runtime, args.root_dir.absolute() / "addresses") if args.shared_runtime else None
         reporter = NodeReporter(shared.client, shared.runtime, identity, machine, network=network)
+        reporter.find_policy_obstacle = bridges.find_obstacle
         provisioner = Provisioner(shared.client, shared.recorder, args.node_name, args.root_dir.absolute() / "claims")
         components = read_records(args.components) if args.components else []
         kubelet = Kubelet(shared, reporter, provisioner, settings, components)

@@ -29,7 +29,7 @@ from knarr.linux.netns import entered
 
 RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_SETLINK = 16, 17, 18, 19
 RTM_NEWADDR, RTM_NEWROUTE, RTM_GETROUTE = 20, 24, 26
-RTM_NEWNEIGH, RTM_SETNEIGHTBL = 28, 67
+RTM_NEWNEIGH = 28
 
 IFF_UP = 0x1
 IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_MASTER, IFLA_LINKINFO, IFLA_NET_NS_FD = 1, 3, 4, 10, 18, 28
@@ -43,7 +43,6 @@ RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PREFSRC, RTA_METRICS, RTAX_MTU = 1, 4, 5, 7, 
 RTPROT_KERNEL, RT_SCOPE_LINK = 2, 253
 RT_TABLE_MAIN, RTPROT_STATIC, RT_SCOPE_UNIVERSE, RTN_UNICAST = 254, 4, 0, 1
 NDA_DST, NTF_PROXY, NUD_PERMANENT = 1, 0x08, 0x80
-NDTA_NAME, NDTA_PARMS, NDTPA_IFINDEX, NDTPA_PROXY_DELAY = 1, 6, 1, 13
 
 LOOPBACK_INDEX = 1
 """The kernel gives the loopback device of every network namespace this index."""
@@ -210,13 +209,6 @@ def add_arp_proxy(index: int, address: IPv4Address) -> Request:
     """Answer ARP requests on a device for an address that is routed through another device."""
     body = struct.pack("=BxxxiHBB", socket.AF_INET, index, NUD_PERMANENT, NTF_PROXY, 0) + attr(NDA_DST, address.packed)
     return Request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, body, f"add an ARP proxy entry for {address}")
-
-
-def without_arp_proxy_delay(index: int) -> Request:
-    """Return a request that disables the kernel's delay of up to 0.8 seconds before proxy ARP replies."""
-    parameters = nested(NDTA_PARMS, attr(NDTPA_IFINDEX, index), attr(NDTPA_PROXY_DELAY, bytes(8)))
-    body = struct.pack("=Bxxx", socket.AF_INET) + attr(NDTA_NAME, "arp_cache") + parameters
-    return Request(RTM_SETNEIGHTBL, 0, body, "turn off the delay of proxy ARP")
 
 
 def add_route(gateway: Address, mtu: int = 0, destination: Prefix | None = None, replaces: bool = True) -> Request:

@@ -23,6 +23,7 @@ from knarr.cri_runtime.network.hostports import HostPort, add_requests
 from knarr.cri_runtime.network.node import DEVICES, table_exists
 from knarr.cri_runtime.network.types import HostNetwork
 from knarr.linux import netns
+from knarr.linux.bridges import without_arp_proxy_delay
 from knarr.linux.conntrack import UDP, forget_ports
 from knarr.linux.firewall.kernel import TUNNEL_BYTES
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError
@@ -63,7 +64,7 @@ class HostNamespace:
             links.add_address(outer, self._gateway, EXISTS),
             links.add_network_route(outer, self._gateway, EXISTS, self._address.network),
             links.add_arp_proxy(bridge_index, self._address.ip),
-            links.without_arp_proxy_delay(bridge_index),
+            without_arp_proxy_delay(bridge_index),
         )
         routes.request(
             links.set_link_up(links.LOOPBACK_INDEX),

@@ -6,6 +6,7 @@ firewalls that were not written for them. All functions act on the calling threa
 """
 
 import shutil
+import socket
 import struct
 import subprocess
 import sys
@@ -16,20 +17,22 @@ from ipaddress import IPv4Network
 from pathlib import Path
 from typing import NamedTuple
 
-from knarr.linux import procfs
-from knarr.linux.netlink import NLM_F_DUMP, Netlink, Request, attr, nested, parse_attrs, text
+from knarr.linux import nft, procfs
+from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Netlink, Request, attr, nested, parse_attrs, text
 
 SYSCTLS = Path("/proc/sys/net/bridge")
 RTM_NEWLINK, RTM_GETLINK = 16, 18
 IFLA_IFNAME, IFLA_LINKINFO, IFLA_INFO_KIND, IFLA_INFO_DATA, IFLA_BR_NF_CALL_IPTABLES = 3, 18, 1, 2, 36
-IFLA_ADDRESS, IFLA_MASTER = 1, 10
+IFLA_MASTER = 10
+RTM_SETNEIGHTBL = 67
+NDTA_NAME, NDTA_PARMS, NDTPA_IFINDEX, NDTPA_PROXY_DELAY = 1, 6, 1, 13
 ANY_LINK = bytes(16)
 
 
 class Layout(NamedTuple):
-    """The subnets of some bridges, each with its bridge's MAC address, and the names of all other bridges' ports."""
+    """The subnets of some bridges, each with its bridge's name, and the names of all other bridges' ports."""
 
-    subnets: dict[IPv4Network, bytes]
+    subnets: dict[IPv4Network, str]
     other_ports: list[str]
 
 
@@ -78,11 +81,10 @@ def layout_of(networks: Iterable[IPv4Network]) -> Layout:
     """Describe the bridges whose subnets overlap ``networks``. Raises OSError."""
     links = _list_links()
     names = {index: text(link[IFLA_IFNAME]) for index, link in links.items()}
-    macs = {names[index]: link.get(IFLA_ADDRESS, b"") for index, link in links.items()}
-    subnets = _subnets(list_bridges().keys() & macs.keys(), networks)
+    subnets = _subnets(list_bridges(), networks)
     masters = {names[index]: _number(link[IFLA_MASTER]) for index, link in links.items() if IFLA_MASTER in link}
     other_ports = sorted(port for port, master in masters.items() if names.get(master) not in subnets.values())
-    return Layout({network: macs[name] for network, name in subnets.items()}, other_ports)
+    return Layout(subnets, other_ports)
 
 
 def is_filtered(networks: Iterable[IPv4Network]) -> bool:
@@ -103,6 +105,38 @@ def enable_filtering(networks: Iterable[IPv4Network]) -> None:
     with Netlink() as routes:
         for name in (name for name, has_option in bridges.items() if not has_option):
             routes.request(Request(RTM_NEWLINK, 0, ANY_LINK + attr(IFLA_IFNAME, name) + info, f"change bridge {name}"))
+
+
+def without_arp_proxy_delay(index: int) -> Request:
+    """Return a request that disables the kernel's delay of up to 0.8 seconds before proxy ARP replies."""
+    parameters = nested(NDTA_PARMS, attr(NDTPA_IFINDEX, index), attr(NDTPA_PROXY_DELAY, bytes(8)))
+    body = struct.pack("=Bxxx", socket.AF_INET) + attr(NDTA_NAME, "arp_cache") + parameters
+    return Request(RTM_SETNEIGHTBL, 0, body, "turn off the delay of proxy ARP")
+
+
+def set_proxy_arp(bridge: str, is_on: bool) -> None:
+    """Choose whether the host answers ARP requests for the other addresses on a bridge. Raises OSError."""
+    Path(f"/proc/sys/net/ipv4/conf/{bridge}/proxy_arp_pvlan").write_text(str(int(is_on)))
+    with Netlink() as routes:
+        routes.request(without_arp_proxy_delay(socket.if_nametoindex(bridge)))
+
+
+def find_obstacle() -> str:
+    """Return the reason why this host cannot filter the traffic within a bridge, or an empty string if it can."""
+    if has_module() or _has_bridge_tables() or load_module():
+        return ""
+    return "its kernel cannot filter the traffic between pods until you run 'sudo modprobe br_netfilter' there"
+
+
+@cache
+def _has_bridge_tables() -> bool:
+    """Return whether nftables can filter bridges, by adding and deleting a table in one transaction."""
+    name = "knarr_trial"
+    trial = (nft.add_table(name), nft.add_base_chain(name, "a", "filter", nft.FORWARD, 0), nft.delete_table(name))
+    with suppress(OSError), Netlink(NETLINK_NETFILTER) as kernel:
+        kernel.request(*nft.transaction(nft.in_family(nft.NFPROTO_BRIDGE, request) for request in trial))
+        return True
+    return False
 
 
 def has_module() -> bool:

@@ -8,7 +8,7 @@ import asyncio
 import logging
 import socket
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from ipaddress import IPv4Network, ip_address
 
@@ -41,6 +41,16 @@ def announce(address: str) -> None:
     for device in devices_of(address):
         for operation in (REQUEST, REPLY):
             _send(device, operation, address)
+
+
+def claim(device: str, addresses: Iterable[str]) -> None:
+    """Tell the hosts on a link that all of ``addresses`` are now reached through ``device``. Raises OSError."""
+    with socket.socket(AF_PACKET, socket.SOCK_DGRAM) as link:
+        link.bind((device, 0))
+        for address in addresses:
+            sender = link.getsockname()[4], socket.inet_aton(address)
+            packet = PACKET.pack(ETHERNET, ETH_P_IP, 6, 4, REPLY, *sender, *sender)
+            link.sendto(packet, (device, ETH_P_ARP, 0, 0, BROADCAST))
 
 
 async def respond(is_local: Callable[[str, bytes], bool]) -> None:

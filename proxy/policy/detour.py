@@ -1,44 +1,79 @@
-"""The nftables table that lets network policies see the traffic within a bridge if br_netfilter is missing.
+"""Lets network policies see the traffic within a bridge if br_netfilter is missing.
 
 A bridge passes frames between its ports without showing them to the packet filter, and only root can load the module
-that changes this. The table therefore readdresses the frames between pods to the bridge itself. The node then routes
-them back to the same bridge, which takes them through the rules in ``ruleset.py``. In nft syntax::
+that changes this. So the node answers the pods' ARP requests for each other with its own address. It then routes their
+packets back to the same bridge, which takes them through the rules in ``ruleset.py``. A table closes the direct way::
 
     table bridge knarr_detour_10_96_0_0 {
-        chain prerouting { type filter hook prerouting priority 0
+        chain forward { type filter hook forward priority 0
             iifname PORT accept                                  # for each port of another bridge
-            ip daddr PODS meta pkttype set host ether daddr set BRIDGE }
-        chain forward { type filter hook forward priority 0      # what is left: broadcasts and multicasts
-            iifname PORT accept
-            ip saddr vmap @senders }
+            arp daddr ip PODS drop
+            ip daddr PODS drop
+            ip saddr vmap @senders }                             # what is left: broadcasts and multicasts
         chain output { type filter hook output priority 0
             ip daddr PODS icmp type redirect drop }              # the node would recommend the direct way
     }
 
-Not every kernel can match the name of a bridge. The table lists the ports of the other bridges instead of those of
-the pods, so that it covers a new pod at once. This module is pure (it does no I/O).
+The table cannot simply readdress the frames, because recent kernels let no rule in a user namespace change a packet.
+Not every kernel can match the name of a bridge either, so the table lists the ports of the other bridges. Unlike a
+list of the pods' ports, that covers a new pod at once.
 """
 
+from contextlib import suppress
+from ipaddress import IPv4Network
+
 from knarr.control.api.networking.isolation import Isolation
-from knarr.linux import nft
-from knarr.linux.bridges import Layout
-from knarr.linux.netlink import Request
+from knarr.linux import bridges, nft
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
+from knarr.proxy.hosts import arp
 from knarr.proxy.policy.ruleset import ACCEPT, DROP, check_senders
 from knarr.proxy.policy.table import Table
 
 
-def replace_table(name: str, layout: Layout, isolation: Isolation) -> list[Request]:
+def replace_table(name: str, layout: bridges.Layout, isolation: Isolation) -> list[Request]:
     """Return the transaction that creates or replaces the table."""
     table = Table(name, nft.NFPROTO_BRIDGE)
-    skipped = [[*nft.match_device("in", port), ACCEPT] for port in layout.other_ports]
-    detours = []
-    redirects = []
-    for network, mac in layout.subnets.items():
+    forward = [[*nft.match_device("in", port), ACCEPT] for port in layout.other_ports]
+    output = []
+    for network in layout.subnets:
         to_pod = [*nft.match_ipv4_frame(), *nft.match_addresses("destination", int(network[1]), int(network[-2]))]
-        detours.append([*to_pod, *nft.deliver_to_bridge(mac)])
-        redirects.append([*to_pod, *nft.match_icmp_redirect(), DROP])
-    senders = [*nft.match_ipv4_frame(), *check_senders(table, isolation)]
-    table.base_chain("prerouting", nft.PRE_ROUTING, [*skipped, *detours])
-    table.base_chain("forward", nft.FORWARD, [*skipped, senders])
-    table.base_chain("output", nft.OUTPUT, redirects)
+        forward.append([*nft.match_arp_target(int(network[0]), int(network[-1])), DROP])
+        forward.append([*to_pod, DROP])
+        output.append([*to_pod, *nft.match_icmp_redirect(), DROP])
+    forward.append([*nft.match_ipv4_frame(), *check_senders(table, isolation)])
+    table.base_chain("forward", nft.FORWARD, forward)
+    table.base_chain("output", nft.OUTPUT, output)
     return table.replacement()
+
+
+class Detour:
+    """Sends the traffic between the pods of a bridge through their node. ``table`` names the nftables table."""
+
+    def __init__(self, table: str) -> None:
+        self.table = table
+        self._written: list[Request] = []
+        self._subnets: dict[IPv4Network, str] = {}
+
+    def keep(self, pods: list[IPv4Network], isolation: Isolation) -> None:
+        """Set up the detour for the bridges of ``pods``, or repair it. Raises OSError."""
+        layout = bridges.layout_of(pods)
+        for bridge in layout.subnets.values():
+            bridges.set_proxy_arp(bridge, True)
+        desired = replace_table(self.table, layout, isolation)
+        with Netlink(NETLINK_NETFILTER) as kernel:
+            if not kernel.request(nft.in_family(nft.NFPROTO_BRIDGE, nft.get_table(self.table))):
+                self._written = []  # another program may have flushed the ruleset
+                self._subnets = {}
+            if desired != self._written:
+                kernel.request(*desired)
+                self._written = desired
+        for network, bridge in layout.subnets.items() - self._subnets.items():
+            arp.claim(bridge, map(str, network.hosts()))  # running pods still know each other's MAC addresses
+        self._subnets = layout.subnets
+
+    def release(self) -> None:
+        """Stop answering ARP requests for pods, after the table has been removed."""
+        for bridge in self._subnets.values():
+            with suppress(OSError):  # the bridge may be gone
+                bridges.set_proxy_arp(bridge, False)
+        self._subnets = {}

@@ -4,17 +4,15 @@ Pods, namespaces and nodes are watched only while at least one policy exists.
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import reduce
 from typing import Any
 
-from knarr.concurrency.clock import until_tick
-from knarr.concurrency.tasks import TaskGroup
-from knarr.control.api.cluster.nodes import POLICY_OBSTACLE
+from knarr.concurrency.tasks import TaskGroup, background
 from knarr.control.api.networking.isolation import Isolation, isolate
-from knarr.control.client import Client, Informer, errors
+from knarr.control.client import Client, Informer
+from knarr.control.client.events import EventRecorder
 from knarr.network import ranges
 from knarr.protos.k8s.core_v1_pb2 import Namespace, Node, Pod
 from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
@@ -24,10 +22,7 @@ from knarr.proxy.planning.services import Listener
 from knarr.proxy.policy.packetfilter import PacketFilter
 from knarr.proxy.policy.ruleset import Closed
 
-log = logging.getLogger(__name__)
-
 LOOPBACK = "127.0.0.0/8"
-REPORT_INTERVAL_S = 3.0
 
 
 class Enforcer:
@@ -48,6 +43,8 @@ class Enforcer:
         self._isolation: Isolation | None = None
         self._blocked_clients: dict[str, list[Closed]] = {}
         self._is_stale = False
+        self._error = ""
+        self._has_failed = asyncio.Event()
 
     async def run(self, ready: asyncio.Event, wake: Callable[[], None]) -> None:
         """Watch the policies until canceled. Call ``wake`` when their effect may have changed. Set ``ready`` when all
@@ -90,23 +87,19 @@ class Enforcer:
             ready.set()
 
     async def report(self, node: str) -> None:
-        """Keep the node's annotation that says why it cannot enforce policies up to date, until canceled."""
-        reported = None
-        while True:
-            obstacle = self._filter.find_obstacle()
-            if obstacle != reported:
-                try:
-                    annotations = (await self._client.get(Node, node)).metadata.annotations
-                    if annotations.get(POLICY_OBSTACLE, "") != obstacle:
-                        patch = {"metadata": {"annotations": {POLICY_OBSTACLE: obstacle or None}}}
-                        await self._client.patch(Node, node, patch)
-                    reported = obstacle
-                except errors.ApiError as err:
-                    if obstacle:
-                        log.error("network policies are not enforced", extra={"cause": obstacle, "report": str(err)})
-                    elif isinstance(err, errors.NotFound):  # the node will register without the annotation
-                        reported = obstacle
-            await asyncio.sleep(until_tick(REPORT_INTERVAL_S))
+        """Record an event on each policy whenever this host fails to enforce them, until canceled."""
+        events = EventRecorder(self._client, "proxy", node)
+        async with background(events.run()):
+            while True:
+                await self._has_failed.wait()
+                self._has_failed.clear()
+                for policy in self._policies.list() if self._error else ():
+                    events.warning(policy, "NotEnforced", f"The policy is not enforced on node {node}: {self._error}")
+
+    def _note_error(self) -> None:
+        if self._filter.error != self._error:
+            self._error = self._filter.error
+            self._has_failed.set()
 
     def refresh(self) -> bool:
         """Evaluate the policies again if objects have changed. Return whether the result is different."""
@@ -151,6 +144,7 @@ class Enforcer:
         """Enable packet filtering on pod bridges if there are policies. Call this periodically to cover new bridges."""
         if self._isolation is not None:
             self._filter.filter_bridges(self._isolation, local_pods)
+        self._note_error()
 
     def enforce(self) -> bool:
         """Update the packet filter. Returns False if the kernel rejects the update; the caller must retry."""
@@ -158,7 +152,9 @@ class Enforcer:
             self._filter.remove()
             return True
         closed = [entry for service in sorted(self._blocked_clients) for entry in self._blocked_clients[service]]
-        return self._filter.keep(self._isolation, closed)
+        is_done = self._filter.keep(self._isolation, closed)
+        self._note_error()
+        return is_done
 
 
 def _apply_policies(listener: Listener, isolation: Isolation) -> Listener:

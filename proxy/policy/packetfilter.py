@@ -5,20 +5,18 @@ import logging
 from collections.abc import Sequence
 from ipaddress import IPv4Network
 
-from knarr.control.api.networking.isolation import Isolation, isolate
+from knarr.control.api.networking.isolation import Isolation
 from knarr.linux import bridges, conntrack, nft
 from knarr.linux.conntrack import Connection
-from knarr.linux.netlink import NETLINK_NETFILTER, Message, Netlink, NetlinkError, Request
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.network import ranges
-from knarr.proxy.policy import detour
+from knarr.proxy.policy.detour import Detour
 from knarr.proxy.policy.ruleset import ANY, PROTOCOLS, Closed, cut_mark, replace_table
 
 log = logging.getLogger(__name__)
 
 MISSING = frozenset({errno.ENOENT})
 NAMES = {number: name for name, number in PROTOCOLS.items()}
-SAMPLE = bridges.Layout({IPv4Network("192.0.2.0/24"): bytes(6)}, [])
-"""A made-up bridge, for a table that only tests whether the kernel accepts the rules."""
 
 
 class PacketFilter:
@@ -29,31 +27,16 @@ class PacketFilter:
 
     def __init__(self, table: str, detour_table: str) -> None:
         self.table = table
-        self._detour_table = detour_table
-        # The transactions that wrote the tables. They are empty if a table was removed, and None if that is unknown.
         self._written: list[Request] | None = None
-        self._detour: list[Request] | None = None
-        self._supports_detour: bool | None = None
+        self._detour = Detour(detour_table)
+        self._may_have_detour = True  # an earlier process may have left one
         self._bridge_error = ""
         self._table_error = ""
 
-    def find_obstacle(self) -> str:
-        """Return the reason why this host cannot enforce policies, or an empty string if it can."""
-        if not (bridges.has_module() or self._can_detour() or bridges.load_module()):
-            return "its kernel cannot filter the traffic between pods until you run 'sudo modprobe br_netfilter' there"
+    @property
+    def error(self) -> str:
+        """The reason why the last attempt to enforce the policies failed, or an empty string if it succeeded."""
         return self._table_error or self._bridge_error
-
-    def _can_detour(self) -> bool:
-        """Return whether the kernel accepts the detour's rules, by adding and deleting them in one transaction."""
-        if self._supports_detour is None:
-            name = f"{self._detour_table}_trial"
-            _, *rules, _ = detour.replace_table(name, SAMPLE, isolate([], [], [], []))
-            try:
-                _request(nft.transaction([*rules, nft.delete_table(name, family=nft.NFPROTO_BRIDGE)]))
-                self._supports_detour = True
-            except OSError:
-                self._supports_detour = False
-        return self._supports_detour
 
     def filter_bridges(self, isolation: Isolation, local_pods: Sequence[str]) -> None:
         """Make the packet filter see packets between pods of one node. ``local_pods`` are this host's pod CIDRs."""
@@ -63,23 +46,18 @@ class PacketFilter:
                 bridges.enable_filtering(pods)
                 self._remove_detour()
             else:
-                self._keep_detour(detour.replace_table(self._detour_table, bridges.layout_of(pods), isolation))
+                self._may_have_detour = True
+                self._detour.keep(pods, isolation)
         except OSError as err:
-            self._bridge_error = f"its kernel refuses to filter the traffic between pods ({err.strerror})"
+            self._bridge_error = f"cannot filter the traffic between pods ({err}): run 'sudo modprobe br_netfilter'"
         else:
             self._bridge_error = ""
 
-    def _keep_detour(self, desired: list[Request]) -> None:
-        lookup = nft.in_family(nft.NFPROTO_BRIDGE, nft.get_table(self._detour_table))
-        if desired != self._detour or not _request([lookup]):  # another program may have flushed the ruleset
-            self._detour = None
-            _request(desired)
-            self._detour = desired
-
     def _remove_detour(self) -> None:
-        if self._detour != []:
-            _delete_table(self._detour_table, nft.NFPROTO_BRIDGE)
-            self._detour = []
+        if self._may_have_detour:
+            _delete_table(self._detour.table, nft.NFPROTO_BRIDGE)
+            self._detour.release()
+            self._may_have_detour = False
 
     def keep(self, isolation: Isolation, closed: Sequence[Closed]) -> bool:
         """Update the rules and cut off forbidden connections. If that fails, log the error and return False."""
@@ -93,7 +71,7 @@ class PacketFilter:
                 self._terminate_forbidden(kernel, isolation, closed)
         except NetlinkError as err:
             log.error("network policies are not enforced", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
-            self._table_error = f"its kernel refuses the nftables rules ({err.strerror})"
+            self._table_error = f"cannot {err.filename}: {err.strerror}"
             return False
         self._written = desired
         self._table_error = ""
@@ -126,14 +104,10 @@ class PacketFilter:
         self._table_error = ""
 
 
-def _request(requests: Sequence[Request]) -> list[Message]:
-    with Netlink(NETLINK_NETFILTER) as kernel:
-        return kernel.request(*requests)
-
-
 def _delete_table(name: str, family: int) -> None:
     try:
-        _request(nft.transaction([nft.delete_table(name, MISSING, family)]))
+        with Netlink(NETLINK_NETFILTER) as kernel:
+            kernel.request(*nft.transaction([nft.delete_table(name, MISSING, family)]))
     except NetlinkError as err:
         log.debug("no table of network policies to remove", extra={"cause": str(err)})
 

@@ -19,7 +19,7 @@ LEFT = "knarr.dev/left"
 A controller then deletes the Node, because a node may not delete itself.
 """
 POLICY_OBSTACLE = "knarr.dev/policy-obstacle"
-"""The node annotation in which the proxy says why its host cannot enforce NetworkPolicies."""
+"""The node annotation in which the kubelet says why its host cannot enforce NetworkPolicies."""
 ALLOW_UNENFORCED = "knarr.dev/allow-unenforced-policies"
 """The node annotation with which the user accepts new NetworkPolicies despite such an obstacle."""
 ROOTLESS = "knarr.dev/rootless"

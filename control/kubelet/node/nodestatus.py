@@ -19,6 +19,7 @@ from knarr.control.api import meta
 from knarr.control.api.cluster.nodes import (
     LEASE_NAMESPACE,
     MACHINE,
+    POLICY_OBSTACLE,
     RELEASE,
     RESTRICTED,
     ROOTLESS,
@@ -292,6 +293,8 @@ class NodeReporter:
         """A callback that returns the node's active pressure conditions."""
         self.devices: Callable[[], Mapping[str, tuple[int, int]]] = dict
         """A callback that returns the total and healthy device counts for each device plugin resource."""
+        self.find_policy_obstacle: Callable[[], str] = str
+        """A callback that returns why the host cannot enforce NetworkPolicies, or an empty string if it can."""
         self.on_registered: Callable[[], None] = lambda: None
         """A callback that runs whenever the node registers, including after an error or the deletion of its Node."""
         self.node: core.Node | None = None
@@ -344,6 +347,9 @@ class NodeReporter:
             self.on_registered()
         else:
             self.node = await self._read()
+        if (obstacle := self.find_policy_obstacle()) != self.node.metadata.annotations.get(POLICY_OBSTACLE, ""):
+            patch = {"metadata": {"annotations": {POLICY_OBSTACLE: obstacle or None}}}
+            self.node = await self.client.patch(core.Node, self.identity.name, patch)
         await self._update_runtime_cidr(self.node.spec.podCIDR)
         await self._list_images()
         now = self.now()

@@ -63,6 +63,11 @@ def match_arp(equal: bool = True) -> list[bytes]:
     return [_meta(1, R0), _compare(R0, b"\x08\x06", equal)]
 
 
+def match_arp_target(first: int, last: int) -> list[bytes]:
+    """Match ARP frames in a bridge table whose target address is from ``first`` to ``last``, inclusive."""
+    return [*match_arp(), _payload(1, 24, 4, R0), *_compare_range(be32(first), be32(last))]
+
+
 def match_ipv4_frame() -> list[bytes]:
     """Match IPv4 frames in a bridge table (``meta protocol ip``)."""
     return [_meta(1, R0), _compare(R0, b"\x08\x00")]
@@ -310,13 +315,6 @@ def zero_tcp_ack() -> list[bytes]:
     target = attr(2, be32(2)) + attr(3, be32(8)) + attr(4, be32(4)) + attr(5, be32(R0))
     checksum = attr(6, be32(checksum_of_internet)) + attr(7, be32(checksum_offset))
     return [load(bytes(4), R0), _expression("payload", target + checksum)]
-
-
-def deliver_to_bridge(mac: bytes) -> list[bytes]:
-    """Readdress a frame to its bridge, whose address is ``mac`` (``meta pkttype set host ether daddr set MAC``)."""
-    set_type = _expression("meta", attr(2, be32(19)), attr(3, be32(R0)))
-    set_destination = _expression("payload", attr(2, be32(0)), attr(3, be32(0)), attr(4, be32(6)), attr(5, be32(R0)))
-    return [load(bytes(1), R0), set_type, load(mac, R0), set_destination]
 
 
 def masquerade() -> bytes:

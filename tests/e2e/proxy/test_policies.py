@@ -2,6 +2,8 @@
 
 import os
 import socket
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -11,7 +13,6 @@ import pytest
 from knarr.control.api.networking.isolation import isolate
 from knarr.linux import bridges
 from knarr.linux.bridges import list_bridges
-from knarr.linux.netlink import attr
 from knarr.protos.k8s.core_v1_pb2 import Namespace as KubernetesNamespace
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
@@ -157,12 +158,12 @@ def without_module(ns: Any, monkeypatch: pytest.MonkeyPatch) -> None:
 def plug(ns: Any, without_module: None) -> Iterator[Any]:
     """A function that adds a pod to one of two bridges. Only the bridge "pods" belongs to the cluster."""
     ns.run("sh", "-ec", "ip link add pods address 02:00:00:00:00:01 up type bridge; ip link add vms up type bridge")
-    ns.run("ip", "address", "add", "10.244.0.1/16", "dev", "pods")
+    ns.run("ip", "address", "add", "10.244.0.1/22", "dev", "pods")
     pods = []
 
     def add(name: str, bridge: str = "pods") -> Any:
         pods.append(pod := type(ns)())
-        ns.connect_to(pod, f"{bridge}-{name}", f"{ADDRESSES[name]}/16")
+        ns.connect_to(pod, f"{bridge}-{name}", f"{ADDRESSES[name]}/22")
         ns.run("ip", "link", "set", f"{bridge}-{name}", "master", bridge)
         return pod
 
@@ -184,7 +185,6 @@ def test_without_br_netfilter_a_policy_blocks_one_direction_also_for_a_new_pod(n
     server = plug("server")
     packet_filter = PacketFilter(*TABLES)
     isolation = isolation_for(policy)
-    assert ns.call(packet_filter.find_obstacle) == ""
     for _ in range(2):  # the second time, both tables must be restored
         ns.run("nft", "flush", "ruleset")
         packet_filter.forget()
@@ -215,11 +215,28 @@ def test_without_br_netfilter_the_same_addresses_on_another_bridge_are_left_alon
         assert connects(client, "server", 10)
 
 
-def test_a_kernel_that_can_filter_bridges_in_neither_way_is_an_obstacle_until_the_module_is_loaded(
-    ns: Any, without_module: None, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("knarr.linux.nft.deliver_to_bridge", lambda _: [attr(1, "no_such_expression")])
+def test_without_br_netfilter_pods_that_already_know_each_other_take_the_detour(ns: Any, plug: Any) -> None:
+    client, server = map(plug, ADDRESSES)
     packet_filter = PacketFilter(*TABLES)
-    assert "sudo modprobe br_netfilter" in ns.call(packet_filter.find_obstacle)
-    monkeypatch.setattr(bridges, "has_module", lambda: True)
-    assert ns.call(packet_filter.find_obstacle) == ""
+    isolation = isolation_for(deny("client", "Ingress"))
+    with server.listen(ADDRESSES["server"], 7), client.listen(ADDRESSES["client"], 7):
+        assert connects(server, "client", 10)
+        ns.call(packet_filter.keep, isolation, [])
+        ns.call(packet_filter.filter_bridges, isolation, [])
+        assert connects(client, "server", 10)  # an ARP entry would take longer to expire
+        assert not connects(server, "client", 0.3)
+
+
+def test_the_kernel_accepts_the_detour_in_a_user_namespace() -> None:
+    program = """if True:
+        from ipaddress import IPv4Network
+        from knarr.control.api.networking.isolation import isolate
+        from knarr.linux import bridges
+        from knarr.proxy.policy.detour import Detour
+        bridges.has_module = bridges.load_module = lambda: False
+        assert not bridges.find_obstacle()
+        Detour("a").keep([IPv4Network("10.244.0.0/24")], isolate([], [], [], []))
+    """
+    script = 'ip link add pods up type bridge; ip address add 10.244.0.1/24 dev pods; "$@"; nft list ruleset'
+    command = ["unshare", "-Urn", "sh", "-ec", script, "sh", sys.executable, "-c", program]
+    assert "10.244.0.254 drop" in subprocess.check_output(command, text=True)

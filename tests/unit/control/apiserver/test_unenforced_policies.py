@@ -2,23 +2,21 @@
 
 import pytest
 from support.waiting import until_async
+from unit.control.kubelet.test_node_reporter import FakeRuntime
 
-from knarr.concurrency.tasks import background
 from knarr.control.api.cluster.nodes import ALLOW_UNENFORCED
 from knarr.control.client import Client, errors
+from knarr.control.kubelet.node.machine import read_machine
+from knarr.control.kubelet.node.nodestatus import Identity, NodeReporter
 from knarr.protos.k8s.core_v1_pb2 import Node
 from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
-from knarr.proxy.policy import enforcer
-from knarr.proxy.policy.packetfilter import PacketFilter
 
 
 async def test_a_policy_is_refused_until_the_user_accepts_the_obstacle_or_removes_it(
-    client: Client, monkeypatch: pytest.MonkeyPatch
+    client: Client, monkeypatch: pytest.MonkeyPatch, tmp_path
 ) -> None:
-    obstacles = ["a module is missing"]
-    monkeypatch.setattr(PacketFilter, "find_obstacle", lambda _: obstacles[-1])
-    monkeypatch.setattr(enforcer, "REPORT_INTERVAL_S", 0.01)
-    await client.create(Node(metadata={"name": "old"}))
+    reporter = NodeReporter(client, FakeRuntime(), Identity("old", "192.0.2.1"), read_machine(tmp_path))
+    reporter.find_policy_obstacle = lambda: "a module is missing"
     await client.create(NetworkPolicy(metadata={"name": "earlier", "namespace": "default"}))
 
     async def expect(outcome: str) -> None:
@@ -34,10 +32,11 @@ async def test_a_policy_is_refused_until_the_user_accepts_the_obstacle_or_remove
 
         await until_async(is_outcome, f"a {outcome}")
 
-    async with background(enforcer.Enforcer(client, []).report("old")):
-        await expect("refusal")
-        await client.patch(NetworkPolicy, "earlier", {"metadata": {"labels": {"a": "b"}}}, namespace="default")
-        await client.patch(Node, "old", {"metadata": {"annotations": {ALLOW_UNENFORCED: "true"}}})
-        await expect("warning")
-        obstacles.append("")
-        await expect("silence")
+    await reporter._report()
+    await expect("refusal")
+    await client.patch(NetworkPolicy, "earlier", {"metadata": {"labels": {"a": "b"}}}, namespace="default")
+    await client.patch(Node, "old", {"metadata": {"annotations": {ALLOW_UNENFORCED: "true"}}})
+    await expect("warning")
+    reporter.find_policy_obstacle = str
+    await reporter._report()
+    await expect("silence")
