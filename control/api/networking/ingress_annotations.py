@@ -17,7 +17,9 @@ from knarr.protos.k8s.core_v1_pb2 import Secret
 from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
 NGINX = "nginx.ingress.kubernetes.io/"
+RESOLVE_IN_PODS = "knarr.dev/resolve-in-pods"
 SUPPORTED = {
+    RESOLVE_IN_PODS: "if set to `true`, pods resolve even the public hostnames of the Ingress to the cluster",
     "knarr.dev/ssl-redirect": "if set to `true`, plain HTTP requests are redirected to HTTPS",
     "knarr.dev/rewrite-target": (
         "replaces the matched path prefix. If the rule's path is `/shop` and the value is `/v1`, then "
@@ -61,7 +63,10 @@ SUPPORTED = {
 """The annotations that the proxies implement, with their descriptions in docs/reference/compatibility.md."""
 BACKEND_PROTOCOLS = ("HTTP", "HTTPS", "GRPC", "GRPCS")
 CANARY = f"{NGINX}canary"
-SWITCHES = (CANARY, "knarr.dev/ssl-redirect", f"{NGINX}force-ssl-redirect", f"{NGINX}ssl-redirect", f"{NGINX}use-regex")
+SWITCHES = (
+    *(CANARY, RESOLVE_IN_PODS, "knarr.dev/ssl-redirect"),
+    *(f"{NGINX}force-ssl-redirect", f"{NGINX}ssl-redirect", f"{NGINX}use-regex"),
+)
 TRUE, FALSE = ("true", "True", "TRUE", "t", "T", "1"), ("false", "False", "FALSE", "f", "F", "0")
 """The accepted values of a boolean annotation. They are the same as for Go's ``strconv.ParseBool``."""
 

@@ -5,9 +5,10 @@ from support.gateway_api import backend, gateway, listener, route
 from support.http_proxies import GatewayCluster
 from unit.proxy.ingress.test_plan import CLASSES, Directory, ingress, rule
 
+from knarr.control.api.networking.ingress_annotations import RESOLVE_IN_PODS, unsupported_annotations
 from knarr.proxy.ingress.gateways import add_gateways
 from knarr.proxy.ingress.ingresses import add_ingresses
-from knarr.proxy.ingress.plan import RESOLVE_IN_PODS, Planner
+from knarr.proxy.ingress.plan import Planner
 
 RESERVED = ["a.test", "*.b.test", "a.localhost", "a.example", "a.local", "a.internal"]
 OTHERS = ["*.example.com", "auth.example.org", "test.com", "a.contest", "*.corp.internal", "intranet"]
@@ -18,6 +19,7 @@ def test_an_ingress_takes_over_public_names_only_on_request(value: str) -> None:
     plain = ingress("plain", rules=[rule(host, "web", 80) for host in (*RESERVED, *OTHERS)])
     annotated = ingress("annotated", rules=[rule("*.Example.net", "web", 80)])
     annotated.metadata.annotations[RESOLVE_IN_PODS] = value
+    assert not unsupported_annotations(annotated)
     planner = Planner(Directory())
     add_ingresses(planner, [plain, annotated], CLASSES, {})
     assert set(planner.hostnames) == {*RESERVED, *(["*.example.net"] if value == "true" else [])}
