@@ -53,6 +53,7 @@ LEGACY_VOLUMES = (
     *("scaleIO", "storageos", "vsphereVolume"),
 )
 MOUNT_OPTIONS = "volume.beta.kubernetes.io/mount-options"
+STORAGE_CLASS = "volume.beta.kubernetes.io/storage-class"
 MOUNTABLE_SECRETS = "kubernetes.io/enforce-mountable-secrets"
 BALANCE = "knarr.dev/balance"
 BALANCING_POLICIES = ("round-robin", "random", "least-connections")
@@ -164,8 +165,10 @@ STORAGE = (
     Gap("storage.CSIDriverSpec.preventPodSchedulingIfMissing", "pods may be scheduled to nodes without the driver"),
     Gap(
         "core.PersistentVolumeClaim.metadata core.PersistentVolume.metadata",
-        f"{NO_EFFECT}; set spec.storageClassName",
-        annotation="volume.beta.kubernetes.io/storage-class",
+        "spec.storageClassName is used",
+        "a class that differs from spec.storageClassName",
+        lambda obj: obj.metadata.annotations[STORAGE_CLASS] != obj.spec.storageClassName,
+        STORAGE_CLASS,
     ),
     Gap(
         "core.PersistentVolume.metadata",

@@ -13,6 +13,7 @@ from typing import Any
 from knarr.concurrency.cpu_budget import leave_loop
 from knarr.control.api import meta
 from knarr.control.api.admission import limits, quotas
+from knarr.control.api.admission.warnings import STORAGE_CLASS
 from knarr.control.api.cluster.nodes import ALLOW_UNENFORCED, POLICY_OBSTACLE
 from knarr.control.api.errors import NAMESPACE_TERMINATING, Cause, MethodNotAllowed, about, forbidden, not_found
 from knarr.control.api.kind import Kind
@@ -257,6 +258,15 @@ def _default_class(native: str, request: Request, feed: Feed) -> None:
         setattr(request.obj.spec, field, max(defaults, key=_creation_time).metadata.name)
 
 
+def _annotated_class(request: Request, feed: Feed) -> None:
+    """Copy the storage class of a new claim or volume from its deprecated annotation, which knarr reads only here."""
+    if request.verb != "create" or request.obj is None or request.kind.native not in PROTECTION:
+        return
+    annotations = request.obj.metadata.annotations
+    if STORAGE_CLASS in annotations and not request.obj.spec.storageClassName:
+        request.obj.spec.storageClassName = annotations[STORAGE_CLASS]
+
+
 def ingress_warnings(request: Request, feed: Feed) -> list[str]:
     """If the request writes an Ingress, return the warnings about its class and its annotations."""
     if request.obj is None or request.kind.native != "Ingress":
@@ -382,6 +392,7 @@ MUTATING_HOOKS: tuple[tuple[str, Hook], ...] = (
     (plugins.PRIORITY, _priority),
     (plugins.TOLERATIONS, _default_tolerations),
     (plugins.EXTENDED_RESOURCES, opt_in.tolerate_extended_resources),
+    (plugins.UNSUPPORTED_SETTINGS, _annotated_class),
     (plugins.STORAGE_CLASS, partial(_default_class, "PersistentVolumeClaim")),
     (plugins.STORAGE_PROTECTION, _storage_protection),
     (plugins.RUNTIME_CLASS, _runtime_class),
