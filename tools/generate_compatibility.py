@@ -429,8 +429,8 @@ def compose_keys() -> Iterator[str]:
     yield gaps_of(compose.CONVERT, "convert")
     yield paragraph("""
         Read the warnings from `ctl compose convert` before you apply its manifests, because it drops some security
-        settings. It omits a non-numeric `user`, and tmpfs options such as `noexec`. It does not isolate networks from
-        each other unless they are `internal`. A seccomp, AppArmor or SELinux profile in `security_opt` is an error.
+        settings. It omits tmpfs options such as `noexec`. A non-numeric `user` is an error, and so is a seccomp,
+        AppArmor or SELinux profile in `security_opt`.
     """)
 
 

@@ -27,7 +27,7 @@ from knarr.ctl.projects.compose.model import (
 )
 from knarr.ctl.projects.compose.project import RESOURCES, Project, is_declared_one_shot, replicas_of
 from knarr.ctl.projects.compose.schema import Data
-from knarr.ctl.projects.compose.security import network_policy, security_context
+from knarr.ctl.projects.compose.security import network_policy, security_context, separation_policy
 from knarr.ctl.projects.compose.supported_keys import CONVERT
 from knarr.ctl.projects.names import object_name
 from knarr.formats.units import duration_s, parse_size
@@ -87,7 +87,7 @@ class Conversion:
         """Warnings about behavior that will differ from Compose."""
         networks = [service["networks"].keys() for service in project.services.values() if service.get("networks")]
         if any(one.isdisjoint(other) for one, other in combinations(networks, 2)):
-            self.notes.append("pods reach each other across networks that are not internal: add NetworkPolicies")
+            self.notes.append("the names of services resolve across networks, and their published ports are reachable")
         for name, service in project.services.items():
             self._add_service(name, service)
         for name, service in project.services.items():  # last, because all other names take precedence
@@ -115,7 +115,8 @@ class Conversion:
         self._note_omitted(name, *omitted)
         self._workload(name, service)
         self._services(name, service)
-        if policy := network_policy(self._project, name, object_name):
+        policy = network_policy(self._project, name, object_name) or separation_policy(self._project, name, object_name)
+        if policy:
             self._add("networking.k8s.io/v1", "NetworkPolicy", name, spec=policy)
 
     def _unsupported(self, section: str, item: Mapping[str, object]) -> list[str]:
@@ -226,7 +227,10 @@ class Conversion:
             self._note_unless_local(f"{name}: variables without a value keep that of the image: {', '.join(unset)}")
         user, _, group = re.sub(r"\broot\b", "0", service.get("user", "")).partition(":")
         if not re.fullmatch(r"\d*", user + group):
-            self.notes.append(f"{name}: omitted: user {service['user']}; runAsUser must be numeric")
+            fail(
+                f'service "{name}": a pod cannot select the user {service["user"]} by name, and might run as root '
+                "instead: write the numeric IDs, such as 1000:1000"
+            )
         numbers = {key: int(id_) for key, id_ in (("runAsUser", user), ("runAsGroup", group)) if id_.isdecimal()}
         capabilities = {
             key: [capability.upper().removeprefix("CAP_") for capability in names]

@@ -1,7 +1,7 @@
 """Converts a service's security options and network isolation, for ``convert``.
 
 A manifest must not silently allow what the Compose file forbids. So a security profile that cannot be converted is
-rejected, and a service without external access gets a NetworkPolicy.
+rejected, and NetworkPolicies keep the project's networks apart.
 
 This module is pure (it does no I/O).
 """
@@ -59,3 +59,22 @@ def network_policy(project: Project, name: str, label_of: Callable[[str], str]) 
     labels = sorted({label_of(key) for key, other in members.items() if networks & other.get("networks", {}).keys()})
     peers = [{"podSelector": {"matchExpressions": [{"key": "app", "operator": "In", "values": labels}]}}]
     return spec | {"ingress": [{"from": peers}], "egress": [{"to": peers}, _DNS]}
+
+
+def separation_policy(project: Project, name: str, label_of: Callable[[str], str]) -> Document | None:
+    """Return a NetworkPolicy spec that keeps out the services that share no network with a service, or None.
+
+    Every other pod may still connect, and every client may use the published ports.
+    """
+    service = project.services[name]
+    own = service.get("networks", {}).keys()
+    members = project.services | project.inactive
+    networks = {key: other["networks"] for key, other in members.items() if other.get("networks")}
+    strangers = sorted({label_of(key) for key, theirs in networks.items() if own.isdisjoint(theirs)})
+    if not own or not strangers:
+        return None
+    selector = {"matchExpressions": [{"key": "app", "operator": "NotIn", "values": strangers}]}
+    rules: list[Document] = [{"from": [{"namespaceSelector": {}, "podSelector": selector}]}]
+    if ports := [{"port": port["target"], "protocol": port["protocol"].upper()} for port in service.get("ports", ())]:
+        rules.append({"ports": ports})
+    return {"podSelector": {"matchLabels": {"app": label_of(name)}}, "policyTypes": ["Ingress"], "ingress": rules}

@@ -2,16 +2,21 @@
 
 import json
 import subprocess
+from itertools import permutations
 
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
+from knarr.control.api.networking.isolation import isolate
 from knarr.control.api.serialization.documents import from_yaml_documents
 from knarr.control.api.serialization.parsing import yaml_documents
 from knarr.control.kubelet.decisions.env import expand, probe_command
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.convert import Conversion, validation_errors
+from knarr.network.ranges import contains, number
+from knarr.protos.k8s.core_v1_pb2 import Namespace, Pod
+from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
 
 SHOP = """
 services:
@@ -27,7 +32,7 @@ services:
     healthcheck: {test: kill -0 $$$$, interval: 500ms}
     depends_on: {set_up: {condition: service_completed_successfully}}
     ulimits: {nofile: 5}
-  set_up: {image: web, user: postgres}
+  set_up: {image: web, user: root}
   my_db: {image: db, networks: {default: {aliases: [store]}}}
 volumes: {data: }
 secrets: {key: {file: key.bin}}
@@ -60,12 +65,44 @@ def test_omitted_and_renamed_items_get_a_note(project):
     notes = "\n".join(Conversion(project(SHOP, FILES)).notes)
     for fragment in (
         "omitted: ulimits",
-        "omitted: user postgres",
         "call it my-db",
         "port 9000",
         "src is mounted from the node",
     ):
         assert fragment in notes
+
+
+@pytest.mark.parametrize("user", ["postgres", "10:staff"])
+def test_a_named_user_is_refused_because_the_pod_might_run_as_root(project, user):
+    with pytest.raises(CtlError, match=f"cannot select the user {user} by name"):
+        Conversion(project(f"services: {{a: {{image: a, user: '{user}'}}}}"))
+
+
+def test_services_on_separate_networks_reach_only_each_others_published_ports(project):
+    text = """
+        services:
+          web: {image: a, networks: [front], ports: ["8080:80"]}
+          api: {image: a, networks: [front, back]}
+          db: {image: a, networks: [back]}
+        networks: {front: , back: }
+    """
+    objects = from_yaml_documents(Conversion(project(text)).text())
+    policies = [obj for obj in objects if isinstance(obj, NetworkPolicy)]
+    for policy in policies:
+        policy.metadata.namespace = "a"
+    addresses = {"web": "10.0.0.1", "api": "10.0.0.2", "db": "10.0.0.3", "other": "10.0.0.4"}
+    pods = [
+        Pod(metadata={"name": name, "namespace": "a", "labels": {"app": name}}, status={"podIP": address})
+        for name, address in addresses.items()
+    ]
+    isolation = isolate(policies, pods, [Namespace(metadata={"name": "a"})], [])
+    denied = {
+        (client, server, port)
+        for client, server in permutations(addresses, 2)
+        for port in (80, 81)
+        if contains(isolation.denied_clients(number(addresses[server]), "TCP", port), number(addresses[client]))
+    }
+    assert denied == {("web", "db", 80), ("web", "db", 81), ("db", "web", 81)}
 
 
 def test_two_services_with_one_name_in_the_cluster_are_refused(project):
@@ -102,7 +139,7 @@ SERVICES = st.fixed_dictionaries(
         "deploy": st.fixed_dictionaries(
             {"resources": st.fixed_dictionaries({"limits": RESOURCES, "reservations": RESOURCES})}
         ),
-        "user": st.sampled_from(["root", "1:2", "web:0", ":5"]),
+        "user": st.sampled_from(["root", "1:2", "root:0", ":5"]),
         "group_add": subsets_of("7", "audio"),
         "cap_add": subsets_of("ALL", "cap_net_admin"),
         "sysctls": subsets_of("net.core.somaxconn=1024", "net.ipv4.tcp_syncookies=0"),

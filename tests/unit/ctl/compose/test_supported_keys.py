@@ -238,7 +238,8 @@ def test_convert_keeps_restrictions_or_fails(every_key, project):
     [container] = objects["Deployment", "app"]["spec"]["template"]["spec"]["containers"]
     assert container["securityContext"]["allowPrivilegeEscalation"] is False
     policies = {name: manifest["spec"] for (kind, name), manifest in objects.items() if kind == "NetworkPolicy"}
-    assert policies.keys() == {"db", "worker"} and policies["db"].keys() == {"podSelector", "policyTypes"}
+    confined = {name for name, spec in policies.items() if "Egress" in spec["policyTypes"]}
+    assert confined == {"db", "worker"} and policies["db"].keys() == {"podSelector", "policyTypes"}
     assert policies["worker"]["egress"][0]["to"][0]["podSelector"]["matchExpressions"][0]["values"] == ["app", "worker"]
     with pytest.raises(CtlError, match="cannot translate the security_opt seccomp=strict"):
         convert.Conversion(project("services: {a: {image: a, security_opt: [seccomp=strict.json]}}"))
