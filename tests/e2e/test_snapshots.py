@@ -91,6 +91,9 @@ def test_the_copy(knarr):
     assert db.exec("pod/db-0", "busybox", "stat", "-c%u", "/data/log") == "999\\n"
     assert urlopen(db.url("service/db") + "/log", timeout=60).read() == b"start\\nstop\\nstart\\n"
 
+def test_the_substitute_for_a_host_path(knarr_session):
+    assert (knarr_session.state_dir / "kubelet/host-paths/mnt+data/rows").is_dir()
+
 def test_eviction(knarr):
     hog = ["busybox", "sh", "-c", "busybox dd if=/dev/zero bs=200M | busybox sleep 999"]
     knarr.apply(pod("hog", command=hog), wait=False)
@@ -130,8 +133,9 @@ def test_a_copy_without_root_has_the_data_and_evicts_pods_that_exceed_its_node()
         (user.home / "app.yaml").write_text(APP)
         (user.home / "test_app.py").write_text(POD + CONTAINER_TESTS)
         prepare = f"ctl image from-host busybox --tag db:1 && {DEPLOY}"
+        prepare += " && mkdir -p $KNARR_STATE_DIR/kubelet/host-paths/mnt+data/rows"
         sh(user, f"ctl test-cluster --node-spec memory=256Mi --save snapshot -- sh -c '{prepare}'")
-        assert "2 passed" in sh(user, "pytest -p no:asyncio --basetemp=temp --knarr-snapshot snapshot")
+        assert "3 passed" in sh(user, "pytest -p no:asyncio --basetemp=temp --knarr-snapshot snapshot")
 
 
 @pytest.mark.long

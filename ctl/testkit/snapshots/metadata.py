@@ -6,6 +6,7 @@
 | ``backup.tar`` | the objects and keys, as ``ctl backup create`` writes them |
 | ``cri/images/`` | the images and the build cache of all nodes, as in a state directory |
 | ``volumes/NAME.tar`` | the files of each local PersistentVolume, with the owners that containers see |
+| ``volumes/+host-paths.tar`` | the substitutes for the ``hostPath`` volumes that the cluster could not create |
 """
 
 import json
@@ -23,6 +24,8 @@ FORMAT = 2
 METADATA = "snapshot.json"
 BACKUP = "backup.tar"
 VOLUMES = "volumes"
+HOST_PATHS = "+host-paths.tar"
+"""The archive of the substitutes for hostPath volumes. No PersistentVolume can have such a name."""
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import SCRATCH_PREFIX
 from knarr.ctl.local.state.settings import Settings
-from knarr.ctl.testkit.snapshots.metadata import BACKUP, VOLUMES, Snapshot
+from knarr.ctl.testkit.snapshots.metadata import BACKUP, HOST_PATHS, VOLUMES, Snapshot
 from knarr.ctl.testkit.snapshots.objects import Adaptation, move_ports
 
 
@@ -31,4 +31,6 @@ def restore_objects(
         adapt = Adaptation(original, settings, move_ports(snapshot.node_ports, Random()))
         populate(LocalCluster(layout, settings), Path(scratch), lambda key, value: adapt(*relocate(key, value)))
     files = {path: directory / VOLUMES / f"{path.name}.tar" for path in relocate.paths if path.name in snapshot.volumes}
+    if (substitutes := directory / VOLUMES / HOST_PATHS).exists():
+        files[layout.host_paths] = substitutes
     return settings, files

@@ -28,7 +28,14 @@ from knarr.ctl.testkit import hollow
 from knarr.ctl.testkit.images import USER_IMAGES
 from knarr.ctl.testkit.rest import RestClient
 from knarr.ctl.testkit.snapshots import readiness
-from knarr.ctl.testkit.snapshots.metadata import BACKUP, VOLUMES, Snapshot, check_destination, write_metadata
+from knarr.ctl.testkit.snapshots.metadata import (
+    BACKUP,
+    HOST_PATHS,
+    VOLUMES,
+    Snapshot,
+    check_destination,
+    write_metadata,
+)
 
 STOP_TIMEOUT_S = 900.0
 
@@ -71,7 +78,11 @@ def _save_with_containers(layout: Layout, directory: Path, ready: list[str], res
         share_images(node.files(layout).state_dir, directory, is_independent=True)
     check_images(directory)
     paths = [path for claims in claim_directories(settings).values() for path in (layout.state_dir / claims).glob("*")]
-    if not (files := {path: directory / VOLUMES / f"{path.name}.tar" for path in paths if not path.suffix}):
+    files = {path: directory / VOLUMES / f"{path.name}.tar" for path in paths if not path.suffix}
+    names = sorted(path.name for path in files)
+    if any(layout.host_paths.glob("*")):
+        files[layout.host_paths] = directory / VOLUMES / HOST_PATHS
+    if not files:
         return []
     stopped = readiness.container_ids(api)
     with ExitStack() as stack:
@@ -81,7 +92,7 @@ def _save_with_containers(layout: Layout, directory: Path, ready: list[str], res
         if (result := cluster.run("down", timeout_s=STOP_TIMEOUT_S)).returncode:
             raise CtlError(f"cannot stop the cluster: {result.stderr.strip()}")
         volume_archives.transfer(volume_archives.PACK, layout, files)
-    return sorted(path.name for path in files)
+    return names
 
 
 if __name__ == "__main__":
