@@ -11,7 +11,7 @@ from pathlib import Path
 from knarr.cri_runtime.linux.namespace import setns
 from knarr.ctl.local.host.port_forwarder.clients import LocalClients
 from knarr.ctl.local.host.port_forwarder.forwarder import serve
-from knarr.linux import compat, socket_owner
+from knarr.linux import compat
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.processes import process
 
@@ -24,10 +24,9 @@ def main(keeper_pid: int, report: Path) -> None:
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     pidfd = compat.pidfd_open(keeper_pid)
-    with socket_owner.open_tables() as tables:
-        clients = LocalClients(tables)
-        setns(pidfd, CLONE_NEWUSER)
-        process.run(serve(sys.stdin.fileno(), pidfd, report, clients, lambda: print("ready", flush=True)))
+    clients = LocalClients()
+    setns(pidfd, CLONE_NEWUSER)
+    process.run(serve(sys.stdin.fileno(), pidfd, report, clients, lambda: print("ready", flush=True)))
 
 
 if __name__ == "__main__":

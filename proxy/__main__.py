@@ -147,6 +147,12 @@ def parser() -> argparse.ArgumentParser:
         help="every node has its own network: serve node ports there, and not on the addresses of this host",
     )
     p.add_argument(
+        "--node-ports",
+        choices=("all", "loopback"),
+        default="all",
+        help="with an API server: the addresses of this host on which to serve node ports (%(default)s)",
+    )
+    p.add_argument(
         "--publish",
         metavar="NODE_IP=[ADDRESS:]HOST_PORT:NODE_PORT[/udp]",
         type=published_port,
@@ -230,7 +236,9 @@ def main() -> None:
     configure_logging("proxy", options.log_format, options.log_level)
     try:
         tls = TLS(*files) if all(files) else None
-        node_networks = NodeNetworks(options.publish) if options.node_networks else None
+        node_networks = NodeNetworks(on_loopback=True) if options.node_ports == "loopback" else None
+        if options.node_networks:
+            node_networks = NodeNetworks(options.publish)
         pods = [cidr for cidr in options.pod_cidr.split(",") if cidr]
         near = [cidr for cidr in options.pods_masqueraded_beyond.split(",") if cidr]
         key = Key(options.wireguard_key, options.wireguard_port) if options.wireguard_key else None

@@ -36,7 +36,7 @@ def _any_value(_value: object) -> bool:
 
 KERNEL_POD_CAPABILITIES: Capabilities = {
     **dict.fromkeys(("namespace", "service", "port_name", "port", "role", "affinity_s"), _any_value),
-    **dict.fromkeys(("differs", "sources"), _any_value),
+    **dict.fromkeys(("differs", "sources", "pods_only"), _any_value),
     "protocol": lambda protocol: protocol in ("TCP", "UDP"),
     "address": lambda address: ":" not in address and address != ANY_IPV4,
     "policy": lambda policy: policy in (Policy.ROUND_ROBIN, Policy.RANDOM),
@@ -120,7 +120,7 @@ class Executors:
             for listener in plan
         ]
         self.kernel.replace(service, [listener for listener in divided if listener.by_kernel])
-        self.proxy.replace(service, [listener for listener in divided if not listener.from_outside])
+        self.proxy.replace(service, [item for item in divided if not (item.from_outside or item.pods_only)])
 
     def _assign_to_kernel(self, service: str, listener: Listener) -> bool:
         is_allowed = listener.from_outside or (self.kernel.serves_pods and bool(self.kernel.clients))

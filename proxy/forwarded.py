@@ -47,8 +47,11 @@ async def follow(path: Path, services: Callable[[], Iterable[Service]], report: 
         changes = {**dict.fromkeys(reported, ""), **blocked}
         for service in services():
             for listener in plan_listeners(service, ()):
-                if listener.endpoint in changes:
-                    report(meta.key(service), listener.endpoint, changes[listener.endpoint])
+                endpoints = {listener.endpoint}
+                if listener.role == "NodePort":  # with --node-ports=loopback, it listens there
+                    endpoints.add((listener.protocol, "127.0.0.1", listener.port))
+                for endpoint in endpoints & changes.keys():
+                    report(meta.key(service), endpoint, changes[endpoint])
         reported = blocked
         reported_at = time.monotonic()
 

@@ -134,7 +134,8 @@ class ServiceWatch:
         plane.on_retry = self._report_retry
         self._conflicts = Conflicts(self._events, self.service)
         plane.on_conflict = report = self._conflicts.report
-        self._health_ports = HealthPorts(report)
+        is_on_loopback = node_networks is not None and node_networks.on_loopback
+        self._health_ports = HealthPorts(report, LOCALHOST if is_on_loopback else ANY_IPV4)
         http_addresses = Addresses(plane.redirects, report, self._node_port_addresses)
         plane.other_failures = http_addresses.failures
         self._ingresses = IngressWatch(
@@ -370,7 +371,7 @@ class ServiceWatch:
 
     def node_address(self, name: str) -> str:
         """Return a local node's IP address if each node has its own network. Otherwise return ""."""
-        if self._node_networks is None:
+        if self._node_networks is None or self._node_networks.on_loopback:
             return ""
         return next((site.address for site in self._sites if site.node == name), "")
 

@@ -18,7 +18,8 @@ from knarr.control.kubelet.node.machine import Machine, parse_capacity, with_cap
 from knarr.control.kubelet.node.nodestatus import Identity
 from knarr.control.kubelet.shared_state import Services
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.rpc.serving import new_server, running
+from knarr.rpc.metrics_server import metrics_server
+from knarr.rpc.serving import running
 
 FIRST_ADDRESS, ADDRESSES_PER_NODE = 0xC6120000, 128
 """The first pod IP, and the number of pod IPs per node. RFC 2544 reserves 198.18.0.0/15 for benchmarks."""
@@ -54,7 +55,8 @@ async def serve(args: argparse.Namespace) -> None:
     """Simulate the nodes until canceled. The Node and Pod objects are not deleted on exit."""
     if not 1 <= args.nodes <= NODES_MAX:
         raise SystemExit(f"error: --nodes {args.nodes} is out of range: 1 to {NODES_MAX}")
-    async with client_of(args, "kubelet") as client, running(new_server(), listen=[], insecure=[args.listen]):
+    server = metrics_server(lambda _: asyncio.sleep(0))  # like the other status ports, it refuses other accounts
+    async with client_of(args, "kubelet") as client, running(server, listen=[], insecure=[args.listen]):
         await simulate(client, args.nodes, args.lease_seconds, not args.no_taint, args.capacity)
 
 

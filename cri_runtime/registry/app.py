@@ -20,7 +20,7 @@ from knarr.cri_runtime.registry.mirror import Mirror
 from knarr.cri_runtime.registry.repositories import Repositories, Repository, is_tag
 from knarr.cri_runtime.registry.uploads import Upload, Uploads
 from knarr.cri_runtime.registry.users import Users
-from knarr.linux.socket_owner import owner_of
+from knarr.linux.socket_owner import is_other_account, owner_of
 from knarr.storage import full_disk
 
 log = logging.getLogger(__name__)
@@ -39,7 +39,8 @@ class Registry:
     """The registry's HTTP API.
 
     ``users`` enables authentication, and ``mirror`` enables pull-through caching. ``pushes`` is "everybody", "root" or
-    "nobody", and controls who may write.
+    "nobody", and controls who may write. Unless it is "everybody" or there are ``users``, a registry that runs without
+    root also refuses to serve the host's other accounts.
     """
 
     def __init__(
@@ -94,8 +95,13 @@ class Registry:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Reject pushes and deletions from clients that may only pull."""
-        if request.method in ("GET", "HEAD") or self._pushes == "everybody":
+        """Reject other accounts, and reject pushes and deletions from clients that may only pull."""
+        if self._pushes == "everybody":
+            return await handler(request)
+        if self._users is None and await _is_from_other_account(request):
+            message = "this registry belongs to another account, which can share it with '--registry-pushes everybody'"
+            raise errors.RegistryRefusal(403, "DENIED", message)
+        if request.method in ("GET", "HEAD"):
             return await handler(request)
         if self._pushes == "root" and request.transport is not None:
             client, server = original_endpoints(request.transport)
@@ -351,6 +357,11 @@ class Registry:
             annotations=manifest.annotations,
             artifact_type=manifest.artifact_type,
         )
+
+
+async def _is_from_other_account(request: web.Request) -> bool:
+    client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
+    return not (client and server) or await asyncio.to_thread(is_other_account, client, server)
 
 
 def _digest(text: str) -> Digest:

@@ -41,7 +41,7 @@ class Repositories:
 
     def __init__(self, root: Path) -> None:
         """Open or create the directory. Remove blobs that no repository links to."""
-        make_directory(root)
+        make_directory(root, 0o700)
         self.blobs = BlobStore(root)
         self.locks = KeyedLocks()
         """Locks by repository name. Held to add or remove manifests, and to decide which blobs are unused."""

@@ -16,11 +16,12 @@ import yaml
 
 from knarr.control.client.kubeconfig import SECTIONS, entries, merge
 from knarr.ctl.lib.console.text_files import warn_about
+from knarr.ctl.lib.directories import make_user_directory
 from knarr.ctl.lib.errors import CtlError
 from knarr.formats import yaml_reader
 from knarr.formats.text import decode_text
 from knarr.formats.yaml_reader.scalars import quote_as_go
-from knarr.storage.files import make_directory, replacing
+from knarr.storage.files import replacing
 from knarr.storage.user_files import is_pipe, read_file
 
 Config = dict[str, Any]
@@ -106,7 +107,7 @@ def change(path: Path, edit: Callable[[Config], None]) -> None:
     _require_regular(path)
     named = path.parent.resolve() / path.name
     path = path.resolve()
-    make_directory(path.parent)
+    make_user_directory(path.parent)
     with ExitStack() as locks:
         # kubectl and kind lock the name that they are given, which may be a link's or its target's. A link may be in
         # a directory where nobody can take a lock.

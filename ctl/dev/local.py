@@ -19,7 +19,7 @@ from knarr.ctl.dev.plan.local import Choice, choose, without_build
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.lib.defaults import INTERCEPT_LOST_CODE, INTERCEPT_PARENT_VARIABLE
-from knarr.ctl.lib.directories import user_cache
+from knarr.ctl.lib.directories import make_user_directory, user_cache
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.images import draft_name
@@ -148,7 +148,7 @@ def _placeholder_context() -> Path:
     path = directory / "idle"
     program = idle_program()
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        make_user_directory(directory)
         # A needless write would make other edit loops build again.
         if not path.exists() or path.read_bytes() != program:
             replace_file(path, program)

@@ -8,7 +8,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.ctl.lib.directories import user_cache
+from knarr.ctl.lib.directories import make_user_directory, user_cache
 from knarr.ctl.lib.errors import CtlError
 from knarr.storage.files import replace_file
 
@@ -55,7 +55,7 @@ def write_assets(directory: Path, report: Path | None = None) -> Path:
         for path in (directory / name for name in scripts):
             if os.path.lexists(path) and not is_ours(path):
                 raise CtlError(f"{path} exists and is not knarr's: remove it, or choose another directory with --dir")
-        directory.mkdir(parents=True, exist_ok=True)
+        make_user_directory(directory)
         for name, script in scripts.items():
             replace_file(directory / name, os.fsencode(HEADER + script), 0o755, durable=False, shared=True)
         os.utime(directory / SETUP, (FAR_FUTURE_S, FAR_FUTURE_S))

@@ -8,6 +8,7 @@ paused or killed, as in ``cluster.kill("a")``.
 """
 
 import json
+import os
 import shutil
 import subprocess
 import tempfile
@@ -25,6 +26,7 @@ from knarr.ctl.local.host.port_offset import free_offset, release_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings import NODE_PORT_CHOICES
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.local.upstream.download import resolve_programs
 from knarr.installation import installed, portable
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
 
 OFFSETS = PORT_OFFSETS[37:]
 """Port offsets to choose from, above the ports of the default cluster."""
+NODE_PORTS_VARIABLE = "KNARR_TEST_NODE_PORTS"
 
 
 class Cluster:
@@ -57,6 +60,8 @@ class Cluster:
     ``node_specs`` sets the sizes, labels and taints of the nodes, in the format of ``ctl up --node-spec``.
 
     ``kubernetes`` is a version or a directory. It selects Kubernetes' own control plane, like ``ctl up --kubernetes``.
+
+    Node ports listen on loopback, unless the environment variable ``KNARR_TEST_NODE_PORTS`` is ``all``.
     """
 
     def __init__(
@@ -80,6 +85,9 @@ class Cluster:
         self.node_specs = [node_specs] if isinstance(node_specs, str) else list(node_specs)
         if machines and node_specs:
             raise CtlError("'node_specs' is for the nodes of one host: omit it, or omit 'machines'")
+        self._node_ports = os.environ.get(NODE_PORTS_VARIABLE) or "loopback"
+        if self._node_ports not in NODE_PORT_CHOICES:
+            raise CtlError(f"{NODE_PORTS_VARIABLE}={self._node_ports} is invalid: set it to all or loopback")
         self.nodes = machines or nodes
         self.rest = rest or bool(kubernetes)
         self.restart = restart
@@ -101,7 +109,8 @@ class Cluster:
 
     def __enter__(self) -> Self:
         """Start the cluster. If that fails, remove it and raise CtlError."""
-        self.state_dir.chmod(0o755)
+        if not defaults.rootless_user():  # the docker group must reach the socket of root's engine
+            self.state_dir.chmod(0o755)
         try:
             self.port_offset = 0 if self._lab else free_offset(self.layout, OFFSETS)
             self.up()
@@ -125,7 +134,7 @@ class Cluster:
                 self._lab, self.control_planes or bootstrap.default_control_planes(self.machines), lines.append
             )
             return "\n".join(lines)
-        flags = ["--rest" if self.rest else "--no-rest"]
+        flags = ["--rest" if self.rest else "--no-rest", f"--node-ports={self._node_ports}"]
         flags.append("--restart" if self.restart else "--no-restart")
         flags += [f"--node-spec={text}" for text in self.node_specs]
         if self._kubernetes_dir:

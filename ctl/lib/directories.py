@@ -1,13 +1,22 @@
-"""Helpers that locate the user's cache, remove directory trees, and rename directories as backups."""
+"""Helpers that locate the user's cache, and that create, remove and set aside directories."""
 
 import os
 import subprocess
 from pathlib import Path
 
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.storage.files import make_directory
+
 
 def user_cache() -> Path:
     """knarr's directory in the user's cache. It may not exist yet."""
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "knarr"
+
+
+def make_user_directory(path: Path) -> None:
+    """Create a directory and its missing parents. Unless the user is root, they are private. Raises OSError."""
+    mode = 0o700 if rootless_user() else 0o755
+    make_directory(path, mode, mode)
 
 
 def remove_tree(top: Path) -> None:

@@ -55,7 +55,7 @@ def control_plane(
 ) -> Iterator[None]:
     """Start the cluster, yield once all nodes are ready, and stop the cluster on exit. Raises CtlError, OSError."""
     create_state_dir(layout.state_dir)
-    layout.logs.mkdir()
+    layout.logs.mkdir(mode=0o700)
     layout.run.mkdir(exist_ok=True)
     is_upstream = bool(options.kubernetes_dir)
     with closing(_Processes(layout, is_cancelled, use_forks=portable.HAS_FORK_SERVER and not is_upstream)) as processes:

@@ -31,6 +31,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
+from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.layout import Layout
@@ -94,15 +95,23 @@ class Keeper:
 
         The engine gets the images from the state directory ``images``. Raises OSError.
         """
-        self.directory.mkdir(mode=0o711)
+        self._create_directory()
         with socket.socket(socket.AF_UNIX) as listener, (self.directory / "status").open("ab") as status:
             listener.bind(str(self.directory / SOCKET))
             (self.directory / SOCKET).chmod(0o600)  # no client can connect before listen()
             listener.listen(socket.SOMAXCONN)
             self._spawn(status.fileno(), {"owner": self._owner, "docker_images": str(images)}, listener.fileno())
 
+    def _create_directory(self) -> None:
+        """Create the directory, or take over one that the same user has created. Raises CtlError, OSError."""
+        mode = 0o700 if rootless_user() else 0o711  # the docker group must reach the socket of root's engine
+        self.directory.mkdir(mode=mode, exist_ok=True)
+        if self.directory.is_symlink() or self.directory.stat().st_uid != os.geteuid():
+            raise CtlError(f"{self.directory} is a link or belongs to another account: set TMPDIR to another directory")
+        self.directory.chmod(mode)
+
     def _run(self, arguments: Mapping[str, object]) -> None:
-        self.directory.mkdir(mode=0o711, exist_ok=True)
+        self._create_directory()
         status_file = self.directory / "status"
         with status_file.open("ab") as status:
             fcntl.flock(status, fcntl.LOCK_EX)
@@ -279,6 +288,7 @@ def _with_containers(layout: Layout, options: Options, images: Path, warn: Calla
 
     create_state_dir(layout.state_dir)
     layout.lock.touch()  # marks the directory as knarr's
+    layout.logs.mkdir(mode=0o700)
     cluster = Cluster(
         options.nodes,
         rest=True,

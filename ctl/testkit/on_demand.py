@@ -90,6 +90,7 @@ def start_runtime(layout: Layout, images: Path) -> None:
         check_own_disk(layout.state_dir.parent, "TMPDIR")
         create_state_dir(layout.state_dir)
         layout.lock.touch()  # marks the directory as knarr's
+        layout.logs.mkdir(mode=0o700, exist_ok=True)
         add_user_images(images, [layout.state_dir], print)
     (layout.state_dir / exit_records.DIRECTORY).mkdir(mode=0o700)
     with inside(layout, ACTION):

@@ -9,7 +9,7 @@ import os
 import sys
 
 from knarr.ctl.client.context import Context
-from knarr.ctl.lib.directories import user_cache
+from knarr.ctl.lib.directories import make_user_directory, user_cache
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.installation import packages
@@ -47,7 +47,7 @@ def pytest_path(context: Context) -> None:
     directory = user_cache().absolute() / "pytest" / key
     loader = LOADER.format(package=f"{packages.DIRECTORY}/__init__.py", python=sys.executable)
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        make_user_directory(directory)
         replace_file(directory / "knarr.py", loader, durable=False, shared=True)
     except OSError as err:
         raise CtlError(f"cannot write to {directory}: {err.strerror}; set XDG_CACHE_HOME to another directory") from err

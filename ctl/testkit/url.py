@@ -25,6 +25,7 @@ from knarr.ctl.client.command import run_in_loop
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.discovery import KindDiscovery
 from knarr.ctl.client.objects.forwarding import find_port
+from knarr.ctl.client.objects.own_ports import for_owner
 from knarr.ctl.client.objects.pods import pods_of
 from knarr.ctl.client.objects.resources import one_object
 from knarr.ctl.client.urls.lookup import object_urls
@@ -87,7 +88,7 @@ async def _serve(context: Context, target: str, requested: int | str, timeout_s:
     output = os.dup(1)
     os.dup2(2, 1)  # the parent reads only the URL
     async with TaskSet() as connections:
-        accept = accept_into(connections, partial(serve_connection, client, target, namespace, port))
+        accept = accept_into(connections, for_owner(partial(serve_connection, client, target, namespace, port)))
         with closing(await asyncio.start_server(accept, "127.0.0.1", 0)) as server:
             local = server.sockets[0].getsockname()[1]
             os.write(output, f"{scheme_of(port, protocol)}://127.0.0.1:{local}\n".encode())

@@ -1,15 +1,15 @@
 """Find the local user who opened a loopback connection, using the kernel's socket table."""
 
+import os
 import socket
 import struct
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import suppress
 from ipaddress import IPv6Address
-from itertools import chain
 from pathlib import Path
-from typing import TextIO
 
 from knarr.linux.constants import SO_ORIGINAL_DST, SOL_IP
+from knarr.linux.host_access import is_forwarded, is_localhost_exported
 
 TABLES = Path("/proc/self/net/tcp"), Path("/proc/self/net/tcp6")
 """The kernel's lists of TCP sockets. The second includes IPv6 sockets with IPv4 connections, which Java uses."""
@@ -20,6 +20,8 @@ OTHER_USER_ADDRESS = "127.255.255.254"
 
 Their sockets are not visible in the cluster's network namespace.
 """
+GUEST_ADDRESS = "127.255.255.252"
+"""The source address that marks the clients of a rootless cluster who are let in, but do not act as its owner."""
 BYPASS_ADDRESS = "127.255.255.253"
 """The source address for connections that must bypass knarr's redirects of host ports.
 
@@ -37,17 +39,37 @@ def original_destination(connection: socket.socket) -> tuple[str, int]:
     return host, port
 
 
-@contextmanager
-def open_tables() -> Iterator[list[TextIO]]:
-    """Open the kernel's lists of TCP sockets. A kernel without IPv6 has only one."""
-    with ExitStack() as stack:
-        yield [stack.enter_context(table.open()) for table in TABLES if table.exists()]
+def is_other_account(client: tuple[str, int], server: tuple[str, int]) -> bool:
+    """Return whether a server that runs without root must refuse a TCP connection, because another account opened it.
+
+    This checks only connections to an IPv4 loopback address, because a server on any other address is meant to be
+    shared. It is always false for a server that runs as the host's root, and on systems other than Linux.
+    """
+    if not os.geteuid():  # in a rootless cluster, the port forwarder has already looked up the user
+        return client[0] == OTHER_USER_ADDRESS and is_forwarded()
+    if not server[0].startswith("127.") or not TABLES[0].exists():
+        return False
+    if (user := owner_of(client, server)) is not None:
+        return user not in (0, os.geteuid())
+    # WSL's mirrored networking delivers connections from Windows, so only the server's end is a socket of this kernel.
+    is_from_outside = is_localhost_exported() and not _is_listed(client, server) and _is_listed(server, client)
+    return not is_from_outside
+
+
+def _read_tables() -> Iterator[str]:
+    """Yield the lines of ``TABLES``. A kernel without IPv6 has only one table."""
+    for table in filter(Path.exists, TABLES):
+        with table.open() as lines:
+            yield from lines
+
+
+def _is_listed(local: tuple[str, int], remote: tuple[str, int]) -> bool:
+    return any(_matching(_read_tables(), local, remote))
 
 
 def owner_of(client: tuple[str, int], server: tuple[str, int]) -> int | None:
     """Return the user ID that owns the client's socket, or None if it is unknown. See :func:`find_owner`."""
-    with open_tables() as tables:
-        return find_owner(chain(*tables), client, server)
+    return find_owner(_read_tables(), client, server)
 
 
 def find_owner(lines: Iterable[str], client: tuple[str, int], server: tuple[str, int]) -> int | None:
@@ -59,14 +81,16 @@ def find_owner(lines: Iterable[str], client: tuple[str, int], server: tuple[str,
     Closed sockets, which have no inode, are ignored because the kernel may report root as their owner.
     """
     source = client[0].removeprefix(MAPPED)
-    if ":" in source or source in (OTHER_USER_ADDRESS, BYPASS_ADDRESS):
+    if ":" in source or source in (OTHER_USER_ADDRESS, GUEST_ADDRESS, BYPASS_ADDRESS):
         return None
-    local = _spellings(source, client[1])
-    remote = _spellings(server[0].removeprefix(MAPPED), server[1])
-    for fields in map(str.split, lines):
-        if fields[1] in local and fields[2] in remote and fields[9] != "0":
-            return int(fields[7])
-    return None
+    return next((int(fields[7]) for fields in _matching(lines, client, server) if fields[9] != "0"), None)
+
+
+def _matching(lines: Iterable[str], local: tuple[str, int], remote: tuple[str, int]) -> Iterator[list[str]]:
+    """Yield the fields of the lines that describe a socket with these two ends."""
+    near = _spellings(local[0].removeprefix(MAPPED), local[1])
+    far = _spellings(remote[0].removeprefix(MAPPED), remote[1])
+    return (fields for fields in map(str.split, lines) if fields[1] in near and fields[2] in far)
 
 
 def _spellings(host: str, port: int) -> tuple[str, str]:

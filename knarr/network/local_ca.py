@@ -167,7 +167,7 @@ def _promote_successor(directory: Path) -> None:
 def _create(directory: Path, previous_pem: str = "") -> None:
     root_key = ec.generate_private_key(ec.SECP256R1())
     key = ec.generate_private_key(ec.SECP256R1())
-    make_directory(directory.parent, 0o700)
+    make_directory(directory.parent, 0o700, 0o700)
     draft = Path(tempfile.mkdtemp(prefix=".new-", dir=directory.parent))
     try:
         replace_file(draft / KEY, _key_pem(key), 0o600)

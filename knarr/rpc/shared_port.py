@@ -4,10 +4,12 @@ The HTTP/1 modules are loaded when the first such client connects, because most 
 """
 
 import asyncio
+import socket
 import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from knarr.linux.socket_owner import is_other_account
 from knarr.rpc import http2
 from knarr.rpc.client_trust import guard_http
 
@@ -28,6 +30,7 @@ class SharedServer(http2.Server):
     """A gRPC server that also serves HTTP/1 on the same ports.
 
     If the TLS context makes client certificates optional, that applies only to HTTP/1. gRPC clients still need one.
+    Without root, a plaintext port on loopback refuses the host's other accounts, because it asks for no credentials.
     """
 
     application_protocols = ("http/1.1", "h2")  # gRPC clients offer h2 only; others offer both and get HTTP/1
@@ -73,6 +76,8 @@ class _ProtocolDetector(asyncio.Protocol):
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
         self._timer = self._loop.call_later(_FIRST_BYTES_TIMEOUT_S, transport.abort)
+        if _is_uninvited(transport):
+            transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._timer.cancel()
@@ -103,6 +108,14 @@ class _ProtocolDetector(asyncio.Protocol):
         self._transport.set_protocol(protocol)
         protocol.connection_made(self._transport)
         protocol.data_received(self._data)
+
+
+def _is_uninvited(transport: asyncio.BaseTransport) -> bool:
+    """Return whether another account of the host has connected to a plaintext port."""
+    if transport.get_extra_info("ssl_object") or transport.get_extra_info("socket").family != socket.AF_INET:
+        return False
+    client = transport.get_extra_info("peername")
+    return not client or is_other_account(client, transport.get_extra_info("sockname"))
 
 
 def _lacks_certificate(ssl_object: ssl.SSLObject | None) -> bool:

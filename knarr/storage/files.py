@@ -93,11 +93,11 @@ def remove_durably(path: Path) -> None:
     sync_directory(path.parent)
 
 
-def make_directory(path: Path, mode: int = 0o777) -> None:
+def make_directory(path: Path, mode: int = 0o777, parents_mode: int = 0o777) -> None:
     """Create a directory and its missing parents durably, unless it exists. Raises OSError."""
     if not path.is_dir():
         if not path.parent.exists():
-            make_directory(path.parent)
+            make_directory(path.parent, parents_mode, parents_mode)
         path.mkdir(mode, exist_ok=True)
         sync_directory(path.parent)
 

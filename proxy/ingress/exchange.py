@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Protocol
 
+from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 from knarr.proxy.ingress import paths
 from knarr.proxy.ingress.access import Access
 from knarr.proxy.ingress.filters import Filter
@@ -141,6 +142,8 @@ class Exchange:
         """Return a 403 response if the client may not use this local-only route, or None if it may."""
         if not self.client.listener.is_private or not self.client.address:
             return LocalResponse(403, f"{host} is served only to its own host and its pods")
+        if self.client.address == OTHER_USER_ADDRESS:
+            return LocalResponse(403, f"{host} is served only to the account that started the cluster")
         if route.is_closed_to(self.client.address):
             return LocalResponse(403, f"a network policy denies {self.client.address} access to {host}")
         return None

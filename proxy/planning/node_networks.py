@@ -3,6 +3,8 @@
 Such a cluster has no ports on the host's addresses, except those that the user has published. So two clusters can use
 the same node ports. Each node's runtime forwards its node ports to the address of its bridge, where the proxy listens.
 
+A cluster with ``--node-ports loopback`` confines its node ports in the same way, but also serves them on 127.0.0.1.
+
 This module is pure (it does no I/O).
 """
 
@@ -17,6 +19,7 @@ from knarr.proxy.planning.balancer import Backend, Policy
 from knarr.proxy.planning.multinode import LocalNode
 from knarr.proxy.planning.services import ANY_IPV4, Listener
 
+LOCALHOST = "127.0.0.1"
 NODE_PORTS = range(30000, 32768)
 OWNER = "published"
 """The pseudo Service name under which published ports are registered. Real names contain a slash."""
@@ -26,29 +29,37 @@ OWNER = "published"
 class NodeNetworks:
     """Decides where the proxy listens when each node has its own network.
 
-    ``published`` lists the ports that are forwarded from the host, as (node IP, port mapping).
+    ``published`` lists the ports that are forwarded from the host, as (node IP, port mapping). ``on_loopback`` is
+    true if the first node shares the host's network instead, and serves its node ports only on 127.0.0.1.
     """
 
     published: Sequence[tuple[str, PublishedPort]] = ()
+    on_loopback: bool = False
 
     def addresses_for(self, protocol: str, node_port: int, sites: Iterable[LocalNode]) -> list[str]:
-        """Return the nodes' bridge addresses, on which the proxy listens for a node port.
+        """Return the addresses on which the proxy listens for a node port, such as those of the nodes' bridges.
 
         The list is empty if the same port is published on 0.0.0.0, because that listener covers the bridges.
         """
         wildcard = PublishedPort(ANY_IPV4, node_port, node_port, protocol)
         if any(port == wildcard for _, port in self.published):
             return []
-        return [str(ip_network(site.pods)[1]) for site in sites if site.pods and _has_address(site)]
+        bridges = [str(ip_network(site.pods)[1]) for site in sites if site.pods and _has_address(site)]
+        return [LOCALHOST, *bridges] if self.on_loopback else bridges
 
     def confine(self, listeners: Iterable[Listener], sites: Sequence[LocalNode]) -> Iterator[Listener]:
         """Yield ``listeners``, with node ports bound to the nodes' bridge addresses instead of 0.0.0.0."""
+        node_ports = []
         for listener in listeners:
             if listener.address != ANY_IPV4:
                 yield listener
             elif not listener.from_outside:
                 for address in self.addresses_for(listener.protocol, listener.port, sites):
                     yield replace(listener, address=address)
+                node_ports.append(listener)
+        if self.on_loopback:  # these come last, so that the listeners for externalTrafficPolicy take precedence
+            addresses = sorted({site.address for site in sites if site.pods and not _has_address(site)} - {""})
+            yield from (replace(port, address=ip, pods_only=True) for port in node_ports for ip in addresses)
 
     def plan_published(self, services: Sequence[Service], ingress_key: str) -> list[Listener]:
         """Return a listener for each published host port. ``ingress_key`` identifies the built-in ingress Service."""

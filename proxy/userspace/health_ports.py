@@ -36,8 +36,9 @@ class Port:
 class HealthPorts:
     """Runs a small HTTP server on each Service's ``healthCheckNodePort``."""
 
-    def __init__(self, report: Report = lambda service, endpoint, cause: None) -> None:
+    def __init__(self, report: Report = lambda service, endpoint, cause: None, address: str = ANY_ADDRESS) -> None:
         self._report = report
+        self._address = address
         self._ports: dict[int, Port] = {}
         self._tasks = TaskSet()
 
@@ -74,16 +75,16 @@ class HealthPorts:
         while True:
             service = self._ports[number].service
             try:
-                sock = listen(ANY_ADDRESS, number)
+                sock = listen(self._address, number)
             except OSError as err:
-                cause = f"cannot listen on {host_port(ANY_ADDRESS, number)}: {err.strerror}"
+                cause = f"cannot listen on {host_port(self._address, number)}: {err.strerror}"
                 log.warning("load balancers cannot check a service", extra={"service": service, "cause": cause})
-                self._report(service, ("TCP", ANY_ADDRESS, number), err.strerror or str(err))
+                self._report(service, ("TCP", self._address, number), err.strerror or str(err))
                 has_failed = True
                 await asyncio.sleep(RETRY_S)
             else:
                 if has_failed:
-                    self._report(service, ("TCP", ANY_ADDRESS, number), "")
+                    self._report(service, ("TCP", self._address, number), "")
                 return sock
 
 

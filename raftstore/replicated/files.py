@@ -40,7 +40,7 @@ class Files:
         self._directory = directory
         self._owner = owner
         try:
-            make_directory(directory, 0o700)
+            make_directory(directory, 0o700, 0o700)
             _lock(directory, resources)
             self.checkpoint = self._read_checkpoint()
             self._generation = self._last_generation()

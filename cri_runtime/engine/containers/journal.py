@@ -46,7 +46,7 @@ class Journal:
 
     def add(self, id: str, entry: JournalEntry) -> None:
         """Write the entry of a container durably."""
-        make_directory(self._directory, 0o700)
+        make_directory(self._directory, 0o700, 0o700)
         replace_file(self._path(id), stored.encode(asdict(entry)), 0o600)
 
     def commit(self, id: str) -> None:

@@ -24,7 +24,7 @@ from knarr.cri_runtime.images.errors import ImageError
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Descriptor, parse_descriptor
 from knarr.cri_runtime.images.oci.reference import Reference, parse
-from knarr.storage.files import replace_file
+from knarr.storage.files import make_directory, replace_file
 from knarr.storage.stored_records import NewerFormat, check_version
 
 log = logging.getLogger(__name__)
@@ -172,7 +172,7 @@ class ImageCache:
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
-        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(self._directory, 0o700, 0o700)
         self._blobs.mkdir(mode=0o700, exist_ok=True)
         with (self._directory / "lock").open("ab") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)

@@ -7,7 +7,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from knarr.ctl.lib.directories import user_cache
+from knarr.ctl.lib.directories import make_user_directory, user_cache
 from knarr.ctl.lib.errors import CtlError
 from knarr.storage.files import replace_file
 
@@ -44,7 +44,7 @@ def write_scripts() -> Path:
     directory = (user_cache() / "kind" / key).absolute()
     try:
         for target in (directory, directory / LINK_TARGETS):
-            target.mkdir(parents=True, exist_ok=True)
+            make_user_directory(target)
             for name, script in scripts.items():
                 replace_file(target / name, os.fsencode(HEADER + script), 0o755, durable=False, shared=True)
             os.utime(target / "kind", (FAR_FUTURE_S, FAR_FUTURE_S))

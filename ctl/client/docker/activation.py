@@ -7,7 +7,7 @@ from knarr.containers.engine_ping import ping
 from knarr.cri_runtime.engine import SOCKET, arguments, own_socket
 from knarr.ctl.client.context import is_listening
 from knarr.ctl.lib.errors import unreachable
-from knarr.ctl.local.state.directory import create_state_dir
+from knarr.ctl.local.state.directory import create_state_dir, make_private
 from knarr.ctl.local.state.errors import LocalClusterError, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.owned_files import check_unused
@@ -34,6 +34,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
         check_unused(layout)
         create_state_dir(layout.state_dir)
         layout.logs.mkdir(exist_ok=True)
+        make_private(layout)
         log = layout.log("engine").open("ab")
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err

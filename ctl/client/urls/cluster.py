@@ -1,5 +1,6 @@
 """Reads the Services, Ingresses, Gateways and routes that determine an object's URLs."""
 
+import json
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +18,7 @@ from knarr.ctl.client.urls.listeners import is_listening
 from knarr.ctl.client.urls.model import DEFAULT_PORTS, NotReady, Target
 from knarr.ctl.client.urls.published import service_name
 from knarr.ctl.local.host.port_forwarder import service_ports
+from knarr.ctl.local.state.layout import Layout
 from knarr.protos.k8s.core_v1_pb2 import Node, Pod, Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
@@ -43,16 +45,32 @@ async def withdraw_stale_requests(client: Client, report_dir: Path) -> None:
                 service_ports.withdraw(report_dir, port)
 
 
+def _has_loopback_node_ports(state_dir: Path) -> bool:
+    """Return whether the cluster was started with ``--node-ports loopback``."""
+    with suppress(OSError, ValueError):  # read_settings would load many modules
+        return bool(json.loads(Layout(state_dir).settings.read_text()).get("node_ports") == "loopback")
+    return False
+
+
 class ClusterObject:
     """A Service, Ingress, Gateway or route whose URLs are being looked up.
 
     ``server`` is the API server's host, which is used if the nodes cannot be listed. ``is_local`` says whether ctl runs
-    on the cluster's host. ``runtime`` is the first node's CRI endpoint, if known.
+    on the cluster's host. ``runtime`` is the first node's CRI endpoint, if known. ``state_dir`` is the cluster's
+    state directory, if it has one on this host.
     """
 
     def __init__(
-        self, client: Client, kind: Kind, key: str, server: str, is_local: bool = True, runtime: str = ""
+        self,
+        client: Client,
+        kind: Kind,
+        key: str,
+        server: str,
+        is_local: bool = True,
+        runtime: str = "",
+        state_dir: Path | None = None,
     ) -> None:
+        self._state_dir = state_dir
         self._runtime = runtime
         self._client = client
         self._kind = kind
@@ -167,6 +185,8 @@ class ClusterObject:
         return None
 
     async def _node_addresses(self) -> list[str]:
+        if self._state_dir and _has_loopback_node_ports(self._state_dir):
+            return ["127.0.0.1"]
         try:
             return targets.node_addresses((await self._client.list(Node, limit=NODES_PAGE)).items)
         except errors.Forbidden:

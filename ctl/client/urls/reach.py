@@ -176,7 +176,8 @@ class Shell:
         if is_cluster_ip and self._proxy_dir:
             place = Socket(LOCALHOST, service_ports.assigned(self._proxy_dir, Port(socket.IPPROTO_TCP, *inside)))
             return [place] if place.port and have_same_listener(inside, place) else []
-        if is_node_port and self._has_listener(ANY, inside.port) and self._places(target, inside):
+        is_on_localhost = is_node_port and any(self._has_listener(host, inside.port) for host in (ANY, inside.host))
+        if is_on_localhost and self._places(target, inside):
             return [Socket(LOCALHOST, inside.port)]
         return []
 
@@ -205,7 +206,8 @@ class Shell:
         """Whether something other than this cluster's port forwarder listens on a port of the host."""
         if self._forwarded is None:
             return bool(self._find_conflict(port))
-        is_own = any(item["machine"] == f"{ANY}:{port}" and not item["problem"] for item in self._forwarded or ())
+        places = (f"{ANY}:{port}", f"{LOCALHOST}:{port}")
+        is_own = any(item["machine"] in places and not item["problem"] for item in self._forwarded)
         return not is_own and any(server.port == port for server in servers(socket.IPPROTO_TCP))
 
     def _check_cluster(self, target: Target, inside: Socket) -> None:

@@ -33,7 +33,7 @@ async def url_texts(
     """
     if not any(has_url(kind) for kind, _, _ in objects) or (state_dir := local_state_dir(context)) is None:
         return [""] * len(objects)
-    found = [await _find_targets(client, *obj) for obj in objects]
+    found = [await _find_targets(client, state_dir, *obj) for obj in objects]
     report_dir = forwarder_report_dir(state_dir)
     shell = Shell(report_dir, is_member=True, is_quick=True, state_dir=state_dir)
     shell.prefetch(found)
@@ -43,9 +43,10 @@ async def url_texts(
     ]
 
 
-async def _find_targets(client: Client, kind: Kind, namespace: str, name: str) -> list[Target]:
+async def _find_targets(client: Client, state_dir: Path, kind: Kind, namespace: str, name: str) -> list[Target]:
+    subject = ClusterObject(client, kind, f"{namespace}/{name}", LOCALHOST, state_dir=state_dir)
     try:
-        return await ClusterObject(client, kind, f"{namespace}/{name}", LOCALHOST).targets() if has_url(kind) else []
+        return await subject.targets() if has_url(kind) else []
     except (NotReady, CtlError, errors.ApiError):
         return []
 

@@ -18,7 +18,7 @@ from knarr.ctl.dev.targets.origin import Origin, directory_of, identity_of, read
 from knarr.ctl.dev.targets.ownership import is_outdated, may_be_same
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.progress import warn
-from knarr.storage.files import replace_file
+from knarr.storage.files import make_directory, replace_file
 
 VERSION = 1
 
@@ -100,7 +100,7 @@ def write_answers(directory: Path, answers: Answers) -> None:
     path = path_of(directory)
     stored = {"version": VERSION, "directory": Origin(directory, "").annotation(), **asdict(answers)}
     try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(path.parent, 0o700, 0o700)
         replace_file(path, json.dumps(stored, indent=2), 0o600, shared=True)
     except OSError as err:
         warn(f"cannot remember the answers in {path}: {err.strerror}. XDG_STATE_HOME chooses another directory")

@@ -86,7 +86,7 @@ def default_forwards(application: Application) -> list[Forward]:
         if has_service or has_forward or not providers(application, [document]):
             continue
         for number in _http_ports(template):
-            forwards.append(Forward(str(key), key.namespace, number, "127.0.0.1", local_port=0))
+            forwards.append(Forward(str(key), key.namespace, number, "127.0.0.1", local_port=0, is_private=True))
     return forwards
 
 

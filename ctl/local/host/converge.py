@@ -14,7 +14,13 @@ from knarr.ctl.local.host.relocation import check_move, relocate
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.component_pods import write_component_records
 from knarr.ctl.local.state.components import BORROWED_PORT_FILE, Component, audit_policy_file, components
-from knarr.ctl.local.state.directory import create_state_dir, docker_problem, kubectl_problem, length_problem
+from knarr.ctl.local.state.directory import (
+    create_state_dir,
+    docker_problem,
+    kubectl_problem,
+    length_problem,
+    make_private,
+)
 from knarr.ctl.local.state.errors import ComponentFailed, LocalClusterError, NotWritable
 from knarr.ctl.local.state.kind_network import publish_nodes
 from knarr.ctl.local.state.kubeconfigs import write_kubeconfigs
@@ -70,6 +76,7 @@ def prepare(cluster: LocalCluster) -> None:
         layout.foreign_socket.unlink(missing_ok=True)
         if settings.runtime:
             layout.foreign_socket.symlink_to(settings.runtime.removeprefix("unix://"))
+        make_private(layout)
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
 

@@ -381,6 +381,7 @@ def proxy(cluster: LocalCluster) -> Component:
         f"--load-balancer-cidr={settings.load_balancer_cidr}",
         f"--cluster-dns={settings.cluster_dns}",
         f"--local-ca={cluster.layout.local_ca}",
+        f"--node-ports={settings.node_ports}",
         *(f"--dev-port={port}" for port in dev_ports(settings)),
     ]
     published = [(node, port) for node in nodes(settings) for port in settings.spec_of(node.number).ports]

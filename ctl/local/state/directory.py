@@ -2,12 +2,15 @@
 
 import os
 import re
+import stat
+from contextlib import suppress
 from pathlib import Path
 
 from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.lib.directories import make_user_directory
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.owned_files import is_owned
 from knarr.rpc.targets import SOCKET_PATH_MAX
-from knarr.storage.files import make_directory
 
 _SPECIAL_IN_URL = re.compile(r"[#?%\x00-\x1f\x7f\udc80-\udcff]")
 """Matches what Docker's clients misread in DOCKER_HOST, which they parse as a URL. The last range is invalid UTF-8."""
@@ -18,7 +21,25 @@ def create_state_dir(path: Path) -> None:
 
     Only root's is open to other users, because members of the ``docker`` group need to reach the socket in it.
     """
-    make_directory(path, 0o700 if rootless_user() else 0o755)
+    make_user_directory(path)
+
+
+def make_private(layout: Layout) -> None:
+    """Close the files of a rootless cluster to other accounts, even if its directory existed before. Raises OSError.
+
+    If the state directory also contains the user's own files, it keeps its mode, and only knarr's entries are closed.
+    The Docker socket relies on this, because its own mode must admit a group for the containers that mount it.
+    """
+    if not rootless_user():
+        return
+    entries = list(layout.state_dir.iterdir())
+    owned = [path for path in entries if is_owned(path) and not path.is_symlink()]
+    directories = [layout.state_dir] if all(map(is_owned, entries)) else []
+    for path in (*directories, *owned, layout.run, layout.logs):
+        with suppress(FileNotFoundError):
+            status = path.stat()
+            if status.st_uid == os.geteuid() and status.st_mode & 0o077:
+                path.chmod(stat.S_IMODE(status.st_mode) & ~0o077)
 
 
 def length_problem(socket: Path) -> str:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.ctl.lib.defaults import RUN_DIR, STATE_DIR
-from knarr.ctl.lib.directories import user_cache
+from knarr.ctl.lib.directories import make_user_directory, user_cache
 
 _HAS_HOME = os.path.expanduser("~") != "~"  # noqa: PTH111 - Path would raise
 IS_IN_CACHE = _HAS_HOME and Path(RUN_DIR).parent == Path(STATE_DIR)
@@ -25,7 +25,7 @@ def reserve(bridge: str, settings: Path) -> None:
     """Reserve ``bridge`` for the cluster with these settings. Raises OSError."""
     fresh = TABLE / f"{bridge}.new"
     try:
-        TABLE.mkdir(mode=0o755, parents=True, exist_ok=True)
+        make_user_directory(TABLE)
         fresh.unlink(missing_ok=True)
         fresh.symlink_to(settings.absolute())
         fresh.replace(TABLE / bridge)

@@ -57,6 +57,8 @@ NODES_MAX = 50
 HOLLOW_MAX = 1000
 """The largest number of hollow nodes."""
 
+NODE_PORT_CHOICES = ("all", "loopback")
+
 GRACE_S_MIN = 15.0
 """The minimum node monitor grace period. With less, healthy nodes would also count as lost."""
 
@@ -120,6 +122,10 @@ class Settings:
         "ports listed in --node-spec are then published on this host.",
         is_flag=True, to=(BACKUPS,),
     )  # fmt: skip
+    node_ports: str = setting(
+        "all", "--node-ports", "The addresses of this host on which node ports listen; default all.",
+        type=cli.choice(*NODE_PORT_CHOICES),
+    )  # fmt: skip
     api_port: int = setting(
         0, "--apiserver-port", "Port of Kubernetes' HTTP API; default 6443 plus --port-offset.",
         type=cli.at_least(1), metavar="PORT",
@@ -154,7 +160,9 @@ class Settings:
         type=registry_name, metavar="REGISTRY", to=(BACKUPS,),
     )  # fmt: skip
     pushes: str = setting(
-        "root", "--registry-pushes", "Which users of this host may push to the local registry; default root.",
+        "root", "--registry-pushes",
+        "Which users of this host may push to the local registry; default root. Without root, other users can pull "
+        "only if everybody may push.",
         type=cli.choice("root", "everybody", "nobody"),
     )  # fmt: skip
     registry_port: int | None = setting(

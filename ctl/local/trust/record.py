@@ -47,7 +47,7 @@ def record_path() -> Path:
 @contextmanager
 def locked_record() -> Iterator[None]:
     """Hold a lock that keeps concurrent ``ctl trust`` commands from overwriting trust.json. Raises OSError."""
-    make_directory(user_directory(), 0o700)
+    make_directory(user_directory(), 0o700, 0o700)
     fd = os.open(user_directory(), os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX)

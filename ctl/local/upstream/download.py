@@ -24,7 +24,7 @@ from pathlib import Path
 from urllib.error import HTTPError, URLError
 
 from knarr.ctl.lib.console.spinner import ERASE
-from knarr.ctl.lib.directories import user_cache
+from knarr.ctl.lib.directories import make_user_directory, user_cache
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.upstream.binaries import (
     DIRECTORY_FORM,
@@ -152,7 +152,7 @@ def _download_release(directory: Path) -> None:
 
 @contextmanager
 def _lock(cache: Path) -> Iterator[None]:
-    cache.mkdir(parents=True, exist_ok=True)
+    make_user_directory(cache)
     with (cache / ".lock").open("a") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -111,6 +111,8 @@ class LocalConversion(Conversion):
         for port in service.get("ports", ()):
             manifest = self.objects["Service", service_name(object_name(name), is_public(port))]
             manifest["spec"]["publishNotReadyAddresses"] = True
+            if is_public(port):  # Compose opens only the ports that the file names
+                manifest["spec"]["allocateLoadBalancerNodePorts"] = False
             if not (number := int(port.get("published", "").partition("-")[0] or 0)):
                 continue
             if reason := _why_no_host_port(port, service):

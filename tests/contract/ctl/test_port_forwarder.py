@@ -22,7 +22,8 @@ from support.rootless_host import ADDRESS, FAR, ROUTER, USER, Computer
 from support.waiting import until
 
 from knarr.cri_runtime.linux.namespace import setns
-from knarr.ctl.local.host.port_forwarder import start
+from knarr.ctl.local.host.port_forwarder import service_ports, start
+from knarr.ctl.local.host.port_forwarder.plan import Port
 from knarr.ctl.local.host.port_forwarder.sockets import Listeners, NetworkNamespace
 from knarr.linux.host_access import FORWARDED_HOST, LIMA_DATA, is_localhost_exported
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS
@@ -233,7 +234,7 @@ def test_root_counts_as_the_owner_only_where_it_relays_the_hosts_connections(pla
         return [
             user
             for user in (0, USER + 1, USER, 65534, 300_000)
-            if talk(network.connect(network.machine, TCP, "127.0.0.1", 5009, user), server) != OTHER_USER_ADDRESS
+            if talk(network.connect(network.machine, TCP, "127.0.0.1", 5009, user), server) == "127.0.0.1"
         ]
 
     assert trusted_users(plain) == ([0, USER] if is_localhost_exported() else [USER])
@@ -242,6 +243,20 @@ def test_root_counts_as_the_owner_only_where_it_relays_the_hosts_connections(pla
         mount = ["mount", "-t", "overlay", "-o", f"lowerdir={lima.directory}/mnt:/mnt", "lima", "/mnt"]
         subprocess.run(["nsenter", "-t", str(lima.pid), "-m", *mount], check=True)
         assert trusted_users(Network(lima, stack)) == [0, USER]
+
+
+def test_the_port_of_a_cluster_ip_admits_only_the_owner_and_root(plain: Network) -> None:
+    plain.inside("ip route add local 10.96.7.0/24 dev lo")
+    server = plain.listen(plain.cluster, TCP, "10.96.7.1", 8080)
+    service = Port(TCP, "10.96.7.1", 8080)
+    plain.computer.run(
+        "sh", "-ec", f"cd; mkdir -p {service_ports.DIRECTORY}; touch {service_ports.DIRECTORY}/{service}"
+    )
+    port = until(lambda: service_ports.assigned(plain.computer.home, service))
+    with pytest.raises(ConnectionResetError):
+        plain.connect(plain.machine, TCP, "127.0.0.1", port, USER + 1).recv(1)
+    for user in (USER, 0):
+        assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", port, user), server)
 
 
 def test_a_load_balancer_responds_on_localhost_and_privileged_ports_are_shifted(plain: Network) -> None:

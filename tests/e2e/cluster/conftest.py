@@ -42,6 +42,11 @@ class Cluster(lab.Cluster):
     preloads = False
     """Whether ``ctl`` is forked from a process that has already imported it, which saves half a second of CPU time."""
 
+    def up(self) -> str:
+        """Start the cluster with node ports on all addresses, as a plain ``ctl up`` does."""
+        self._node_ports = "all"
+        return super().up()
+
     def run(self, *words: str, stdin: str | None = None, timeout_s: float = 120) -> "subprocess.CompletedProcess[str]":
         """See ``knarr.ctl.lab.cluster``."""
         if not self.preloads:

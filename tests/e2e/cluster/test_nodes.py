@@ -24,7 +24,10 @@ NODE_NAME = {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeN
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     require_root()
-    with Cluster(nodes=2) as running:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("KNARR_TEST_NODE_PORTS", "all")  # the tests connect to the first node's address
+        instance = Cluster(nodes=2)
+    with instance as running:
         yield running
 
 

@@ -16,7 +16,7 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.converge import check_paths
 from knarr.ctl.local.host.runtime import ensure_runtime
-from knarr.ctl.local.state import directory, owned_files
+from knarr.ctl.local.state import owned_files
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.location import read_location
@@ -106,7 +106,7 @@ def test_a_suggested_command_quotes_the_path(short):
 
 @pytest.mark.parametrize(("user", "mode"), [(0, 0o755), (1000, 0o700)])
 def test_only_roots_state_directory_is_open_to_others(tmp_path, monkeypatch, user, mode):
-    monkeypatch.setattr(directory, "rootless_user", lambda: user)
+    monkeypatch.setattr("knarr.ctl.lib.directories.rootless_user", lambda: user)
     with locked_directory(tmp_path / "state"):
         assert (tmp_path / "state").stat().st_mode & 0o777 == mode
 

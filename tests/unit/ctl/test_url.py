@@ -222,7 +222,7 @@ def test_unreachable_addresses_are_checked_in_parallel(tmp_path: Path, monkeypat
         all_waiting.wait()
         return Unreachable("timed out")
 
-    async def find_targets(client: Any, kind: Any, namespace: str, name: str) -> list[Target]:
+    async def find_targets(client: Any, state_dir: Path, kind: Any, namespace: str, name: str) -> list[Target]:
         return [Target("http", (Socket(f"{name}.test", port),)) for port in (80, 81)]
 
     monkeypatch.setattr(reach, "_connect", connect)

@@ -7,10 +7,11 @@ import pytest
 
 from knarr.ctl.admin import service
 from knarr.ctl.local.host import stop_unit
-from knarr.ctl.local.host.port_forwarder.clients import acts_for_owner
+from knarr.ctl.local.host.port_forwarder.clients import mark_for
 from knarr.ctl.local.host.rootless import cgroup
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux import host_access
+from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 
 
 @pytest.fixture(params=[True, False])
@@ -39,7 +40,9 @@ def test_a_shutdown_ends_before_lima_cuts_the_power(
 
 @pytest.mark.parametrize(("has_relay", "expected"), [(True, [0, 501]), (False, [501])])
 def test_only_the_owner_and_the_relay_act_for_the_owner(has_relay: bool, expected: list[int]) -> None:
-    assert [user for user in (None, 0, 501, 502, 65534) if acts_for_owner(user, 501, has_relay)] == expected
+    marks = {user: mark_for(user, 501, has_relay) for user in (None, 0, 501, 502, 65534)}
+    assert [user for user, mark in marks.items() if not mark] == expected
+    assert [user for user, mark in marks.items() if mark == OTHER_USER_ADDRESS] == [None, 502, 65534]
 
 
 @pytest.mark.parametrize("top", ["", "/wsl-user/distro-7/systemd"])

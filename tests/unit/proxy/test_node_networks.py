@@ -27,6 +27,15 @@ def test_node_ports_leave_the_hosts_addresses():
     assert addresses("30080:30080") == ["10.96.0.5"]  # the published port listens on all addresses
 
 
+def test_node_ports_on_loopback_stay_reachable_for_pods_and_through_additional_nodes():
+    sites = [LocalNode("first", "", "10.1.2.0/24", "192.0.2.9"), SITES[0]]
+    node_port = Listener("n", "s", "", "TCP", "0.0.0.0", 30080, "NodePort")
+    from_other_hosts = Listener("n", "s", "", "TCP", "0.0.0.0", 30080, "NodePort", from_outside=True)
+    listeners = NodeNetworks(on_loopback=True).confine([node_port, from_other_hosts], sites)
+    expected = [("127.0.0.1", False), ("10.1.0.1", False), ("192.0.2.9", True)]
+    assert [(listener.address, listener.pods_only) for listener in listeners] == expected
+
+
 def test_a_published_port_leads_to_the_service_with_that_node_port_or_to_the_node_and_then_the_ingresses():
     services = [
         Service(metadata={"namespace": "n", "name": name}, spec={"clusterIP": address, "ports": [port]})

@@ -49,6 +49,8 @@ class Forward(NamedTuple):
     port: int | str
     address: str
     local_port: int
+    is_private: bool = False
+    """Whether the port refuses the host's other accounts. This is true for the forwards that ``ctl dev`` adds."""
 
 
 @dataclass(frozen=True)

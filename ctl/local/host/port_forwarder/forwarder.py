@@ -253,10 +253,15 @@ class Forwarder:
         """Choose the destination and the source address for a connection into the cluster.
 
         Remote clients keep their own address. Other local users who connect to a TCP port on localhost get a special
-        source address, so that servers can tell them apart from the cluster's owner.
+        source address, so that servers can tell them apart from the cluster's owner. They cannot use the ports that
+        were opened for cluster IPs at all.
         """
         if (target := self._inward.plan.get(port._replace(address=local[0])) or self._inward.plan.get(port)) is None:
             raise ConnectionRefusedError
+        if target in self._services.numbers:
+            if self._clients.mark(client, local) == OTHER_USER_ADDRESS:
+                raise ConnectionRefusedError
+            return Hop(self._cluster, target[1:])
         if target.address == LOCALHOST6:
             return Hop(self._cluster, target[1:])
         if local[0] == LOCALHOST6:
@@ -271,8 +276,7 @@ class Forwarder:
         if not (is_loopback(client[0]) or client[0] in self._shared):
             return Hop(self._gateway, (address, target.number), client[0])
         is_private = port.protocol == IPPROTO_TCP and is_loopback(target.address)
-        is_other_user = is_private and not self._clients.is_owner(client, local)
-        return Hop(self._cluster, (address, target.number), OTHER_USER_ADDRESS if is_other_user else "")
+        return Hop(self._cluster, (address, target.number), self._clients.mark(client, local) if is_private else "")
 
     def _route_to_host(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
         """Choose the destination and the source address for a connection from the cluster to the host."""

@@ -58,6 +58,7 @@ from knarr.ctl.local.host.port_forwarder import start as outside
 from knarr.ctl.local.host.processes import Process
 from knarr.ctl.local.host.rootless import cgroup, id_mapping, restrictions
 from knarr.ctl.local.state import unfinished
+from knarr.ctl.local.state.directory import make_private
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.location import read_location
@@ -196,6 +197,8 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
                 os.write(confirmation, b"+")
             fcntl.flock(directory, fcntl.LOCK_UN)
             yield
+            with suppress(OSError):  # the command may have removed the directory
+                make_private(layout)
         finally:
             fcntl.flock(directory, fcntl.LOCK_EX)
             is_replaced = layout.rootless.exists() and not is_at(file, layout.rootless)  # by a command after a purge
@@ -231,7 +234,8 @@ def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
     try:
         if is_fresh and before.pid:
             _adapt_to_ids(layout, before, record)
-        layout.logs.mkdir(mode=0o755, exist_ok=True)
+        layout.logs.mkdir(mode=0o700, exist_ok=True)
+        make_private(layout)
         outside.ensure(record.pid, layout.logs, layout.log("outside"))
         _join(record, is_fresh)
     except BaseException:

@@ -41,6 +41,7 @@ def test_published_ports_become_host_ports_or_get_a_note(project, settings, expe
 
 def test_a_port_that_is_taken_keeps_the_address_of_its_service(project):
     objects = LocalConversion(project("services: {a: {image: a, ports: ['15432:5432', '81:80']}}")).objects
+    assert objects["Service", "a-published"]["spec"]["allocateLoadBalancerNodePorts"] is False
     withdraw([*objects.values()], {("a", HostPort("TCP", "", 81)): ""})
     service = from_json(objects["Service", "a-published"])
     service.status.loadBalancer.ingress.add(ip="10.98.0.1")

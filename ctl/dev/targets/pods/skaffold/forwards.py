@@ -21,6 +21,7 @@ from knarr.containers.port_users import find_user
 from knarr.control.api.meta import is_deleting
 from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.forwarding import find_port, service_of, splice
+from knarr.ctl.client.objects.own_ports import for_owner
 from knarr.ctl.client.objects.pods import resolve_pod
 from knarr.ctl.client.urls.browser import browser_url
 from knarr.ctl.client.urls.model import Socket, Target, Url, scheme_of, speaks_http
@@ -90,7 +91,8 @@ async def _listen(connections: TaskSet, client: Client, forward: Forward, reserv
     end = min(forward.local_port + PORTS_TRIED, 65536)
     # A fallback must not take the port that a later forward has requested.
     fallbacks = [port for port in range(forward.local_port + 1, end) if port not in reserved]
-    accept = accept_into(connections, partial(_serve, client, forward))
+    serve = partial(_serve, client, forward)
+    accept = accept_into(connections, for_owner(serve) if forward.is_private else serve)
     for port in (forward.local_port, *fallbacks, 0):
         try:
             return await asyncio.start_server(accept, forward.address, port)
