@@ -178,11 +178,12 @@ class Settings:
     )  # fmt: skip
     docker_log_bytes_max: int | None = setting(
         None, "--docker-log-max-size",
-        "Rotate the log of a Docker container at this size, unless it sets max-size; default 20Mi, 0 for no limit.",
+        "Rotate the log of a Docker container at this size, unless it sets max-size; default 0, for no limit.",
         type=size_limit, metavar="SIZE",
     )  # fmt: skip
     docker_log_files: int | None = setting(
-        None, "--docker-log-max-files", "Number of log files to keep per Docker container; default 5.",
+        None, "--docker-log-max-files",
+        "Rotate the log of a Docker container, and keep this many files; default 5 with --docker-log-max-size.",
         type=cli.at_least(1), metavar="N",
     )  # fmt: skip
     build_cache_bytes_max: int = setting(
