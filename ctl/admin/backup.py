@@ -60,6 +60,7 @@ def create(
         "--full",
         help="Also save images and volumes. FILE is then a directory, and the cluster is stopped during the backup.",
     ),
+    allow_readable: bool = cli.option("--allow-readable", help="Accept a file system without permissions, like FAT."),
 ) -> None:
     """Write all objects, keys and settings of the running cluster to FILE. Keep it safe: it contains every secret.
 
@@ -72,19 +73,19 @@ def create(
     if file is None and is_full:
         raise LocalClusterError("--full needs a directory, as in 'ctl backup create --full ~/knarr-backup'")
     if file is None:
-        _create(context, None, is_full)
+        _create(context, None, is_full, allow_readable)
         return
     # A full backup follows a symbolic link at the destination, whereas a backup file replaces the link.
     path = Path(os.path.realpath(file)) if is_full else Path(os.path.realpath(file.parent), file.name)
     if is_full:
         full.check_location(path, context.layout)
     with held(path) as destination:
-        _create(context, destination, is_full)
+        _create(context, destination, is_full, allow_readable)
 
 
 @as_root("ctl backup create")
 @spinner("Creating the backup")
-def _create(context: Context, destination: HostPath | None, is_full: bool) -> None:
+def _create(context: Context, destination: HostPath | None, is_full: bool, allow_readable: bool) -> None:
     layout = context.layout
     settings = read_settings(layout)
     if settings.joined:
@@ -95,9 +96,9 @@ def _create(context: Context, destination: HostPath | None, is_full: bool) -> No
     if destination is None:
         _write_automatic(context, settings)
     elif is_full:
-        _write_full(context, destination)
+        _write_full(context, destination, allow_readable)
     else:
-        _write(context, settings, destination.reachable(), destination.path)
+        _write(context, settings, destination.reachable(), destination.path, allow_readable)
 
 
 def _write_automatic(context: Context, settings: Settings) -> None:
@@ -107,14 +108,16 @@ def _write_automatic(context: Context, settings: Settings) -> None:
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     file = layout.backups / time.strftime("auto-%Y%m%d-%H%M%SZ.tar", time.gmtime())
-    _write(context, settings, file, file)
+    _write(context, settings, file, file, allow_readable=True)  # it is no more exposed than the keys beside it
     for old in sorted(layout.backups.glob("auto-????????-??????Z.tar"))[:-BACKUPS_MAX]:
         old.unlink(missing_ok=True)
 
 
-def _write(context: Context, settings: Settings, file: Path, name: Path) -> None:
+def _write(context: Context, settings: Settings, file: Path, name: Path, allow_readable: bool) -> None:
     """Write a backup without images and volumes to ``file``. Messages show the path ``name`` instead."""
     with partial_file(file, name) as partial:
+        if not allow_readable:
+            _require_private(partial.parent, name)
         _write_archive(context, settings, partial, partial.parent)
     cli.inform(f"saved the cluster to {name} ({file.stat().st_size >> 10} KiB), without images and volumes")
     cli.echo("note: 'ctl backup create --full DIRECTORY' also saves images and volumes", err=True)
@@ -134,7 +137,7 @@ def _write_archive(context: Context, settings: Settings, file: Path, scratch: Pa
     pack(file, cluster, snapshot)
 
 
-def _write_full(context: Context, destination: HostPath) -> None:
+def _write_full(context: Context, destination: HostPath, allow_readable: bool) -> None:
     layout = context.layout
     supervisor_client.interrupt(layout)
     with ExitStack() as stack:  # so that the backup is kept even if the cluster does not start again
@@ -143,6 +146,8 @@ def _write_full(context: Context, destination: HostPath) -> None:
         has_objects = layout.config.exists() or (layout.state_dir / "store").exists() or bool(settings.store)
         with _writing(destination) as partial:
             _check_destination(layout, partial, destination.path)
+            if not allow_readable:
+                _require_private(partial, destination.path)
             _check_cluster(cluster)
             stack.enter_context(_stopped(cluster))
             if has_objects:
@@ -186,8 +191,15 @@ def _check_destination(layout: Layout, partial: Path, name: Path) -> None:
             f"the backup does not fit in {name}: {reason}. Choose another disk, or free some space; an earlier backup "
             "is replaced only when the new one is complete"
         )
-    if not capacity.keeps_modes(partial):
-        cli.echo(f"warning: {name} has no file permissions, so other users may be able to read all secrets", err=True)
+
+
+def _require_private(scratch: Path, name: Path) -> None:
+    """Raise LocalClusterError if the file system of ``scratch`` cannot keep a backup from other users."""
+    if not capacity.keeps_modes(scratch):
+        raise LocalClusterError(
+            f"{name} has no file permissions, so other users may be able to read all secrets: choose another disk, or "
+            "pass --allow-readable"
+        )
 
 
 def _check_cluster(cluster: LocalCluster) -> None:

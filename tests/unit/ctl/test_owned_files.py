@@ -153,6 +153,17 @@ def test_only_the_oldest_automatic_backups_are_deleted(layout, monkeypatch, caps
     assert "--full" in capsys.readouterr().err
 
 
+def test_a_backup_needs_a_file_system_with_permissions_or_consent(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(backup, "_write_archive", lambda context, settings, file, scratch: file.touch())
+    monkeypatch.setattr(backup.capacity, "keeps_modes", lambda directory: False)
+    file = tmp_path / "backup.tar"
+    with pytest.raises(backup.LocalClusterError, match="--allow-readable"):
+        backup._write(None, None, file, file, allow_readable=False)
+    assert not file.exists()
+    backup._write(None, None, file, file, allow_readable=True)
+    assert file.exists()
+
+
 @pytest.mark.parametrize(
     ("staged", "present", "stays"),
     [
