@@ -12,6 +12,7 @@ from knarr.ctl.dev.project.documents import add_metadata, key_of, template_of
 from knarr.ctl.dev.targets.pods.compose import continuity
 from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
 from knarr.ctl.dev.targets.pods.templates import REVISION, Version, Workload
+from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose import keep_id
 from knarr.ctl.projects.compose.local import lost_data_note
 from knarr.ctl.projects.compose.project import Project, replicas_of
@@ -108,7 +109,13 @@ class ServiceVolumes:
         service = project.services[name]
         paths = continuity.unnamed_volumes(service, workload, image)
         if replicas_of(service) > 1:
+            listed = {mount["target"] for mount in service.get("volumes", ())}
             for path in paths:
+                if path not in listed:  # the image declares it, which was not known when pods were chosen
+                    fail(
+                        f"{lost_data_note(name, path)}. Mount a named volume or a tmpfs there, or run the project "
+                        "with '--run-on engine'"
+                    )
                 warn(lost_data_note(name, path))
             paths = []
         if object_name(name) in self._old_revisions:
