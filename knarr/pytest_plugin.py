@@ -140,7 +140,7 @@ def _provide_docker(config: pytest.Config, has_flag: bool) -> None:
         if run is None:
             run = DockerRun.start()
             stack.callback(_close_docker, run)
-            stack.enter_context(client_environment(run.env | hide_other_daemon(run.directory)))
+            stack.enter_context(client_environment(run.env | hide_other_daemon(run.directory, stack)))
     except api.CtlError as err:
         raise pytest.UsageError(f"--knarr-docker: {err}") from None
     config.stash[_DOCKER] = run

@@ -114,7 +114,7 @@ def test_cluster(
             api = RestClient(Layout(cluster.state_dir))
             apply_variables(os.environ, cluster.env)
             if cluster.containers:
-                apply_variables(os.environ, hide_other_daemon(cluster.state_dir.parent))
+                apply_variables(os.environ, hide_other_daemon(cluster.state_dir.parent, stack))
             code = _run(command)
             for message in recorded_leniencies(api, set()):
                 cli.echo(WARNING + message, err=True)
@@ -128,10 +128,10 @@ def test_cluster(
 
 
 def _run_with_docker(command: list[str]) -> int:
-    with closing(DockerRun.start()) as run:
+    with closing(DockerRun.start()) as run, ExitStack() as stack:
         if not command:
             _print_and_wait(run.env, "Docker engine")
-        apply_variables(os.environ, run.env | hide_other_daemon(run.directory))
+        apply_variables(os.environ, run.env | hide_other_daemon(run.directory, stack))
         code = _run(command)
         if code and (report := run.exited_containers()):
             cli.echo(f"\n{report}", err=True)

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import sys
 from collections.abc import Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, contextmanager, suppress
@@ -67,11 +68,12 @@ def selects_other_daemon() -> bool:
     return False
 
 
-def hide_other_daemon(directory: Path) -> dict[str, str | None]:
+def hide_other_daemon(directory: Path, cleanup: ExitStack) -> dict[str, str | None]:
     """Return the variables that keep Testcontainers from using the daemon in its properties file, if there is one.
 
     Testcontainers looks for that file only in the home directory. So this creates another home in ``directory``, with
-    an edited copy of the file, and with links to everything else. Raises CtlError.
+    an edited copy of the file, and with links to everything else. ``cleanup`` moves new files to the real home.
+    Raises CtlError.
     """
     if not selects_other_daemon():
         return {}
@@ -86,9 +88,21 @@ def hide_other_daemon(directory: Path) -> dict[str, str | None]:
         (home / PROPERTIES).write_bytes(b"".join(line for line in lines if not _DAEMON_PROPERTY.match(line)))
     except OSError as err:
         raise CtlError(f"{original / PROPERTIES} selects another Docker daemon: remove tc.host there ({err})") from err
+    cleanup.callback(_keep_new_files, home, original)
     java_options = f'{os.environ.get("JAVA_TOOL_OPTIONS", "")} "-Duser.home={home}"'  # Java ignores HOME
     cache = os.environ.get("XDG_CACHE_HOME") or str(original / ".cache")  # it may not exist yet
     return {"HOME": str(home), "XDG_CACHE_HOME": cache, "JAVA_TOOL_OPTIONS": java_options.strip()}
+
+
+def _keep_new_files(home: Path, original: Path) -> None:
+    """Move what a test run has created in its temporary ``home`` to the real one, without overwriting anything."""
+    for entry in home.glob("*"):
+        target = original / entry.name
+        if entry.name == PROPERTIES or (entry.is_symlink() and entry.readlink() == target):
+            continue
+        while os.path.lexists(target):  # a program has saved a file by replacing the link
+            target = target.with_name(f"{target.name}.new")
+        shutil.move(entry, target)
 
 
 def apply_variables(environment: MutableMapping[str, str], variables: Mapping[str, str | None]) -> None:

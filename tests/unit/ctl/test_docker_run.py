@@ -5,7 +5,7 @@ import os
 import socket
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -112,13 +112,20 @@ def test_the_docker_command_never_guesses_an_engine(host: str, expected: str | N
 @pytest.mark.parametrize("line", ["tc.host=tcp://127.0.0.1:1", "  tc.host : tcp://127.0.0.1:1", "docker.tls.verify=1"])
 def test_testcontainers_gets_a_home_without_the_other_daemon(home: Path, tmp_path: Path, line: str) -> None:
     (home / PROPERTIES).write_text("# tc.host=off\nhub.image.name.prefix=a/\n")
-    assert hide_other_daemon(tmp_path) == {}
+    cleanup = ExitStack()
+    assert hide_other_daemon(tmp_path, cleanup) == {}
     (home / PROPERTIES).write_text(f"{line}\nhub.image.name.prefix=a/\n")
     (home / ".docker").mkdir()
-    other = Path(hide_other_daemon(tmp_path)["HOME"])
+    other = Path(hide_other_daemon(tmp_path, cleanup)["HOME"])
     assert (other / PROPERTIES).read_text() == "hub.image.name.prefix=a/\n"
     assert (other / ".docker").samefile(home / ".docker")
+    (other / "report").write_text("the run's")
+    (other / ".saved").write_text("the run's")
+    (home / ".saved").write_text("the user's")
+    cleanup.close()
     assert line in (home / PROPERTIES).read_text()
+    new = {path.name for path in home.iterdir() if path.is_file() and path.read_text() == "the run's"}
+    assert new == {"report", ".saved.new"} and not os.path.lexists(home / ".docker.new")
 
 
 def test_a_report_omits_the_removed_containers_of_earlier_tests(tmp_path: Path) -> None:
