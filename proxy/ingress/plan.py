@@ -26,7 +26,7 @@ from typing import Any, Protocol
 from knarr.control.api import meta
 from knarr.control.api.gateway.names import is_gateway_service
 from knarr.control.api.networking.ingress import NAME, NAMESPACE
-from knarr.control.api.networking.ingress_annotations import RESOLVE_IN_PODS, TRUE
+from knarr.control.api.networking.ingress_annotations import TRUE
 from knarr.control.api.networking.precedence import H2C, find_port
 from knarr.linux.host_access import shift_port
 from knarr.network.local_domains import is_reserved_pattern
@@ -36,6 +36,7 @@ from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 from knarr.proxy.planning.services import affinity_of, backends_of, is_port, plan_listeners, policy_of, without_silent
 from knarr.proxy.userspace.sockets import is_host_local
 
+RESOLVE_IN_PODS = "knarr.dev/resolve-in-pods"
 INGRESS_SERVICE = f"{NAMESPACE}/{NAME}"
 LOCALHOST = "127.0.0.1"
 AUTOMATIC = ""

@@ -17,9 +17,8 @@ from knarr.protos.k8s.core_v1_pb2 import Secret
 from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
 NGINX = "nginx.ingress.kubernetes.io/"
-RESOLVE_IN_PODS = "knarr.dev/resolve-in-pods"
 SUPPORTED = {
-    RESOLVE_IN_PODS: "if set to `true`, pods resolve even the public hostnames of the Ingress to the cluster",
+    "knarr.dev/resolve-in-pods": "if set to `true`, pods resolve even the public hostnames of the Ingress to it",
     "knarr.dev/ssl-redirect": "if set to `true`, plain HTTP requests are redirected to HTTPS",
     "knarr.dev/rewrite-target": (
         "replaces the matched path prefix. If the rule's path is `/shop` and the value is `/v1`, then "
@@ -64,7 +63,7 @@ SUPPORTED = {
 BACKEND_PROTOCOLS = ("HTTP", "HTTPS", "GRPC", "GRPCS")
 CANARY = f"{NGINX}canary"
 SWITCHES = (
-    *(CANARY, RESOLVE_IN_PODS, "knarr.dev/ssl-redirect"),
+    *(CANARY, "knarr.dev/resolve-in-pods", "knarr.dev/ssl-redirect"),
     *(f"{NGINX}force-ssl-redirect", f"{NGINX}ssl-redirect", f"{NGINX}use-regex"),
 )
 TRUE, FALSE = ("true", "True", "TRUE", "t", "T", "1"), ("false", "False", "FALSE", "f", "F", "0")

@@ -5,10 +5,10 @@ from support.gateway_api import backend, gateway, listener, route
 from support.http_proxies import GatewayCluster
 from unit.proxy.ingress.test_plan import CLASSES, Directory, ingress, rule
 
-from knarr.control.api.networking.ingress_annotations import RESOLVE_IN_PODS, unsupported_annotations
+from knarr.control.api.networking.ingress_annotations import unsupported_annotations
 from knarr.proxy.ingress.gateways import add_gateways
 from knarr.proxy.ingress.ingresses import add_ingresses
-from knarr.proxy.ingress.plan import Planner
+from knarr.proxy.ingress.plan import RESOLVE_IN_PODS, Planner
 
 RESERVED = ["a.test", "*.b.test", "a.localhost", "a.example", "a.local", "a.internal"]
 OTHERS = ["*.example.com", "auth.example.org", "test.com", "a.contest", "*.corp.internal", "intranet"]
