@@ -5,11 +5,13 @@
 - ``containers``, ``images`` and ``volumes`` return summaries of Docker objects. A container's summary includes the
   verdict on its health, and the error from its log if it is failing.
 - ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given.
+  Over a WebSocket, it follows the log until the container stops.
 
 The Docker endpoints require a session whose user may open the engine's socket (see ``knarr.containers.engine_access``).
 The UI has no other access to the engine, so it cannot change a container or read its environment.
 """
 
+import asyncio
 import hmac
 import json
 import logging
@@ -19,19 +21,21 @@ import secrets
 import socket
 import stat
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from knarr.concurrency import offload
+from knarr.concurrency.tasks import race
 from knarr.containers.engine_access import key_file, proof_of
 from knarr.control.api import errors
 from knarr.linux.port_holder import servers
 from knarr.storage.files import replacing
 
 if TYPE_CHECKING:
-    from aiohttp import web
+    from aiohttp import ClientResponse, web
 
 log = logging.getLogger(__name__)
 
@@ -96,8 +100,7 @@ class Host:
             return web.json_response({**ports, "hostnames": _read_hostnames()})
         if not (match := re.fullmatch(r"images|volumes|containers(?:/([0-9a-f]{64})/log)?", path)):
             raise errors.NotFound("the web UI has no such information about the host")
-        if not has_engine_access:
-            raise errors.Forbidden("containers are shown only if the user of 'ctl ui' may open the engine's socket")
+        _require_access(has_engine_access)
         if match[1]:
             return web.Response(text=await self._read_log(match[1], _log_query(since)))
         containers = await self._get_json("/containers/json?all=1")
@@ -109,6 +112,31 @@ class Host:
         else:
             items = sorted(await self._with_verdicts(containers), key=lambda item: item["name"])
         return web.json_response({"items": items})
+
+    async def follow_log(self, request: "web.Request", path: str, has_engine_access: bool) -> "web.StreamResponse":
+        """Send a container's log over a WebSocket as it grows. Raises the same errors as ``handle``."""
+        from aiohttp import WSCloseCode, web
+
+        if not (match := re.fullmatch(r"containers/([0-9a-f]{64})/log", path)):
+            raise errors.NotFound("only the log of a container can be followed")
+        _require_access(has_engine_access)
+        query = _log_query(request.query.get("since"))
+        browser = web.WebSocketResponse(protocols=["binary.k8s.io"])
+
+        async def wait_for_browser() -> None:
+            async for _ in browser:
+                pass
+
+        try:
+            async with self._request(f"/containers/{match[1]}/logs?follow=1&{query}", None) as response:
+                await browser.prepare(request)
+                await race(_send_log(response, browser), wait_for_browser())
+        except errors.Unavailable:
+            if not browser.prepared:
+                raise
+            await browser.close(code=WSCloseCode.INTERNAL_ERROR)
+        await browser.close()
+        return browser
 
     async def _with_verdicts(self, containers: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Return each container's summary and health. The health is cached by status, because the browser polls."""
@@ -155,25 +183,46 @@ class Host:
 
     async def _get(self, path: str) -> tuple[bytes, str]:
         """The body and the media type of the engine's response. Raises NotFound, Unavailable."""
+        body = bytearray()
+        async with self._request(path, ENGINE_TIMEOUT_S) as response:
+            async for chunk in response.content.iter_any():
+                body += chunk
+                if len(body) > BODY_BYTES_MAX:
+                    raise errors.Unavailable("the Docker engine's response is too large: use 'ctl container'")
+            return bytes(body), response.content_type
+
+    @asynccontextmanager
+    async def _request(self, path: str, timeout_s: float | None) -> AsyncIterator["ClientResponse"]:
+        """Send a GET to the engine, and yield the response. Raises NotFound, Unavailable."""
         import aiohttp
 
         connector = aiohttp.UnixConnector(str(self._socket))
-        timeout = aiohttp.ClientTimeout(ENGINE_TIMEOUT_S)
-        body = bytearray()
+        timeout = aiohttp.ClientTimeout(timeout_s)
         try:
             async with (
                 aiohttp.ClientSession(connector=connector, timeout=timeout, raise_for_status=True) as http,
                 http.get(ENGINE_URL + path) as response,
             ):
-                async for chunk in response.content.iter_any():
-                    body += chunk
-                    if len(body) > BODY_BYTES_MAX:
-                        raise errors.Unavailable("the Docker engine's response is too large: use 'ctl container'")
-                return bytes(body), response.content_type
+                yield response
         except (aiohttp.ClientError, TimeoutError) as err:
             if getattr(err, "status", 0) == 404:
                 raise errors.NotFound("the container does not exist") from err
             raise errors.Unavailable(f"the request to the Docker engine failed: {str(err) or 'timeout'}") from err
+
+
+def _require_access(has_engine_access: bool) -> None:
+    if not has_engine_access:
+        raise errors.Forbidden("containers are shown only if the user of 'ctl ui' may open the engine's socket")
+
+
+async def _send_log(response: "ClientResponse", browser: "web.WebSocketResponse") -> None:
+    """Copy a Docker log stream to the browser, without its frame headers, until either side closes."""
+    with suppress(asyncio.IncompleteReadError, ConnectionError):
+        while response.content_type == MULTIPLEXED:
+            header = await response.content.readexactly(8)
+            await browser.send_bytes(await response.content.readexactly(int.from_bytes(header[4:])))
+        async for chunk in response.content.iter_any():  # a container with a terminal has no frames
+            await browser.send_bytes(chunk)
 
 
 def _log_query(since: str | None) -> str:

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from knarr.concurrency import offload
+from knarr.concurrency.tasks import background
 from knarr.control.api import errors
 from knarr.control.apiserver.identity import User
 from knarr.control.apiserver.ui.host import Host
@@ -28,6 +29,7 @@ from knarr.control.apiserver.ui.sessions import SESSION_S, Credential, Sessions
 from knarr.linux.socket_owner import owner_of
 from knarr.raftstore.client import Client
 from knarr.raftstore.client import errors as etcd_errors
+from knarr.streams import bearer
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -160,7 +162,11 @@ class WebUI:
 
         @web.middleware
         async def before(request: "web.Request", handler: "Handler") -> "web.StreamResponse":
-            return await self._before(request, handler)
+            token = _token(request)
+            if request.path == SESSION or self._sessions.session_of(token) is None:
+                return await self._before(request, handler)
+            async with background(self._disconnect_at_end(request, token)):
+                return await self._before(request, handler)
 
         app = self._gateway(self._user).application(before)
         app.on_response_prepare.append(_add_security_headers)
@@ -177,6 +183,12 @@ class WebUI:
                 await runner.cleanup()
                 raise errors.InternalError(f"the web UI cannot be served on {self._address}: {err}") from err
         return runner
+
+    async def _disconnect_at_end(self, request: "web.Request", token: str) -> None:
+        """Close a request's connection when its session ends, because a terminal, log or watch could stay open."""
+        await self._sessions.wait_for_end(token)
+        if request.transport is not None:
+            request.transport.abort()
 
     def _user(self, token: str | None) -> User:
         """The user who is signed in with a token. Raises Unauthorized."""
@@ -198,6 +210,8 @@ class WebUI:
             return await self._session(request)
         if request.path.startswith(HOST) and request.method == "GET":
             session = self._session_of(_token(request))
+            if "Sec-WebSocket-Key" in request.headers:
+                return await self._host.follow_log(request, request.path.removeprefix(HOST), session.has_engine_access)
             return await self._host.handle(
                 request.path.removeprefix(HOST), session.has_engine_access, request.query.get("since")
             )
@@ -224,8 +238,9 @@ class WebUI:
 
         port = self._runner.addresses[0][1] if self._runner is not None else 0
         if request.method == "DELETE":
-            if self._sessions.leave(_token(request)):
-                await self._save(port)
+            self._session_of(_token(request))  # with a token from before a restart, the browser renews it and retries
+            self._sessions.leave(_token(request))
+            await self._save(port)
             return web.Response(status=204)
         if request.method != "POST":
             raise errors.MethodNotAllowed("use POST to sign in and DELETE to sign out")
@@ -249,7 +264,11 @@ class WebUI:
 
 
 def _token(request: "web.Request") -> str:
-    return request.headers.get("Authorization", "").removeprefix("Bearer ")
+    """Return the token in a request's Authorization header or, for a WebSocket, in its subprotocols."""
+    scheme, _, token = request.headers.get("Authorization", "").strip().partition(" ")
+    if scheme.lower() == "bearer" and token:
+        return token.strip()
+    return bearer.split(request.headers.get("Sec-WebSocket-Protocol", ""))[1] or ""
 
 
 def _owner(request: "web.Request") -> int | None:

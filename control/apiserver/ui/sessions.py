@@ -7,11 +7,13 @@ While the server is down, another local user could listen on its port and captur
 therefore invalid after a restart, and a ticket works only for the Linux user who signed in.
 """
 
+import asyncio
 import hashlib
 import json
 import secrets
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from typing import Any, NamedTuple, TypeVar
 
@@ -22,6 +24,8 @@ INVITATION_S = 60.0
 
 SESSION_S = 12 * 3600.0
 SESSIONS_MAX = 1000
+CLOCK_CHECK_S = 5.0
+"""How often an open stream checks whether its session has expired. A single timer would miss a suspend of the host."""
 
 T = TypeVar("T")
 
@@ -60,6 +64,7 @@ class Sessions:
         self._invitations: dict[str, Credential] = {}
         self._sessions: dict[str, Credential] = {}
         self._tokens: dict[str, _Token] = {}
+        self._signed_out = asyncio.Event()
 
     def invite(self, user: User, owner: int | None = None) -> str:
         """Create a single-use secret with which a browser can sign in as ``user``."""
@@ -108,7 +113,18 @@ class Sessions:
 
         Return False if the token is unknown.
         """
-        return self._sessions.pop(self._find_token(token).ticket_hash, None) is not None
+        session = self._sessions.pop(self._find_token(token).ticket_hash, None)
+        self._signed_out.set()
+        self._signed_out = asyncio.Event()
+        return session is not None
+
+    async def wait_for_end(self, token: str) -> None:
+        """Return when the session that a token belongs to has expired, or its user has signed out."""
+        key = self._find_token(token).ticket_hash  # the token itself may be evicted while its session goes on
+        while (session := self._sessions.get(key)) and session.is_valid(self._clock(), SESSION_S):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(CLOCK_CHECK_S, session.ends_at - self._clock())):
+                    await self._signed_out.wait()
 
     def dump(self) -> str:
         """Serialize the sessions as JSON, omitting sessions that are not tied to a Linux user."""

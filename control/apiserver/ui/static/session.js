@@ -34,8 +34,11 @@ export class NetworkError extends Error {}
 export async function signIn() {
   const tabs = new BroadcastChannel(KEY); // a new tab asks the others for the session; only this origin receives it
   tabs.addEventListener("message", ({ data }) => !data && signedIn && tabs.postMessage(signedIn));
-  const [secret, ...rest] = location.hash.slice(1).split("&");
-  if (secret && !secret.startsWith("/") && secret !== "main") {
+  // A browser does not load the page again for a link that differs only after the "#".
+  addEventListener("hashchange", () => hasSecret() && location.reload());
+  if (hasSecret()) {
+    const [secret, ...rest] = location.hash.slice(1).split("&");
+    storeSession(null); // if the link is invalid, the tab must not go on as its previous user
     history.replaceState(null, "", location.pathname); // out of the address bar and the history
     const options = new URLSearchParams(rest.join("&"));
     const response = await fetchChecked(READ_ONLY_SESSION, { method: "POST", body: secret, headers: { "Knarr-Engine-Proof": options.get("engine") ?? "" } });
@@ -46,6 +49,11 @@ export async function signIn() {
   if (!signedIn) throw new ApiError(401, "You are not signed in.");
   return signedIn;
 }
+
+const hasSecret = () => /^#(?!\/|main$)./.test(location.hash);
+
+/** Remember the selected namespace, so that `signIn` returns it after a reload. */
+export const rememberNamespace = (namespace) => signedIn && storeSession({ ...signedIn, namespace });
 
 /** End the session here and on the server. */
 export async function signOut() {
@@ -126,7 +134,7 @@ export async function request(path, { headers = {}, ...options } = {}) {
   try {
     return await send().catch((err) => (err.code === 401 && signedIn ? renew().then(send) : Promise.reject(err)));
   } catch (err) {
-    if (err.code === 401) endSession("Your session has expired.");
+    if (err.code === 401) endSession("Your session has expired, or you have signed out in another tab.");
     throw err;
   }
 }
@@ -138,6 +146,8 @@ export async function getJson(path, options) {
 
 /** Whether the user of `ctl ui` has proved that they may open the Docker engine's socket. */
 export const hasEngineAccess = () => Boolean(signedIn?.engine);
+
+export const isSignedIn = () => Boolean(signedIn);
 
 export const hasSockets = () => "WebSocket" in window;
 
