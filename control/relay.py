@@ -165,7 +165,7 @@ async def _send(process: CommandClient, socket: _AiohttpSocket, requests: AsyncI
             await process.close_input()
             await socket.flush()
         elif kind == "resize":
-            await process.resize(request.resize.width, request.resize.height)
+            await process.resize(request.resize.width, request.resize.height, request.resize.hangup)
 
 
 async def port_forward(

@@ -35,6 +35,9 @@ class Session(Protocol):
     def close(self) -> None:
         """Close the streams. The process keeps running: it reads EOF on its input, and its output is discarded."""
 
+    def hang_up(self) -> None:
+        """Close the streams, including a command's terminal, so that the kernel sends SIGHUP to its processes."""
+
 
 async def discard(fd: int) -> None:
     """Read and discard output until EOF, so that a process without a client neither blocks nor gets SIGPIPE."""

@@ -370,6 +370,10 @@ class Session:
         self.stdin = self.stdout = self.stderr = None
         self._terminal = -1
 
+    def hang_up(self) -> None:
+        """Close the session. The terminal of an attached container stays open, because its supervisor holds it."""
+        self.close()
+
 
 class ExecSession(Session):
     """The standard streams of an exec command.
@@ -404,6 +408,13 @@ class ExecSession(Session):
             self.close_stdin()
             if self._process.ended or self._runtime.spawn(self._finish()) is None:
                 self._release()
+
+    def hang_up(self) -> None:
+        """Close the command's terminal now, so that the kernel sends SIGHUP to its processes."""
+        if self.tty and not self._closed:
+            self._closed = True
+            self._release()
+        self.close()
 
     async def _finish(self) -> None:
         outputs = {fd for fd in (self.stdout, self.stderr, self._terminal) if fd is not None and fd >= 0}

@@ -76,9 +76,12 @@ class CommandClient:
         if self._socket.protocol == V5:
             await self._send(bytes([CLOSE, STDIN]))
 
-    async def resize(self, width: int, height: int) -> None:
+    async def resize(self, width: int, height: int, hangup: bool = False) -> None:
         """Set the terminal's size."""
-        await self._send(bytes([RESIZE]) + json.dumps({"Width": width, "Height": height}).encode())
+        size = {"Width": width, "Height": height}
+        if hangup:  # see SizeReader.wants_hangup
+            size["Hangup"] = True
+        await self._send(bytes([RESIZE]) + json.dumps(size).encode())
 
     async def _send(self, message: bytes) -> None:
         await self._socket.send(message)

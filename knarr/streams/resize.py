@@ -14,6 +14,11 @@ class SizeReader:
     def __init__(self) -> None:
         self._text = ""
         self._decoder = json.JSONDecoder()
+        self.wants_hangup = False
+        """Whether a message had the field ``"Hangup": true``, which the web UI sends and Kubernetes ignores.
+
+        The field asks the runtime to hang up the terminal when the client disconnects.
+        """
 
     def feed(self, data: bytes) -> list[tuple[int, int]]:
         """Add received data, and return the complete ``(width, height)`` pairs. Other JSON values are skipped."""
@@ -28,6 +33,7 @@ class SizeReader:
             self._text = self._text[end:].lstrip()
             if size := _size(value):
                 sizes.append(size)
+                self.wants_hangup |= value.get("Hangup") is True
         return sizes
 
 

@@ -96,5 +96,5 @@ async def _requests(channels: WebSocketChannels, message: type[Any], disconnecte
             yield message(stdin_closed=True) if received.end else message(stdin=received.data)
         elif received.channel == RESIZE:
             for width, height in sizes.feed(received.data):
-                yield message(resize=stream.TerminalSize(width=width, height=height))
+                yield message(resize=stream.TerminalSize(width=width, height=height, hangup=sizes.wants_hangup))
     disconnected.set()

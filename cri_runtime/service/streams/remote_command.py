@@ -74,17 +74,20 @@ async def serve_session(session: Session, channels: Channels) -> None:
     If the client disconnects, relaying ends once the process has received all of the client's input. The session is
     closed afterwards. Raises ConnectionError if the connection to the client is lost.
     """
+    sizes = SizeReader()
     try:
-        code = await race(_relay_output(session, channels), _relay_input(session, channels))
+        code = await race(_relay_output(session, channels), _relay_input(session, channels, sizes))
     finally:
-        session.close()
+        if sizes.wants_hangup:
+            session.hang_up()
+        else:
+            session.close()
     if code is not None:
         await channels.finish(status.exited(code))
 
 
-async def _relay_input(session: Session, channels: Channels) -> int | None:
+async def _relay_input(session: Session, channels: Channels, sizes: SizeReader) -> int | None:
     """Relay the client's input. Return exit code 0 if it detaches by closing stdin, or None if it disconnects."""
-    sizes = SizeReader()
     while (message := await channels.receive()) is not None:
         if message.channel == STDIN:
             await _feed(session, message)

@@ -87,7 +87,6 @@ export class Screen {
     cursor.hidden = !this.#hasCursor;
     cursor.style.left = `${Math.min(this.x, this.columns - 1)}ch`;
     cursor.style.top = `calc(${this.y} * var(--row))`;
-    root.parentElement.scrollTop = root.parentElement.scrollHeight;
   }
 
   #empty(count) {

@@ -77,7 +77,7 @@ export class Terminal {
     };
     socket.onclose = () => {
       if (this.#socket !== socket) return;
-      setText(this.state, exitMessage || "The connection was closed. Check that the container is running and that you have permission to exec into it.");
+      setText(this.state, exitMessage || "The connection was closed. Check that you are signed in, that the container is running, and that you have permission to exec into it.");
     };
   }
 
@@ -85,7 +85,9 @@ export class Terminal {
     this.screen.write(text);
     this.#drawing ||= requestAnimationFrame(() => {
       this.#drawing = 0;
+      const isAtEnd = this.box.scrollHeight - this.box.scrollTop - this.box.clientHeight < 8;
       this.screen.draw(this.rows);
+      if (isAtEnd) this.#scrollToEnd();
       setText(this.spoken, this.screen.lastLines(3));
     });
   }
@@ -98,19 +100,29 @@ export class Terminal {
     const code = event.isComposing ? null : keyCode(event, this.screen.modes);
     if (code === null) return;
     event.preventDefault();
-    this.#send(code);
+    this.#type(code);
   }
 
   /** Input without a key event: input methods, and the keyboards of phones. */
   #typed() {
-    this.#send(this.keys.value.replaceAll("\n", "\r"));
+    this.#type(this.keys.value.replaceAll("\n", "\r"));
     this.keys.value = "";
   }
 
   #paste(event) {
     event.preventDefault();
     const text = event.clipboardData.getData("text").replace(/\r?\n/g, "\r").replaceAll("\x1b", "");
-    this.#send(this.screen.modes.paste ? `\x1b[200~${text}\x1b[201~` : text);
+    this.#type(this.screen.modes.paste ? `\x1b[200~${text}\x1b[201~` : text);
+  }
+
+  /** Send the user's input, and leave the scrollback to show its effect. */
+  #type(text) {
+    this.#scrollToEnd();
+    this.#send(text);
+  }
+
+  #scrollToEnd() {
+    this.box.scrollTop = this.box.scrollHeight;
   }
 
   #send(text, channel = STDIN) {
@@ -122,7 +134,7 @@ export class Terminal {
     this.#socket.send(message);
   }
 
-  /** Send the terminal size to the program. */
+  /** Send the terminal size to the program. `Hangup` makes the node end the program when the connection closes. */
   #fit() {
     const probe = el("span", { class: "row" }, "m".repeat(10));
     this.rows.append(probe);
@@ -136,7 +148,8 @@ export class Terminal {
     this.size = `${columns}x${lines}`;
     this.screen.resize(columns, lines);
     this.screen.draw(this.rows);
-    this.#send(JSON.stringify({ Width: columns, Height: lines }), RESIZE);
+    this.#scrollToEnd();
+    this.#send(JSON.stringify({ Width: columns, Height: lines, Hangup: true }), RESIZE);
   }
 }
 
