@@ -105,6 +105,7 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView
     explanation = build_response(pod, summary, [*reasons, *checks.reasons], steps, brief=brief)
     explanation.not_checked.extend(checks.not_checked)
     attach_log(explanation, lines)
+    logs.record_source(explanation, pod, status.name, previous)
     return explanation
 
 

@@ -15,6 +15,7 @@ from knarr.control.insight.log_errors import LINES_READ, LINES_READ_MAX, LINES_S
 from knarr.control.insight.pod_subject import PodSubject
 from knarr.control.insight.shared import causes, databases, files
 from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.knarr import insight_pb2 as pb
 
 FORBIDDEN = re.compile(
     r'User "system:serviceaccount:(?P<account>[-a-z0-9.:]+)" cannot (?P<verb>[a-z]+) '
@@ -34,6 +35,16 @@ def crash_log(pod: core.Pod, container: str, cluster: ClusterView, previous: boo
         return log
     longer = cluster.log(pod, container, previous, LINES_READ_MAX)
     return longer if log[-1] in longer[-1:] else log  # the size limit may have cut off its end
+
+
+def record_source(response: pb.WhyResponse, pod: core.Pod, container: str, previous: bool = False) -> None:
+    """Record which container and run wrote the log that ``response`` quotes, so that the web UI can link to it."""
+    for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
+        if status.name == container and response.log_lines:
+            response.log_container = container
+            response.log_run = status.restartCount
+            if previous and not status.state.HasField("waiting"):  # during a back-off, the count has not risen yet
+                response.log_run -= 1
 
 
 def recent_lines(log: Sequence[str]) -> list[str]:

@@ -194,6 +194,7 @@ def _explain_starting(pod: core.Pod, health: Health, cluster: ClusterView) -> pb
         notes = [sentence(f"Note that {warning.text}") for warning in checks.warnings]
         explanation = build_response(pod, text, notes, steps, is_problem=bool(checks.issues))
         attach_log(explanation, cluster.log(pod, name))
+        logs.record_source(explanation, pod, name)
         return explanation
     # Within one second, the event of the scheduler may sort after those of the kubelet.
     events = sorted(cluster.events(pod), key=lambda event: event.reason != "Scheduled")
@@ -215,6 +216,7 @@ def _explain_running(
     checks = Checklist(checked=["readiness", "restarts"])
     steps = list[Step]()
     lines: Sequence[str] = ()  # only one log is attached: the first that may show a problem
+    source = "", False  # the container of that log, and whether the log is that of its previous run
     for status in pod.status.containerStatuses:
         if status.state.HasField("running"):
             issues_before = len(checks.issues)
@@ -225,6 +227,7 @@ def _explain_running(
                 steps.append(remedies.logs(pod, status.name, "show the container's logs"))
             if not lines and (has_issues or checks.warnings or mentions_errors(log)):
                 lines = log
+                source = status.name, False
         if status.restartCount and status.lastState.HasField("terminated"):
             checks.reasons.append(_describe_restarts(status, cluster.now))
             if crash_loops.may_crash_again(status, cluster.now, _has_backed_off(pod, status, cluster)):
@@ -232,6 +235,7 @@ def _explain_running(
                 _report_crash(checks, pod, status, cluster, is_failing)
                 if not lines:
                     lines = logs.crash_log(pod, status.name, cluster, previous=True)
+                    source = status.name, True
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
     portability.check_pod(checks, pod, cluster)
     for part in ("limits", "requests"):
@@ -259,6 +263,7 @@ def _explain_running(
     explanation.observations.extend(f"in pod {pod.metadata.name}, {warning.text}" for warning in checks.warnings)
     checks.record(explanation)
     attach_log(explanation, lines)
+    logs.record_source(explanation, pod, *source)
     if placement is not None:
         explanation.nodes.extend(placement.verdicts(pod.spec.nodeName))
     return explanation
