@@ -9,6 +9,10 @@ FORCE_WARNING = (
 )
 
 
+class Refusal(Exception):
+    """A change is not made, for the reason in the message. Both ``ctl`` and the web UI show that message."""
+
+
 def format_name(kind: Kind, name: str) -> str:
     """Return an object's name as kubectl prints it, such as ``pod/web`` or ``deployment.apps/web``."""
     return f"{label_of(kind)}/{name}"

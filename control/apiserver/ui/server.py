@@ -47,6 +47,7 @@ PREFIX = "/ui/"
 SESSION = PREFIX + "session"
 HOST = PREFIX + "host/"
 VERDICTS = PREFIX + "verdicts"
+PLAN = PREFIX + "plan"
 STORED = b"/registry/.page/"
 STORE_S = 2.0
 """The timeout, in seconds, for reading or writing the UI sessions in the store."""
@@ -215,9 +216,10 @@ class WebUI:
             return await self._host.handle(
                 request.path.removeprefix(HOST), session.has_engine_access, request.query.get("since")
             )
-        if request.path == VERDICTS and request.method == "POST":
-            from knarr.control.apiserver.ui.verdicts import answer
+        if request.path in (VERDICTS, PLAN) and request.method == "POST":
+            from knarr.control.apiserver.ui import plans, verdicts
 
+            answer = plans.answer if request.path == PLAN else verdicts.answer
             self._session_of(_token(request))
             return web.json_response(await offload.compute(answer, await request.read(), time.time()))
         if request.path.startswith(PREFIX) and request.method in ("GET", "HEAD"):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from knarr.control.api.formats.times import format_seconds
 from knarr.control.client import Client
 from knarr.control.commands.output import json_text
+from knarr.control.commands.undo import author_of, is_component
 from knarr.ctl.client.command import all_namespaces, cluster_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.resources import one_object, resolve_kind
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 
 LAB = "lab"
 """The author that the history shows for ``ctl lab`` actions, such as partitioning or killing a machine."""
-COMPONENTS = "system:"
 BOOKKEEPING = ("status", "metadata.annotations.deployment.kubernetes.io/", "and ")
 """The prefixes of change descriptions that count as controller bookkeeping. "and " matches "and 3 more"."""
 SEARCH_LIMIT = 500
@@ -168,20 +168,7 @@ def _row(version: pb.Version, now: datetime, with_name: bool) -> tuple[str, ...]
     return (version.resource_version, *when, author_of(version), summary)
 
 
-def is_component(version: pb.Version) -> bool:
-    """Whether a cluster component wrote this version, and not a user. Users' commands carry a trace ID."""
-    return version.user.startswith(COMPONENTS) and not version.trace_id
-
-
 def is_bookkeeping(version: pb.Version) -> bool:
     """Whether a cluster component only updated a status or a deployment's revision annotations."""
     is_report = all(change.startswith(BOOKKEEPING) for change in version.changes)
     return is_component(version) and version.verb.startswith("update") and is_report
-
-
-def author_of(version: pb.Version) -> str:
-    """Return the user who wrote a version, followed by the program's name unless the user name contains it."""
-    if not version.user:
-        return "<unknown>"
-    name = version.user.removeprefix(COMPONENTS)
-    return f"{name} ({version.program})" if version.program and version.program not in name else name

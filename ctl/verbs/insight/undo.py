@@ -5,28 +5,25 @@ import time
 from collections.abc import Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from knarr.control.api.codec import from_json, to_json
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_message, message_type
 from knarr.control.client import Client, errors
-from knarr.control.commands.messages import format_name
+from knarr.control.commands.messages import Refusal, format_name
+from knarr.control.commands.undo import decide_undo, earlier_dev_images
 from knarr.control.insight.changes import changes
 from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
-from knarr.ctl.client.objects.revert import RevertConflict, body, for_recreation, revert_change
 from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.markers import STATUS_PREFIX
-from knarr.ctl.verbs.insight.history import author_of, is_component, reference
-from knarr.ctl.verbs.insight.undo_safety import find_survivor, list_contents, reason_to_keep
+from knarr.ctl.verbs.insight.history import reference
+from knarr.ctl.verbs.insight.undo_safety import find_survivor, list_contents
 from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 from knarr.protos.knarr import insight_pb2 as pb
-
-if TYPE_CHECKING:
-    from knarr.control.api.meta import ApiObject
 
 VERSIONS = 200
 """How many versions of an object are searched for its last change by a user."""
@@ -35,8 +32,6 @@ WRITES = 2000
 """How many of the user's writes are searched for the last command."""
 
 DEV_STATUS = re.compile(rf"{STATUS_PREFIX}.*-[0-9a-f]{{8}}")
-DEV_IMAGE = re.compile(r"[\w./:-]+:dev-[0-9a-f]{8}-[0-9a-f]{12}")
-"""Matches the names of the images that ``ctl dev`` builds."""
 
 RESPONSE_TIMEOUT_S = 3.0
 """The timeout for listing the writes of one of several API servers, in seconds."""
@@ -149,7 +144,7 @@ async def _check(context: Context, client: Client, plan: UndoPlan) -> None:
     """Check that the object's earlier version can be restored, without changing it. Raises CtlError or ApiError."""
     if plan.desired is None or plan.kept_because:
         return
-    for image in set(DEV_IMAGE.findall(str(plan.desired))) - set(DEV_IMAGE.findall(str(plan.current))):
+    for image in earlier_dev_images(plan.current, plan.desired):
         from knarr.ctl.projects.watch.images import Images
 
         if context.is_own_cluster() and not Images(context).find(image):
@@ -246,67 +241,14 @@ def plan_undo(kind: Kind, name: str, past: Sequence[pb.Version], versions: Set[s
     ``past`` is the object's history, oldest first. Raises CtlError.
     """
     title = format_name(kind, name)
-    states = [None if v.verb == "delete" else kind.message.FromString(v.content.value) for v in past]
-    if versions:
-        indexes = [at for at, version in enumerate(past) if version.resource_version in versions]
-    else:
-        indexes = [at for at in range(len(past)) if _is_change(past, states, at)][-1:]
-    if not indexes or (indexes[0] == 0 and past[0].verb != "create"):
-        raise CtlError(f"{title}: there is no change to undo in the retained history")
-    reverted = frozenset(past[at].resource_version for at in indexes)
-    before = states[indexes[0] - 1] if indexes[0] else None
-    after = states[indexes[-1]]
-    now = states[-1]
-    if now is None:
-        if after is not None and not after.metadata.HasField("deletionTimestamp"):  # a later change has deleted it
-            return UndoPlan(title, None, None, reverted)
-        last = next(state for state in reversed(states) if state is not None)
-        return UndoPlan(title, None, _recreate(title, last), reverted)
-    if after is None or after.metadata.uid != now.metadata.uid:
-        raise CtlError(f"{title} was deleted, but there is a new one of this name: delete that first")
-    if now.metadata.HasField("deletionTimestamp"):
-        raise CtlError(f"{title} is being deleted, which cannot be stopped: undo it when it is gone")
-    if before is None:
-        later = [version for version in past[indexes[-1] + 1 :] if not is_component(version)]
-        if later:
-            raise CtlError(
-                f"{title} was changed by {author_of(later[-1])} after it was created: 'ctl delete' deletes it"
-            )
-        return UndoPlan(title, now, None, reverted, reason_to_keep(now, None))
-    if isinstance(now, PersistentVolumeClaim) and before.metadata.uid != now.metadata.uid:
-        raise CtlError(f"{title} was replaced by an empty claim, and its data cannot be restored")
+    states = [None if v.verb == "delete" else to_json(kind.message.FromString(v.content.value)) for v in past]
     try:
-        data = revert_change(to_json(before), to_json(after), to_json(now))
-    except RevertConflict as err:
-        raise CtlError(f"{title}: a later change to {err} would be lost: use 'ctl edit' instead") from err
-    desired = from_json(data, kind.message)
-    return UndoPlan(title, now, desired, reverted, reason_to_keep(now, desired))
-
-
-def _is_change(past: Sequence[pb.Version], states: Sequence[Any], at: int) -> bool:
-    """Whether a version is a change by a user, and not a change by a component or a status update."""
-    before, after = states[at - 1] if at else None, states[at]
-    if past[at].verb == "delete":
-        return True
-    if is_component(past[at]) or (at == 0 and past[0].verb != "create"):
-        return False
-    return before is None or after is None or body(to_json(before)) != body(to_json(after))
-
-
-def _recreate(title: str, last: "ApiObject") -> "ApiObject":
-    owner = next((owner for owner in last.metadata.ownerReferences if owner.controller), None)
-    if owner is not None:
-        raise CtlError(
-            f"{title} belonged to {owner.kind} {owner.name}, which replaces it automatically: undo a change to that"
-        )
-    recreated: ApiObject = from_json(for_recreation(to_json(last)), type(last))
-    if isinstance(recreated, PersistentVolumeClaim):
-        # A claim that still named its deleted volume would stay in the phase Lost.
-        annotations = recreated.metadata.annotations
-        annotations.pop("pv.kubernetes.io/bind-completed", None)
-        if annotations.pop("pv.kubernetes.io/bound-by-controller", None):
-            recreated.spec.ClearField("volumeName")
-    return recreated
+        decision = decide_undo(title, past, states, versions)
+    except Refusal as err:
+        raise CtlError(str(err)) from err
+    current = decision.current and from_json(decision.current, kind.message)
+    desired = decision.desired and from_json(decision.desired, kind.message)
+    return UndoPlan(title, current, desired, decision.versions, decision.kept_because)
 
 
 async def _execute(client: Client, ref: pb.ObjectRef, plan: UndoPlan) -> UndoPlan:

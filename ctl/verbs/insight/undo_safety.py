@@ -1,7 +1,6 @@
-"""Decides which objects ``ctl undo`` must leave alone.
+"""Finds the objects that would be lost if ``ctl undo`` deleted a namespace or a CRD.
 
-The history records objects, but not their contents. So an undo never deletes a namespace or a CRD that contains other
-commands' objects, a volume that has been used, or a missing dependency (such as a Secret) that ``ctl dev`` created.
+An undo never deletes a namespace or a CRD that contains the objects of other commands.
 """
 
 from collections.abc import Sequence
@@ -10,30 +9,8 @@ from typing import Any
 from knarr.control.api.kinds import KNOWN, by_message
 from knarr.control.client import Client
 from knarr.control.commands.messages import format_name
-from knarr.ctl.projects.markers import SUPPLIED
-from knarr.protos.k8s.apps_v1_pb2 import StatefulSet
-from knarr.protos.k8s.core_v1_pb2 import PersistentVolume, PersistentVolumeClaim
 
 NAMESPACE_DEFAULTS = {("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")}
-
-
-def reason_to_keep(current: Any, desired: Any) -> str:
-    """Return why it is unsafe to revert ``current`` to ``desired`` (None for a deletion), or "" if it is safe."""
-    if SUPPLIED in current.metadata.annotations:
-        lost_keys = set(getattr(current, "data", ())) - set(getattr(desired, "data", ()))
-        if desired is None or lost_keys:
-            return "'ctl dev' has supplied it, and data or other projects may depend on it"
-    if desired is None and _has_data(current):
-        return "deleting it could delete data"
-    return ""
-
-
-def _has_data(obj: Any) -> bool:
-    if isinstance(obj, StatefulSet):
-        return obj.spec.persistentVolumeClaimRetentionPolicy.whenDeleted == "Delete"
-    if isinstance(obj, PersistentVolumeClaim):
-        return bool(obj.spec.volumeName)
-    return isinstance(obj, PersistentVolume) and bool(obj.spec.claimRef.uid)
 
 
 async def list_contents(client: Client, container: Any) -> list[Any]:

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from knarr.ctl.client.objects.revert import RevertConflict, for_recreation, revert_change
+from knarr.control.commands.revert import RevertConflict, for_recreation, revert_change
 
 
 def deployment(replicas: int, image: str, **labels: str) -> dict[str, Any]:

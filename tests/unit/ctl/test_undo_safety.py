@@ -6,14 +6,15 @@ import pytest
 from support.dev_histories.projects import manifest
 from support.memory_cluster import RecordingCluster
 
-from knarr.control.api.codec import from_json
+from knarr.control.api.codec import from_json, to_json
 from knarr.control.api.kinds import KNOWN
+from knarr.control.commands.undo import reason_to_keep
 from knarr.ctl.dev.project.custom_kinds import _in_usual_versions
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.markers import SUPPLIED
 from knarr.ctl.projects.watch import images
 from knarr.ctl.verbs.insight import undo
-from knarr.ctl.verbs.insight.undo_safety import find_survivor, list_contents, reason_to_keep
+from knarr.ctl.verbs.insight.undo_safety import find_survivor, list_contents
 from knarr.protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Secret
 
 STATUS = "ctl-dev-shop-0123abcd"
@@ -74,8 +75,8 @@ async def test_data_and_its_password_are_kept(obj):
 
 def test_a_supplied_secret_may_get_an_earlier_value_but_loses_no_key():
     current = Secret(metadata={"annotations": {SUPPLIED: "true"}}, data={"a": b"1", "b": b"2"})
-    assert reason_to_keep(current, Secret(data={"a": b"1"}))
-    assert not reason_to_keep(current, Secret(data={"a": b"0", "b": b"2"}))
+    assert reason_to_keep(to_json(current), to_json(Secret(data={"a": b"1"})))
+    assert not reason_to_keep(to_json(current), to_json(Secret(data={"a": b"0", "b": b"2"})))
 
 
 async def test_a_recreated_claim_does_not_wait_for_its_deleted_volume():
@@ -132,9 +133,9 @@ def test_endpoints_without_a_service_are_the_users():
 
 def test_a_change_that_deletes_no_data_may_be_reverted():
     claim = new("PersistentVolumeClaim", "data", spec={"volumeName": "a"})
-    assert not reason_to_keep(claim, claim)
-    assert not reason_to_keep(new("StatefulSet", "db", "apps/v1"), None)
-    assert not reason_to_keep(new("PersistentVolume", "unused"), None)
+    assert not reason_to_keep(to_json(claim), to_json(claim))
+    assert not reason_to_keep(to_json(new("StatefulSet", "db", "apps/v1")), None)
+    assert not reason_to_keep(to_json(new("PersistentVolume", "unused")), None)
 
 
 async def test_a_definition_contains_only_its_custom_resources(request):

@@ -1,15 +1,23 @@
 // The actions that change the cluster: restart, scale, delete and undo. Each is a command to copy, and has a button
 // only while the user allows changes. The last change can be reverted. A rebuild is a request to `ctl dev`.
+// The server decides what to write (../plans.py), with the same code as ctl.
 
 import { byId, el } from "./dom.js";
-import { pathOf, resourceOf, singularOf } from "./kinds.js";
+import { commandNameOf, pathOf, resourceOf } from "./kinds.js";
 import { getJson, request } from "./session.js";
 import { moment } from "./timetravel.js";
 
 const REBUILD_TIMEOUT_MS = 8000;
 const RESTARTING = ["deployments", "statefulsets", "daemonsets"];
 const SCALING = ["deployments", "statefulsets", "replicationcontrollers"];
-const DELETABLE = [...RESTARTING, ...SCALING, "cronjobs", "services", "ingresses", "gateways", "httproutes", "grpcroutes", "pods"];
+const DOUBLE_CLICK_MS = 500;
+const POLL_MS = 500;
+const TERMINATION_MS = 120_000;
+const ATTEMPTS = 5;
+const HISTORY_LIMITS = [2, 20, 200]; // a request has no room for many versions of a large object
+const [MERGE_PATCH, JSON_PATCH] = ["application/merge-patch+json", "application/json-patch+json"];
+
+const running = new Set(); // the actions that are in progress, or have just succeeded
 
 /** A command, with a button that copies it. */
 export function command(text) {
@@ -23,24 +31,27 @@ export function command(text) {
 
 /** Return the actions that are available for an object. */
 export function actions({ plural, namespace, name, object }) {
-  if (moment() || !DELETABLE.includes(plural) || object.metadata.deletionTimestamp) return null;
-  const what = `${singularOf(plural)}/${name}${namespace === "default" ? "" : ` -n ${namespace}`}`;
+  if (moment() || !object.metadata.uid || object.metadata.deletionTimestamp) return null; // metrics have no uid
+  const title = `${commandNameOf(plural)}/${name}`;
+  const what = `${shellWord(title)}${["", "default"].includes(namespace) ? "" : ` -n ${namespace}`}`;
   const list = pathOf(plural, namespace);
-  const path = `${list}/${encodeURIComponent(name)}`;
-  const scale = (replicas) => [`Scale to ${replicas}`, `ctl scale ${what} --replicas=${replicas}`, () => edit(path, (spec) => ({ ...spec, replicas }))];
+  const target = { title, list, path: `${list}/${encodeURIComponent(name)}` };
   const { replicas = 1 } = object.spec ?? {};
+  const scaleTo = (count) => [`Scale to ${count}`, `ctl scale ${what} --replicas=${count}`, () => scale(target, object, count)];
   const rows = [
-    RESTARTING.includes(plural) && ["Restart", `ctl rollout restart ${what}`, () => edit(path, restarted)],
-    SCALING.includes(plural) && scale(replicas + 1),
-    SCALING.includes(plural) && replicas > 0 && scale(replicas - 1),
-    plural !== "pods" && ["Undo", `ctl undo ${what}`, () => undo(path, { kind: resourceOf(plural), namespace, name })],
-    ["Delete", `ctl delete ${what}`, () => remove(list, path)],
+    RESTARTING.includes(plural) && ["Restart", `ctl rollout restart ${what}`, () => restart(target)],
+    SCALING.includes(plural) && scaleTo(replicas + 1),
+    SCALING.includes(plural) && replicas > 0 && scaleTo(replicas - 1),
+    plural !== "pods" && ["Undo", `ctl undo ${what}`, () => undo(target, { kind: resourceOf(plural), namespace, name })],
+    ["Delete", `ctl delete ${what}`, () => remove(target)],
   ].filter(Boolean);
   const isOn = byId("allow-changes").checked;
-  const row = ([label, text, work]) => el("li", { "data-key": label }, isOn && el("button", { onclick: () => run(text, work) }, label), ...command(text));
+  const row = ([label, text, work]) => el("li", { "data-key": label }, isOn && actionButton(label, text, work), ...command(text));
   const items = el("ul", { class: "actions" }, rows.map(row));
   return isOn ? el("div", { "data-key": "actions" }, el("h3", {}, "Actions"), items) : el("details", {}, el("summary", {}, "Commands"), items);
 }
+
+const shellWord = (text) => (/^[\w./:=@,+-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 
 /** Ask `ctl dev` to rebuild a service, or the whole project if none is given. `ctl dev` confirms by deleting the request's key. */
 export async function requestRebuild(project, service) {
@@ -49,7 +60,7 @@ export async function requestRebuild(project, service) {
   try {
     // It has no trace ID, because `ctl undo` has nothing to revert.
     const body = JSON.stringify({ data: { [key]: token } });
-    await request(`${path}?fieldManager=knarr-ui`, { method: "PATCH", headers: { "Content-Type": "application/merge-patch+json" }, body });
+    await request(`${path}?fieldManager=knarr-ui`, { method: "PATCH", headers: { "Content-Type": MERGE_PATCH }, body });
   } catch (err) {
     return report("The rebuild could not be requested:", err.message);
   }
@@ -62,15 +73,47 @@ export async function requestRebuild(project, service) {
   if (confirmation.isConnected) byId("toast").hidden = true;
 }
 
-/** Run an action. `work` returns either an undo function or the reason why the action cannot be undone. */
-async function run(text, work, done = "Done:") {
+/** A button that runs an action. It ignores the second click of a double click, even if the first hit another button. */
+function actionButton(label, text, work, done = "Done:") {
+  return el("button", { onclick: ({ detail }) => detail > 1 || run(`${label} ${done} ${text}`, text, work, done) }, label);
+}
+
+/** Run an action, unless the action with this `key` is already running. `work` returns one of these:
+ *
+ *   {revert}             the change was made, and this function reverts it
+ *   {remark}             the change was made, and cannot be reverted; the remark is optional
+ *   {question, proceed}  nothing has changed yet, and `proceed` is the work to do if the user confirms
+ */
+async function run(key, text, work, done) {
+  if (running.has(key)) return;
+  running.add(key);
   try {
-    const revert = await work();
-    if (typeof revert !== "function") return report(`${done} ${revert ?? ""}`, text);
-    report(done, text, el("button", { id: "revert", onclick: () => run(text, revert, "Reverted:") }, "Revert"));
+    const { revert, remark = "", question, proceed } = (await retryConflicts(work)) ?? {};
+    if (question) ask(question, text, proceed);
+    else report(`${done} ${remark}`, text, revert && actionButton("Revert", text, revert, "Reverted:"));
+    setTimeout(() => running.delete(key), question ? 0 : DOUBLE_CLICK_MS);
   } catch (err) {
-    report(`Failed: ${err.message}`, text, el("button", { onclick: () => run(text, work, done) }, "Try again"));
+    report(`Failed: ${err.message}`, text, actionButton("Try again", text, work, done));
+    running.delete(key);
   }
+}
+
+/** Repeat `work` if another client has changed the object between its read and its write. */
+async function retryConflicts(work) {
+  for (let attempt = 1; ; attempt += 1) {
+    try {
+      return await work();
+    } catch (err) {
+      if (err.code !== 409 || attempt === ATTEMPTS) throw err;
+    }
+  }
+}
+
+function ask(question, text, proceed) {
+  report(question, text, actionButton("Confirm", text, proceed));
+  const cancel = byId("toast").lastChild;
+  cancel.textContent = "Cancel";
+  cancel.focus(); // so that pressing Enter twice confirms nothing
 }
 
 function report(message, text, button = null) {
@@ -84,57 +127,86 @@ function report(message, text, button = null) {
   button?.focus();
 }
 
+/** Parse a response. Numbers that JavaScript would round keep their text, so that they are written back unchanged. */
+async function parse(response) {
+  const keepDigits = (_, value, context) => (Math.abs(value) > Number.MAX_SAFE_INTEGER && typeof value === "number" && context ? JSON.rawJSON(context.source) : value);
+  return JSON.parse(await response.text(), keepDigits);
+}
+
+const read = async (path) => parse(await request(path));
+
 /** Send a write request with a trace ID, so that `ctl undo` can revert it. */
 async function write(method, path, body, type = "application/json") {
   const id = crypto.randomUUID().replaceAll("-", "");
   const headers = { "Content-Type": type, traceparent: `00-${id}-${id.slice(0, 16)}-01` };
   const query = method === "DELETE" ? "" : "?fieldManager=knarr-ui";
-  return (await request(path + query, { method, headers, body: JSON.stringify(body) })).json();
+  return parse(await request(path + query, { method, headers, body: JSON.stringify(body) }));
 }
 
-/** Replace the spec `before` by `after`. This fails if another client has changed it, so that no change is lost. */
-async function replace(path, before, after) {
-  const patch = [{ op: "test", path: "/spec", value: before }, { op: "replace", path: "/spec", value: after }];
-  try {
-    return (await write("PATCH", path, patch, "application/json-patch+json")).spec;
-  } catch (err) {
-    throw /\btest/i.test(err.message) && err.code !== 403 ? new Error("the object has been modified in the meantime.") : err;
+/** Ask the server what to write for an action. ../plans.py lists the `facts` and the answers. */
+async function plan(action, { title }, facts) {
+  const body = JSON.stringify({ action, title, ...facts }, (key, value) => (key === "metadata" && value?.managedFields ? { ...value, managedFields: undefined } : value));
+  return parse(await request("/ui/plan", { method: "POST", isReadOnly: true, body }));
+}
+
+/** Write `desired` over `current`. It is a patch so that Revert needs no other permission than the change itself. */
+function replace({ path }, current, desired) {
+  const operation = (key) => (key in desired ? { op: "add", path: `/${key}`, value: desired[key] } : { op: "remove", path: `/${key}` });
+  return write("PATCH", path, Object.keys({ ...current, ...desired }).map(operation), JSON_PATCH);
+}
+
+/** The result of a change from `before` to `after`. `store(current, desired)` writes the reverted object. */
+function revertible(target, before, after, store = (current, desired) => replace(target, current, desired)) {
+  const revert = async () => {
+    const object = await read(target.path);
+    await store(object, (await plan("revert", target, { before, after, object })).desired);
+  };
+  return { revert };
+}
+
+async function restart(target) {
+  const object = await read(target.path);
+  const { patch } = await plan("restart", target, { object });
+  const metadata = { resourceVersion: object.metadata.resourceVersion };
+  return revertible(target, object, await write("PATCH", target.path, { ...patch, metadata }, MERGE_PATCH));
+}
+
+/** Scale through the subresource, as `ctl scale` does, because a user may have permission to write only that. */
+async function scale(target, object, replicas) {
+  const setReplicas = (metadata, count) => write("PATCH", `${target.path}/scale`, { metadata, spec: { replicas: count } }, MERGE_PATCH);
+  await setReplicas({}, replicas);
+  const store = ({ metadata: { resourceVersion } }, { spec }) => setReplicas({ resourceVersion }, spec.replicas);
+  return revertible(target, object, { ...object, spec: { ...object.spec, replicas } }, store);
+}
+
+/** Revert the last change by a user. The search for it starts with the newest few versions. */
+async function undo(target, named, [limit, ...larger] = HISTORY_LIMITS) {
+  const { versions } = await read(`/knarr/v1/history?${new URLSearchParams({ ...named, withObjects: true, limit })}`);
+  const planned = await plan("undo", target, { versions }).catch((err) => (versions.length === limit && larger.length ? null : Promise.reject(err)));
+  if (!planned) return undo(target, named, larger);
+  const { current, desired, question } = planned;
+  const proceed = async () => (desired ? revertible(target, current, await replace(target, current, desired)) : remove(target, current.metadata.uid));
+  return question ? { question, proceed } : proceed();
+}
+
+/** Delete the object. If `uid` is given, a newer object with the same name is left alone. */
+async function remove(target, uid) {
+  const object = await read(target.path);
+  const { recreated, remark, question } = await plan("delete", target, { object });
+  const send = (more) => write("DELETE", target.path, { kind: "DeleteOptions", apiVersion: "v1", propagationPolicy: "Background", preconditions: { uid: uid ?? object.metadata.uid, ...more } });
+  if (question) return { question, proceed: async () => void (await send()) };
+  await send(recreated && { resourceVersion: object.metadata.resourceVersion });
+  return { remark, revert: recreated && (() => recreate(target, object.metadata.uid, recreated)) };
+}
+
+/** Create a deleted object again. Its name is taken until the object with the old `uid` has terminated. */
+async function recreate({ title, list, path }, uid, recreated) {
+  const exists = () => read(path).then(({ metadata }) => metadata.uid === uid, (err) => (err.code === 404 ? false : Promise.reject(err)));
+  const deadline = Date.now() + TERMINATION_MS;
+  if (await exists()) report("Waiting for the old object to terminate:", title);
+  while (await exists()) {
+    if (Date.now() > deadline) throw new Error(`${title} is still terminating.`);
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
   }
-}
-
-async function edit(path, change) {
-  const { spec } = await getJson(path);
-  return swap(path, spec, change(spec));
-}
-
-async function swap(path, before, after) {
-  const written = await replace(path, before, after);
-  return async () => void (await replace(path, written, before));
-}
-
-function restarted(spec) {
-  const copy = structuredClone(spec);
-  const { metadata } = copy.template;
-  metadata.annotations = { ...metadata.annotations, "kubectl.kubernetes.io/restartedAt": new Date().toISOString() };
-  return copy;
-}
-
-/** Revert the last change of the spec by a user, as `ctl undo` does. */
-async function undo(path, named) {
-  const { versions } = await getJson(`/knarr/v1/history?${new URLSearchParams({ ...named, withObjects: true, limit: 200 })}`);
-  const specAt = (index) => JSON.stringify(versions[index]?.content.spec);
-  const isByUser = ({ user, traceId }) => traceId || !user.startsWith("system:");
-  const index = versions.findIndex((version, index) => version.verb === "create" || (isByUser(version) && specAt(index) !== specAt(index + 1)));
-  const [after, before] = [versions[index], versions[index + 1]];
-  if (!after || !before || after.verb === "create") throw new Error("the history has no change to undo.");
-  return swap(path, after.content.spec, before.content.spec);
-}
-
-async function remove(list, path) {
-  const { apiVersion, kind, metadata, spec } = await getJson(path);
-  const { name, labels, annotations, uid } = metadata;
-  await write("DELETE", path, { kind: "DeleteOptions", apiVersion: "v1", propagationPolicy: "Background", preconditions: { uid } });
-  if (metadata.ownerReferences?.some((owner) => owner.controller)) return "its controller will replace it.";
-  delete spec.nodeName;
-  return async () => void (await write("POST", list, { apiVersion, kind, metadata: { name, labels, annotations }, spec }));
+  await write("POST", list, recreated);
 }

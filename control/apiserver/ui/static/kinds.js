@@ -56,6 +56,13 @@ export const pluralOf = (kind) => `${kind.toLowerCase()}${kind.endsWith("s") ? "
 
 export const singularOf = (name) => discovered.get(name)?.kind.toLowerCase() ?? name.slice(0, name.endsWith("sses") ? -2 : -1);
 
+/** The name of a kind in commands. It includes the API group if another group has a kind with the same name. */
+export function commandNameOf(name) {
+  const { kind, group } = discovered.get(name) ?? {};
+  const isAmbiguous = group && [...discovered.values()].some((other) => other.kind === kind && other.group !== group);
+  return isAmbiguous ? `${singularOf(name)}.${group}` : singularOf(name);
+}
+
 /** The name in URLs of a reference's kind; null if the cluster has no such kind. */
 export function pluralWithDetails({ apiVersion, kind }) {
   const group = groupOf(apiVersion);

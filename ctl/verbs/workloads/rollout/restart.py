@@ -1,11 +1,13 @@
 """``ctl rollout restart``, ``pause`` and ``resume``."""
 
+import time
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Unpack
 
 from knarr.control.api.kind import Kind
 from knarr.control.client import Client
+from knarr.control.commands.messages import Refusal
+from knarr.control.commands.restart import restart_patch
 from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.objects.targets import Selection
@@ -17,8 +19,6 @@ from knarr.ctl.verbs.workloads.rollout.common import TEMPLATED, find_workloads, 
 if TYPE_CHECKING:
     from knarr.ctl.verbs.workloads.rollout.common import Workload
     from knarr.protos.k8s import apps_v1_pb2 as apps
-
-RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 
 
 async def _patch_each(
@@ -53,14 +53,13 @@ async def restart(
     **which: Unpack[Selection],
 ) -> None:
     """Restart the pods of workloads with a rolling update. A TYPE without names selects all in the namespace."""
-    now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    now = time.time()
 
     def patch_of(obj: "Workload") -> dict[str, Any]:
-        if getattr(obj.spec, "paused", False):
-            raise CtlError(
-                f'deployments.apps "{obj.metadata.name}" can\'t restart paused deployment (run rollout resume first)'
-            )
-        return {"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: now}}}}}
+        try:
+            return restart_patch(obj.metadata.name, getattr(obj.spec, "paused", False), now)
+        except Refusal as err:
+            raise CtlError(str(err)) from err
 
     targets = await find_workloads(context, client, words, TEMPLATED, **which)
     await _patch_each(client, targets, patch_of, "restarted", dry_run, output_format)

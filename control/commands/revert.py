@@ -13,6 +13,9 @@ from typing import Any
 USER_METADATA = ("labels", "annotations", "finalizers")
 """The metadata fields that users change. The server sets the others."""
 
+SUPPLIED = "knarr.dev/supplied"
+"""The annotation on missing dependencies, such as Secrets, that ``ctl dev`` created for a project."""
+
 ABSENT = object()
 
 
@@ -64,16 +67,29 @@ def _revert(path: str, before: Any, after: Any, now: Any, conflicts: list[str]) 
 
 
 def for_recreation(data: Mapping[str, Any]) -> dict[str, Any]:
-    """Prepare a deleted object for re-creation by removing its status, finalizers and server-set metadata."""
-    keys = (*USER_METADATA, "name", "namespace", "ownerReferences")
-    metadata = {key: value for key, value in data.get("metadata", {}).items() if key in keys and key != "finalizers"}
-    result = {**{key: value for key, value in data.items() if key != "status"}, "metadata": metadata}
-    if data.get("kind") == "Pod":
-        result["spec"] = {key: value for key, value in data["spec"].items() if key != "nodeName"}
-    if (data.get("apiVersion"), data.get("kind")) == ("batch/v1", "Job") and not data["spec"].get("manualSelector"):
+    """Prepare a deleted object for re-creation by removing its finalizers and the fields that the cluster has set."""
+    result = deepcopy(dict(data))
+    keys = ("labels", "annotations", "name", "namespace", "ownerReferences")
+    metadata = result["metadata"] = {key: value for key, value in result.get("metadata", {}).items() if key in keys}
+    group = data.get("apiVersion", "").rpartition("/")[0]
+    # Users write the status of a custom resource unless it is a subresource, in which case the server ignores it here.
+    if "." not in group or group.endswith(".k8s.io"):
+        result.pop("status", None)
+    kind = (group, data.get("kind"))
+    spec = result.get("spec", {})
+    if kind == ("", "Pod"):
+        spec.pop("nodeName", None)
+        spec.pop("ephemeralContainers", None)  # a new pod must not have any
+    if kind == ("batch", "Job") and not spec.get("manualSelector"):
         # The server generates these from the Job's UID, and rejects those of the previous Job.
-        spec = result["spec"] = deepcopy(data["spec"])
         spec.pop("selector", None)
         for label in ("controller-uid", "batch.kubernetes.io/controller-uid"):
+            metadata.get("labels", {}).pop(label, None)
             spec["template"].get("metadata", {}).get("labels", {}).pop(label, None)
+    if kind == ("", "PersistentVolumeClaim"):
+        # A claim that still named its deleted volume would stay in the phase Lost.
+        annotations = metadata.get("annotations", {})
+        annotations.pop("pv.kubernetes.io/bind-completed", None)
+        if annotations.pop("pv.kubernetes.io/bound-by-controller", None):
+            spec.pop("volumeName", None)
     return result

@@ -1,0 +1,100 @@
+"""Answers ``POST /ui/plan``, which tells the web UI what to write for an action, by the rules that ``ctl`` uses.
+
+The browser sends the objects that it has read, and makes the write itself, so the answer needs no permission. This
+module is pure (it does no I/O).
+
+A request has an ``action``, and the ``title`` by which messages refer to the object.
+
+- "restart" takes the ``object``, and returns a merge ``patch``.
+- "delete" takes the ``object``. It returns the object to be ``recreated`` by Revert, a ``remark`` if a controller
+  replaces the object, or else a ``question``.
+- "undo" takes the ``versions`` of the object's history. It returns the ``current`` object and the ``desired`` one,
+  which is null for a deletion, and possibly a ``question``.
+- "revert" takes the ``object`` as it is now, and as it was ``before`` and ``after`` a change. It returns the
+  ``desired`` object.
+
+If the answer has a ``question``, the user must confirm it before the browser writes anything.
+"""
+
+from typing import Any
+
+from google.protobuf.json_format import ParseDict, ParseError
+
+from knarr.control.api import errors
+from knarr.control.api.serialization.parsing import parse_json
+from knarr.control.commands import undo
+from knarr.control.commands.messages import Refusal
+from knarr.control.commands.restart import restart_patch
+from knarr.control.commands.undo import Document
+from knarr.protos.knarr import insight_pb2 as pb
+
+REPLACING_KINDS = ("ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
+"""The kinds that replace a running pod when it is deleted."""
+
+
+def answer(body: bytes, now: float) -> Document:
+    """Return the response to ``POST /ui/plan``. Raises BadRequest, also if ``ctl`` would refuse the action."""
+    try:
+        request: Any = parse_json(body)
+        title = request["title"]
+        match request["action"]:
+            case "restart":
+                obj = request["object"]
+                return {"patch": restart_patch(obj["metadata"]["name"], obj["spec"].get("paused", False), now)}
+            case "delete":
+                return _plan_deletion(title, request["object"])
+            case "undo":
+                return _plan_undo(title, request["versions"][::-1])
+            case "revert":
+                return {"desired": undo.revert_update(title, request["before"], request["after"], request["object"])}
+        raise errors.BadRequest("the action must be restart, delete, undo or revert")
+    except Refusal as err:
+        raise errors.BadRequest(str(err)) from err
+    except (AttributeError, KeyError, TypeError, ValueError, ParseError) as err:
+        raise errors.BadRequest(f"the request for a plan is malformed: {err!r}") from err
+
+
+def _plan_deletion(title: str, obj: Document) -> Document:
+    owner = undo.controller_of(obj)
+    is_active_pod = undo.type_of(obj) == ("v1", "Pod") and obj["status"].get("phase") not in ("Succeeded", "Failed")
+    if owner and is_active_pod and owner["kind"] in REPLACING_KINDS:
+        return {"remark": "its controller will replace it."}
+    if loss := _loss_by_deletion(obj):
+        return {"question": f"Delete {title}? This cannot be reverted, because {loss}."}
+    return {"recreated": undo.recreate(title, obj)}
+
+
+def _loss_by_deletion(obj: Document) -> str:
+    """Return why creating the object again would not make up for its deletion, or "" if it would."""
+    if undo.type_of(obj) in undo.CONTAINING:
+        return "all of its objects are deleted with it"
+    if undo.has_data(obj) or undo.type_of(obj) in (undo.CLAIM, ("v1", "PersistentVolume")):
+        return "the data of a volume may be deleted with it"
+    if undo.type_of(obj) == ("v1", "Node"):
+        return "its pods are deleted with it"
+    if owner := undo.controller_of(obj):
+        return f"it belongs to {owner['kind']} {owner['name']}"
+    if finalizers := obj["metadata"].get("finalizers"):
+        return f"its finalizer {finalizers[0]} may delete other things"
+    return ""
+
+
+def _plan_undo(title: str, versions: list[Document]) -> Document:
+    contents = [version.pop("content") for version in versions]
+    past = [ParseDict(version, pb.Version()) for version in versions]
+    states = [None if version.verb == "delete" else content for version, content in zip(past, contents, strict=True)]
+    current, desired, _, kept_because = undo.decide_undo(title, past, states)
+    if current is None:
+        raise Refusal(f"{title} has been deleted in the meantime")
+    if kept_because:
+        raise Refusal(f"{title} is kept, because {kept_because}")
+    plan: Document = {"current": current, "desired": desired}
+    if desired is None:
+        if undo.type_of(current) in undo.CONTAINING:
+            raise Refusal(f"the last change created {title}: run the command, which checks what would be deleted too")
+        return plan | {"question": f"The last change created {title}. Delete it?"}
+    if images := undo.earlier_dev_images(current, desired):
+        return plan | {
+            "question": f"This needs the image {min(images)}, which 'ctl dev' may have removed. Undo anyway?"
+        }
+    return plan

@@ -1,0 +1,165 @@
+"""Decides how to undo a change to one object, for ``ctl undo`` and the web UI.
+
+The objects are JSON documents, because the web UI has no schemas of custom kinds. This module is pure (it does no I/O).
+"""
+
+import re
+from collections.abc import Sequence, Set
+from typing import Any, NamedTuple
+
+from knarr.control.commands.messages import Refusal
+from knarr.control.commands.revert import SUPPLIED, RevertConflict, body, for_recreation, revert_change
+from knarr.protos.knarr import insight_pb2 as pb
+
+Document = dict[str, Any]
+
+COMPONENTS = "system:"
+DEV_IMAGE = re.compile(r"[\w./:-]+:dev-[0-9a-f]{8}-[0-9a-f]{12}")
+"""Matches the names of the images that ``ctl dev`` builds."""
+
+CLAIM = ("v1", "PersistentVolumeClaim")
+CONTAINING = {("v1", "Namespace"), ("apiextensions.k8s.io/v1", "CustomResourceDefinition")}
+"""The kinds whose deletion also deletes the objects that they contain."""
+
+
+class Undo(NamedTuple):
+    """The decision to replace ``current`` with ``desired``. None means that the object does not exist."""
+
+    current: Document | None
+    desired: Document | None
+    versions: frozenset[str]
+    """The resource versions that are reverted."""
+    kept_because: str = ""
+    """The reason why the object must be left unchanged, or an empty string if the undo can proceed."""
+
+
+def decide_undo(
+    title: str, past: Sequence[pb.Version], states: Sequence[Document | None], versions: Set[str] = frozenset()
+) -> Undo:
+    """Decide how to revert the given resource versions of an object, or its last change if ``versions`` is empty.
+
+    ``past`` is the object's history, oldest first. ``states`` has the object after each of those writes, or None after
+    a deletion. Raises Refusal.
+    """
+    if versions:
+        indexes = [at for at, version in enumerate(past) if version.resource_version in versions]
+    else:
+        indexes = [at for at in range(len(past)) if _is_change(past, states, at)][-1:]
+    if not indexes or (indexes[0] == 0 and past[0].verb != "create"):
+        raise Refusal(f"{title}: there is no change to undo in the retained history")
+    reverted = frozenset(past[at].resource_version for at in indexes)
+    before = states[indexes[0] - 1] if indexes[0] else None
+    after = states[indexes[-1]]
+    now = states[-1]
+    if now is None:
+        if after is not None and not _is_deleting(after):  # a later change has deleted it
+            return Undo(None, None, reverted)
+        last = next(state for state in reversed(states) if state is not None)
+        return Undo(None, recreate(title, last), reverted)
+    after = _require_same(title, after, now)
+    if before is None:
+        later = [version for version in past[indexes[-1] + 1 :] if not is_component(version)]
+        if later:
+            raise Refusal(
+                f"{title} was changed by {author_of(later[-1])} after it was created: 'ctl delete' deletes it"
+            )
+        return Undo(now, None, reverted, reason_to_keep(now, None))
+    desired = revert_update(title, before, after, now)
+    return Undo(now, desired, reverted, reason_to_keep(now, desired))
+
+
+def revert_update(title: str, before: Document, after: Document, now: Document) -> Document:
+    """Return the object ``now`` without the change from ``before`` to ``after``. Raises Refusal."""
+    _require_same(title, after, now)
+    if type_of(now) == CLAIM and _uid(before) != _uid(now):
+        raise Refusal(f"{title} was replaced by an empty claim, and its data cannot be restored")
+    try:
+        return revert_change(before, after, now)
+    except RevertConflict as err:
+        raise Refusal(f"{title}: a later change to {err} would be lost: use 'ctl edit' instead") from err
+
+
+def _require_same(title: str, after: Document | None, now: Document) -> Document:
+    """Return ``after`` if that object still exists as ``now``, and is not being deleted. Raises Refusal."""
+    if after is None or _uid(after) != _uid(now):
+        raise Refusal(f"{title} was deleted, but there is a new one of this name: delete that first")
+    if _is_deleting(now):
+        raise Refusal(f"{title} is being deleted, which cannot be stopped: undo it when it is gone")
+    return after
+
+
+def _is_change(past: Sequence[pb.Version], states: Sequence[Document | None], at: int) -> bool:
+    """Whether a version is a change by a user, and not a change by a component or a status update."""
+    before, after = states[at - 1] if at else None, states[at]
+    if past[at].verb == "delete":
+        return True
+    if is_component(past[at]) or (at == 0 and past[0].verb != "create"):
+        return False
+    return before is None or after is None or body(before) != body(after)
+
+
+def recreate(title: str, last: Document) -> Document:
+    """Return the object to create in place of the deleted object ``last``. Raises Refusal."""
+    if owner := controller_of(last):
+        raise Refusal(
+            f"{title} belonged to {owner['kind']} {owner['name']}, which decides whether to replace it: "
+            "undo a change to that"
+        )
+    return for_recreation(last)
+
+
+def reason_to_keep(current: Document, desired: Document | None) -> str:
+    """Return why it is unsafe to revert ``current`` to ``desired`` (None for a deletion), or "" if it is safe."""
+    if SUPPLIED in current["metadata"].get("annotations", ()):
+        lost_keys = set(current.get("data", ())) - set((desired or {}).get("data", ()))
+        if desired is None or lost_keys:
+            return "'ctl dev' has supplied it, and data or other projects may depend on it"
+    if desired is None and has_data(current):
+        return "deleting it could delete data"
+    return ""
+
+
+def has_data(obj: Document) -> bool:
+    """Whether deleting the object could delete the data of a volume."""
+    spec = obj.get("spec", {})
+    if type_of(obj) == ("apps/v1", "StatefulSet"):
+        return bool(spec.get("persistentVolumeClaimRetentionPolicy", {}).get("whenDeleted") == "Delete")
+    if type_of(obj) == CLAIM:
+        return bool(spec.get("volumeName"))
+    return type_of(obj) == ("v1", "PersistentVolume") and bool(spec.get("claimRef", {}).get("uid"))
+
+
+def earlier_dev_images(current: object, desired: object) -> set[str]:
+    """Return the images of ``ctl dev`` that only ``desired`` uses. ``ctl dev`` may have removed them since."""
+    return set(DEV_IMAGE.findall(str(desired))) - set(DEV_IMAGE.findall(str(current)))
+
+
+def is_component(version: pb.Version) -> bool:
+    """Whether a cluster component wrote this version, and not a user. Users' commands carry a trace ID."""
+    return version.user.startswith(COMPONENTS) and not version.trace_id
+
+
+def author_of(version: pb.Version) -> str:
+    """Return the user who wrote a version, followed by the program's name unless the user name contains it."""
+    if not version.user:
+        return "<unknown>"
+    name = version.user.removeprefix(COMPONENTS)
+    return f"{name} ({version.program})" if version.program and version.program not in name else name
+
+
+def controller_of(obj: Document) -> Document | None:
+    """Return the reference to the owner that controls the object, if there is one."""
+    return next((owner for owner in obj["metadata"].get("ownerReferences", ()) if owner.get("controller")), None)
+
+
+def type_of(obj: Document) -> tuple[str, str]:
+    """Return the object's API version and kind."""
+    return obj["apiVersion"], obj["kind"]
+
+
+def _uid(obj: Document) -> str:
+    return str(obj["metadata"].get("uid", ""))
+
+
+def _is_deleting(obj: Document) -> bool:
+    return bool(obj["metadata"].get("deletionTimestamp"))
