@@ -11,6 +11,7 @@ the ``apiVersion`` and ``plural`` of its kind. Some kinds need more facts:
   A Service without pods has the workloads there whose template it selects.
 - A workload or a Service has its ``pods``, each with an ``object`` and the ``verdict`` from an earlier request.
 - A Service has the number of its ``readyEndpoints``, and the ``projectHealth`` that ``ctl dev`` reports for it.
+  If the user may not list EndpointSlices or pods, ``refusal`` is the error that names the missing permission.
 """
 
 from typing import Any
@@ -61,8 +62,10 @@ def _judge(subject: dict[str, Any], now: float) -> Health:
     if kind is None or kind.custom:
         return _judge_without_schema(subject["object"], now)
     obj = from_json(subject["object"], kind.message, unknown=[])
-    if "related" in subject and (health := health_of(obj, _view_of(subject["related"], now))).state is State.STOPPED:
-        return health
+    if "related" in subject and not subject.get("refusal"):
+        health = health_of(obj, _view_of(subject["related"], now))
+        if health.state is State.STOPPED:
+            return health
     if kind.kind == "Pod":
         unready_node = core.Node(metadata={"name": obj.spec.nodeName})
         health = judge_pod(obj, now, unready_node if subject.get("isNodeDown") else None, subject.get("backedOffAt"))
@@ -75,7 +78,10 @@ def _judge(subject: dict[str, Any], now: float) -> Health:
     if kind.kind == "Service":
         is_held = bool(progress.announced_wait(obj)) or subject.get("projectHealth") == "starting"
         is_new = progress.is_new(obj, empty_cluster, progress.APPLY_S)
-        return judge_service(obj, subject["readyEndpoints"], pods, awaits_pods=is_held or is_new)
+        health = judge_service(obj, subject["readyEndpoints"], pods, awaits_pods=is_held or is_new)
+        if subject.get("refusal") and health.state is not State.READY:
+            return Health(State.UNKNOWN, "Forbidden", subject["refusal"])
+        return health
     if kind.kind == "Job":
         return judge_job(obj, pods, progress.announced_wait(obj))
     if kind.kind in REPLICATED_KINDS:

@@ -9,6 +9,9 @@ import { appLinks } from "./services.js";
 import { HEALTH, reasonOf } from "./status.js";
 import { containerUrls } from "./urls.js";
 
+/** The commands that work on a container in each state, apart from the states of a stopped container. */
+const VERBS = { running: ["exec", "restart", "stop"], paused: ["unpause", "stop"], restarting: ["stop"], removing: [], dead: ["rm"] };
+
 /** Draw the containers of `host` that match `filter`, except those that `devProjects` already show. */
 export function drawContainers({ containers, network, error }, filter, devProjects) {
   const shown = new Set(devProjects.flatMap(({ services }) => services).flatMap((service) => service.containers.map(({ name }) => name)));
@@ -40,7 +43,7 @@ export function renderContainer(body, container, network) {
   const { name, project, service, ports } = container;
   const describe = ({ address, publicPort, privatePort, protocol }) => `${publicPort ? `${address}:${publicPort} → ` : ""}${privatePort}/${protocol}`;
   const urls = containerUrls(container, network);
-  const verbs = container.state === "running" ? [`exec -it ${name} sh`, `restart ${name}`, `stop ${name}`] : [`start ${name}`, `rm ${name}`];
+  const verbs = (VERBS[container.state] ?? ["start", "rm"]).map((verb) => (verb === "exec" ? `exec -it ${name} sh` : `${verb} ${name}`));
   reconcile(body, [
     el("p", { class: "summary", "data-health": container.verdict.health }, container.status),
     properties({

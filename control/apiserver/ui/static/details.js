@@ -11,7 +11,7 @@ import { LiveList, PastList, atVersion } from "./live.js";
 import { Log } from "./log.js";
 import { selectedBy } from "./model.js";
 import { renderOverview } from "./overview.js";
-import { hasEngineAccess, request } from "./session.js";
+import { NetworkError, hasEngineAccess, request } from "./session.js";
 import { isJudgedAlone, subjectOf } from "./subjects.js";
 import { Terminal } from "./terminal.js";
 import { moment } from "./timetravel.js";
@@ -25,13 +25,13 @@ const TABS = { "": "Overview", log: "Log", terminal: "Terminal", yaml: "YAML" };
 export class Details {
   #target = null; // {plural, namespace, name, part, container, previous}
   #moment = null; // the point in time for which the lists below were loaded
-  #list = null; // a list with only this object, for kinds that the main view does not watch
+  #list = null; // a list with only this object
   #events = null;
   #insight = null;
   #verdicts = new Verdicts();
   #last = null; // the object as it was last seen: it may be gone
   #part = null; // the open log or terminal view
-  #isDrawn = false; // whether static content has already been rendered
+  #yamlVersion = null; // the resource version that the YAML tab shows, or is loading
   #opener = null;
 
   constructor(root, { lists, past, usage, model, host, projects }) {
@@ -71,6 +71,11 @@ export class Details {
     return Boolean(this.#target);
   }
 
+  /** The namespace of the object that is shown, if it has one. */
+  get namespace() {
+    return this.#target?.namespace;
+  }
+
   #closeLists() {
     this.#list?.close();
     this.#events?.close();
@@ -88,11 +93,10 @@ export class Details {
     const { plural, namespace, name } = this.#target;
     if (plural === DOCKER || plural === PROJECT) return;
     const changed = () => this.update();
-    const selector = (field) => `fieldSelector=${encodeURIComponent(`${field}=${name}`)}`;
     const list = (path, query) => (moment() ? new PastList(path, changed, query, moment().version) : new LiveList(path, changed, query));
-    if (moment() || !(plural in this.lists)) this.#list = list(pathOf(plural, namespace), selector("metadata.name"));
+    this.#list = list(pathOf(plural, namespace), fieldSelector("metadata.name", name));
     this.#insight = new Insight(this.#target, changed);
-    this.#events = list(pathOf("pods", namespace).replace(/pods$/, "events"), selector("involvedObject.name"));
+    this.#events = list(pathOf("pods", namespace).replace(/pods$/, "events"), fieldSelector("involvedObject.name", name));
   }
 
   #openProject() {
@@ -122,14 +126,14 @@ export class Details {
       ),
       this.body,
     );
-    this.#isDrawn = false;
+    this.#yamlVersion = null;
     this.update();
   }
 
   get #object() {
-    const { plural, namespace, name } = this.#target;
+    const { namespace, name } = this.#target;
     const isTarget = ({ metadata }) => metadata.name === name && (metadata.namespace ?? "") === namespace;
-    return (this.#list ?? this.lists[plural]).items.find(isTarget);
+    return this.#list.items.find(isTarget);
   }
 
   /** Show the newest state. */
@@ -141,18 +145,19 @@ export class Details {
     const object = this.#object;
     const isGone = Boolean(this.#last) && !object;
     this.#last = object ?? this.#last;
-    const source = this.#list ?? this.lists[this.#target.plural];
+    const source = this.#list;
     if (!this.#last) {
-      const why = source.state === "loading" ? "Loading …" : source.state === "refused" ? source.why : `No object with this name ${moment() ? "existed at that time" : "exists"}.`;
+      const why = source.state === "loading" ? "Loading …" : ["refused", "lost"].includes(source.state) ? source.why : `No object with this name ${moment() ? "existed at that time" : "exists"}.`;
       return this.#overview(null, why);
     }
     const { part } = this.#target;
     this.#insight.follow(this.#last.metadata.resourceVersion);
     if (part === "") this.#overview(this.#last, isGone ? "The object was deleted. This is its last known state." : "", isGone);
-    else if (part === "yaml") this.#isDrawn || this.#yaml();
+    else if (part === "yaml") this.#yaml(object?.metadata.resourceVersion ?? "");
     else if (part === "terminal" && (moment() || this.#target.plural !== "pods")) this.#remark("A terminal is available only for pods, and not in the past.");
     else if (part === "terminal") this.#part ??= new Terminal(this.body, this.#last);
     else if (this.#part || this.#pods().length) this.#part ??= new Log(this.body, () => this.#pods(), this.#target);
+    else if (this.lists.pods.state === "refused") this.#remark(this.lists.pods.why);
     else this.#remark("There are no pods, so there are no logs.");
   }
 
@@ -182,27 +187,34 @@ export class Details {
     const { plural } = this.#target;
     if (object && !isGone && isJudgedAlone(plural)) this.#verdicts.follow([subjectOf(plural, object, this.model())], () => this.update());
     const verdict = object && this.#verdicts.has(object) ? this.#verdicts.of(object) : null;
-    renderOverview(this.body, { ...this.#target, object, verdict, remark, isGone, events, insight, usage: this.usage, model: this.model(), lists: this.lists });
+    renderOverview(this.body, { ...this.#target, object, verdict, remark, isGone, events, eventsRefusal: this.#events.state === "refused" && this.#events.why, insight, usage: this.usage, model: this.model(), lists: this.lists });
   }
 
-  async #yaml() {
+  /** Load the YAML again if the object has a new `version`, which is empty once the object is deleted. */
+  async #yaml(version) {
     const { plural, namespace, name } = this.#target;
-    this.#isDrawn = true;
+    if (version === this.#yamlVersion) return;
+    this.#yamlVersion = version;
     if (plural === "secrets") return this.#remark(`The web UI does not show the values of Secrets. Run: ctl get secret/${name} -n ${namespace} -o yaml`);
-    const text = el("pre", { tabindex: "0", "aria-label": `YAML of ${name}` }, "Loading …");
-    this.body.replaceChildren(text);
+    const text = this.body.querySelector("pre") ?? this.body.appendChild(el("pre", { tabindex: "0", "aria-label": `YAML of ${name}` }, "Loading …"));
+    const show = (content) => version === this.#yamlVersion && setText(text, content); // responses can overtake each other
+    if (!version) return show("The object was deleted.");
     const path = pathOf(plural, namespace);
-    const pastList = moment() && `${path}?fieldSelector=${encodeURIComponent(`metadata.name=${name}`)}&${atVersion(moment().version)}`;
+    const pastList = moment() && `${path}?${fieldSelector("metadata.name", name)}&${atVersion(moment().version)}`;
     try {
       const response = await request(pastList || `${path}/${encodeURIComponent(name)}`, { headers: { Accept: "application/yaml" } });
       const whole = await response.text();
       const yaml = pastList ? onlyItem(whole) : whole; // past versions can only be read with a list request
-      setText(text, yaml.replace(/^ {2}managedFields:\n(?: {2}[- ].*\n)*/m, ""));
+      show(yaml.replace(/^ {2}managedFields:\n(?: {2}[- ].*\n)*/m, ""));
     } catch (err) {
-      setText(text, err.message);
+      show(err.message);
+      if (err instanceof NetworkError) this.#yamlVersion = null; // the next update tries again
     }
   }
 }
+
+/** The query that selects objects by a field. The names of some kinds, such as ClusterRoles, may contain "=" and ",". */
+const fieldSelector = (field, value) => `fieldSelector=${encodeURIComponent(`${field}=${value.replace(/[\\,=]/g, "\\$&")}`)}`;
 
 /** The YAML of the only item of a list. */
 function onlyItem(list) {

@@ -56,7 +56,7 @@ export class Filter {
   /** Whether an entry of the model matches. */
   pod = ({ pod, state }) => this.matches(pod.metadata.name, state.health);
   container = ({ name, project, verdict }) => this.matches(`${name} ${project}`.toLowerCase(), verdict.health);
-  matchesName = ({ name }) => this.matches(name.toLowerCase());
+  service = ({ name, state }) => this.matches(name, state.health);
 
   /** Highlight the matching pods in the node overview, and list them together with the matching containers. */
   draw({ byHealth, showsNamespaces }, allContainers) {

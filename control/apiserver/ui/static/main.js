@@ -82,7 +82,7 @@ async function start() {
   filter = new Filter(redraw);
   host = new Host(redraw);
   resources = new ResourceList(scope, filter);
-  details = new Details(byId("details"), { lists, past, usage, model: () => view, host, projects });
+  details = new Details(byId("details"), { lists, past, usage, model: () => view.ofDetails ?? view, host, projects });
   byId("allow-changes").addEventListener("change", ({ target }) => {
     allowChanges(target.checked);
     redraw();
@@ -168,15 +168,20 @@ function selectNamespace(namespace) {
 
 const projects = () => readProjects(lists.projects.items);
 
-/** Build the model of the moment that is shown, with the server's verdicts on its pods and services. */
+/** Build the model of the moment that is shown, with the server's verdicts on its pods and services.
+ * If the details panel shows an object outside the selected namespace, `ofDetails` is the model of its namespace. */
 async function judgedModel() {
   const live = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, OPTIONAL.includes(name) && !installed.includes(name) ? [] : list.items]));
   const objects = past.objects ?? live;
   const warnings = past.objects || lists.warnings.state === "refused" ? null : live.warnings;
   await podVerdicts.update(podSubjects(objects.pods, objects.nodes, warnings, objects));
-  const model = buildModel(objects, scope(), past.objects ? null : host.network, past.objects ? [] : projects(), podVerdicts.of);
-  await serviceVerdicts.update(model.services.map((entry) => serviceSubject(entry, objects)));
-  return { ...model, warnings, services: model.services.map((entry) => ({ ...entry, state: serviceVerdicts.of(entry.service) })) };
+  const isOutside = scope() && details.namespace && details.namespace !== scope();
+  const build = (namespace) => buildModel(objects, namespace, past.objects ? null : host.network, past.objects ? [] : projects(), podVerdicts.of);
+  const models = [scope(), ...(isOutside ? [details.namespace] : [])].map(build);
+  const refusal = [lists.slices, lists.pods].find((list) => list.state === "refused")?.why;
+  await serviceVerdicts.update(models.flatMap(({ services }) => services).map((entry) => ({ ...serviceSubject(entry, objects), refusal })));
+  const [model, ofDetails] = models.map((built) => ({ ...built, warnings, services: built.services.map((entry) => ({ ...entry, state: serviceVerdicts.of(entry.service) })) }));
+  return { ...model, ofDetails };
 }
 
 /** Draw soon. If a drawing is still waiting for the server, another one follows it. */
@@ -193,7 +198,7 @@ function redraw() {
 }
 
 async function draw() {
-  if (lists.pods.state === "closed" || ["nodes", "pods", "jobs", "warnings"].some((name) => lists[name].state === "loading")) return;
+  if (lists.pods.state === "closed" || ["nodes", "pods", "jobs", "slices", "warnings"].some((name) => lists[name].state === "loading")) return;
   const [pastObjects, namespace] = [past.objects, scope()];
   const model = await judgedModel();
   const isObsolete = lists.pods.state === "closed" || past.objects !== pastObjects || scope() !== namespace;
@@ -209,7 +214,7 @@ async function draw() {
   drawNodes(view, past.objects ? null : usage);
   drawCards(view, containers, filter, redraw);
   filter.draw(view, containers);
-  drawServices(view.services.filter(filter.matchesName), view.showsNamespaces);
+  drawServices(view.services.filter(filter.service), view.showsNamespaces);
   drawContainers(host, filter, shown);
   drawProjects(shown, filter);
   resources.update(view);

@@ -114,9 +114,10 @@ function ofNode({ object, verdict, model, usage, insight }) {
   ].flat();
 }
 
-function ofService({ object: service, model, insight }) {
+function ofService(context) {
+  const { object: service, model, insight } = context;
   const entry = model.services.find((candidate) => candidate.service.metadata.uid === service.metadata.uid);
-  if (!entry) return [];
+  if (!entry) return serverStatus(context);
   const description = endpointSummary(entry);
   const selected = model.pods.filter(({ pod }) => entry.readyPods.has(pod.metadata.uid) || entry.unreadyPods.has(pod.metadata.uid));
   return [
@@ -213,7 +214,7 @@ function ofOtherKind(context) {
   return [...serverStatus(context), properties({ "Controlled by": isControlled && owner(object) })];
 }
 
-function eventList({ events, object }) {
+function eventList({ events, eventsRefusal, object }) {
   const sorted = [...events].sort((a, b) => timeOf(a) - timeOf(b));
   const last = sorted.filter((event, index) => event.reason !== "FailedScheduling" || sorted[index + 1]?.reason !== event.reason);
   const first = object ? Date.parse(object.metadata.creationTimestamp) : 0;
@@ -224,7 +225,7 @@ function eventList({ events, object }) {
     const when = el("time", { datetime: new Date(timeOf(event)).toISOString() }, `${formatDuration(now() - timeOf(event))} ago`);
     return el("li", { "data-key": event.metadata.uid, class: event.type === "Warning" && "warning" }, when, el("span", {}, text, times));
   });
-  return [el("h3", {}, "Events"), el("ol", { class: "events" }, created, items)];
+  return [el("h3", {}, "Events"), el("ol", { class: "events" }, created, items), eventsRefusal && el("p", { class: "remark" }, eventsRefusal)];
 }
 
 /** The object's status conditions. */
