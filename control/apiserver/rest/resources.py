@@ -316,7 +316,7 @@ class Resources:
 
     async def _log(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         if request.headers.get("Upgrade", "").lower() == "websocket":
-            return await stream_log(request, self._relay.log(log_request(request, target)))
+            return await stream_log(request, log_request(request, target), self._relay.log)
         response = web.StreamResponse(headers={"Content-Type": "text/plain"})
         try:
             async for chunk in self._relay.log(log_request(request, target)):

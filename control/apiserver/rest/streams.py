@@ -2,7 +2,7 @@
 
 import asyncio
 import base64
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, suppress
 from typing import Any
 
@@ -22,6 +22,8 @@ from knarr.streams.resize import SizeReader
 BASE64 = "base64.binary.k8s.io"
 """The WebSocket subprotocol that sends logs as base64 text, for clients that cannot read binary messages."""
 
+OpenLog = Callable[[stream.LogRequest], AsyncGenerator[stream.LogChunk, None]]
+
 
 async def stream_channels(request: web.Request, message: type[Any], relay: Relay) -> web.StreamResponse:
     """Connect the client of ``request`` to ``relay`` until either side closes the stream.
@@ -39,21 +41,31 @@ async def stream_channels(request: web.Request, message: type[Any], relay: Relay
     return HijackedResponse(101)
 
 
-async def stream_log(request: web.Request, chunks: AsyncIterator[stream.LogChunk]) -> web.WebSocketResponse:
+async def stream_log(request: web.Request, options: stream.LogRequest, open_log: OpenLog) -> web.WebSocketResponse:
     """Stream a container's log to the client over a WebSocket. Raises ApiError if the log is not available."""
-    first = await anext(chunks, None)  # before the upgrade, while an error can still be an HTTP response
+    # An error can be an HTTP response only before the upgrade. But the upgrade must not wait for the first line,
+    # because a browser opens no other WebSocket meanwhile. So the log is first opened without reading from it.
+    async for _ in open_log(stream.LogRequest(target=options.target, previous=options.previous, tail_lines=0)):
+        pass
     socket = await accept(request, ("binary.k8s.io", BASE64))
+    with suppress(ConnectionResetError):
+        await race(_send_log(socket, open_log(options)), _wait_for_close(socket))
+        await socket.close(code=1000)
+    return socket
+
+
+async def _send_log(socket: web.WebSocketResponse, chunks: AsyncGenerator[stream.LogChunk, None]) -> None:
     try:
-        if first is not None:
-            await _send_text(socket, first.data)
-        async for chunk in chunks:
-            await _send_text(socket, chunk.data)
-    except ConnectionResetError:
-        return socket
+        async with aclosing(chunks):
+            async for chunk in chunks:
+                await _send_text(socket, chunk.data)
     except errors.ApiError as err:
         await _send_text(socket, err.message.encode())
-    await socket.close(code=1000)
-    return socket
+
+
+async def _wait_for_close(socket: web.WebSocketResponse) -> None:
+    async for _ in socket:
+        pass
 
 
 async def _send_text(socket: web.WebSocketResponse, data: bytes) -> None:
