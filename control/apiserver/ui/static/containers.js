@@ -3,7 +3,7 @@
 import { command } from "./actions.js";
 import { byId, el, properties, reconcile, setText } from "./dom.js";
 import { linkToContainer } from "./links.js";
-import { LogView, Poller, readContainerLog } from "./log.js";
+import { LogView, Poller, containerSource } from "./log.js";
 import { LogBuffer } from "./logbuffer.js";
 import { appLinks } from "./services.js";
 import { HEALTH, reasonOf } from "./status.js";
@@ -65,9 +65,11 @@ export function renderContainer(body, container, network) {
 /** Show the log of the container that `find()` returns, also after it is recreated. Returns an object to close. */
 export function followContainerLog(root, find) {
   const [view, buffer] = [new LogView(root), new LogBuffer()];
-  return new Poller(async () => {
+  const firstId = find().id;
+  const read = async () => {
     const id = find()?.id;
-    await buffer.read(id ? [{ key: id, opening: buffer.lines.length > 0 && "the container was recreated", read: (after) => readContainerLog(id, after) }] : []);
+    await buffer.read(id ? [{ ...containerSource(id), opening: id !== firstId && "the container was recreated" }] : []);
     view.show(buffer.lines, [id ? (buffer.errors[0]?.message ?? (!buffer.lines.length && "The log is empty.")) : "The container was removed."]);
-  });
+  };
+  return new Poller(read, () => buffer.close());
 }

@@ -1,9 +1,9 @@
 // One log for each service of `ctl dev`, across restarts and rebuilds.
 //
-// A log is deleted with its pod or container. So the lines are collected while the UI is open, also for the services
-// that are not shown: at each change of a service, and every few seconds.
+// A log is deleted with its pod or container. So the logs are followed while the UI is open, also in a hidden tab and
+// for the services that are not shown.
 
-import { readContainerLog, readLog } from "./log.js";
+import { containerSource, runsOf, statusesOf } from "./log.js";
 import { LogBuffer } from "./logbuffer.js";
 import { hasEngineAccess } from "./session.js";
 
@@ -35,16 +35,23 @@ class ServiceLog extends LogBuffer {
   }
 
   #containerSource(service, id, name) {
-    const forgetIfRemoved = (err) => (err.code === 404 && this.#containers.delete(id) ? [] : Promise.reject(err));
-    const read = (after) => readContainerLog(id, after).catch(forgetIfRemoved);
-    return { key: id, label: labelOf(service, service.containers, name), title: name, opening: `container ${name} (${id.slice(0, 12)})`, read };
+    const source = containerSource(id);
+    const forgetIfRemoved = (err) => {
+      if (err.code === 404) this.#containers.delete(id);
+      throw err;
+    };
+    const read = (after) => source.read(after).catch(forgetIfRemoved);
+    return { ...source, label: labelOf(service, service.containers, name), title: name, opening: `container ${name} (${id.slice(0, 12)})`, read };
   }
 
   /** Read the new lines, unless that was done recently. */
   refresh(maxAgeMs = SHOWN_MS) {
     if (!this.#reading && performance.now() - this.#readAt >= maxAgeMs) {
       this.#readAt = performance.now();
-      this.#reading = this.read(this.#sources).finally(() => (this.#reading = null));
+      this.#reading = this.read(this.#sources).finally(() => {
+        this.#reading = null;
+        this.refresh(Infinity); // the sources may have changed meanwhile
+      });
     }
     return this.#reading;
   }
@@ -57,21 +64,13 @@ export function labelOf(service, replicas, name) {
   return suffixes.size > 1 ? `${service.name}-${suffixOf(name)}` : service.name;
 }
 
-/** Return the log sources of a pod. The node keeps the logs of each container's last two runs. */
+/** Return the log sources of all containers of a pod. */
 function podSources(service, pod) {
-  const { metadata, spec, status } = pod;
-  return [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])].flatMap(({ name, state = {}, lastState, restartCount = 0 }) => {
-    const source = (run, previous) => ({
-      key: `${metadata.uid}/${name}`,
-      run,
-      label: labelOf(service, service.pods, metadata.name) + (name === spec.containers[0].name ? "" : `/${name}`),
-      title: metadata.name,
-      opening: `pod ${metadata.name}${run ? `, restart ${run}` : ""}`,
-      isFinal: previous,
-      read: (after) => readLog(pod, name, { previous, after, at: null }),
-    });
-    if (state.waiting) return lastState?.terminated ? [source(restartCount, false)] : [];
-    return [...(restartCount ? [source(restartCount - 1, true)] : []), source(restartCount, false)];
+  const { metadata, spec } = pod;
+  return statusesOf(pod).flatMap(({ name }) => {
+    const label = labelOf(service, service.pods, metadata.name) + (name === spec.containers[0].name ? "" : `/${name}`);
+    const started = runsOf(pod, name).filter(({ isWaiting }) => !isWaiting);
+    return started.map((source) => ({ ...source, label, opening: `pod ${metadata.name}${source.run ? `, restart ${source.run}` : ""}` }));
   });
 }
 
@@ -79,7 +78,11 @@ function podSources(service, pod) {
 export function logOf(project, service) {
   const key = JSON.stringify([project.namespace, project.configMap, service.name]);
   if (!logs.has(key)) logs.set(key, new ServiceLog());
-  if (logs.size > 2 * MAX_SERVICES) logs.delete(logs.keys().next().value);
+  if (logs.size > 2 * MAX_SERVICES) {
+    const [oldestKey, oldest] = logs.entries().next().value;
+    oldest.close();
+    logs.delete(oldestKey);
+  }
   return logs.get(key);
 }
 

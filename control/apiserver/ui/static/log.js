@@ -2,17 +2,27 @@
 
 import { el, setChildren, setText } from "./dom.js";
 import { LogBuffer, MAX_KEPT, parseLine } from "./logbuffer.js";
-import { request } from "./session.js";
+import { connect, hasSockets, isSignedIn, request } from "./session.js";
 import { moment } from "./timetravel.js";
 
 const LINES = 500;
 const PODS = 20;
-const POLL_MS = 1000; // a browser opens six connections at most, so it cannot follow many logs
+const POLL_MS = 1000;
+const MAX_STREAMS = 150; // a browser opens about 200 WebSockets at most, so further logs are polled
 const COLORS = 4;
+
+let streamCount = 0;
+
+const since = (stamp) => stamp && { sinceTime: `${stamp.slice(0, 19)}Z` };
+
+function logPath({ metadata }, query) {
+  const [namespace, name] = [metadata.namespace, metadata.name].map(encodeURIComponent);
+  return `/api/v1/namespaces/${namespace}/pods/${name}/log?${new URLSearchParams(query)}`;
+}
 
 /** The last `limit` lines of a container's log, up to the time `at`: [{stamp, text}]. Throws ApiError, NetworkError. */
 export async function readLog(pod, container, { limit = LINES, previous = false, after = "", at = moment()?.at } = {}) {
-  const query = { container, timestamps: true, ...(after && { sinceTime: `${after.slice(0, 19)}Z` }) };
+  const query = { container, timestamps: true, ...since(after) };
   if (!at) return lines(pod, { ...query, previous, tailLines: after ? MAX_KEPT : limit });
   // The node keeps the logs of a container's last two runs. Either may cover the selected time.
   const until = new Date(at).toISOString().replace("Z", "999999Z");
@@ -20,9 +30,8 @@ export async function readLog(pod, container, { limit = LINES, previous = false,
   return runs.flatMap((run) => run.value ?? []).slice(-limit);
 }
 
-async function lines({ metadata }, query, until = "9", limit = MAX_KEPT) {
-  const [namespace, name] = [metadata.namespace, metadata.name].map(encodeURIComponent);
-  const response = await request(`/api/v1/namespaces/${namespace}/pods/${name}/log?${new URLSearchParams(query)}`);
+async function lines(pod, query, until = "9", limit = MAX_KEPT) {
+  const response = await request(logPath(pod, query));
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let [kept, rest] = [[], ""];
   for (let done = false; !done; ) {
@@ -37,27 +46,78 @@ async function lines({ metadata }, query, until = "9", limit = MAX_KEPT) {
   return kept;
 }
 
-/** Like `readLog`, for a Docker container. Lines from the same second as `after` may be returned again. */
-export async function readContainerLog(id, after) {
-  const response = await request(`/ui/host/containers/${id}/log?since=${Date.parse(`${after.slice(0, 19)}Z`) / 1000 || 0}`);
-  return (await response.text()).split("\n").filter(Boolean).map(parseLine);
+/** The sources for a `LogBuffer` of the last two runs of a pod's container, whose logs the node keeps. */
+export function runsOf(pod, container) {
+  const { state = {}, lastState, restartCount = 0 } = statusesOf(pod).find(({ name }) => name === container) ?? {};
+  const source = (run, previous) => ({
+    key: `${pod.metadata.uid}/${container}`,
+    run,
+    title: pod.metadata.name,
+    hasEnded: previous,
+    read: (after) => readLog(pod, container, { previous, after, at: null }),
+    follow: (after, ...rest) => followLog(logPath(pod, { container, timestamps: true, follow: true, ...since(after) }), ...rest),
+  });
+  const current = source(restartCount, false);
+  if (!state.running && !state.terminated) return [{ ...current, isWaiting: !lastState?.terminated }];
+  return restartCount ? [source(restartCount - 1, true), current] : [current];
 }
 
-/** Calls `work` now, and then regularly while the tab is visible. */
+export const statusesOf = ({ status }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? []), ...(status.ephemeralContainerStatuses ?? [])];
+
+/** The source for a `LogBuffer` of a Docker container. */
+export function containerSource(id) {
+  const path = (after) => `/ui/host/containers/${id}/log?since=${Date.parse(`${after.slice(0, 19)}Z`) / 1000 || 0}`;
+  return {
+    key: id,
+    read: async (after) => (await (await request(path(after))).text()).split("\n").filter(Boolean).map(parseLine),
+    follow: (after, ...rest) => followLog(path(after), ...rest),
+  };
+}
+
+/** Pass the lines of a log to `add` as they arrive over a WebSocket. Resolves to whether the log was complete. */
+function followLog(path, add, signal) {
+  if (!hasSockets() || signal.aborted || streamCount >= MAX_STREAMS) return false;
+  const socket = connect(path, "binary.k8s.io");
+  const decoder = new TextDecoder();
+  const close = () => socket.close();
+  let rest = "";
+  streamCount += 1;
+  signal.addEventListener("abort", close);
+  socket.binaryType = "arraybuffer";
+  socket.onmessage = ({ data }) => {
+    const whole = (rest + decoder.decode(data, { stream: true })).split("\n");
+    rest = whole.pop();
+    add(whole.filter(Boolean).map(parseLine));
+  };
+  return new Promise((resolve) => {
+    socket.onclose = ({ code }) => {
+      streamCount -= 1;
+      signal.removeEventListener("abort", close);
+      const isError = rest && !/^\d{4}-/.test(rest); // the server's message has no timestamp
+      if (rest && !isError) add([parseLine(rest)]);
+      resolve(code === 1000 && !isError);
+    };
+  });
+}
+
+/** Calls `work` now and then regularly, also in a hidden tab, until it is closed or the session ends. */
 export class Poller {
   #isClosed = false;
 
-  constructor(work) {
-    const poll = async (isFirst) => {
-      if (this.#isClosed) return;
-      if (isFirst || !document.hidden) await work();
+  /** `cleanUp` is called when the poller is closed. */
+  constructor(work, cleanUp = () => {}) {
+    this.cleanUp = cleanUp;
+    const poll = async () => {
+      if (this.#isClosed || !isSignedIn()) return;
+      await work();
       setTimeout(poll, POLL_MS);
     };
-    poll(true);
+    poll();
   }
 
   close() {
     this.#isClosed = true;
+    this.cleanUp();
   }
 }
 
@@ -100,6 +160,7 @@ export class LogView {
 export class Log {
   #buffer = null;
   #poller = null;
+  #firstRuns = new Map(); // by pod, the run at which the log starts
 
   /** `podsOf()` returns the pods, initially at least one. `container` and `previous` are the initial selection. */
   constructor(root, podsOf, { container, previous }) {
@@ -107,7 +168,7 @@ export class Log {
     const pods = podsOf();
     this.container = containerSelector(pods[0], () => this.#start(), container);
     this.previous = el("input", { type: "checkbox", id: "previous", checked: previous, onchange: () => this.#start() });
-    const restarted = ({ status }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])].some((container) => container.restartCount);
+    const restarted = (pod) => statusesOf(pod).some((container) => container.restartCount);
     const choice = !moment() && pods.some(restarted) && el("label", {}, this.previous, " previous container");
     this.view = new LogView(root, this.container.root, choice);
     this.#start();
@@ -119,20 +180,29 @@ export class Log {
 
   #start() {
     this.close();
-    this.#buffer = new LogBuffer();
-    if (moment()) this.#read(this.#buffer);
-    else this.#poller = new Poller(() => this.#read(this.#buffer));
+    const buffer = new LogBuffer();
+    this.#buffer = buffer;
+    this.#firstRuns.clear();
+    if (moment()) this.#read(buffer);
+    else this.#poller = new Poller(() => this.#read(buffer), () => buffer.close());
+  }
+
+  /** The runs of a pod's selected container that are shown: the selected run, and those that have started since. */
+  #runsOf(pod) {
+    const container = this.container.value();
+    const { uid, name } = pod.metadata;
+    if (moment()) return [{ key: uid, title: name, read: () => readLog(pod, container) }];
+    const runs = runsOf(pod, container);
+    if (!this.#firstRuns.has(uid)) this.#firstRuns.set(uid, runs.at(this.previous.checked ? 0 : -1).run);
+    const first = this.#firstRuns.get(uid);
+    const shown = this.previous.checked ? runs.slice(0, 1) : runs.filter(({ run }) => run >= first);
+    return shown.map((source) => ({ ...source, opening: source.run > first && `restart ${source.run}` }));
   }
 
   async #read(buffer) {
     const pods = this.podsOf().filter((pod) => pod.spec.nodeName);
-    const source = (pod) => ({
-      key: pod.metadata.uid,
-      title: pod.metadata.name,
-      label: pods.length > 1 ? pod.metadata.name.split("-").at(-1) : "",
-      read: (after) => readLog(pod, this.container.value(), { previous: this.previous.checked, after }),
-    });
-    await buffer.read(pods.slice(0, PODS).map(source));
+    const sources = pods.slice(0, PODS).flatMap((pod) => this.#runsOf(pod));
+    await buffer.read(sources.map((source) => ({ ...source, label: pods.length > 1 ? source.title.split("-").at(-1) : "" })));
     if (buffer !== this.#buffer) return; // another container was selected meanwhile
     const empty = moment() ? "No log lines from that time are available." : "The log is empty.";
     this.view.show(buffer.lines, [buffer.errors[0]?.message ?? (!buffer.lines.length && empty), pods.length > PODS && `Showing the logs of ${PODS} of ${pods.length} pods.`]);
