@@ -2,6 +2,7 @@
 
 import { byId, el, reconcile, setText } from "./dom.js";
 import { linkTo, linkToContainer } from "./links.js";
+import { statusesOf } from "./log.js";
 import { appKey } from "./nodes.js";
 import { describe } from "./status.js";
 import { moment } from "./timetravel.js";
@@ -61,8 +62,15 @@ function podCard(group, why, showsNamespace) {
     health: state.health,
     title: group.length === 1 ? pod.metadata.name : `${app}, ${group.length} pods`,
     place: showsNamespace && pod.metadata.namespace,
-    link: (tab) => linkTo(pod, "pods", tab),
+    link: (tab) => linkTo(pod, "pods", tab) + (tab === "log" ? quotedLog(pod, why) : ""),
   });
+}
+
+/** The end of the URL of the log that `ctl why` quotes: its container, and whether that has restarted since. */
+function quotedLog(pod, why) {
+  const status = statusesOf(pod).find(({ name }) => name === why?.logContainer);
+  if (!status) return "";
+  return `/${status.name}${status.restartCount > (why.logRun ?? 0) ? "/previous" : ""}`;
 }
 
 function containerCard(container) {
