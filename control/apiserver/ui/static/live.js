@@ -117,6 +117,7 @@ export class LiveList {
 
   #setState(state) {
     this.state = state;
+    if (document.hidden) return this.changed(this); // a hidden tab gets no frames
     this.#frameRequest ||= requestAnimationFrame(() => {
       this.#frameRequest = 0;
       this.changed(this);
