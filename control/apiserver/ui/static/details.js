@@ -59,7 +59,7 @@ export class Details {
     document.body.classList.toggle("has-details", Boolean(target));
     document.body.classList.toggle("wide", part === "terminal" || part === "log" || plural === PROJECT);
     this.root.hidden = !target;
-    if (!target) return this.#restoreFocus();
+    if (!target) return this.#clear(hadFocus);
     if (!isSame) this.#follow();
     if (plural === PROJECT) this.#openProject();
     else this.#drawFrame();
@@ -83,8 +83,10 @@ export class Details {
     this.#list = this.#events = this.#last = null;
   }
 
-  #restoreFocus() {
-    this.#opener?.focus?.();
+  /** Empty the closed panel, and return the focus to where it was, unless the user has moved it elsewhere. */
+  #clear(hadFocus) {
+    this.root.replaceChildren();
+    if (hadFocus || document.activeElement === document.body) this.#opener?.focus?.();
     this.#opener = null;
   }
 
