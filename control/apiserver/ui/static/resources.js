@@ -35,14 +35,22 @@ export class ResourceList {
     Object.assign(this, { scope, filter, select: byId("kind"), root: byId("resources") });
   }
 
-  /** Select the kind in a URL of the form #/resources/KIND. If the kind is omitted, select the overview. */
+  /** Select the kind in a URL of the form #/resources/KIND. If the kind is omitted, select the overview.
+   * Other URLs, such as that of an object, do not name the list. It is kept in their entry of the browser's history. */
   route() {
-    const [view, kind = ""] = currentRoute();
-    if (view !== "resources" || (kind && !kindNamed(kind))) return;
+    const [view, named = ""] = currentRoute();
+    const kind = view === "resources" ? named : (history.state?.kind ?? this.select.value);
+    if (history.state?.kind !== kind) history.replaceState({ kind }, "");
+    if (kind && !kindNamed(kind)) return;
     this.#fillKinds();
     this.select.value = kind;
-    history.replaceState(null, "", "#");
     this.update();
+  }
+
+  /** The URL of the first row that matches the filter, or "" if there is none. It is null if no list is shown. */
+  firstRow() {
+    this.update();
+    return this.root.hidden ? null : (this.root.querySelector("tbody a")?.hash ?? "");
   }
 
   /** Follow the selected kind, namespace, time and filter. `view` is the model, if it has changed. */
