@@ -1,5 +1,5 @@
 // The filter in the sidebar. It accepts parts of names, and states such as "is:failing". The key "/" focuses it,
-// and Enter opens the matching pod with the worst state.
+// and Enter opens the first row of a list. On the overview, it opens the match with the worst state.
 
 import { byId, el, reconcile, setText } from "./dom.js";
 import { linkTo, linkToContainer } from "./links.js";
@@ -15,14 +15,16 @@ export const linkToFilter = (text) => ADDRESS + encodeURIComponent(text);
 
 export class Filter {
   #entries = []; // all pods of the model, the worst first
+  #containers = [];
 
-  constructor(changed) {
+  /** `firstRow()` returns the URL of the first row of the list that is shown, or null on the overview. */
+  constructor(changed, firstRow) {
     Object.assign(this, { changed, input: byId("filter") });
     this.input.addEventListener("input", changed);
     this.input.addEventListener("keydown", ({ key }) => {
       if (key === "Escape") this.input.value = "";
-      const worst = key === "Enter" && this.text && this.#entries.find(this.pod);
-      if (worst) location.hash = linkTo(worst.pod);
+      const link = key === "Enter" && this.text && (firstRow() ?? this.#worstMatch());
+      if (link) location.hash = link;
       changed();
     });
     addEventListener("keydown", (event) => {
@@ -32,6 +34,14 @@ export class Filter {
       (byId("search") ?? this.input).select();
       (byId("search") ?? this.input).focus();
     });
+  }
+
+  /** The URL of the first matching pod or container that has a problem, or else of the first match. */
+  #worstMatch() {
+    const pods = this.#entries.filter(this.pod).map(({ pod, state }) => ({ ...state, link: linkTo(pod) }));
+    const containers = this.#containers.filter(this.container).map((container) => ({ ...container.verdict, link: linkToContainer(container) }));
+    const matches = [...pods, ...containers];
+    return (matches.find(({ isProblem }) => isProblem) ?? matches[0])?.link;
   }
 
   get text() {
@@ -61,6 +71,7 @@ export class Filter {
   /** Highlight the matching pods in the node overview, and list them together with the matching containers. */
   draw({ byHealth, showsNamespaces }, allContainers) {
     this.#entries = byHealth.flatMap(([, entries]) => entries);
+    this.#containers = allContainers;
     const entries = this.text ? this.#entries.filter(this.pod) : [];
     setFilterMatches(this.text ? new Set(entries.map(({ pod }) => pod.metadata.uid)) : null);
     const section = byId("matches");

@@ -18,7 +18,7 @@ import { buildModel } from "./model.js";
 import { drawNodes } from "./nodes.js";
 import { ResourceList } from "./resources.js";
 import { drawServices } from "./services.js";
-import { allowChanges, getJson, hasSockets, request, session, signIn, signOut } from "./session.js";
+import { allowChanges, getJson, hasSockets, rememberNamespace, request, session, signIn, signOut } from "./session.js";
 import { drawSidebar } from "./sidebar.js";
 import { podSubjects, serviceSubject } from "./subjects.js";
 import { TimeTravel } from "./timetravel.js";
@@ -79,7 +79,7 @@ async function start() {
   for (const name of Object.keys(SOURCES)) follow(name, "");
   usage = new Usage(redraw);
   past = new TimeTravel((name) => lists[name]?.path, redraw);
-  filter = new Filter(redraw);
+  filter = new Filter(redraw, () => resources.firstRow());
   host = new Host(redraw);
   resources = new ResourceList(scope, filter);
   details = new Details(byId("details"), { lists, past, usage, model: () => view.ofDetails ?? view, host, projects });
@@ -108,7 +108,8 @@ async function discover() {
     installed = OPTIONAL.filter((plural) => discovered.get(plural)?.apiVersion === VERSIONS[plural]);
     for (const name of installed) if (!before.includes(name)) follow(name, "");
     for (const name of before) if (!installed.includes(name)) lists[name].close();
-    if (!details.isOpen) route(); // the URL may name one of the new kinds
+    if (details.isOpen) resources.route();
+    else route(); // the URL may name one of the new kinds
     redraw();
   } catch {
     // the other lists report a lost connection
@@ -141,6 +142,7 @@ function follow(name, namespace) {
   lists[name]?.close();
   const changed = (list) => {
     const selected = scope();
+    if (name === "pods" || name === "projects") collectLogs(projects(), lists.pods.items); // drawing is slow in a hidden tab
     if (list.state === "refused" && !namespace && selected && !CLUSTER_WIDE.includes(name)) follow(name, selected);
     else redraw();
   };
@@ -153,6 +155,7 @@ const scope = () => byId("namespace").value;
 
 /** Users who may not see everything get the lists of the namespace that they choose. */
 function changeNamespace() {
+  rememberNamespace(scope());
   for (const [name, list] of Object.entries(lists)) {
     if (list.state === "closed") continue;
     if (list.namespace || (list.state === "refused" && !CLUSTER_WIDE.includes(name))) follow(name, scope());
@@ -268,7 +271,7 @@ function drawConnectionState() {
   else if (lists.nodes.state === "refused") notices.push("You do not have permission to list nodes, so only their pods are shown.");
   if (isPolling) notices.push(`${hasSockets() ? "WebSocket connections to the cluster are blocked" : "This browser does not support WebSockets"}, so updates are delayed and the terminal is unavailable.`);
   if (storeError) notices.push(`The cluster cannot store changes: ${storeError}. “ctl status” shows the directory.`);
-  if (isLost) notices.push("The cluster is not responding, so this is its last known state. The UI reconnects automatically; “ctl up” starts the cluster.");
+  if (isLost) notices.push("The cluster is not responding, so this is its last known state. If the cluster was only stopped, this tab reconnects after “ctl up”. If it does not, as after “ctl down --purge”, run “ctl ui” for a new link.");
   showNotice(notices.join(" "));
 }
 
