@@ -120,6 +120,11 @@ def field_terms(text: str) -> list[tuple[str, bool, str]]:
     return terms
 
 
+def name_selector(name: str) -> str:
+    """Return the field selector for an object's name, which may contain "=" or "," for kinds such as ClusterRole."""
+    return "metadata.name=" + re.sub(r"[\\,=]", r"\\\g<0>", name)
+
+
 def _unescape(value: str) -> str:
     if stray := re.search(r"\\(?![\\,=]).?", re.sub(r"\\[\\,=]", "  ", value)):
         raise SelectorError(f"invalid field selector: invalid escape sequence: {stray[0]}")

@@ -8,6 +8,7 @@ from aiohttp import web
 from knarr.concurrency.offload import compute
 from knarr.control.api import errors
 from knarr.control.api.codec import DecodeError, from_envelope, from_json
+from knarr.control.api.formats.selector_parser import name_selector
 from knarr.control.api.formats.times import parse_rfc3339
 from knarr.control.api.kind import Kind
 from knarr.control.api.meta import ApiObject
@@ -32,7 +33,7 @@ async def selection(request: web.Request, target: Target) -> Selection:
     query = request.query
     fields = query.get("fieldSelector", "")
     if target.name:
-        fields = f"{fields},metadata.name={target.name}".lstrip(",")
+        fields = f"{fields},{name_selector(target.name)}".lstrip(",")
     return await compute(select, target.kind, target.namespace, query.get("labelSelector", ""), fields)
 
 

@@ -16,6 +16,7 @@ from grpc.aio import ServicerContext as Call
 from knarr.concurrency.offload import compute
 from knarr.control.api import errors
 from knarr.control.api.describers import common
+from knarr.control.api.formats.selector_parser import name_selector
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_class
 from knarr.control.api.serialization.encode import to_json, without_managed_fields
@@ -254,7 +255,7 @@ async def _targets(registry: Registry, client: "Client", request: pb.RemoveReque
 
 async def _wait_for_deletion(registry: Registry, kind: Kind, metadata: ObjectMeta) -> None:
     """Wait until the object with the given UID no longer exists."""
-    selection = select(kind, metadata.namespace, "", f"metadata.name={metadata.name}")
+    selection = select(kind, metadata.namespace, "", name_selector(metadata.name))
     while True:
         page = await registry.list(selection)
         if not any(obj.metadata.uid == metadata.uid for obj in page.items):

@@ -9,6 +9,7 @@ from knarr.concurrency.cpu_budget import check_size
 from knarr.concurrency.offload import compute
 from knarr.control.api import errors
 from knarr.control.api.admission.warnings import deprecations
+from knarr.control.api.formats.selector_parser import name_selector
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import UnknownKind
 from knarr.control.api.printers.columns import Columns
@@ -63,7 +64,7 @@ async def watch_tables(registry: Registry, user: User, request: pb.TablesRequest
     [kind] = kinds
     name = names[0] if names else ""
     namespace = request.namespace if kind.namespaced else ""
-    fields = f"metadata.name={name}" if name else request.field_selector
+    fields = name_selector(name) if name else request.field_selector
     for verb in ("watch", "list"):  # the first verb classifies the request, and a watch needs no seat
         authorize(user, Attributes.of(verb, kind, namespace, field_selector=fields), registry.feed)
     selection = select(kind, namespace, request.label_selector, fields)

@@ -5,6 +5,7 @@ import time
 from contextlib import aclosing
 from typing import Any
 
+from knarr.control.api.formats.selector_parser import name_selector
 from knarr.control.api.kinds import by_message
 from knarr.control.client import Client, errors
 from knarr.ctl.client.objects.targets import Target
@@ -30,7 +31,7 @@ async def wait_until_gone(client: Client, target: Target, uid: str, deadline: fl
     The error's message says what blocks the deletion. For a pod, ``node`` adds a ``spec.nodeName`` field selector,
     which is required when watching with a node's credentials.
     """
-    fields = f"metadata.name={target.name}" + (f",spec.nodeName={node}" if node else "")
+    fields = name_selector(target.name) + (f",spec.nodeName={node}" if node else "")
     while True:
         try:
             page = await client.list(target.kind.message, target.namespace or None, field_selector=fields)

@@ -7,6 +7,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
+from knarr.control.api.formats.selector_parser import name_selector
 from knarr.control.api.kind import Kind
 from knarr.control.api.printers.columns import Columns
 from knarr.control.client import Client, errors
@@ -213,7 +214,7 @@ async def get_one(client: Client, kind: Kind, namespace: str, name: str, version
     """Fetch an object, optionally at the past resource version ``version``. Raises NotFound."""
     if not version:
         return await client.get(kind.message, name, namespace=namespace)
-    matches = await list_all(client, kind, namespace, field_selector=f"metadata.name={name}", version=version)
+    matches = await list_all(client, kind, namespace, field_selector=name_selector(name), version=version)
     if not matches:
         raise errors.not_found(kind, name)
     return matches[0]
@@ -286,7 +287,7 @@ async def _watch(client: Client, requests: Sequence[Request], options: Options, 
 async def _follow(client: Client, request: Request, options: Options, only_changes: bool) -> None:
     table = Table(request.kind, options)
     namespace = request.within(options.namespace)
-    fields = f"metadata.name={request.names[0]}" if request.names else options.field_selector
+    fields = name_selector(request.names[0]) if request.names else options.field_selector
     while True:
         page = await client.list(request.kind.message, namespace or None, options.selector, fields)
         if request.names and not page.items:

@@ -10,6 +10,7 @@ from typing import Any, Unpack
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.api.codec import to_json
 from knarr.control.api.formats import jsonpath
+from knarr.control.api.formats.selector_parser import name_selector
 from knarr.control.api.kind import Kind
 from knarr.control.client import Client, errors
 from knarr.control.commands.messages import format_name
@@ -175,7 +176,7 @@ async def until(
     client: Client, kind: Kind, name: str, namespace: str, is_met: Callable[[Any | None], bool], once: bool = False
 ) -> None:
     """Wait until the object satisfies ``is_met``. With ``once``, raise TimeoutError instead of waiting."""
-    fields = f"metadata.name={name}"
+    fields = name_selector(name)
     while True:
         page = await client.list(kind.message, namespace or None, field_selector=fields)
         if is_met(page.items[0] if page.items else None):
