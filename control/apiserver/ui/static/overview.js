@@ -122,6 +122,7 @@ function ofService(context) {
   const selected = model.pods.filter(({ pod }) => entry.readyPods.has(pod.metadata.uid) || entry.unreadyPods.has(pod.metadata.uid));
   return [
     statusBlock({ summary: `${description[0].toUpperCase()}${description.slice(1)}.`, ...entry.state }, insight),
+    entry.state.reason === "Forbidden" && insight.why && el("p", { class: "remark" }, description),
     properties({
       URL: entry.urls.length ? appLinks(entry.urls) : entry.readyPods.size > 0 && portForward(service),
       "DNS name": `${service.metadata.name}.${service.metadata.namespace}`,
