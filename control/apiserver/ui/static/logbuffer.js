@@ -13,6 +13,7 @@
 // A log is deleted with its container, so only a stream gets the last lines. Reading is the fallback for a lost stream.
 
 export const MAX_KEPT = 5000;
+const BEGINNING = "1970-01-01T00:00:01Z";
 const MISSING = "some lines may be missing here";
 const CONTROLS = /\x1b\[[0-9;?]*[A-Za-z]|\x1b\][^\x07]*\x07|[\x00-\x08\x0b-\x1f]/g;
 
@@ -32,8 +33,9 @@ export class LogBuffer {
   lines = [];
   /** The errors of the last read. */
   errors = [];
-  #runs = new Map(); // {source, stamp, divider, isFollowed, isComplete, isFinished} by key and number of the run
+  #runs = new Map(); // {source, stamp, divider, followsGap, isFollowed, isComplete, isFinished} by key and number of the run
   #readers = new Map(); // by key and timestamp, the read or stream that delivered those lines first
+  #start = ""; // the first read gets only the end of each log, but a run that starts later is read from its beginning
   #closing = new AbortController();
 
   /** Add the new lines of `sources`, and follow them. Calls must not overlap. */
@@ -43,6 +45,7 @@ export class LogBuffer {
     await Promise.all(sources.map((source) => this.#readRun(source).catch((err) => errors.push(err))));
     for (const [id, run] of this.#runs) if (!ids.has(id) && !run.isFollowed) this.#forget(run);
     this.errors = errors;
+    if (sources.length) this.#start = BEGINNING;
   }
 
   close() {
@@ -53,7 +56,7 @@ export class LogBuffer {
     const run = this.#runOf(source);
     if (run.isFinished || (run.isFollowed && !source.hasEnded)) return;
     // A request that raced with a restart has returned the next run, so the last read must not rely on `run.stamp`.
-    this.#add(run, await source.read(source.hasEnded ? "" : run.stamp), {});
+    this.#add(run, await source.read((!source.hasEnded && run.stamp) || this.#start), {});
     if (source.hasEnded) run.isFinished = true;
     else if (!run.isComplete && source.follow) this.#follow(run);
   }
