@@ -20,7 +20,7 @@ from knarr.control.api.serialization.encode import to_json
 from knarr.control.api.status import to_status
 from knarr.control.apiserver.identity import User
 from knarr.control.apiserver.ui.host import Host
-from knarr.control.apiserver.ui.server import Authenticate, WebUI
+from knarr.control.apiserver.ui.server import Authenticate, WebUI, token_of
 from knarr.control.client import Client
 from knarr.control.client.config import ActAs
 from knarr.control.client.http.async_transport import AsyncTransport
@@ -83,8 +83,8 @@ class Relay:
         return app
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
-        protocols, token = bearer.split(request.headers.get("Sec-WebSocket-Protocol", ""))
-        self._authenticate(token or request.headers.get("Authorization", "").removeprefix("Bearer "))
+        protocols, _ = bearer.split(request.headers.get("Sec-WebSocket-Protocol", ""))
+        self._authenticate(token_of(request))
         if request.path.startswith("/knarr/v1/"):
             response = await asyncio.to_thread(lambda: run_blocking(self._explain(request)))
             return web.json_response(MessageToDict(response, always_print_fields_with_no_presence=True))

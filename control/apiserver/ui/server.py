@@ -163,7 +163,7 @@ class WebUI:
 
         @web.middleware
         async def before(request: "web.Request", handler: "Handler") -> "web.StreamResponse":
-            token = _token(request)
+            token = token_of(request)
             if request.path == SESSION or self._sessions.session_of(token) is None:
                 return await self._before(request, handler)
             async with background(self._disconnect_at_end(request, token)):
@@ -210,7 +210,7 @@ class WebUI:
         if request.path == SESSION:
             return await self._session(request)
         if request.path.startswith(HOST) and request.method == "GET":
-            session = self._session_of(_token(request))
+            session = self._session_of(token_of(request))
             if "Sec-WebSocket-Key" in request.headers:
                 return await self._host.follow_log(request, request.path.removeprefix(HOST), session.has_engine_access)
             return await self._host.handle(
@@ -220,14 +220,14 @@ class WebUI:
             from knarr.control.apiserver.ui import plans, verdicts
 
             answer = plans.answer if request.path == PLAN else verdicts.answer
-            self._session_of(_token(request))
+            self._session_of(token_of(request))
             return web.json_response(await offload.compute(answer, await request.read(), time.time()))
         if request.path.startswith(PREFIX) and request.method in ("GET", "HEAD"):
             return _file(request.path.removeprefix(PREFIX) or "index.html")
         if request.path == "/" and "Authorization" not in request.headers:
             return web.Response(status=302, headers={"Location": PREFIX})
-        if request.method not in ("GET", "HEAD") and not self._sessions.may_write(_token(request)):
-            self._session_of(_token(request))  # an expired token gets status 401, so that the browser renews it
+        if request.method not in ("GET", "HEAD") and not self._sessions.may_write(token_of(request)):
+            self._session_of(token_of(request))  # an expired token gets status 401, so that the browser renews it
             raise errors.Forbidden('the web UI is read-only: turn on "Allow changes"')
         return await handler(request)
 
@@ -240,8 +240,8 @@ class WebUI:
 
         port = self._runner.addresses[0][1] if self._runner is not None else 0
         if request.method == "DELETE":
-            self._session_of(_token(request))  # with a token from before a restart, the browser renews it and retries
-            self._sessions.leave(_token(request))
+            self._session_of(token_of(request))  # with a token from before a restart, the browser renews it and retries
+            self._sessions.leave(token_of(request))
             await self._save(port)
             return web.Response(status=204)
         if request.method != "POST":
@@ -265,7 +265,7 @@ class WebUI:
         return web.json_response({**body, "engine": session.has_engine_access}, headers={"Cache-Control": "no-store"})
 
 
-def _token(request: "web.Request") -> str:
+def token_of(request: "web.Request") -> str:
     """Return the token in a request's Authorization header or, for a WebSocket, in its subprotocols."""
     scheme, _, token = request.headers.get("Authorization", "").strip().partition(" ")
     if scheme.lower() == "bearer" and token:
