@@ -13,15 +13,19 @@ const SCALING = ["deployments", "statefulsets", "replicationcontrollers"];
 const DOUBLE_CLICK_MS = 500;
 const POLL_MS = 500;
 const TERMINATION_MS = 120_000;
-const ATTEMPTS = 5;
+const ATTEMPTS = 6;
+const RETRY_MS = 150;
 const HISTORY_LIMITS = [2, 20, 200]; // a request has no room for many versions of a large object
 const [MERGE_PATCH, JSON_PATCH] = ["application/merge-patch+json", "application/json-patch+json"];
 
 const running = new Set(); // the actions that are in progress, or have just succeeded
 
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
 /** A command, with a button that copies it. */
 export function command(text) {
-  const copy = async ({ currentTarget }) => {
+  const copy = async ({ currentTarget, detail }) => {
+    if (detail > 1) return; // after a double click on an action, the message with Revert must stay
     const isCopied = await navigator.clipboard?.writeText(text).then(() => true, () => false);
     if (!isCopied) getSelection().selectAllChildren(currentTarget.previousSibling);
     report(isCopied ? "Copied:" : "Selected for copying:", text);
@@ -68,7 +72,7 @@ export async function requestRebuild(project, service) {
   const confirmation = byId("toast").firstChild;
   for (const end = Date.now() + REBUILD_TIMEOUT_MS; (await getJson(path).catch(() => null))?.data?.[key] === token; ) {
     if (Date.now() > end) return report("“ctl dev” has not responded yet. Check that it is running in", project.directory);
-    await new Promise((resolve) => setTimeout(resolve, 1000));
+    await sleep(1000);
   }
   if (confirmation.isConnected) byId("toast").hidden = true;
 }
@@ -105,6 +109,7 @@ async function retryConflicts(work) {
       return await work();
     } catch (err) {
       if (err.code !== 409 || attempt === ATTEMPTS) throw err;
+      await sleep(attempt * RETRY_MS);
     }
   }
 }
@@ -206,7 +211,7 @@ async function recreate({ title, list, path }, uid, recreated) {
   if (await exists()) report("Waiting for the old object to terminate:", title);
   while (await exists()) {
     if (Date.now() > deadline) throw new Error(`${title} is still terminating.`);
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+    await sleep(POLL_MS);
   }
   await write("POST", list, recreated);
 }

@@ -58,5 +58,5 @@ export function rebuildButton(project, service) {
   if (!project.canRebuild || (service && !service.canRebuild)) return null;
   const isAllowed = byId("allow-changes").checked;
   const attributes = { class: "rebuild", "aria-label": `Rebuild ${service?.name ?? "all"}`, disabled: !isAllowed, title: !isAllowed && "Turn on “Allow changes” first" };
-  return el("button", { ...attributes, onclick: () => requestRebuild(project, service) }, service ? "Rebuild" : "Rebuild all");
+  return el("button", { ...attributes, onclick: ({ detail }) => detail > 1 || requestRebuild(project, service) }, service ? "Rebuild" : "Rebuild all");
 }

@@ -34,6 +34,11 @@ def test_a_pod_is_judged_at_the_moment_that_is_shown_and_with_its_node() -> None
     assert health("v1/pods", pod, isNodeDown=True) == "unreachable"
 
 
+def test_a_service_is_not_judged_by_lists_that_the_user_may_not_read() -> None:
+    assert health("v1/services", SELECTING, readyEndpoints=0, pods=pods("ready"), refusal="forbidden") == "unknown"
+    assert health("v1/services", SELECTING, readyEndpoints=1, refusal="forbidden") == "ready"
+
+
 def test_a_pod_always_has_a_state() -> None:
     pod = crash_loops.pod({"waiting": {}})
     pod["status"] |= {"phase": "Pending", "startTime": LONG_AGO}
