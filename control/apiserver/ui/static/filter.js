@@ -30,7 +30,7 @@ export class Filter {
     addEventListener("keydown", (event) => {
       if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.closest?.("textarea, input[type=search], input:not([type])")) return;
       event.preventDefault();
-      if (!byId("search") && innerWidth <= 1200) location.hash = "#"; // the details panel covers the main view
+      if (!byId("search") && !byId("details").hidden && innerWidth <= 1200) location.hash = "#"; // the details panel covers the main view
       (byId("search") ?? this.input).select();
       (byId("search") ?? this.input).focus();
     });
