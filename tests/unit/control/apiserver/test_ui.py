@@ -1,9 +1,11 @@
 """The web UI's listener: sign-in, sessions, and the content that it serves."""
 
+import asyncio
 import base64
 import json
 import os
 import socket
+import time
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -11,6 +13,7 @@ import aiohttp
 import pytest
 
 from knarr.control.apiserver.identity import User
+from knarr.control.apiserver.ui import server as ui_server
 from knarr.control.apiserver.ui.sessions import INVITATION_S, SESSION_S, Sessions
 from knarr.control.client import Client, errors
 from knarr.linux.socket_owner import find_owner, owner_of
@@ -145,11 +148,49 @@ async def test_a_browser_signs_in_once_and_has_its_users_permissions(client: Cli
         for method in ("POST", "PUT", "PATCH", "DELETE"):
             status, text = await send(method, settings, "{}", Authorization=f"Bearer {reader}")
             assert status == 403 and "Allow changes" in text
-        assert (await send("DELETE", settings, Authorization=f"bearer  {reader}"))[0] == 401
+        assert (await send("DELETE", settings, Authorization=f"bearer  {reader}"))[0] == 403
         assert (await send("GET", settings, Authorization=f"Bearer {reader}"))[0] == 200
 
         assert (await send("DELETE", "/ui/session", Authorization=f"Bearer {token}"))[0] == 204
         assert (await send("GET", PODS, Authorization=f"Bearer {token}"))[0] == 401
+
+
+@pytest.mark.parametrize("end", ["sign-out", "expiry"])
+async def test_the_streams_of_a_session_close_when_it_ends(
+    end: str, store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    skipped_s = 0.0
+    monkeypatch.setattr(ui_server, "Sessions", lambda: Sessions(lambda: time.time() + skipped_s))
+    monkeypatch.setattr("knarr.control.apiserver.ui.sessions.CLOCK_CHECK_S", 0.05 if end == "expiry" else 1e6)
+    server = make_server(store.url, ui_listen="127.0.0.1:0")
+    await server.start()
+    async with Client(server.address) as client, aiohttp.ClientSession() as http, asyncio.timeout(30):
+
+        async def watch_pods() -> tuple[str, dict[str, str], aiohttp.ClientWebSocketResponse]:
+            page = await client.open_page()
+            async with http.post(f"{page.address}session", data=page.secret) as response:
+                token = (await response.json())["token"]
+            login = bearer.PREFIX + base64.urlsafe_b64encode(token.encode()).decode().rstrip("=")
+            origin = page.address.removesuffix("/ui/")
+            watch = await http.ws_connect(f"{origin}{PODS}?watch=true", protocols=["v1.watch", login])
+            return origin, {"Authorization": f"Bearer {token}"}, watch
+
+        origin, headers, watch = await watch_pods()
+        plain = await http.get(f"{origin}{PODS}?watch=true", headers=headers)
+        skipped_s = 3600
+        *_, other_watch = await watch_pods()
+        if end == "expiry":
+            skipped_s = SESSION_S
+        else:
+            assert (await http.delete(f"{origin}/ui/session", headers=headers)).status == 204
+        assert [message async for message in watch] == []
+        with pytest.raises(aiohttp.ClientError):
+            await plain.read()
+        assert (await http.delete(f"{origin}/ui/session", headers=headers)).status == 401
+        with pytest.raises(TimeoutError):
+            await other_watch.receive(timeout=0.1)
+        await other_watch.close()
+    await server.stop()
 
 
 async def _check_watch(http: aiohttp.ClientSession, token: str, version: str) -> None:
