@@ -70,7 +70,7 @@ async def test_the_actions_on_a_deployment_agree_with_ctl(cluster: Any, browser:
     await sign_in(browser, cluster)
     await show(browser, "deployments/default/web/yaml", "\n  replicas: 1\n  selector")
     cluster.ctl("scale", "deployment/web", "--replicas=0")
-    await browser.sees("\n  replicas: 0\n", "#details")
+    await browser.sees("\n  replicas: 0\n", "#details pre:only-child")
 
     cluster.ctl("label", "deployment/web", "tier=front")
     await show(browser, "deployments/default/web", "Actions")

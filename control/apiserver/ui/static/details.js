@@ -150,7 +150,7 @@ export class Details {
     const source = this.#list;
     if (!this.#last) {
       const why = source.state === "loading" ? "Loading …" : ["refused", "lost"].includes(source.state) ? source.why : `No object with this name ${moment() ? "existed at that time" : "exists"}.`;
-      return this.#overview(null, why);
+      return this.#target.part ? this.#remark(why) : this.#overview(null, why);
     }
     const { part } = this.#target;
     this.#insight.follow(this.#last.metadata.resourceVersion);
@@ -198,7 +198,8 @@ export class Details {
     if (version === this.#yamlVersion) return;
     this.#yamlVersion = version;
     if (plural === "secrets") return this.#remark(`The web UI does not show the values of Secrets. Run: ctl get secret/${name} -n ${namespace} -o yaml`);
-    const text = this.body.querySelector("pre") ?? this.body.appendChild(el("pre", { tabindex: "0", "aria-label": `YAML of ${name}` }, "Loading …"));
+    if (!this.body.querySelector("pre")) this.body.replaceChildren(el("pre", { tabindex: "0", "aria-label": `YAML of ${name}` }, "Loading …"));
+    const text = this.body.querySelector("pre");
     const show = (content) => version === this.#yamlVersion && setText(text, content); // responses can overtake each other
     if (!version) return show("The object was deleted.");
     const path = pathOf(plural, namespace);

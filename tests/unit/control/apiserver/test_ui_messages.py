@@ -132,13 +132,21 @@ const element = () => new Proxy(function () {}, {
 const [, module, plural] = process.argv;
 Object.assign(globalThis, { document: element(), addEventListener() {}, location: { hash: `#/${plural}/ns/a/yaml` } });
 const requested = [];
-globalThis.fetch = (path, { headers }) => new Promise(() => requested.push(headers.Accept));
+const list = { metadata: {}, items: [{ metadata: { name: "a", namespace: "ns", resourceVersion: "1" } }] };
+globalThis.fetch = (path, { headers }) => new Promise((resolve) => {
+  if (path.includes(`/${plural}?`)) resolve(Response.json(list));
+  else requested.push(headers.Accept);
+});
+globalThis.window = {};
 const { discovered } = await import(new URL("kinds.js", module));
 const { Details } = await import(module);
 discovered.set(plural, { apiVersion: "v1", plural, kind: plural });
-const lists = { [plural]: { items: [{ metadata: { name: "a", namespace: "ns", resourceVersion: "1" } }] } };
-new Details(element(), { lists }).route();
-process.stdout.write(String(requested.includes("application/yaml")), () => process.exit());
+const details = new Details(element(), {});
+details.route();
+details.update = () => { // the list calls this once it has loaded
+  Details.prototype.update.call(details);
+  process.stdout.write(String(requested.includes("application/yaml")), () => process.exit());
+};
 """
 
 
