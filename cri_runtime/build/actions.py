@@ -29,7 +29,6 @@ from knarr.cri_runtime.build.request import BuildRequest, BuildServices
 from knarr.cri_runtime.build.runner import RunError, RunResult
 from knarr.cri_runtime.build.ssh_agent import forward_agent
 from knarr.cri_runtime.build.state import Action, CopyFiles, MakeDirectory, RunCommand
-from knarr.cri_runtime.id_emulation.settings import STAT_VARIABLE
 from knarr.cri_runtime.images.layers.stack import Stack, open_layers
 from knarr.cri_runtime.images.layers.writer import WrittenLayer
 from knarr.cri_runtime.images.oci.digest import Digest
@@ -51,8 +50,8 @@ _LAYER_VERSION = 4
 
 Raise it whenever the builder starts to select different files, or to write different layers for the same files.
 """
-_RECORDED_OWNERS = {"recording of owners": "1"}
-"""An input of RUN on a node with a single ID. The layers that knarr 0.7 has cached without it may lack owners."""
+_RECORDED_OWNERS = {"recording of owners": "2"}
+"""An input of RUN on a node with a single ID. The layers that knarr 0.8 and earlier have cached may lack owners."""
 _FILE_DIGESTS_MAX = 2000
 
 T = TypeVar("T")
@@ -210,8 +209,6 @@ class ActionExecutor:
     async def _run(self, step: Step, action: RunCommand, diff_ids: Sequence[Digest]) -> Record:
         chain = chain_ids(diff_ids)
         network = self._network(action)
-        if PRIVILEGES.has_one_id and (value := self._request.build_args.get(STAT_VARIABLE)):  # it needs no ARG
-            action = replace(action, environment={STAT_VARIABLE: value, **action.environment})
         async with AsyncExitStack() as used:
             mounts, marks, variables = await self._mounts(step, used, action)
             inputs = {
@@ -386,7 +383,7 @@ class ActionExecutor:
                 for path in result.changed_network_files:
                     step.report_status("warning", docker_warning(action.line, f"{path} is read-only there"))
                 targets = ["/etc/hosts", *(mount.target for mount in mounts)]  # it may be a link to the mount point
-                changes = changes_of(result.upper, lower, targets, result.user, warn=warnings.append)
+                changes = changes_of(result.upper, lower, targets, warn=warnings.append)
                 await metered(
                     partial(layer.write_if_any, changes, donor=result.upper), _progress_of(step, "saving changes")
                 )

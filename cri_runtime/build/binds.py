@@ -10,11 +10,11 @@ from pathlib import Path
 
 from knarr.cri_runtime.build.mounts import MountSource
 from knarr.cri_runtime.shim.spec import Mount
+from knarr.linux import owner_records
 from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOSUID
 from knarr.linux.directories import remove_tree
 from knarr.linux.mount import mount, umount2
 from knarr.linux.overlay import mount_overlay
-from knarr.linux.privileges import PRIVILEGES
 
 MOUNTS = "mounts"
 
@@ -37,7 +37,7 @@ def make_binds(mounts: Sequence[MountSource], home: Path, state: Path) -> list[M
             }
         )
         if bound.layers:
-            rows[-1]["shows"] = [str(layer) for layer in bound.layers], bound.inside
+            rows[-1]["shows"] = [str(layer) for layer in bound.layers]
     return rows
 
 
@@ -77,7 +77,7 @@ def _file(bound: MountSource, path: Path) -> Path:
     fd = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600)
     with open(fd, "wb") as file:  # noqa: PTH123 (a descriptor)
         file.write(bound.content or b"")
-        os.fchown(fd, *PRIVILEGES.owner(*bound.owner))
+        owner_records.chown(path, *bound.owner)
         os.fchmod(fd, bound.mode)
     return path
 

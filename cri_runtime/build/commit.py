@@ -17,6 +17,7 @@ from knarr.cri_runtime.build.errors import DockerfileError
 from knarr.cri_runtime.build.instructions import read_triggers
 from knarr.cri_runtime.build.new_layer import new_layer
 from knarr.cri_runtime.build.state import DEFAULT_PATH, MakeDirectory, StageState, apply
+from knarr.cri_runtime.id_emulation.old_records import prepare_export
 from knarr.cri_runtime.images.errors import ImageInputError, InvalidArchive, UnsafeLayer
 from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.cri_runtime.images.layers.writer import LayerWriter, WrittenLayer
@@ -81,9 +82,9 @@ async def commit(
     layers = [layer.descriptor for layer in image.layers]
     async with store.holding(digest for layer in image.layers for digest in (layer.descriptor.digest, layer.chain_id)):
         lower = await store.lower_dirs(image.id)
-        user = await in_thread(_ids_of, as_run.user, lower)
+        await in_thread(prepare_export, upper, lower, await in_thread(_ids_of, as_run.user, lower))
         async with new_layer(store, config.diff_ids) as layer:
-            await in_thread(layer.write_if_any, changes_of(upper, lower, mount_points, user, swap))
+            await in_thread(layer.write_if_any, changes_of(upper, lower, mount_points, swap))
         return await _add(store, config, layers, layer.written, " ".join(config.cmd or ()), new, names)
 
 

@@ -12,7 +12,6 @@ from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
-from knarr.cri_runtime.id_emulation.exported_owners import ExportedOwners
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.stack import (
     LAYER_KEEPS,
@@ -26,7 +25,7 @@ from knarr.cri_runtime.images.layers.stack import (
 from knarr.cri_runtime.images.layers.whiteouts import OPAQUE_MARKER, WHITEOUT_PREFIX
 from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.linux.privileges import PRIVILEGES
-from knarr.trees.entry import DIRECTORY, Entry, Owner, PendingParents
+from knarr.trees.entry import DIRECTORY, Entry, PendingParents
 from knarr.trees.keep import is_portable_xattr
 from knarr.trees.read import Reader, path_at
 from knarr.trees.tree import Rel, Tree, split
@@ -45,7 +44,6 @@ def changes_of(
     upper: Path,
     lower: Sequence[Path],
     mount_points: Iterable[str],
-    user: Owner = (0, 0),
     swap: IdSwap = NO_SWAP,
     warn: Callable[[str], object] = lambda text: None,
 ) -> Generator[Entry, None, None]:
@@ -54,7 +52,6 @@ def changes_of(
     Args:
         lower: The overlay's lower directories, topmost first.
         mount_points: The paths of additional mounts, whose empty mount points are left out of the layer.
-        user: The user and group of the process. On a node with a single ID, the files do not show them.
         swap: Maps the file owners in ``upper`` to the owners in the image.
         warn: Receives a message for each kind of change that a layer cannot store.
 
@@ -62,7 +59,7 @@ def changes_of(
     """
     with open_layers(lower) as stack, Tree(upper) as tree:
         mounted = [stack.resolve(split(point), follow_last=True) for point in mount_points]
-        yield from _Differ(tree, stack, mounted, user, swap, warn).changes()
+        yield from _Differ(tree, stack, mounted, swap, warn).changes()
 
 
 class _Differ:
@@ -71,15 +68,14 @@ class _Differ:
         upper: Tree,
         lower: Stack,
         mounted: Sequence[Rel],
-        user: Owner,
         swap: IdSwap,
         warn: Callable[[str], object],
     ) -> None:
         self._upper = upper
         self._lower = lower
         self._warn_once = cache(warn)
-        self._reader = Reader(replace(LAYER_KEEPS, map_owner=swap, xattrs=self._keeps_xattr))
-        self._owners = ExportedOwners(str(upper.path), [str(tree.path) for tree in lower.trees], user)
+        keep = replace(LAYER_KEEPS, map_owner=swap, xattrs=self._keeps_xattr, recorded_owners=PRIVILEGES.is_confined)
+        self._reader = Reader(keep)
         self._mount_points = MOUNT_POINTS | set(mounted)
         self._mount_paths = {rel[:depth] for rel in self._mount_points for depth in range(1, len(rel) + 1)}
 
@@ -92,8 +88,6 @@ class _Differ:
                     parents.add(entry)
                 else:
                     yield from parents.followed_by(entry)
-        for warning in self._owners.warnings():
-            self._warn_once(warning)
 
     def _entries(self, rel: Rel, st: os.stat_result, parent: int) -> Iterator[Entry]:
         name = "/".join(rel)
@@ -102,9 +96,7 @@ class _Differ:
         elif rel[-1].startswith(WHITEOUT_PREFIX):
             self._warn_once(RESERVED_NAME.format(name))
         elif not self._is_mount_point(rel, st):
-            for entry in self._reader.read(rel[-1], name, st, parent):
-                entry.uid, entry.gid = self._owners.owner_of(name, (entry.uid, entry.gid), parent)
-                yield entry
+            yield from self._reader.read(rel[-1], name, st, parent)
             if stat.S_ISDIR(st.st_mode):
                 _check_directory(rel, path := path_at(parent, rel[-1]))
                 if has_opaque_mark(path):

@@ -14,7 +14,6 @@ from knarr.cri_runtime.build.expansion import WordError, expand
 from knarr.cri_runtime.build.instructions import Arg, Copy, From, Instruction, OnBuild, Run, read_triggers
 from knarr.cri_runtime.build.mounts import MountError, parse_mounts
 from knarr.cri_runtime.build.state import PROXY_ARGS
-from knarr.cri_runtime.id_emulation.settings import STAT_VARIABLE
 from knarr.cri_runtime.images.errors import ImageError
 from knarr.cri_runtime.images.oci.manifest import Platform
 from knarr.cri_runtime.images.oci.reference import normalize
@@ -112,7 +111,7 @@ def plan_build(
     warnings = list(_docker_warnings(instructions, stages, global_args, escape))
     if target.isdecimal():
         warnings.append(docker_warning(0, f"--target={target} is not the name of a stage"))
-    unused_args = sorted(set(build_args) - declared - _PREDEFINED - set(automatic) - {STAT_VARIABLE})
+    unused_args = sorted(set(build_args) - declared - _PREDEFINED - set(automatic))
     return Plan(required, global_args, tuple(unused_args), tuple(warnings), tuple(filter(None, names)))
 
 

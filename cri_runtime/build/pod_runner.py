@@ -26,7 +26,7 @@ from knarr.cri_runtime.build.state import RunCommand
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.network.errors import NetworkError
 from knarr.cri_runtime.network.types import PodIdentity
-from knarr.cri_runtime.pod import files, lifecycle, spec
+from knarr.cri_runtime.pod import emulation, files, lifecycle, spec
 from knarr.cri_runtime.pod.errors import PodError
 from knarr.cri_runtime.pod.execs import Session
 from knarr.cri_runtime.pod.sandboxes import SHM_BYTES, unmount
@@ -92,8 +92,7 @@ class PodRunner:
                 code = await run.execute(output)
             except (PodError, NetworkError) as err:
                 raise RunError(str(err)) from err
-            user = run.user.uid, run.user.gid
-            yield RunResult(code, run.home / "upper", run.shell, run.changed_network_files(), user)
+            yield RunResult(code, run.home / "upper", run.shell, run.changed_network_files())
 
 
 async def _clean_up_shielded(run: "_Run") -> None:
@@ -205,6 +204,8 @@ class _Run:
         document = self._spec(name, config)
         document["cgroup"] = spec.cgroup_spec(self._runtime.cgroups.create(cgroup, limits))
         document["process"]["apparmor"] = await self._runtime.apparmor.default()
+        if self._runtime.emulates_ids:
+            await in_thread(emulation.add_to, document, self._runtime.state)
         write_spec(self.home, document)
         exited = self._exits[name] = asyncio.get_running_loop().create_future()
         try:
@@ -292,7 +293,6 @@ class _Run:
             places,
             os.uname().machine,
             self._runtime.available_capabilities,
-            self._runtime.emulates_ids,
             is_build=True,
         )
         if "HOSTNAME" not in self._command.environment:  # BuildKit does not set it

@@ -36,8 +36,6 @@ class RunResult:
     """A function that opens a debug shell while the ``Runner.run`` context is active, or None if unsupported."""
     changed_network_files: Sequence[str] = ()
     """The network files (/etc/hosts, /etc/resolv.conf) that the command modified. BuildKit makes them read-only."""
-    user: tuple[int, int] = (0, 0)
-    """The user and group as which the command was started."""
 
 
 class RunError(Exception):

@@ -27,8 +27,10 @@ from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.pod.rootfs import settle_volume
 from knarr.formats.rfc3339 import format_time
 from knarr.linux import constants as linux
+from knarr.linux import owner_records
 from knarr.linux.directories import disk_usage, make_top, remove_tree
 from knarr.linux.mount import mount
+from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.unmounting import unmount
 from knarr.storage.files import make_directory, replace_file, sync_directory
 
@@ -166,6 +168,8 @@ class Volumes:
             metadata = stored.encode({"labels": labels, "options": options})
             replace_file(directory / METADATA_FILE, metadata, 0o600)  # may contain a password
             make_directory(directory / DATA)
+            if PRIVILEGES.has_one_id and not options:
+                owner_records.record_owner(directory / DATA, owner_records.ROOT)
             self._publish("create", name)
         return self.get(name)
 
@@ -176,6 +180,8 @@ class Volumes:
         """
         volume = self.get(name) if self._exists(name) else self.create(name, {}, {})
         source = str(volume.data)
+        if not volume.options:
+            owner_records.mark_volume(source)
         async with self._mounting(name):
             try:
                 if volume.flags & (linux.MS_BIND | linux.MS_RDONLY) == linux.MS_BIND:

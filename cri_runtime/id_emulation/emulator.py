@@ -1,231 +1,224 @@
-"""Lets root in a container become another user, on a node that has only one user ID and one group ID.
+"""The process that answers the intercepted system calls of a pod's containers.
 
-The kernel refuses setuid(999) there, since that ID is not mapped. To report success is not enough: an entrypoint that
-runs ``gosu postgres "$0"`` while it is root would loop, and PostgreSQL compares its ID with the owner of its files. So
-the process is moved to a new user namespace, in which the only ID is 999. It is then that user, and owns all files.
-
-There is no way back from that namespace, but programs also change their IDs in steps, or only for a while. So a seccomp
-filter (``filters.py``) passes the calls that set IDs to the pod's supervisor, which applies the kernel's rules
-(``set_ids.py``) to emulated IDs. A thread is in one of these states:
-
-========  ==================================  ======================================================================
-state     emulated IDs                        what happens
-========  ==================================  ======================================================================
-root      all 0                               nothing, until a call changes one
-followed  not those that the kernel reports   getuid(2) and its relatives return them, and children inherit them;
-                                              when root is given up, the thread is made to call unshare(2)
-switched  those of its new user namespace     calls that would change one fail; it has lost root's capabilities
-========  ==================================  ======================================================================
-
-A process with threads, such as gosu, cannot enter a user namespace. It stays followed, and is switched when it executes
-a program.
-
-The same filter passes chown(2) to ``recorder.py``. README.md explains when and why a thread is traced.
-
-This separates nothing and grants nothing: on the host, the process has the same IDs before and after.
+The pod's supervisor forks it for the first container. It is a process of its own because it enters volumes, which may
+hang, and because the supervisor blocks while it sets up a container. If it dies, the kernel kills the traced threads.
 """
 
 import errno
 import json
 import os
+import resource
 import select
+import signal
 import socket
-import struct
-from collections.abc import Callable
+import sys
 from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation import calls
-from knarr.cri_runtime.id_emulation.caller import Caller
-from knarr.cri_runtime.id_emulation.programs import Program
-from knarr.cri_runtime.id_emulation.recorder import Recorder
-from knarr.cri_runtime.id_emulation.set_ids import GROUP_CALLS, USER_CALLS, Credentials
-from knarr.cri_runtime.id_emulation.tracee import CALLS_MAX
-from knarr.cri_runtime.id_emulation.tracer import Tracer
+from knarr.cri_runtime.id_emulation.files import mount_id
+from knarr.cri_runtime.id_emulation.handlers import NewDescriptor
+from knarr.cri_runtime.id_emulation.model.credentials import Credentials
+from knarr.cri_runtime.id_emulation.mounts import Mounts
+from knarr.cri_runtime.id_emulation.paths import Unknown
+from knarr.cri_runtime.id_emulation.peers import Peers
+from knarr.cri_runtime.id_emulation.threads import Thread, Threads
+from knarr.cri_runtime.id_emulation.tracer import ORPHAN_TIMEOUT_S, Tracer
+from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux import ptrace
-from knarr.cri_runtime.linux.process import install_filter
-from knarr.cri_runtime.linux.seccomp_notify import NEW_LISTENER, Notification, wake_on_same_cpu
+from knarr.cri_runtime.linux.seccomp_notify import Listener, install_listener
+from knarr.cri_runtime.linux.syscalls32 import numbers_of
 from knarr.linux import procfs
-from knarr.linux.constants import PR_SET_NAME
-from knarr.linux.paths import Held
+from knarr.linux.constants import O_PATH, PR_SET_PDEATHSIG, SO_PASSCRED
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held, openat2
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from knarr.cri_runtime.id_emulation.settings import IdFilters, Origin
+    from knarr.cri_runtime.shim.spec import Spec
 
-NOTIFIED_CALLS = ptrace.names_by_number((*USER_CALLS, *GROUP_CALLS, *calls.CHOWN, "setgroups", "prctl", "ptrace"))
+NAME = "knarr-users"
 _MESSAGE_BYTES_MAX = 1 << 18
-_GROUPS_MAX = 65536
+_CAPABILITY_SETS = ("effective", "permitted", "inheritable", "bounding", "ambient", "no_new_privs")
+_OTHER_LISTENER = (
+    "another program already intercepts knarr's system calls, so users cannot be emulated: get subordinate IDs as "
+    "'ctl doctor' shows, or start knarr with 'ctl up --no-id-emulation'"
+)
+_NUMBERS = numbers_of(ptrace.MACHINE)
+_NUMBERS_32 = numbers_of("x86" if ptrace.IS_X86 else "arm")
 
 
-def install(filters: "IdFilters", origin: "Origin | None", is_root: bool, emulator: int) -> bool:
-    """Install the seccomp filters for ID emulation, and send their notification descriptor to the supervisor.
+class Emulator:
+    """The supervisor's handle of the emulator."""
 
-    ``emulator`` is the supervisor's socket. Return whether the supervisor will trace this process as soon as it sets
-    its name, which it must do before it executes its program. Raises OSError.
-    """
-    chosen = origin["recording"] if origin else filters
-    listener = -1
-    try:
-        if chosen["notified"]:
-            listener = install_filter(bytes.fromhex(chosen["notified"]), NEW_LISTENER)
-    except OSError as err:
-        if err.errno != errno.EBUSY:  # the whole node runs under a filter with a listener
-            raise
-        chosen = filters
-    if is_root and chosen["faked"]:
-        install_filter(bytes.fromhex(chosen["faked"]))
-    if listener < 0:
-        return False
-    with Held(listener), socket.socket(fileno=os.dup(emulator)) as sock:
-        rights = (socket.SOL_SOCKET, socket.SCM_RIGHTS, listener.to_bytes(4, "little"))
-        sock.sendmsg([json.dumps(origin).encode()], [rights])
-    return bool(origin and origin["recording"]["traced"])
+    def __init__(self) -> None:
+        self._socket: socket.socket | None = None
+
+    def socket(self, peers: str) -> int:
+        """Return the socket for :func:`join`, after starting the emulator if necessary. Raises OSError."""
+        if self._socket and select.select([self._socket], [], [], 0)[0]:  # it has died
+            self._socket.close()
+            self._socket = None
+        if self._socket is None:
+            own_end, other_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            with other_end:
+                other_end.setsockopt(socket.SOL_SOCKET, SO_PASSCRED, 1)
+                if os.fork() == 0:
+                    _main(other_end, peers)
+            self._socket = own_end
+        return self._socket.fileno()
 
 
-class IdEmulator:
-    """Emulates setuid(2), chown(2) and related calls for all processes of a pod, without blocking the event loop."""
-
-    def __init__(self, watch: Callable[[int, Callable[[], None]], None], forget: Callable[[int], None]) -> None:
-        """``watch`` registers a callback for a readable descriptor with the event loop, and ``forget`` removes it."""
-        self._watch = watch
-        self._forget = forget
-        self._sockets: tuple[socket.socket, ...] = ()
-        self.tracer = Tracer(NOTIFIED_CALLS.keys())
-
-    def socket(self) -> int:
-        """Return the socket to which container processes send their seccomp notification descriptors.
-
-        Raises OSError.
-        """
-        if not self._sockets:
-            self._sockets = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-            self._watch(self._sockets[0].fileno(), self._on_listener)
-        return int(self._sockets[1].fileno())
-
-    def _on_listener(self) -> None:
-        message, listeners, _, _ = socket.recv_fds(self._sockets[0], _MESSAGE_BYTES_MAX, 1)
-        recorder = None
-        with suppress(OSError):  # the container has already been removed
-            origin = json.loads(message.decode())
-            recorder = Recorder(origin) if origin else None
-        for listener in listeners:
-            self._serve(listener, recorder)
-
-    def _serve(self, listener: int, recorder: Recorder | None) -> None:
-        os.set_inheritable(listener, False)
-        wake_on_same_cpu(listener)
-        poll = select.poll()
-        poll.register(listener, select.POLLIN)
-
-        def on_readable() -> None:
-            events = dict(poll.poll(0)).get(listener, 0)
-            if events & select.POLLHUP:  # its last process has exited
-                self.tracer.forget_calls(listener)
-                self._forget(listener)
-                os.close(listener)
-            elif events & select.POLLIN:
-                with suppress(FileNotFoundError):  # a signal has canceled the call
-                    self._on_call(Notification(listener), recorder)
-
-        self._watch(listener, on_readable)
-
-    def _on_call(self, call: Notification, recorder: Recorder | None) -> None:
-        if call.architecture == ptrace.ARCHITECTURE:
-            name = NOTIFIED_CALLS.get(call.number)
-        else:
-            name = recorder.settings["compat_chowns"].get(str(call.number)) if recorder else None
-        if name in calls.CHOWN and recorder:
-            self._on_chown(call, name, recorder)
-        elif name == "prctl" and call.args[0] & 0xFFFFFFFF == PR_SET_NAME and recorder:
-            self._on_new_name(call, recorder)
-        elif name == "setgroups":
-            self._on_setgroups(call)
-        elif name == "ptrace":
-            self.tracer.give_way(call)
-        elif name in (*USER_CALLS, *GROUP_CALLS, "prctl"):
-            self._on_id_call(call, name, recorder)
-        else:
-            call.execute()
-
-    # --- owners
-
-    def _on_chown(self, call: Notification, name: str, recorder: Recorder) -> None:
-        tracee = self.tracer.tracees.get(call.tid)
-        if tracee is None:
-            credentials = _actual_credentials(call.tid) or Credentials.of(*recorder.owners.user)
-            self.tracer.attach(call.tid, credentials, recorder)  # this protects its further calls from signals
-            groups, is_blind = recorder.first_groups, True
-        else:
-            credentials, groups, is_blind = tracee.emulated, tracee.groups, tracee.is_blind
-        uid, gid = credentials.effective
-        is_switched = not (tracee and tracee.is_emulated)
-        if uid and (credentials.keeps_capabilities or (is_switched and _has_cap_chown(call.tid))):
-            uid = 0
-        call.respond(recorder.chown(name, Caller(call.tid, call.args), uid, [gid, *groups], is_blind))
-
-    def _on_setgroups(self, call: Notification) -> None:
-        count, address = call.args[0] & 0xFFFFFFFF, call.args[1]
-        if (tracee := self.tracer.tracees.get(call.tid)) and count <= _GROUPS_MAX:
-            with suppress(OSError, struct.error):  # the address is wrong
-                tracee.groups = [*struct.unpack(f"={count}I", Caller(call.tid, call.args).read(address, 4 * count))]
-        call.respond()
-
-    def _on_new_name(self, call: Notification, recorder: Recorder) -> None:
-        """Handle the first call of a container's process, or one by which BusyBox runs an applet without an exec."""
-        if recorder.first_ids:
-            if not self.tracer.attach(call.tid, Credentials.of(*recorder.first_ids), recorder):
-                recorder.owners.records.note_incomplete()
-            recorder.first_ids = None
-        elif tracee := self.tracer.tracees.get(call.tid):
-            with suppress(OSError):
-                program = Program([Caller(call.tid, call.args).text(1)], knows_arguments=False)
-                if program.traced - tracee.program.traced:
-                    tracee.program = program
-                    if self.tracer.start_stepping(call.tid):
-                        return
-        call.execute()
-
-    # --- users
-
-    def _on_id_call(self, call: Notification, name: str, recorder: Recorder | None) -> None:
-        tracee = self.tracer.find(call.tid)
-        before = tracee.emulated if tracee and tracee.is_emulated else _actual_credentials(call.tid)
-        if before is None:
-            return call.execute()
+def join(spec: "Spec", emulator: int) -> None:
+    """Make the emulator answer the calls of this process, which is setting up a container. Raises OSError."""
+    process = spec["process"]
+    settings = spec["emulation"]
+    ids = {name: process[name] for name in ("uid", "gid", "groups", *_CAPABILITY_SETS)}  # type: ignore[literal-required]
+    message = json.dumps({**ids, "mounts": settings["mounts"]}).encode()
+    with socket.socket(fileno=os.dup(emulator)) as sock:
         try:
-            after = before.after_call(name, call.args)
+            listener = install_listener(bytes.fromhex(settings["filter"]))
         except OSError as err:
-            return call.respond(err.errno or errno.EPERM)
-        if after != before:
-            if tracee is None and (tracee := self.tracer.attach(call.tid, before, recorder)):
-                tracee.is_released = True  # the caller needs a tracer only until it is switched
-            if tracee is None:  # a debugger traces the thread, the host forbids ptrace(2), or the thread is gone
-                return call.execute()
-            tracee.calls_left = CALLS_MAX
-            if self.tracer.start_stepping(call.tid):
-                return None
-        # PR_SET_KEEPCAPS needs no mapped ID, so the kernel can run it. It would refuse the other calls.
-        if name == "prctl":
-            call.execute()
-        else:
-            call.respond()
-        if tracee and after != before:  # only now, since a call that a signal has canceled comes again
-            tracee.emulated = after
-        return None
+            raise OSError(err.errno, _OTHER_LISTENER) if err.errno == errno.EBUSY else err from None
+        with Held(listener):
+            socket.send_fds(sock, [message], [listener])
+    os.getuid()  # this waits until the emulator traces the process, so that it also sees a fork
 
 
-def _has_cap_chown(tid: int) -> bool:
-    with suppress(OSError):  # the thread is gone
-        return bool(int(procfs.status(tid)["CapEff"], 16) & 1)
-    return False
-
-
-def _actual_credentials(tid: int) -> Credentials | None:
-    """Return a thread's IDs in the kernel, or None if the thread is gone or has created its own user namespace."""
+def _main(sock: socket.socket, peers: str) -> None:
     try:
-        if os.path.samefile(f"/proc/{tid}/ns/user", "/proc/self/ns/user"):
-            return Credentials.of(0, 0)
-        uid, gid = (int(procfs.read(tid, file).split()[0]) for file in ("uid_map", "gid_map"))
-        return Credentials.of(uid, gid) if uid else None
-    except (OSError, IndexError):
-        return None
+        this.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+        this.set_name(NAME)
+        signal.set_wakeup_fd(-1)
+        signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGCHLD, signal.SIGTERM))
+        this.close_all_but([sock.fileno()], above=2)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+        os.chdir("/proc/self/fd")
+        _Server(sock, Peers(peers)).run()
+    except BaseException:
+        sys.excepthook(*sys.exc_info())
+    finally:
+        os._exit(0)
+
+
+class _Server:
+    def __init__(self, sock: socket.socket, peers: Peers) -> None:
+        self._socket = sock
+        self._threads = Threads(peers)
+        self._tracer = Tracer(self._threads)
+        self._listeners: dict[int, tuple[Listener, Thread]] = {}
+        """The listener of each container and exec, with its first process, by descriptor."""
+        self._handlers = {
+            architecture: {numbers[name]: handler for name, handler in handlers.items() if name in numbers}
+            for architecture, numbers, handlers in (
+                (ptrace.ARCHITECTURE, _NUMBERS, calls.HANDLERS | {"ptrace": self._tracer.give_way}),
+                (ptrace.ARCHITECTURE_32, _NUMBERS_32, calls.HANDLERS_32 | {"ptrace": self._tracer.give_way}),
+            )
+        }
+        self._always = {self._tracer.give_way, calls.HANDLERS["execve"], calls.HANDLERS["execveat"]}
+        """The handlers that also apply while a container is set up."""
+        # Unlike epoll, poll(2) lets the kernel wake this process on the CPU of the caller.
+        self._poll = select.poll()
+
+    def run(self) -> None:
+        """Serve until the supervisor has exited."""
+        children = syscall("signalfd4", -1, (1 << signal.SIGCHLD - 1).to_bytes(8, sys.byteorder), 8, os.O_NONBLOCK)
+        for fd in (children, self._socket.fileno()):
+            self._poll.register(fd, select.POLLIN)
+        tracer = self._tracer
+        while True:
+            for fd, events in self._poll.poll(ORPHAN_TIMEOUT_S * 1000 if tracer.has_newborn else None):
+                if fd == children:
+                    os.read(children, 4096)
+                    tracer.handle_events()
+                elif fd not in self._listeners:
+                    if not self._accept():
+                        return
+                elif events & select.POLLIN:
+                    self._on_call(*self._listeners[fd])
+                elif events & select.POLLHUP:  # its last process has exited
+                    self._poll.unregister(fd)
+                    del self._listeners[fd]
+                    os.close(fd)
+            if tracer.has_newborn:
+                tracer.handle_events()
+
+    def _accept(self) -> bool:
+        """Receive a message of :func:`join`. Return False if the supervisor has exited."""
+        message, ancillary, _, _ = self._socket.recvmsg(_MESSAGE_BYTES_MAX, 128)
+        if not message:
+            return False
+        values = {kind: int.from_bytes(data[:4], sys.byteorder) for _, kind, data in ancillary}
+        fd = values.pop(socket.SCM_RIGHTS)
+        (pid,) = values.values()
+        fields = json.loads(message.decode())
+        first = Credentials(fields["uid"], fields["gid"], fields["groups"])
+        first = first.changed(**{name: fields[name] for name in _CAPABILITY_SETS})
+        try:
+            thread = Thread(pid, first, _read_mounts(pid, fields["mounts"]), self._threads)
+            self._listeners[fd] = Listener(fd), thread.child(pid)
+            thread.is_set_up = False
+            self._tracer.attach(thread)
+        except OSError:  # it was killed
+            self._listeners.pop(fd, None)
+            os.close(fd)
+        else:
+            self._poll.register(fd, select.POLLIN)
+        return True
+
+    def _on_call(self, listener: Listener, first: Thread) -> None:
+        try:
+            call, tid, number, architecture, *args = listener.receive()
+        except FileNotFoundError:  # a signal has canceled the call
+            return
+        thread = result = None
+        try:
+            thread = self._threads.traced.get(tid) or self._threads.inherit(tid, first)
+            handler = self._handlers[architecture].get(number)
+            if thread.unanswered:
+                result = _repeated_result(thread, number, args)
+            if result is None and handler and ((thread.is_set_up and thread.is_emulated) or handler in self._always):
+                result = handler(thread, *args)
+        except OSError as err:
+            result = -(err.errno or errno.EIO)
+        except Unknown:
+            pass
+        try:
+            _answer(listener, call, result)
+        except FileNotFoundError:
+            # Before Linux 5.19, a signal can cancel the call even now. The thread repeats it, but mkdir(2) would fail.
+            if thread and result is not None:
+                thread.unanswered = number, args, result
+
+
+def _answer(listener: Listener, call: int, result: int | NewDescriptor | None) -> None:
+    if result is None:
+        listener.execute(call)
+    elif isinstance(result, int):
+        listener.respond(call, result)
+    else:
+        try:
+            listener.respond_with_file(call, result.fd, result.closes_on_exec)
+        except ProcessLookupError:
+            raise FileNotFoundError from None
+        except OSError as err:
+            listener.respond(call, -(err.errno or errno.EIO))
+
+
+def _repeated_result(thread: Thread, number: int, args: list[int]) -> int | NewDescriptor | None:
+    """Return the result that a thread has missed, if this is the same call again."""
+    assert thread.unanswered
+    known_number, known_args, result = thread.unanswered
+    if (known_number, known_args) != (number, args):
+        return None  # a signal handler makes this call
+    thread.unanswered = None
+    return result
+
+
+def _read_mounts(pid: int, kinds: dict[str, str]) -> Mounts:
+    given: dict[int, str] = {}
+    with Held(os.open(f"/proc/{pid}/root", O_PATH)) as root:
+        for target, kind in kinds.items():
+            # Another mount may hide the target, or the container may have removed it.
+            with suppress(OSError), Held(openat2(root, target, O_PATH)) as fd:
+                given.setdefault(mount_id(fd), kind)
+        return Mounts(os.fstat(root).st_dev, given, procfs.mounts(pid))

@@ -2,6 +2,7 @@
 
 Such files belong to root on disk. Their real owners are stored beside the layer's directory, in ``<directory>.owners``.
 That file is a JSON object that maps each path to its user, group and mode, and exists only if the layer needs it.
+Before a container first uses the layer, :func:`record_owners` copies those owners to the files' records.
 
 Paths in this package are relative to the root of the image, as in ``etc/passwd``, and contain no symbolic links.
 """
@@ -9,16 +10,21 @@ Paths in this package are relative to the root of the image, as in ``etc/passwd`
 import errno
 import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
 
+from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH, RESOLVE_BENEATH, RESOLVE_NO_SYMLINKS
+from knarr.linux.owner_records import Owner, fd_path
 from knarr.linux.paths import Held, openat2
 from knarr.linux.privileges import PRIVILEGES
 
-Owner = tuple[int, int]
 Owners = dict[str, list[int]]
-ROOT: Owner = (0, 0)
 SUFFIX = ".owners"
+_RECORDED = f"{owner_records.PREFIX}recorded"
+"""The extended attribute of a layer's directory which says that the files have their records."""
 _NAMES_MAX = 15
 """How many names of the maximum length fit into the path argument of a system call."""
 
@@ -51,56 +57,52 @@ def open_in_layer(layer: str, path: str) -> int | None:
     return fd
 
 
-class ImageFile:
-    """A file of an image, with its owner in the image, its status on disk, and the layer that has it."""
+def record_owners(layers: Iterable[Path]) -> None:
+    """Give each file that has another owner on disk a record, unless that has been done. Blocks, and raises OSError."""
+    for layer in layers if PRIVILEGES.is_confined else ():
+        if not os.path.exists(f"{layer}{SUFFIX}") or _RECORDED in os.listxattr(layer):
+            continue
+        for path, (uid, gid, _) in read_owners(str(layer)).items():
+            if (fd := open_in_layer(str(layer), path)) is not None:
+                with Held(fd):
+                    owner_records.write(fd_path(fd), os.fstat(fd), (uid, gid))
+        os.setxattr(layer, _RECORDED, b"")
 
-    def __init__(self, owner: Owner, st: os.stat_result, layer: str) -> None:
+
+def forget_records(layer: Path) -> None:
+    """Make :func:`record_owners` repeat its work, because some of the layer's files have been replaced."""
+    with suppress(OSError):  # it has not been done
+        os.removexattr(layer, _RECORDED)
+
+
+class ImageFile:
+    """A file of an image, with its owner in the image and its status on disk."""
+
+    def __init__(self, owner: Owner, st: os.stat_result) -> None:
         self.owner = owner
-        self.layer = layer
         self.st = st
 
 
 class ImageOwners:
-    """Finds the files of an image that do not belong to root."""
+    """Finds the files of an image whose layers are ``lower``, topmost first. The methods raise OSError."""
 
     def __init__(self, lower: Sequence[str]) -> None:
-        """Use the layers ``lower``, topmost first. Their records are read when they are first needed."""
         self._lower = lower
-        self._records: list[Owners] | None = None
 
-    @property
-    def records(self) -> list[Owners]:
-        """The record of each layer. Raises OSError."""
-        if self._records is None:
-            self._records = [read_owners(layer) for layer in self._lower]
-        return self._records
-
-    def forget(self) -> None:
-        """Free the memory of the records until they are needed again."""
-        self._records = None
-
-    def find(self, path: str) -> ImageFile | None:
-        """Return the topmost file at ``path``, or None if there is none or if it belongs to root. Raises OSError."""
-        if PRIVILEGES.has_one_id and not any(path in owners for owners in self.records):
-            return None
-        file = self.topmost(path)
-        return file if file and file.owner != ROOT else None
+    @cached_property
+    def _owners(self) -> list[Owners]:
+        return [read_owners(layer) for layer in self._lower]
 
     def topmost(self, path: str) -> ImageFile | None:
-        """Like :meth:`find`, but slower, and also for a file of root."""
-        for layer, owners in zip(self._lower, self.records, strict=True):
+        """Return the topmost file at ``path``, or None if there is none."""
+        for layer, owners in zip(self._lower, self._owners, strict=True):
             if (fd := open_in_layer(layer, path)) is not None:
                 with Held(fd):
                     st = os.fstat(fd)
                 uid, gid, *_ = owners.get(path, (st.st_uid, st.st_gid))
-                return ImageFile((uid, gid), st, layer)
+                return ImageFile((uid, gid), st)
         return None
 
-    def owner_of(self, path: str) -> Owner:
-        """Return the owner of a file that the image has. Raises OSError."""
-        file = self.find(path)
-        return file.owner if file else ROOT
-
     def paths(self) -> Iterator[str]:
-        """Yield each path for which a layer has a record. A higher layer may have replaced that file."""
-        return iter({path: None for owners in self.records for path in owners})
+        """Yield each path that has another owner on disk in some layer. A higher layer may have replaced that file."""
+        return iter({path: None for owners in self._owners for path in owners})

@@ -1,9 +1,8 @@
-"""Chooses owners for the files that containers wrote while their rootless node had a single user ID.
+"""Chooses owners for the files that knarr 0.8 and earlier have stored in volumes on a node with a single user ID.
 
-On such a node, every file belongs to root, and yet every user of a container can use it. When the node gets subordinate
-IDs, the other users would lose that access. Owners are not recorded in volumes, nor by knarr 0.7 and earlier, so they
-are inferred from the container and its image. Only files of root get a new owner, so a wrong choice cannot create
-a setuid-root program.
+These files have no records, and every user of a container can use them. When the node gets subordinate IDs, the other
+users would lose that access, so an owner is inferred from the container and its image. Only files of root get a new
+owner, so a wrong choice cannot create a setuid-root program.
 
 ``ctl/local/host/rootless/id_changes.py`` marks the affected data. All IDs here are those inside the container. This
 module is pure (it does no I/O).
@@ -23,15 +22,3 @@ def of_volume(user: Ids, mount_point: Ids | None, is_readonly: bool) -> Ids | No
     if user[0]:
         return user
     return mount_point if mount_point and mount_point[0] else None
-
-
-def of_layer_entry(user: Ids, in_image: Ids | None, parent: Ids, is_directory: bool) -> Ids:
-    """Return the owner for an entry in a container's writable layer.
-
-    ``in_image`` is the owner of the same path in the image, if it exists. ``parent`` is the owner of its directory.
-    """
-    if in_image is not None and is_directory:  # overlayfs has copied it, because something below it was changed
-        return in_image
-    if user[0]:
-        return user
-    return in_image or parent

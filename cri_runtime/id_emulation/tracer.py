@@ -1,176 +1,169 @@
-"""Traces the threads of a pod with ptrace(2), keeps signals from failing their calls, and gives way to debuggers."""
+"""Follows the threads of a pod through fork(2), execve(2) and their exits, and gives way to debuggers."""
 
 import os
 import signal
-from collections.abc import Container
+import struct
+import time
 from contextlib import suppress
 
-from knarr.cri_runtime.id_emulation.recorder import Recorder
-from knarr.cri_runtime.id_emulation.set_ids import Credentials
-from knarr.cri_runtime.id_emulation.tracee import Tracee
+from knarr.cri_runtime.id_emulation import memory, signals
+from knarr.cri_runtime.id_emulation.model.credentials import EFFECTIVE, REAL
+from knarr.cri_runtime.id_emulation.paths import INT
+from knarr.cri_runtime.id_emulation.threads import Thread, Threads
 from knarr.cri_runtime.linux import ptrace
-from knarr.cri_runtime.linux.seccomp_notify import Notification
 from knarr.linux import procfs
 
 STOP_SIGNALS = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
-FAULT_SIGNALS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGTRAP)
-ORPHAN_TIMEOUT_S = 10
-"""How long a new thread waits for its parent to report it. A parent that is killed during fork(2) never does."""
-_OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC | ptrace.O_TRACESECCOMP | ptrace.O_CHILDREN
+ORPHAN_TIMEOUT_S = 0.1
+"""How long a new thread waits for its creator to report it, before it is checked whether the creator was killed."""
+AT_UID, AT_EUID, AT_GID, AT_EGID, AT_SECURE = 11, 12, 13, 14, 23
+_OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC | ptrace.O_CHILDREN | ptrace.O_EXITKILL
+_ALL_THREADS = 0x40000000
+"""__WALL."""
+_PAGE_BYTES = 4096
 
 
 class Tracer:
-    """The traced threads of a pod. The supervisor must pass on all results of waitpid(2), and each SIGALRM."""
+    """Keeps the table of a pod's threads up to date."""
 
-    def __init__(self, notified_calls: Container[int]) -> None:
-        """``notified_calls`` has the numbers of the calls that may wait for the supervisor."""
-        self._notified_calls = notified_calls
-        self.tracees: dict[int, Tracee] = {}
-        self._early_stops: dict[int, int] = {}
-        """The wait statuses of new threads that stopped before their parent's fork event arrived."""
-        self._debuggers: dict[int, Notification] = {}
-        """The ptrace(2) calls of debuggers, by the thread that must be released first."""
+    def __init__(self, threads: Threads) -> None:
+        self._threads = threads
+        self._signals = signals.Signals()
+        self._newborn: dict[int, float] = {}
+        """When each new thread has stopped whose creator has not reported it yet."""
+        self._last_killed: Thread | None = None
+        self._leaving: set[int] = set()
+        """The threads that a debugger waits for."""
 
-    def attach(self, tid: int, credentials: Credentials, recorder: Recorder | None) -> Tracee | None:
-        """Start tracing a thread without interrupting it. Return None if that is not possible."""
+    def attach(self, thread: Thread) -> None:
+        """Start tracing the first process of a container or an exec. Raises OSError if it has exited."""
         try:
-            ptrace.request(ptrace.SEIZE, tid, _OPTIONS)
-        except OSError:
-            return None
-        tracee = self.tracees[tid] = Tracee(tid, credentials, credentials, recorder)
-        return tracee
+            ptrace.request(ptrace.SEIZE, thread.tid, _OPTIONS)
+        except PermissionError:  # the host forbids ptrace(2), or a developer traces knarr
+            self._threads.add_untraced(thread)
+        else:
+            self._threads.traced[thread.tid] = thread
 
-    def find(self, tid: int) -> Tracee | None:
-        """Return the state of a thread, after checking that it is still traced."""
-        with suppress(OSError):
-            if tid in self.tracees and int(procfs.status(tid)["TracerPid"]) != os.getpid():
-                del self.tracees[tid]  # an untraced thread has executed a program, and has taken the ID of its process
-        return self.tracees.get(tid)
+    @property
+    def has_newborn(self) -> bool:
+        """Whether :meth:`handle_events` must be called again within ``ORPHAN_TIMEOUT_S``."""
+        return bool(self._newborn)
 
-    def start_stepping(self, tid: int) -> bool:
-        """Make a thread that waits for the supervisor stop at the exit of its call.
-
-        Return True if this has canceled the call, which the thread then repeats.
-        """
-        if self.tracees[tid].is_stepping:
-            return False
-        with suppress(OSError):  # it was killed
-            ptrace.request(ptrace.INTERRUPT, tid)
-        return True
-
-    # --- debuggers
-
-    def give_way(self, call: Notification) -> None:
+    def give_way(self, caller: Thread, kind: int, target: int, *_: int) -> int | None:
         """Handle a debugger's request to trace a thread, which can have only one tracer."""
-        tid = call.tid if call.args[0] == ptrace.TRACEME else self._translate(call.args[1] & 0xFFFFFFFF, call.tid)
-        if tid is None or not self._release(tid):
-            call.execute()
-        elif tid != call.tid:
-            self._debuggers[tid] = call
+        thread = caller if kind == ptrace.TRACEME else self._threads.with_inner_id(caller, target & INT)
+        if thread is None or not thread.is_traced or procfs.Stat(thread.tid).has_exited:
+            return None
+        self._leaving.add(thread.tid)
+        ptrace.request(ptrace.INTERRUPT, thread.tid)
+        if not caller.is_traced:
+            self._wait_until_gone(thread)
+            return None
+        # The caller stops too, and then repeats its call, until the thread has been released.
+        ptrace.request(ptrace.INTERRUPT, caller.tid)
+        return -ptrace.ERESTARTNOINTR
 
-    def forget_calls(self, listener: int) -> None:
-        """Drop the waiting calls of a seccomp listener that is about to be closed."""
-        self._debuggers = {tid: call for tid, call in self._debuggers.items() if call.listener != listener}
+    def _wait_until_gone(self, thread: Thread) -> None:
+        deadline = time.monotonic() + 1
+        while thread.tid in self._leaving and time.monotonic() < deadline:
+            time.sleep(0.001)
+            self.handle_events()
 
-    def _translate(self, inner_tid: int, caller: int) -> int | None:
-        """Return the traced thread that has the ID ``inner_tid`` in the PID namespace of ``caller``."""
-        for tid in self.tracees:
-            with suppress(OSError):
-                status = procfs.status(tid)
-                is_match = int(status["NSpid"].split()[-1]) == inner_tid and not status["State"].startswith("Z")
-                if is_match and procfs.namespace(tid, "pid") == procfs.namespace(caller, "pid"):
-                    return tid
-        return None
+    def handle_events(self) -> None:
+        """Handle all stops and exits that are due."""
+        with suppress(ChildProcessError):
+            while (event := os.waitpid(-1, os.WNOHANG | _ALL_THREADS))[0]:
+                self._on_status(*event)
+        for tid, stopped_at in [*self._newborn.items()]:
+            if time.monotonic() - stopped_at >= ORPHAN_TIMEOUT_S and self._last_killed and _is_orphan(tid):
+                self._add_child(self._last_killed, tid)
 
-    def _release(self, tid: int) -> bool:
-        """Stop tracing a thread if possible. Return True if it was interrupted for that, and will repeat its call."""
-        tracee = self.tracees.get(tid)
-        if tracee is None or tracee.must_stay_traced:
-            return False
-        tracee.is_released = True
-        with suppress(OSError):  # it was killed
-            ptrace.request(ptrace.INTERRUPT, tid)
-        return True
-
-    def _detach(self, tid: int, pending_signal: int) -> None:
-        ptrace.request(ptrace.DETACH, tid, pending_signal)
-        self.tracees[tid].note_if_unobserved()
-        self._forget(tid)
-
-    def _forget(self, tid: int) -> None:
-        tracee = self.tracees.pop(tid, None)
-        if tracee and tracee.recorder and not tracee.recorder.settings["is_build"]:
-            tracee.recorder.owners.image.forget()  # a supervisor lives as long as its pod, and must stay small
-        if debugger := self._debuggers.pop(tid, None):
-            with suppress(OSError):  # a signal has canceled the call
-                debugger.execute()
-
-    # --- stops
-
-    def on_status(self, tid: int, status: int) -> bool:
-        """Handle a result of waitpid(2). Return True if it was a ptrace stop, which the caller should then ignore."""
-        if not os.WIFSTOPPED(status):
-            self._forget(tid)
-            self._take_early_stop(tid)
-            return False
+    def _on_status(self, tid: int, status: int) -> None:
         event = status >> 16
-        if tid in self.tracees or event == ptrace.EVENT_EXEC:
-            with suppress(OSError):  # it was killed; its exit follows
+        if not os.WIFSTOPPED(status):
+            self._newborn.pop(tid, None)
+            thread = self._forget(tid)
+            # A thread that is killed during fork(2) never reports its child. Other threads can kill it by exiting.
+            if thread and (os.WIFSIGNALED(status) or self._last_killed is None):
+                self._last_killed = thread
+        elif tid in self._threads.traced or event == ptrace.EVENT_EXEC:
+            with suppress(OSError):  # it was killed, and its exit follows
                 self._on_stop(tid, os.WSTOPSIG(status), event)
-            return True
-        if event == ptrace.EVENT_STOP:
-            self._early_stops[tid] = status
-            signal.alarm(ORPHAN_TIMEOUT_S)
-        return event == ptrace.EVENT_STOP
+        else:
+            self._newborn[tid] = time.monotonic()
 
-    def on_alarm(self) -> None:
-        """Let the threads run that have waited in vain for their parent's fork event."""
-        while self._early_stops:
-            with suppress(OSError):
-                ptrace.request(ptrace.DETACH, self._early_stops.popitem()[0])
+    def _forget(self, tid: int) -> Thread | None:
+        self._signals.forget(tid)
+        self._leaving.discard(tid)
+        return self._threads.remove(tid)
 
-    def _take_early_stop(self, tid: int) -> int | None:
-        status = self._early_stops.pop(tid, None)
-        if status is not None and not self._early_stops:
-            signal.alarm(0)
-        return status
+    def _add_child(self, creator: Thread, tid: int) -> None:
+        self._threads.traced.setdefault(tid, creator.child(tid))
+        if self._newborn.pop(tid, None) is not None:
+            with suppress(OSError):  # it was killed
+                ptrace.request(ptrace.CONT, tid)
 
     def _on_stop(self, tid: int, number: int, event: int) -> None:
         if event == ptrace.EVENT_EXEC:
-            # A thread that executes a program takes the ID of its process. The event has its former ID.
-            self.tracees[tid] = self.tracees.pop(ptrace.event_message(tid)).after_exec(tid)
-        tracee = self.tracees[tid]
-        # The SIGTRAP of an event or a system call comes from ptrace(2). Any other signal must be passed on.
-        pending_signal = 0 if event or number == ptrace.SYSCALL_STOP else number
+            self._on_exec(tid)
+        thread = self._threads.traced[tid]
+        pending_signal = 0
         if event in ptrace.EVENTS_OF_CHILDREN:
-            child = ptrace.event_message(tid)
-            self.tracees[child] = tracee.child(child)
-            if (status := self._take_early_stop(child)) is not None:
-                self.on_status(child, status)
-        elif event == ptrace.EVENT_SECCOMP:
-            tracee.on_seccomp_stop()
+            self._add_child(thread, ptrace.event_message(tid))
         elif number == ptrace.SYSCALL_STOP:
-            tracee.on_syscall_stop()
-        elif pending_signal in FAULT_SIGNALS and _is_fatal_for_init(tid, pending_signal):
-            return self._detach(tid, pending_signal)
-        elif pending_signal and ptrace.interrupted_call(tid) in self._notified_calls:
-            tracee.defer_signals()  # the kernel queues a signal again if it is blocked when the thread resumes
-
-        if tracee.is_released and not tracee.needs_tracer:
-            return self._detach(tid, pending_signal)
+            self._signals.release(tid)
+        elif not event and signals.is_fatal_for_init(thread, number):
+            return self._detach(thread, number)
+        elif not event:
+            pending_signal = self._signals.deliver(thread, number)
+        is_holding = self._signals.is_holding(tid)
+        if tid in self._leaving and not is_holding:
+            return self._detach(thread, pending_signal)
         if event == ptrace.EVENT_STOP and number in STOP_SIGNALS:
             # CONT would undo the stop signal. With LISTEN, the thread stays stopped until it gets SIGCONT.
             return ptrace.request(ptrace.LISTEN, tid)
-        tracee.is_stepping = tracee.needs_steps()
-        if not tracee.is_stepping:
-            tracee.note_if_unobserved()
-        return ptrace.request(ptrace.SYSCALL if tracee.is_stepping else ptrace.CONT, tid, pending_signal)
+        return ptrace.request(ptrace.SYSEMU if is_holding else ptrace.CONT, tid, pending_signal)
+
+    def _detach(self, thread: Thread, pending_signal: int) -> None:
+        ptrace.request(ptrace.DETACH, thread.tid, pending_signal)
+        self._forget(thread.tid)
+        self._threads.add_untraced(thread)
+
+    def _on_exec(self, tid: int) -> None:
+        # A thread that executes a program takes the ID of its process. The event has its former ID.
+        former = self._threads.traced[ptrace.event_message(tid)]
+        if former.tid != tid:
+            self._forget(tid)
+            self._forget(former.tid)
+            self._threads.traced[tid] = former.child(tid)
+            self._threads.traced[tid].after_exec = former.after_exec
+        thread = self._threads.traced[tid]
+        is_secure = thread.finish_exec()
+        uids, gids = thread.credentials.uids, thread.credentials.gids
+        values = {AT_UID: uids[REAL], AT_EUID: uids[EFFECTIVE], AT_GID: gids[REAL], AT_EGID: gids[EFFECTIVE]}
+        if (is_secure or any(values.values())) and thread.is_emulated:
+            with suppress(OSError):
+                _set_auxiliary_values(tid, {**values, AT_SECURE: is_secure})
 
 
-def _is_fatal_for_init(tid: int, number: int) -> bool:
-    """Return whether a thread of a container's process 1 has no handler for a fault, such as SIGSEGV.
+def _is_orphan(tid: int) -> bool:
+    """Return whether a new thread's creator is gone. Otherwise, it is runnable or has stopped to report the thread."""
+    with suppress(OSError):  # one of them has just exited
+        status = procfs.status(tid)
+        creator = int(status["PPid"] if int(status["Tgid"]) == tid else status["Tgid"])
+        return not any(procfs.Stat(thread).state in "RDt" for thread in procfs.threads(creator))
+    return False
 
-    The kernel does not kill such a process while it is traced, so it would repeat the faulty instruction forever.
-    """
-    status = procfs.status(tid)
-    return status["NStgid"].split()[-1] == "1" and not int(status["SigCgt"], 16) >> (number - 1) & 1
+
+def _set_auxiliary_values(tid: int, values: dict[int, int]) -> None:
+    """Change a new program's auxiliary vector, from which C libraries learn about setuid. See getauxval(3)."""
+    address, word_bytes = ptrace.stack_of(tid)
+    entry = struct.Struct("=QQ" if word_bytes == 8 else "=II")
+    vector = os.fsencode(procfs.read(tid, "auxv")).rstrip(b"\0")
+    vector += bytes(-len(vector) % entry.size)
+    stack = b""
+    while (offset := stack.find(vector)) < 0:  # it follows the pointers to the arguments and the environment
+        end = address + len(stack)
+        stack += memory.read(tid, end, _PAGE_BYTES - end % _PAGE_BYTES)
+    changed = b"".join(entry.pack(key, values.get(key, value)) for key, value in entry.iter_unpack(vector))
+    memory.write(tid, address + offset, changed)

@@ -1,42 +1,35 @@
-"""Traces a thread, and makes it execute a system call. Source: ptrace(2), and syscall(2) for the registers."""
+"""Traces a thread, and changes its system calls. Source: ptrace(2), and syscall(2) for the registers."""
 
 import ctypes
 import os
 import struct
 
 from knarr.linux.libc import syscall
-from knarr.linux.syscalls import NUMBERS, number_of
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-    from typing import Any
-
-TRACEME, PEEKTEXT, ATTACH = 0, 1, 16
-CONT, DETACH, SYSCALL, SEIZE, INTERRUPT, LISTEN = 7, 17, 24, 0x4206, 0x4207, 0x4208
-GETEVENTMSG, GETREGSET, SETREGSET, GETSIGMASK, SETSIGMASK = 0x4201, 0x4204, 0x4205, 0x420A, 0x420B
-GET_SYSCALL_INFO = 0x420E
-O_TRACESYSGOOD, O_TRACEEXEC, O_TRACESECCOMP = 0x1, 0x10, 0x80
-EVENT_EXEC, EVENT_SECCOMP, EVENT_STOP = 4, 7, 128
+TRACEME, PEEKTEXT, CONT, ATTACH, DETACH, SYSCALL, SYSEMU = 0, 1, 7, 16, 17, 24, 31
+GETEVENTMSG, GETSIGINFO, GETREGSET, SETREGSET = 0x4201, 0x4202, 0x4204, 0x4205
+SEIZE, INTERRUPT, LISTEN, GETSIGMASK, SETSIGMASK, GET_SYSCALL_INFO = 0x4206, 0x4207, 0x4208, 0x420A, 0x420B, 0x420E
+O_TRACESYSGOOD, O_TRACEEXEC, O_EXITKILL = 0x1, 0x10, 0x100000
+EVENT_EXEC, EVENT_STOP = 4, 128
 O_CHILDREN, EVENTS_OF_CHILDREN = 0x2 | 0x4 | 0x8, (1, 2, 3)
 """The ptrace options and event numbers for tracing fork(2), vfork(2) and clone(2)."""
 SYSCALL_STOP = 0x85
 """The stop signal at the entry and the exit of a system call: SIGTRAP, with the bit of O_TRACESYSGOOD."""
-EXIT = 2
-ERESTARTSYS = 512
-"""The kernel's internal error for a call that a signal has interrupted. It becomes EINTR, or the call is repeated."""
+ERESTARTSYS, ERESTARTNOINTR, ERESTARTNOHAND = 512, 513, 514
+"""The kernel's internal errors for a call that a signal has interrupted.
+
+The call is repeated if the signal's handler has SA_RESTART, in any case, or only if no handler runs, respectively.
+"""
 ALL_SIGNALS = 2**64 - 1
-NT_PRSTATUS = 1
 
 MACHINE = os.uname().machine
-ARCHITECTURE = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}.get(MACHINE)
-"""The AUDIT_ARCH value of native 64-bit system calls."""
-LAYOUTS = {"x86_64": (27, 10, (14, 13, 12, 7, 9), 16, 2), "aarch64": (34, 8, (0, 1, 2, 3, 4), 32, 4)}
-"""The register layout of each architecture, as (register count, index of the system call number, indexes of the first
-five arguments, index of the program counter, length of the system call instruction).
-"""
-RESULT_REGISTERS = {"x86_64": 10, "aarch64": 0}
-_ORIG_RAX = 15
+IS_X86 = MACHINE == "x86_64"
+ARCHITECTURE, ARCHITECTURE_32 = (0xC000003E, 0x40000003) if IS_X86 else (0xC00000B7, 0x40000028)
+"""The AUDIT_ARCH values of the system calls of 64-bit programs and of 32-bit programs."""
+_NT_PRSTATUS = 1
+_REGISTER_COUNT, _NUMBER, _RESULT, _COUNTER = (27, 15, 10, 16) if IS_X86 else (34, 8, 0, 32)
+_ARGUMENTS = (14, 13, 12, 7, 9, 8) if IS_X86 else (0, 1, 2, 3, 4, 5)
+_CALL_INSTRUCTION_BYTES = 2 if IS_X86 else 4
 _SVC_INSTRUCTION = 0xD4000001
 
 
@@ -52,63 +45,19 @@ def _query(kind: int, tid: int, layout: str) -> tuple[int, ...]:
 
 
 def event_message(tid: int) -> int:
-    """Return the ptrace event message, which is the former thread ID after an exec or the child's ID after a fork.
-
-    Raises OSError.
-    """
-    return int(_query(GETEVENTMSG, tid, "<Q")[0])
+    """Return the former thread ID after an exec, or the child's ID after a fork. Raises OSError."""
+    return _query(GETEVENTMSG, tid, "<Q")[0]
 
 
-class SyscallStop:
-    """The system call at which a traced thread has stopped.
-
-    ``number`` and ``args`` are valid on entry, which includes the stop for a seccomp filter, and ``result`` on exit.
-    """
-
-    def __init__(self, tid: int) -> None:
-        """Read the system call information of a stopped thread. Raises OSError."""
-        info = _query(GET_SYSCALL_INFO, tid, "<B3xIQQq6Q")
-        kind, self.architecture, self.counter, self.stack, value, *self.args = info
-        self.is_entry = kind != EXIT
-        self.number = self.result = value
+def sender(tid: int) -> int:
+    """Return the pid that has sent the signal at which a thread has stopped, as the thread sees it. Raises OSError."""
+    return _query(GETSIGINFO, tid, "<16xi108x")[0]
 
 
-def names_by_number(names: "Iterable[str]") -> dict[int, str]:
-    """Index the names of system calls by their numbers, omitting those that this architecture lacks."""
-    column = 1 if MACHINE == "aarch64" else 0
-    return {number: name for name in names if (number := NUMBERS[name][column]) is not None}
-
-
-def _transfer_registers(kind: int, tid: int, values: "Sequence[int]") -> list[int]:
-    registers = (ctypes.c_uint64 * LAYOUTS[MACHINE][0])(*values)
-    vector = (ctypes.c_uint64 * 2)(ctypes.addressof(registers), ctypes.sizeof(registers))
-    syscall("ptrace", kind, tid, NT_PRSTATUS, ctypes.byref(vector), subject=tid)
-    return list(registers)
-
-
-def set_result(tid: int, result: int) -> None:
-    """Replace the return value of the system call that a traced thread is exiting. Raises OSError."""
-    registers = _transfer_registers(GETREGSET, tid, ())
-    registers[RESULT_REGISTERS[MACHINE]] = result
-    _transfer_registers(SETREGSET, tid, registers)
-
-
-def interrupted_call(tid: int) -> "int | None":
-    """Return the number of the system call that a thread would repeat after the signal at which it has stopped.
-
-    Raises OSError.
-    """
-    registers = _transfer_registers(GETREGSET, tid, ())
-    _, number, _, counter, _ = LAYOUTS[MACHINE]
-    if MACHINE == "x86_64":
-        return registers[_ORIG_RAX] if registers[RESULT_REGISTERS[MACHINE]] == 2**64 - ERESTARTSYS else None
-    # On aarch64, the kernel has already moved the program counter back, and has dropped the call's result.
-    word = ctypes.c_uint64()
-    try:
-        syscall("ptrace", PEEKTEXT, tid, registers[counter], ctypes.byref(word), subject=tid)
-    except OSError:  # the signal may be the result of a jump to this address
-        return None
-    return registers[number] if word.value & 0xFFFFFFFF == _SVC_INSTRUCTION else None
+def stack_of(tid: int) -> tuple[int, int]:
+    """Return a stopped thread's stack pointer, and the number of bytes in its pointers. Raises OSError."""
+    architecture, stack = _query(GET_SYSCALL_INFO, tid, "<4xI8xQ")
+    return stack, 8 if architecture == ARCHITECTURE else 4
 
 
 def swap_signal_mask(tid: int, mask: int) -> int:
@@ -118,24 +67,55 @@ def swap_signal_mask(tid: int, mask: int) -> int:
     return previous
 
 
-def set_up_call(tid: int, name: str, args: "Sequence[int]") -> tuple[list[int], int]:
-    """Prepare a thread that is stopped at a system call exit to make an additional system call.
+class Registers:
+    """The registers of a stopped thread. The methods raise OSError, and are only for a thread that ``is_64_bit``."""
 
-    Signals are blocked so that no handler runs in between. Return the saved state for :func:`restore`. Raises OSError.
-    """
-    _, number, arg_registers, counter, length = LAYOUTS[MACHINE]
-    saved = _transfer_registers(GETREGSET, tid, ())
-    registers: list[Any] = list(saved)
-    registers[number] = number_of(name, MACHINE)
-    for register, value in zip(arg_registers, args, strict=False):
-        registers[register] = value
-    registers[counter] -= length
-    _transfer_registers(SETREGSET, tid, registers)
-    return saved, swap_signal_mask(tid, ALL_SIGNALS)
+    def __init__(self, tid: int) -> None:
+        self._tid = tid
+        self._values = (ctypes.c_uint64 * _REGISTER_COUNT)()
+        self._vector = (ctypes.c_uint64 * 2)(ctypes.addressof(self._values), ctypes.sizeof(self._values))
+        syscall("ptrace", GETREGSET, tid, _NT_PRSTATUS, ctypes.byref(self._vector), subject=tid)
+        self.is_64_bit = self._vector[1] == ctypes.sizeof(self._values)
 
+    @property
+    def number(self) -> int:
+        """The number of the current system call."""
+        return int(self._values[_NUMBER])
 
-def restore(tid: int, state: tuple[list[int], int]) -> None:
-    """Set a stopped thread's registers and signal mask. Raises OSError."""
-    registers, mask = state
-    _transfer_registers(SETREGSET, tid, registers)
-    swap_signal_mask(tid, mask)
+    @property
+    def args(self) -> list[int]:
+        """The arguments of the current system call. On aarch64, its result replaces the first one."""
+        return [self._values[index] for index in _ARGUMENTS]
+
+    @property
+    def result(self) -> int:
+        """The result of the system call that has just ended, or its negated errno."""
+        return ctypes.c_int64(self._values[_RESULT]).value
+
+    def set_result(self, result: int) -> None:
+        """Replace :attr:`result`."""
+        self._values[_RESULT] = result
+        self._save()
+
+    def is_in_interrupted_call(self) -> bool:
+        """Return whether the signal at which the thread has stopped has ended a call with ERESTARTSYS."""
+        if IS_X86:
+            return self.result == -ERESTARTSYS
+        # On aarch64, the kernel has already moved the program counter back, and has dropped the call's result.
+        word = ctypes.c_uint64()
+        try:
+            syscall("ptrace", PEEKTEXT, self._tid, self._values[_COUNTER], ctypes.byref(word), subject=self._tid)
+        except OSError:  # the signal may be the result of a jump to this address
+            return False
+        return word.value & 0xFFFFFFFF == _SVC_INSTRUCTION
+
+    def rewind(self) -> None:
+        """Move a thread that SYSEMU has stopped at a call back to just before that call."""
+        self._values[_COUNTER] -= _CALL_INSTRUCTION_BYTES
+        if IS_X86:
+            self._values[_RESULT] = self._values[_NUMBER]
+            self._values[_NUMBER] = -1
+        self._save()
+
+    def _save(self) -> None:
+        syscall("ptrace", SETREGSET, self._tid, _NT_PRSTATUS, ctypes.byref(self._vector), subject=self._tid)

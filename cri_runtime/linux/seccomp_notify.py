@@ -1,38 +1,63 @@
 """Receives the system calls that a seccomp filter passes to its listener. Source: seccomp_unotify(2)."""
 
+import errno
 import fcntl
+import os
 import struct
 from contextlib import suppress
 
-NEW_LISTENER = 8
-"""The flag of seccomp(2) that returns a listener. A process can have only one filter with a listener."""
-RECV, SEND = 0xC0502100, 0xC0182101
-SET_FLAGS, SYNC_WAKE_UP = 0x40082104, 1
-FLAG_CONTINUE = 1
-NOTIFICATION = struct.Struct("<QI4xiI8x6Q")
-RESPONSE = struct.Struct("<QqiI")
+from knarr.cri_runtime.linux.process import install_filter
+
+_NEW_LISTENER, _WAIT_KILLABLE = 8, 32
+_RECV, _SEND, _ADDFD = 0xC0502100, 0xC0182101, 0x40182103
+_SET_FLAGS, _SYNC_WAKE_UP = 0x40082104, 1
+_CONTINUE = 1
+_ADD_AND_SEND = 2
+_NOTIFICATION = struct.Struct("<QI4xiI8x6Q")
+_RESPONSE = struct.Struct("<QqiI")
+_DESCRIPTOR = struct.Struct("<QIIII")
 
 
-def wake_on_same_cpu(listener: int) -> None:
-    """Let the kernel switch directly between the caller and the listener, which is faster. It needs Linux 6.6."""
-    with suppress(OSError):
-        fcntl.ioctl(listener, SET_FLAGS, SYNC_WAKE_UP)
+def install_listener(program: bytes) -> int:
+    """Install a filter and return its listener. Raises OSError, with EBUSY if the process already has a listener."""
+    try:
+        # From Linux 5.19, this flag stops signals from interrupting a call that the listener has received.
+        return install_filter(program, _NEW_LISTENER | _WAIT_KILLABLE)
+    except OSError as err:
+        if err.errno != errno.EINVAL:
+            raise
+        return install_filter(program, _NEW_LISTENER)
 
 
-class Notification:
-    """A system call that seccomp has intercepted and that waits for a response. A signal can interrupt the wait."""
+class Listener:
+    """Receives one call at a time, and answers it. The methods raise FileNotFoundError if a signal cancels the call."""
 
-    def __init__(self, listener: int) -> None:
-        """Receive the next intercepted system call, blocking if necessary. Raises OSError."""
-        data = bytearray(NOTIFICATION.size)
-        fcntl.ioctl(listener, RECV, data)
-        self.listener = listener
-        self._id, self.tid, self.number, self.architecture, *self.args = NOTIFICATION.unpack(data)
+    def __init__(self, fd: int) -> None:
+        self.fd = fd
+        with suppress(OSError):  # from Linux 6.6, the kernel can switch directly between the caller and the listener
+            fcntl.ioctl(fd, _SET_FLAGS, _SYNC_WAKE_UP)
 
-    def respond(self, error: int = 0) -> None:
-        """Skip the system call, and make it return 0 or fail with the given errno. Raises OSError."""
-        fcntl.ioctl(self.listener, SEND, RESPONSE.pack(self._id, 0, -error, 0))
+    def receive(self) -> tuple[int, ...]:
+        """Return the call's ID, the caller's thread ID, the call's number, its architecture and its six arguments."""
+        data = bytearray(_NOTIFICATION.size)
+        fcntl.ioctl(self.fd, _RECV, data)
+        return _NOTIFICATION.unpack(data)
 
-    def execute(self) -> None:
-        """Let the kernel execute the call. Raises OSError."""
-        fcntl.ioctl(self.listener, SEND, RESPONSE.pack(self._id, 0, 0, FLAG_CONTINUE))
+    def execute(self, call: int) -> None:
+        """Let the kernel execute the call."""
+        fcntl.ioctl(self.fd, _SEND, _RESPONSE.pack(call, 0, 0, _CONTINUE))
+
+    def respond(self, call: int, result: int) -> None:
+        """Skip the call, and make it return ``result``, which may be a negated errno."""
+        fcntl.ioctl(self.fd, _SEND, _RESPONSE.pack(call, result, 0, 0))
+
+    def respond_with_file(self, call: int, fd: int, closes_on_exec: bool) -> None:
+        """Skip the call, and make it return a copy of the descriptor ``fd``."""
+        flags = os.O_CLOEXEC if closes_on_exec else 0
+        try:
+            fcntl.ioctl(self.fd, _ADDFD, _DESCRIPTOR.pack(call, _ADD_AND_SEND, fd, 0, flags))
+        except OSError as err:
+            if err.errno != errno.EINVAL:
+                raise
+            # Before Linux 5.14, this takes two steps.
+            self.respond(call, fcntl.ioctl(self.fd, _ADDFD, bytearray(_DESCRIPTOR.pack(call, 0, fd, 0, flags))))

@@ -6,7 +6,6 @@ EPERM, or with ENOSYS if they are newer than the profile. This module is pure (i
 
 import re
 from collections.abc import Set
-from dataclasses import replace
 from typing import Any
 
 from knarr.cri_runtime.linux import bpf
@@ -137,10 +136,9 @@ def default_profile(capabilities: Set[str]) -> Profile:
     return Profile(DENY, tuple(rules), tuple(ABIS.values()))
 
 
-def default_program(capabilities: frozenset[str], machine: str, extra: tuple[Rule, ...] = ()) -> bytes:
-    """Compile the default seccomp profile, plus any extra rules, to BPF."""
-    profile = default_profile(capabilities & BY_CAPABILITY.keys())
-    return bpf.assemble(replace(profile, rules=profile.rules + extra), machine)
+def default_program(capabilities: frozenset[str], machine: str) -> bytes:
+    """Compile the default seccomp profile to BPF."""
+    return bpf.assemble(default_profile(capabilities & BY_CAPABILITY.keys()), machine)
 
 
 class InvalidProfile(ValueError):

@@ -13,8 +13,9 @@ from knarr.concurrency.tasks import in_thread
 from knarr.containers import stop_plan
 from knarr.cri_runtime.cgroups.base import CgroupError
 from knarr.cri_runtime.cgroups.removal import remove_cgroup
-from knarr.cri_runtime.pod import cdi, lifecycle, signals, spec
-from knarr.cri_runtime.pod.errors import InvalidConfig, NameTaken
+from knarr.cri_runtime.id_emulation.image_owners import record_owners
+from knarr.cri_runtime.pod import cdi, emulation, lifecycle, signals, spec
+from knarr.cri_runtime.pod.errors import InvalidConfig, NameTaken, WrongState
 from knarr.cri_runtime.pod.events import Kind
 from knarr.cri_runtime.pod.extensions import (
     DEFERRED_ROOTFS,
@@ -51,6 +52,9 @@ async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri
     """
     sandbox = runtime.sandbox(sandbox_name)
     lifecycle.require_ready(sandbox.record)
+    if runtime.emulates_ids and sandbox.supervisor and not sandbox.supervisor.emulates_users:
+        sandbox.supervisor.terminate()
+        raise WrongState("the pod is stopped and started again, because knarr 0.8 has created it")
     device_hooks = cdi.inject(config, runtime.cdi_directories)
     validate_container(config)
     validate_user_namespace_of(config, sandbox.record.message)
@@ -147,14 +151,17 @@ async def _create(
         paths,
         MACHINE,
         runtime.available_capabilities,
-        runtime.emulates_ids,
     )
     kept.add_to(document)
+    if PRIVILEGES.is_confined:
+        await in_thread(record_owners, lower)
     if FILL_VOLUMES in config.annotations:
         async with runtime.volume_filling:
             await in_thread(_fill_new_volumes, config, paths)
     if donor := ipc_donor(runtime, pod):
         document["shm"] = str(runtime.sandbox_state(donor.record.id) / SHARED / SHM)
+    if runtime.emulates_ids:
+        await in_thread(emulation.add_to, document, runtime.state)
     if (
         document["pid"] == "target"
         and (target := runtime.container(document["target"]).record).sandbox_id != sandbox.record.id

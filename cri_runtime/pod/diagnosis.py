@@ -15,14 +15,16 @@ from itertools import islice, takewhile
 from pathlib import Path
 from typing import Any
 
+from knarr.cri_runtime.id_emulation.mounts import RECORDED
 from knarr.cri_runtime.pod import confined_programs, file_errors
 from knarr.cri_runtime.pod.users import exists_in_layers, open_in_layers
 from knarr.cri_runtime.shim.init import candidate_paths
 from knarr.cri_runtime.shim.spec import Mount, Spec
-from knarr.linux import host_profiles
+from knarr.linux import host_profiles, owner_records
 from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.paths import Held, openat2
+from knarr.linux.privileges import PRIVILEGES
 
 ENTRIES_MAX = 200
 """The maximum number of directory entries to check when looking for files that a volume hides."""
@@ -187,8 +189,20 @@ def _stat(spec: Spec, path: str) -> os.stat_result | None:
         return None
     with Held(fd):
         info = os.fstat(fd)
+        record = owner_records.read(owner_records.fd_path(fd), info) if "emulation" in spec else None
     owner = IdSwap(*spec.get("swapped_ids", ()))(info.st_uid, info.st_gid)
+    if record and not record.is_open:
+        owner = record.owner
+    elif PRIVILEGES.has_one_id and not info.st_uid and (record or not _is_recorded(spec, path)):
+        owner = spec["process"]["uid"], spec["process"]["gid"]
     return os.stat_result((*info[: stat.ST_UID], *owner, *info[stat.ST_SIZE :]))
+
+
+def _is_recorded(spec: Spec, path: str) -> bool:
+    """Return whether a file without a record belongs to root, instead of to whoever uses it."""
+    kinds = spec["emulation"]["mounts"] if "emulation" in spec else {}
+    targets = [target for target in kinds if f"{path}/".startswith(f"{target.rstrip('/')}/")]
+    return bool(targets) and kinds[max(targets, key=len)] == RECORDED
 
 
 def _exists(spec: Spec, path: str) -> bool:

@@ -13,7 +13,6 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from knarr.cri_runtime.shim.spec import Process, Spec
-from knarr.linux.privileges import PRIVILEGES
 
 Stat = Callable[[str], os.stat_result | None]
 """A function that stats an absolute path in the container, and returns None if the file does not exist."""
@@ -109,7 +108,7 @@ def _denied(process: Process, name: str, stat_of: Stat) -> dict[str, Any] | None
 def _not_owned(process: Process, name: str, stat_of: Stat) -> dict[str, Any] | None:
     """Describe a file whose attributes the process may not change because another user owns it, or return None."""
     path = posixpath.normpath(posixpath.join(process["cwd"], name))
-    if process["uid"] == 0 or path.startswith(UNKNOWN_CONTENT) or PRIVILEGES.has_one_id:
+    if process["uid"] == 0 or path.startswith(UNKNOWN_CONTENT):
         return None
     status = stat_of(path)
     if status is None or status.st_uid == process["uid"]:

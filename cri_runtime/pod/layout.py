@@ -4,11 +4,12 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.containers import single_id
-from knarr.cri_runtime.id_emulation.records import Records, move_records
+from knarr.cri_runtime.id_emulation import old_records
 from knarr.cri_runtime.pod.id_shifting import copy_atomically
-from knarr.cri_runtime.pod.keep_id.adoption import adopt_layer
+from knarr.cri_runtime.pod.keep_id.adoption import adopt_layer, is_adopted
 from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.shim.spec import Spec
+from knarr.linux import owner_records
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
@@ -45,13 +46,9 @@ def has_layer(home: Path) -> bool:
 
 def move_layer(source: Path, target: Path) -> None:
     """Move the writable layer between the directories of two containers, unless already done. Blocks."""
-    if (source / single_id.MARKER).exists() and has_layer(source) and (spec := read_spec(source)):
-        # The image's layers got their owners back when the target container was created.
-        user = spec["process"]["uid"], spec["process"]["gid"]
-        adopt_layer(source / "upper", user, [*map(Path, spec["lower"])])
+    if has_layer(source) and (spec := read_spec(source)):
+        _update_owners(source, spec)
     _convert_layer(source, target)
-    if PRIVILEGES.has_one_id:  # otherwise the files have their owners now
-        _move_records(source, target)
     with suppress(FileNotFoundError):
         (source / "upper").rename(target / "upper")  # over an empty directory
     sync_directory(target)
@@ -59,12 +56,16 @@ def move_layer(source: Path, target: Path) -> None:
         sync_directory(source)
 
 
-def _move_records(source: Path, target: Path) -> None:
-    """Move the records of file owners that belong to a writable layer."""
-    move_records(str(source / "upper"), str(target / "upper"))
-    spec = read_spec(source) if has_layer(source) else None
-    if spec and "recording" not in spec["process"].get("id_filters", {}):  # as for a container of knarr 0.7
-        Records(str(target / "upper")).note_unrecorded_past()
+def _update_owners(home: Path, spec: Spec) -> None:
+    """Bring the owners in a layer that was written with a single ID up to date with this release and this node."""
+    upper = home / "upper"
+    lower = [*map(Path, spec["lower"])]
+    user = spec["process"]["uid"], spec["process"]["gid"]
+    if not is_adopted(upper) and old_records.is_old(upper):
+        old_records.convert(upper, lower, user)
+        owner_records.record_owner(upper, owner_records.ROOT)
+    if (home / single_id.MARKER).exists() and not PRIVILEGES.has_one_id:
+        adopt_layer(upper, user)
 
 
 def _convert_layer(source: Path, target: Path) -> None:

@@ -9,16 +9,20 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from knarr.cri_runtime.linux.namespace import unshare
+from knarr.linux import owner_records
 from knarr.linux.constants import CLONE_NEWNS, MS_PRIVATE, MS_REC, O_PATH
 from knarr.linux.directories import remove_tree
 from knarr.linux.mount import make_all_readonly, make_readonly, mount, move_mount, open_tree
 from knarr.linux.overlay import mount_layers, mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
+from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 from knarr.storage.files import fsync
 from knarr.trees.bulk_sync import sync_tree
 from knarr.trees.copy import copy_tree
 from knarr.trees.keep import Keep, is_portable_xattr
+from knarr.trees.tree import Tree
+from knarr.trees.walk import walk
 
 Bind = tuple[str, str, bool]
 """A bind mount, as (host path, container path, read-only flag)."""
@@ -122,7 +126,18 @@ def _copy_aside(root: int, target: str, volume: Path) -> None:
         info = os.fstat(source)
         # The volume may be on a file system that refuses chown, such as NFS.
         copy_tree(Path(), copy, Keep(needs_owners=False, xattrs=is_portable_xattr, special_files=True), source)
+        if PRIVILEGES.has_one_id and owner_records.is_volume(volume):
+            _copy_records(source, copy)
+            owner_records.record_owner(volume, owner_records.recorded_owner(".", source) or owner_records.ROOT)
     sync_tree(volume)
     os.chown(volume, info.st_uid, info.st_gid)
     volume.chmod(stat.S_IMODE(info.st_mode))
     copy.rename(volume / COMPLETE_COPY)
+
+
+def _copy_records(source: int, copy: Path) -> None:
+    """Record the owner of each copied file. In a volume, the files of root need a record too."""
+    with Tree(Path(), source) as original, Tree(copy) as tree:
+        for rel, _, parent in walk(tree):
+            owner = owner_records.recorded_owner(rel[-1], original.cached_fd(rel[:-1]))
+            owner_records.record_owner(rel[-1], owner or owner_records.ROOT, parent)

@@ -20,6 +20,7 @@ from knarr.cri_runtime.shim.pod_setup import name_of
 from knarr.cri_runtime.shim.supervisor import SOCKET, SPARE
 from knarr.installation.portable import has_peer_closed
 from knarr.linux import compat, procfs
+from knarr.linux.paths import Held
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 from knarr.processes.child import Child
 from knarr.processes.subprocesses import describe_failure, memory_file, wait_readable
@@ -232,6 +233,8 @@ class Supervisor:
         self.connection = connection
         self.pid = pid
         self._state = state
+        self.emulates_users = True
+        """False for a supervisor of knarr 0.8, which cannot run this release's containers with a single ID."""
 
     @staticmethod
     async def start(
@@ -279,6 +282,7 @@ class Supervisor:
             await _kill_hung(state)
             return None
         supervisor.pid = int(ok["pid"])
+        supervisor.emulates_users = ok.get("emulates_users", False)
         return supervisor, ok["containers"]
 
     async def request(self, op: str, fds: Sequence[int] = (), **fields: object) -> Response:
@@ -292,6 +296,12 @@ class Supervisor:
                 await self.request("stop")
         except (ShimFailed, TimeoutError) as err:
             log.warning("supervisor did not stop its containers", extra={"pid": self.pid, "cause": str(err)})
+
+    def terminate(self) -> None:
+        """Make the supervisor stop its containers gracefully and exit, without waiting for that."""
+        with suppress(ProcessLookupError), Held(compat.pidfd_open(self.pid)) as pidfd:
+            if _is_supervisor(self.pid, self._state):
+                compat.pidfd_send_signal(pidfd, signal.SIGTERM)
 
     async def quit(self) -> None:
         """Ask the supervisor to exit, kill it if necessary, and wait until it is gone."""

@@ -15,8 +15,6 @@ from typing import Literal
 from knarr.containers import hidden_limits
 from knarr.cri_runtime.cgroups import DeviceRule, Limits
 from knarr.cri_runtime.cgroups.base import CgroupError, Join
-from knarr.cri_runtime.id_emulation import filters as id_filters
-from knarr.cri_runtime.id_emulation.settings import STAT_VARIABLE
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.linux import bpf, seccomp_profiles
 from knarr.cri_runtime.pod import capabilities, extensions
@@ -79,7 +77,6 @@ def build(
     paths: HostPaths,
     machine: str,
     available: int,
-    emulates_ids: bool = False,
     is_build: bool = False,
 ) -> Spec:
     """Build the spec from which the shim starts a container. Raises InvalidConfig.
@@ -92,7 +89,7 @@ def build(
     resources = config.linux.resources
     # A request without paths means no masking (procMount: Unmasked). That is safe only in a user namespace.
     bare = has_user_namespace(options)
-    process = _process(config, sandbox, image, user, machine, available, emulates_ids, is_build)
+    process = _process(config, sandbox, image, user, machine, available)
     return {
         "container": name,
         "pid": _pid_mode(security.namespace_options, options),
@@ -197,8 +194,6 @@ def _process(
     user: User,
     machine: str,
     available: int,
-    emulates_ids: bool,
-    is_build: bool,
 ) -> Process:
     security = config.linux.security_context
     requested = security.capabilities
@@ -208,10 +203,9 @@ def _process(
     ambient = capabilities.parse(requested.add_ambient_capabilities, f"{field}.add_ambient_capabilities")
     held = capabilities.mask(names | ambient) & available
     raised = capabilities.mask(ambient) & available
-    extra_rules = (id_filters.SWITCH,) if emulates_ids and "SETUID" in names else ()
     profile = _seccomp_profile(security, sandbox)
     unset = config.annotations.get(extensions.UNSET_ENV, "").split("=")
-    process: Process = {
+    return {
         "args": command_of(config, image),
         "env": environment(config, image, user, sandbox.hostname, unset),
         "cwd": config.working_dir or image.working_dir or "/",
@@ -224,29 +218,16 @@ def _process(
         "inheritable": raised,
         "ambient": raised,
         "no_new_privs": security.no_new_privs,
-        "seccomp": seccomp_program(profile, names | ambient, machine, extra_rules).hex(),
+        "seccomp": seccomp_program(profile, names | ambient, machine).hex(),
         "rlimits": extensions.rlimits(config.annotations),
     }
-    if emulates_ids:
-        may_switch = profile[0] != cri.SecurityProfile.Localhost
-        process["id_filters"] = id_filters.filters(names, may_switch, machine)
-        if "CHOWN" in names and not security.readonly_rootfs:
-            reports_to_all = any(f"{STAT_VARIABLE}={value}" in process["env"] for value in ("1", "true"))
-            recording = id_filters.recording(names, may_switch, machine, (user.uid, user.gid), is_build, reports_to_all)
-            process["id_filters"]["recording"] = recording
-    return process
 
 
-def seccomp_program(
-    profile: tuple[int, str], names: frozenset[str], machine: str, extra: tuple[bpf.Rule, ...] = ()
-) -> bytes:
-    """Compile a seccomp profile to BPF, or return empty bytes if it is unconfined. Raises InvalidConfig.
-
-    ``extra`` rules are added only to the default profile.
-    """
+def seccomp_program(profile: tuple[int, str], names: frozenset[str], machine: str) -> bytes:
+    """Compile a seccomp profile to BPF, or return empty bytes if it is unconfined. Raises InvalidConfig."""
     kind, reference = profile
     if kind == cri.SecurityProfile.RuntimeDefault:
-        return seccomp_profiles.default_program(names, machine, extra)
+        return seccomp_profiles.default_program(names, machine)
     if kind == cri.SecurityProfile.Unconfined:
         return b""
     try:

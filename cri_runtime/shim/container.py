@@ -7,7 +7,7 @@ import socket
 import time
 from contextlib import ExitStack, suppress
 
-from knarr.cri_runtime.id_emulation.emulator import IdEmulator
+from knarr.cri_runtime.id_emulation.emulator import Emulator
 from knarr.cri_runtime.linux import apparmor
 from knarr.cri_runtime.linux.container_pids import signal_all
 from knarr.cri_runtime.linux.process import write
@@ -75,13 +75,13 @@ class Container:
     # --- from the supervisor's requests
 
     def prepare(
-        self, host_namespaces: HostNamespaces, user_namespace: int, others: "SharedPidNamespace", emulator: IdEmulator
+        self, host_namespaces: HostNamespaces, user_namespace: int, others: "SharedPidNamespace", emulator: Emulator
     ) -> None:
         """Fork the container's main process, which sets up the container and then waits for :meth:`start`."""
         if self.spec["process"].get("apparmor"):
             self._policy = apparmor.revision()
-        if "id_filters" in self.spec["process"]:
-            self._emulator = emulator.socket()
+        if "emulation" in self.spec:
+            self._emulator = emulator.socket(self.spec["emulation"]["peers"])
         self._host_namespaces = host_namespaces
         self._prepared = spawn_init(host_namespaces, self.spec, user_namespace, others, self._emulator)
         self.pid, self.pidfd = self._prepared.pid, self._prepared.pidfd
@@ -156,7 +156,7 @@ class Container:
             fds = init.InitDescriptors(streams, child_end.fileno())
             fds.container = fds.processes = self.pidfd
             fds.users = self.pidfd if spec["userns"] or "swapped_ids" in spec else -1
-            if shared := userns.open_same_user(self.pid, spec["process"]):
+            if self._emulator < 0 and (shared := userns.open_same_user(self.pid, spec["process"])):
                 fds.users = stack.enter_context(shared)
             fds.emulator = self._emulator
             try:

@@ -19,6 +19,7 @@ import socket
 import sys
 
 from knarr.cri_runtime.id_emulation import emulator
+from knarr.cri_runtime.id_emulation.model.permissions import DAC_OVERRIDE
 from knarr.cri_runtime.linux import apparmor
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.calls import REPORT_FD
@@ -36,7 +37,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from knarr.cri_runtime.id_emulation.settings import Origin
     from knarr.cri_runtime.shim.spec import Process, Spec
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -57,7 +57,7 @@ class InitDescriptors:
         self.keeper = -1
         """A descriptor of the generated init or idle executable that runs instead of the container's command, or -1."""
         self.emulator = -1
-        """The socket to the supervisor's user ID emulator, or -1 if IDs are not emulated."""
+        """The socket to the emulator of users, or -1 if IDs are not emulated."""
         self.volumes: list[volumes.Tree] = []
         """The container's volume mounts, with their sources already opened."""
 
@@ -70,6 +70,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     process = spec["process"]
     is_exec = fds.container >= 0
     _detach_from_supervisor(fds)
+    is_emulated = fds.emulator >= 0
     proc_self = os.open("/proc/self", O_PATH) if PRIVILEGES.has_one_id else -1
 
     # 1. The cgroup limits CPU time, memory and devices. On cgroup v2 the process was forked into it.
@@ -109,7 +110,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
         setns(fds.users, linux.CLONE_NEWUSER)
         if spec["userns"]:  # with keep-id, a new working directory in a bind mount must be the host user's
             _set_user(0, 0, [])
-    elif PRIVILEGES.has_one_id and (process["uid"] or process["gid"]):
+    elif PRIVILEGES.has_one_id and not is_emulated and (process["uid"] or process["gid"]):
         step("give the only user the container's ids")
         _rename_user(proc_self, process["uid"], process["gid"])
 
@@ -124,28 +125,30 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
         _set_limit(name, soft, hard)
 
     # 6. The user. The capabilities outlast this change, because the next steps need them.
+    # An emulated user is root to the kernel, which must leave the decisions about files to the emulator.
+    extra = DAC_OVERRIDE if is_emulated else 0
     step("drop capabilities from the bounding set")
-    this.keep_in_bounding_set(process["bounding"])
-    step("become the user")
-    this.prctl(linux.PR_SET_KEEPCAPS, 1)
-    _set_user(process["uid"], process["gid"], process["groups"])
-    this.prctl(linux.PR_SET_KEEPCAPS, 0)
-    _die_with_supervisor()  # a change of the user cancels it
-    will_be_traced = False
-    if fds.emulator >= 0:
+    this.keep_in_bounding_set(process["bounding"] | extra)
+    if is_emulated:
         step("set up ID emulation")
         with Held(fds.emulator):
-            will_be_traced = _emulate_ids(spec, fds.emulator)
+            emulator.join(spec, fds.emulator)
+    else:
+        step("become the user")
+        this.prctl(linux.PR_SET_KEEPCAPS, 1)
+        _set_user(process["uid"], process["gid"], process["groups"])
+        this.prctl(linux.PR_SET_KEEPCAPS, 0)
+        _die_with_supervisor()  # a change of the user cancels it
 
     # 7. Capabilities are the parts of root's privileges, and seccomp filters system calls. A filter requires either
     # CAP_SYS_ADMIN or no_new_privs, so it is installed before the capabilities are dropped, or after.
     seccomp = bytes.fromhex(process["seccomp"])
     if seccomp and not process["no_new_privs"]:
         step("install the seccomp filter")
-        this.set_capabilities(SYS_ADMIN, process["bounding"] | SYS_ADMIN, 0)
+        this.set_capabilities(SYS_ADMIN, process["bounding"] | SYS_ADMIN | extra, 0)
         this.install_filter(seccomp)
     step("set capabilities")
-    this.set_capabilities(process["effective"], process["permitted"], process["inheritable"])
+    this.set_capabilities(process["effective"] | extra, process["permitted"] | extra, process["inheritable"])
     this.set_ambient(process["ambient"])
     if fds.processes >= 0:
         step("enter the process namespace")
@@ -163,9 +166,6 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     if not is_exec:
         step("wait for the start")
         _wait()
-    if will_be_traced:
-        step("set up ID emulation")
-        this.set_name("knarr-init")  # this call waits for the supervisor, which has time for it only now
     if fds.keeper >= 0:
         step("become the program's keeper")
         _execute_reaper(fds.keeper, process["args"])
@@ -265,28 +265,6 @@ def _rename_user(proc_self: int, uid: int, gid: int) -> None:
     for name, number in (("uid_map", uid), ("gid_map", gid)):
         with Held(os.open(name, os.O_WRONLY, dir_fd=proc_self)) as file:
             os.write(file, b"%d 0 1" % number)
-
-
-def _emulate_ids(spec: "Spec", supervisor: int) -> bool:
-    """Set up ID emulation if this process needs it. Return whether the supervisor will trace it."""
-    process = spec["process"]
-    filters = process["id_filters"]
-    ids = process["uid"], process["gid"]
-    recording = filters.get("recording")
-    if recording is None:
-        return ids[0] == 0 and emulator.install(filters, None, True, supervisor)
-    if ids[0] and ids == tuple(recording["user"]) and not (recording["is_build"] or recording["reports_to_all"]):
-        return False  # it cannot give files away, and those that it creates need no record
-    origin: Origin = {
-        "recording": recording,
-        "ids": ids,
-        "groups": process["groups"],
-        "device": os.stat("/").st_dev,
-        "upper": spec["upper"],
-        "lower": spec["lower"],
-        "mounts": {os.path.realpath(row["target"])[1:]: row["shows"] for row in spec["mounts"] if "shows" in row},
-    }
-    return emulator.install(filters, origin, ids[0] == 0, supervisor)
 
 
 def _enter_directory(path: str, make: bool) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal, NotRequired, TypedDict
 
 if TYPE_CHECKING:
     from knarr.containers.stop_plan import StopPlan
-    from knarr.cri_runtime.id_emulation.settings import IdFilters
+    from knarr.cri_runtime.id_emulation.settings import Emulation
 
 PidMode = Literal["container", "pod", "host", "target"]
 """Which PID namespace a container uses: its own, the pod's, the node's or another container's."""
@@ -42,8 +42,8 @@ class Mount(TypedDict):
     """The layers of an image volume, topmost first. They are merged in the directory ``source``."""
     sub_path: NotRequired[str]
     """The part of the image to mount."""
-    shows: NotRequired[tuple[list[str], str]]
-    """If ``source`` shows a part of a build stage, its layers and the path in them. They tell who owns the files."""
+    shows: NotRequired[list[str]]
+    """If ``source`` shows a part of a build stage, its layers, whose files need records of their owners."""
 
 
 class Cgroup(TypedDict):
@@ -79,8 +79,6 @@ class Process(TypedDict):
     """The AppArmor profile name, or "" for no profile."""
     stays_out: NotRequired[bool]
     """If true, a missing working directory is not created."""
-    id_filters: NotRequired["IdFilters"]
-    """The settings of ID emulation, on a node that has only one user ID."""
 
 
 class Hook(TypedDict):
@@ -166,5 +164,7 @@ class Spec(TypedDict):
     """Whether the log keeps carriage returns at the ends of lines."""
     hooks: NotRequired[list[Hook]]
     stop: NotRequired[Stop]
+    emulation: NotRequired["Emulation"]
+    """How the container's users are emulated, on a node that has only one user ID."""
     cgroup: Cgroup
     process: Process

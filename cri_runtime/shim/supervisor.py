@@ -11,7 +11,7 @@ import os
 import signal
 import socket
 
-from knarr.cri_runtime.id_emulation.emulator import IdEmulator
+from knarr.cri_runtime.id_emulation.emulator import Emulator
 from knarr.cri_runtime.linux.namespace import loopback_up, unshare
 from knarr.cri_runtime.linux.process import prctl, set_name
 from knarr.cri_runtime.shim import messages, pause, termination, userns
@@ -102,7 +102,7 @@ class Supervisor:
         self._empty_root = empty_root
         self._state = ""
         self._loop = Loop()
-        self._emulator = IdEmulator(self._loop.watch, self._loop.forget)
+        self._emulator = Emulator()
         self._channel: Channel | None = None
         self._containers: dict[str, Container] = {}
         self._interceptions = Interceptions(self._loop, self._containers, self._prepare, self._send)
@@ -193,7 +193,7 @@ class Supervisor:
     def _listen_to_signals(self) -> None:
         self._wake, wake_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(wake_writer, warn_on_full_buffer=False)
-        for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGALRM):
+        for number in (signal.SIGCHLD, signal.SIGTERM):
             signal.signal(number, lambda *_: None)
         self._loop.watch(self._wake, self._on_signals)
 
@@ -393,7 +393,7 @@ class Supervisor:
 
     def _do_state(self, request: "Message", fds: list[int]) -> "Result":
         containers = {name: c.status for name, c in self._containers.items() if c.status["state"] != "starting"}
-        return {"pid": os.getpid(), "containers": containers}, ()
+        return {"pid": os.getpid(), "containers": containers, "emulates_users": True}, ()
 
     def _do_namespaces(self, request: "Message", fds: list[int]) -> "Result":
         return {}, (os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC),)
@@ -425,8 +425,6 @@ class Supervisor:
         except BlockingIOError:
             numbers = b""
         self._reap()
-        if signal.SIGALRM in numbers:
-            self._emulator.tracer.on_alarm()
         if signal.SIGTERM in numbers and self._terminations is None:
             self._terminate()
 
@@ -456,8 +454,6 @@ class Supervisor:
                 return
             if pid == 0:
                 return
-            if self._emulator.tracer.on_status(pid, status):
-                continue
             if os.WIFSTOPPED(status):
                 self._on_child_stop(pid)
             else:

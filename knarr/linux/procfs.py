@@ -94,6 +94,8 @@ class Stat:
         fields = dict(enumerate(read(process, "stat").rpartition(")")[2].split(), start=3))
         self.state = fields[3]
         self.parent = int(fields[4])
+        self.group = int(fields[5])
+        self.session = int(fields[6])
         self.terminal = int(fields[7])
         self.has_exited = self.state in "ZX"
         self.cpu_ticks = int(fields[14]) + int(fields[15])
@@ -153,7 +155,7 @@ class Mount:
 
     def __init__(self, line: str) -> None:
         before, _, after = line.partition(" - ")
-        number, parent, _, root, target, options, *propagation = before.split(" ")
+        number, parent, self.device, root, target, options, *propagation = before.split(" ")
         self.filesystem, source, filesystem_options = after.split(" ", 2)
         self.id = int(number)
         self.target = _unescape(target)

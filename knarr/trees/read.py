@@ -8,7 +8,9 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 
 from knarr.installation import portable
+from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
+from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.content import FileContent
 from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SPECIAL_TYPES, SYMLINK, Entry
 from knarr.trees.keep import Keep, XattrFilter
@@ -68,6 +70,8 @@ class Reader:
             elif self._keep.xattrs:
                 entry.xattrs = read_xattrs(path_at(dir_fd, path), self._keep.xattrs)
             self._keep.apply(entry)
+            if self._keep.recorded_owners or st.st_atime_ns >= owner_records.FIRST_TIME_NS:
+                self._add_record(entry, path, dir_fd)
             yield entry
         except OSError as err:
             if err.errno not in NOT_THERE:
@@ -76,6 +80,15 @@ class Reader:
         finally:
             if fd >= 0:
                 os.close(fd)
+
+    def _add_record(self, entry: Entry, path: str, dir_fd: int | None) -> None:
+        if not portable.LINUX or (owner := owner_records.recorded_owner(path, dir_fd)) is None:
+            return
+        if not self._keep.recorded_owners:  # an archive has no access times, so it gets the record as an attribute
+            if self._keep.xattrs and self._keep.xattrs(owner_records.XATTR):
+                entry.xattrs = {**entry.xattrs, owner_records.XATTR: b"%d:%d" % owner}
+        elif (entry.uid, entry.gid) in (owner_records.ROOT, PRIVILEGES.owner(*owner)):  # else chown(2) has changed it
+            entry.uid, entry.gid = owner
 
     def _open(self, path: str, dir_fd: int | None) -> int:
         if not (self._is_live and portable.LINUX):

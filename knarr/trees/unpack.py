@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from knarr.installation import portable
+from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
 from knarr.trees.content import write_content
@@ -197,10 +198,12 @@ class Unpacker:
             chown = partial(os.chown, name, dir_fd=parent, follow_symlinks=False)
             self._set_owner(chown, entry, os.lstat(name, dir_fd=parent))
             os.utime(name, ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=parent, follow_symlinks=False)
+            _restore_record(entry, parent, name)
         elif entry.type == HARD_LINK:
             self._link(entry, rel, resolve((*self._below, *names_of(entry.linkname)), self._readlink))
         elif entry.type in SPECIAL_TYPES:
             self._create_special(entry, parent, name)
+            _restore_record(entry, parent, name)
         else:
             raise BadArchive(f'"{entry.name}": tar entries of type {entry.type!r} are not supported')
 
@@ -284,3 +287,9 @@ class Unpacker:
                 raise
             self.lost_owners.add((entry.uid, entry.gid))
             entry.give_to(present.st_uid, present.st_gid)
+
+
+def _restore_record(entry: Entry, parent: int, name: str) -> None:
+    """Restore the recorded owner of a file that cannot have extended attributes."""
+    if record := owner_records.parse(entry.xattrs.get(owner_records.XATTR, b"")):
+        owner_records.record_owner(name, record.owner, parent)

@@ -16,13 +16,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from knarr.cri_runtime.id_emulation.tracee import CALLS_MAX
 from support import gateway_api, isolation
 from support.rootless_host import PROJECT, ROUTER, USER, Computer
 from support.waiting import until
 from versions.__main__ import NO_SOURCE
 from versions.interpreters import debian_root
 
-from knarr.cri_runtime.id_emulation.tracee import CALLS_MAX
 from knarr.ctl.local.host.processes import identify
 
 HERE = "here"

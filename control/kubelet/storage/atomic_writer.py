@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.control.kubelet.storage.projection import File
+from knarr.linux import owner_records
 from knarr.linux.privileges import PRIVILEGES
 
 DATA = "..data"
@@ -30,12 +31,12 @@ class Ownership:
     shift: int = 0
 
     def ids(self, user: int = -1) -> tuple[int, int]:
-        """Return the host user and group IDs to pass to chown. -1 means unchanged."""
+        """Return the host user and group IDs for a file of ``user``. -1 means unchanged."""
         group = -1 if self.group is None else self.group
         if self.shift:
             user = max(user, 0) + self.shift
             group = max(group, 0) + self.shift
-        return PRIVILEGES.owner(user, group)
+        return user, group
 
     def directory_mode(self, mode: int) -> int:
         """Return ``mode``, adding the setgid bit if the pod has an fsGroup."""
@@ -43,15 +44,12 @@ class Ownership:
 
     def file_mode(self, mode: int) -> int:
         """Return ``mode``, adding read access if the pod has an fsGroup."""
-        if self.group is None:
-            return mode
-        # With a single ID, every user owns the file. PostgreSQL and ssh reject their own key if its group can read it.
-        return mode | (0o400 if PRIVILEGES.has_one_id else 0o440)
+        return mode if self.group is None else mode | 0o440
 
     def apply(self, path: Path, mode: int, user: int = -1) -> None:
         """Set the owner and the mode of a file."""
-        if self.ids(user) != (-1, -1):
-            os.chown(path, *self.ids(user))
+        if self.ids(user) != (-1, -1) or PRIVILEGES.has_one_id:  # there, root's files need a record too
+            owner_records.chown(path, *self.ids(user))
         path.chmod(mode)
 
 

@@ -40,7 +40,6 @@ class NodeLimits:
     hard_ulimits: Mapping[str, int]
     """The hard resource limits, keyed by ``--ulimit`` name, where -1 means unlimited. Only root can raise them."""
     oom_score_adj: int
-    may_set_groups: bool = True
 
     @classmethod
     def read(cls, cgroup_version: str) -> Self:
@@ -48,7 +47,7 @@ class NodeLimits:
         hard = {name.removeprefix("RLIMIT_").lower(): resource.getrlimit(number)[1] for name, number in RLIMITS.items()}
         score = int(procfs.read("self", "oom_score_adj"))
         controllers = available_controllers(cgroup_version)
-        return cls(controllers, PRIVILEGES.is_confined, hard, score, PRIVILEGES.may_set_groups)
+        return cls(controllers, PRIVILEGES.is_confined, hard, score)
 
     def warnings(self, host: Mapping[str, Any]) -> list[str]:
         """Return a warning for each limit in a full or partial HostConfig that this node cannot enforce."""
@@ -73,8 +72,6 @@ class NodeLimits:
             warnings.append("--oom-score-adj (OomScoreAdj) has no effect, because only root can lower the score.")
         if host.get("DeviceCgroupRules"):
             warnings.append("--device-cgroup-rule (DeviceCgroupRules) has no effect without root.")
-        if host.get("GroupAdd") and not self.may_set_groups:
-            warnings.append("--group-add (GroupAdd) has no effect without subordinate IDs. Run 'ctl doctor' for a fix.")
         return warnings
 
 

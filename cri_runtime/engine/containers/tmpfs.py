@@ -15,9 +15,11 @@ from knarr.cri_runtime.engine.model.mounts import with_shm
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.pod.users import open_in_layers
 from knarr.linux import constants as linux
+from knarr.linux import owner_records
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.mount import mount, umount2
 from knarr.linux.paths import Held
+from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.knarr import pods_pb2
 
 DEFAULT_FLAGS = linux.MS_NOEXEC | linux.MS_NOSUID | linux.MS_NODEV
@@ -73,7 +75,12 @@ def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[
         for index, entry in enumerate(with_shm(container)):
             if entry.kind == "tmpfs":
                 options = [f"mode={_covered_mode(entry.target, layout):o}", *entry.options.split(",")]
-                data = ",".join(keep_id.tmpfs_options(options, swap))
+                values = keep_id.tmpfs_options(options, swap)
+                owner = values["uid"], values["gid"]
+                is_recorded = PRIVILEGES.has_one_id and all(map(str.isdecimal, owner))
+                if is_recorded:
+                    values["uid"] = values["gid"] = "0"
+                data = ",".join(f"{name}={value}" for name, value in values.items())
                 path = str(tmpfs_path(container, index))
                 try:
                     mount("tmpfs", path, "tmpfs", tmpfs_flags(options), data)
@@ -83,6 +90,8 @@ def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[
                         f"{os.strerror(err.errno or 0)}: check their values, and that this node has the uid and gid"
                     ) from err
                 stack.callback(umount2, path, linux.MNT_DETACH)
+                if is_recorded:
+                    owner_records.chown(path, *map(int, owner))
         yield
 
 

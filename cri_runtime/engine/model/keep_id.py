@@ -96,10 +96,10 @@ def has_limited_capabilities(host: HostConfig) -> bool:
     return id_sharing.needs_capabilities(host["Privileged"], host["CapAdd"] or ())
 
 
-def tmpfs_options(options: list[str], swap: IdSwap) -> list[str]:
+def tmpfs_options(options: list[str], swap: IdSwap) -> dict[str, str]:
     """Return the ``NAME=VALUE`` options of a tmpfs, with ``uid`` and ``gid`` translated to the node's IDs."""
-    values = dict(option.split("=", 1) for option in options if "=" in option)
-    uid, gid = values.get("uid", "0"), values.get("gid", "0")
+    values = {"uid": "0", "gid": "0"} | dict(option.split("=", 1) for option in options if "=" in option)
+    uid, gid = values["uid"], values["gid"]
     if uid.isdecimal() and gid.isdecimal():  # the kernel reports other values
         values["uid"], values["gid"] = map(str, swap(int(uid), int(gid)))
-    return [f"{name}={value}" for name, value in values.items()]
+    return values

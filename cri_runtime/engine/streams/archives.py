@@ -9,14 +9,13 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from knarr.cri_runtime.id_emulation.exported_owners import ExportedOwners
-from knarr.cri_runtime.id_emulation.image_owners import open_in_layer
-from knarr.cri_runtime.id_emulation.owners import ContainerOwners
-from knarr.cri_runtime.id_emulation.records import fd_path
 from knarr.cri_runtime.images.errors import UnsafeLayer
+from knarr.linux import owner_records, procfs
 from knarr.linux.constants import O_PATH
 from knarr.linux.id_swap import NO_SWAP, IdSwap
+from knarr.linux.owner_records import fd_path
 from knarr.linux.paths import Held, openat2
+from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.bulk_sync import sync_paths
 from knarr.trees.entry import SYMLINK, BadArchive, Entry, Owner
 from knarr.trees.keep import Keep, is_capability
@@ -27,40 +26,30 @@ from knarr.trees.tree import Rel, Tree, split
 from knarr.trees.unpack import Unpacker
 from knarr.trees.validation import names_of
 
+_SET_IDS = stat.S_ISUID | stat.S_ISGID
 _KERNEL_DIRECTORIES = (("dev",), ("proc",), ("sys",))
 """The kernel file systems in the root of a running container. They are archived as empty directories."""
 
 
-def pack_path(
-    root: int, path: str, name: str, swap: IdSwap = NO_SWAP, owners: ExportedOwners | None = None
-) -> Generator[bytes, None, None]:
+def pack_path(root: int, path: str, name: str, swap: IdSwap = NO_SWAP) -> Generator[bytes, None, None]:
     """Yield a tar archive of ``path``. A final link is followed only if ``path`` ends in a slash. Raises OSError.
 
-    ``name`` is the name of the top entry. If it is empty, only the directory's contents are archived. ``owners``
-    knows the owners that a rootless node cannot store on disk.
+    ``name`` is the name of the top entry. If it is empty, only the directory's contents are archived.
     """
     with Held(openat2(root, path, O_PATH | os.O_NOFOLLOW)) as top:
         is_root = os.path.sameopenfile(root, top)
         directory, file = (path, ".") if stat.S_ISDIR(os.fstat(top).st_mode) else posixpath.split(path)
-        top_path = _path_in(root, top)
-
-    def with_owner(entry: Entry) -> Entry:
-        if owners:
-            entry_path = f"{top_path}/{entry.name.removeprefix(name).lstrip('/')}".strip("/")
-            owner = owners.owner_of(entry_path, (entry.uid, entry.gid))
-            if owner != (entry.uid, entry.gid) and _is_in_layers(root, entry_path):
-                entry.uid, entry.gid = owner
-        return entry
 
     def enters(rel: Rel, st: os.stat_result) -> bool:
         return not (is_root and rel in _KERNEL_DIRECTORIES and st.st_dev != os.fstat(root).st_dev)
 
-    reader = Reader(Keep(map_owner=swap, xattrs=is_capability, special_files=True), is_live=True)
+    keep = Keep(map_owner=swap, xattrs=is_capability, recorded_owners=PRIVILEGES.is_confined, special_files=True)
+    reader = Reader(keep, is_live=True)
     with (
         Held(openat2(root, directory, O_PATH)) as parent,
         closing(reader.read_tree(file, name, parent, enters)) as entries,
     ):
-        yield from pack(map(with_owner, entries))
+        yield from pack(entries)
 
 
 def unpack_archive(
@@ -70,53 +59,45 @@ def unpack_archive(
     owner: Owner | None = None,
     replace: bool = False,
     swap: IdSwap = NO_SWAP,
-    owners: ContainerOwners | None = None,
 ) -> None:
     """Unpack an archive, which may be compressed, durably into ``directory``. Raises BadArchive, OSError.
 
     ``owner`` overrides the owner of all files. With ``replace``, a directory may replace a file, and the reverse.
-    On a node with a single ID, the owners are recorded in ``owners``.
     """
     written: set[str] = set()
-    requested: dict[str, Owner] = {}
+    requested: dict[Rel, tuple[Owner, int]] = {}
 
     def noted(entry: Entry) -> Entry:
         rel = (*split(directory), *names_of(entry.name))
         depths = range(len(rel) if entry.type == SYMLINK else len(rel) + 1)
         written.update("/" + "/".join(rel[:depth]) for depth in depths)
-        if owners and len(rel) > len(split(directory)):  # the entry "." does not change the directory
-            requested["/".join(rel)] = owner or (entry.uid, entry.gid)
+        if PRIVILEGES.has_one_id and len(rel) > len(split(directory)):  # the entry "." does not change the directory
+            requested[rel] = (owner, entry.mode & ~_SET_IDS) if owner else ((entry.uid, entry.gid), entry.mode)
         return entry
 
     keep = Keep(map_owner=swap, owner=owner, xattrs=is_capability, special_files=True)
     with Tree(Path(), root) as tree:
         unpacker = Unpacker(tree, keep, split(directory), replaces_types=replace)
         unpacker.unpack(map(noted, read_archive(archive, _decompressed)))
-    if owners:
-        _record(root, requested, owners)
+    _record(root, requested)
     sync_paths(root, [*written])
 
 
-def _record(root: int, requested: dict[str, Owner], owners: ContainerOwners) -> None:
-    owners.records.begin()
-    for path, owner in requested.items():
-        with suppress(FileNotFoundError, NotADirectoryError), Held(openat2(root, path, O_PATH | os.O_NOFOLLOW)) as fd:
-            if os.fstat(fd).st_dev == os.fstat(root).st_dev:
-                owners.record(_path_in(root, fd), owner)
-
-
-def _path_in(root: int, fd: int) -> str:
-    """Return the path of an open file below ``root``, without symbolic links and without a leading slash."""
-    top, path = (os.readlink(fd_path(opened)) for opened in (root, fd))  # noqa: PTH115 (the text is needed)
-    return path.removeprefix(top).lstrip("/")
-
-
-def _is_in_layers(root: int, path: str) -> bool:
-    """Return whether a file is in the container's own layers, instead of in a volume that hides them."""
-    if (fd := open_in_layer(fd_path(root), path)) is None:
-        return False
-    with Held(fd):
-        return os.fstat(fd).st_dev == os.fstat(root).st_dev
+def _record(root: int, requested: dict[Rel, tuple[Owner, int]]) -> None:
+    """Record the owners of unpacked files, except among the user's own files. ``requested`` also has their modes."""
+    root_mount = procfs.mount_id(root)
+    for rel, (owner, mode) in requested.items():
+        with (
+            suppress(FileNotFoundError, NotADirectoryError),
+            Held(openat2(root, "/".join(rel[:-1]) or ".", O_PATH)) as parent,
+            Held(os.open(rel[-1], O_PATH | os.O_NOFOLLOW, dir_fd=parent)) as fd,
+        ):
+            is_in_volume = owner_records.is_volume(fd_path(parent)) and procfs.mount_id(parent) == procfs.mount_id(fd)
+            if is_in_volume or procfs.mount_id(fd) == root_mount:
+                st = os.fstat(fd)
+                owner_records.write(fd_path(fd), st, owner)
+                if stat.S_ISREG(st.st_mode) and mode & _SET_IDS:  # it has lost these bits with its owner
+                    Path(fd_path(fd)).chmod(mode)
 
 
 def _decompressed(archive: BinaryIO) -> Iterator[bytes]:

@@ -22,8 +22,7 @@ from knarr.cri_runtime.engine.model.response_types import PathStat
 from knarr.cri_runtime.engine.runtime import Runtime, runtime_paths
 from knarr.cri_runtime.engine.streams.archives import pack_path, unpack_archive
 from knarr.cri_runtime.engine.volumes import Volumes
-from knarr.cri_runtime.id_emulation.exported_owners import ExportedOwners
-from knarr.cri_runtime.id_emulation.owners import ContainerOwners
+from knarr.cri_runtime.id_emulation.old_records import prepare_export
 from knarr.cri_runtime.images.layers.changes import changes_in
 from knarr.cri_runtime.pod.rootfs import Bind, mount_root
 from knarr.formats.rfc3339 import docker_time
@@ -115,25 +114,21 @@ class Files:
                 raise BadRequest("extraction point is not a directory") from None
             swap = await self._runtime.id_swap(container.cri_id)
             owner = swap(*await self._user_of(container)) if as_user and container.config["User"] else None
-            owners = ContainerOwners(*await self._layers_and_user(container)) if PRIVILEGES.has_one_id else None
             try:
-                await in_thread(unpack_archive, root, clean_path(path), archive, owner, replace, swap, owners)
+                await in_thread(unpack_archive, root, clean_path(path), archive, owner, replace, swap)
             except BadArchive as err:
                 raise BadRequest(str(err)) from None
 
     async def get(self, container: Container, root: int, path: str, name: str) -> AsyncGenerator[bytes, None]:
         """Yield a tar archive of ``path`` in chunks. ``root`` must stay open until the generator is closed."""
         swap = await self._runtime.id_swap(container.cri_id)
-        owners = None
         if PRIVILEGES.is_confined:
-            owners = await in_thread(ExportedOwners, *await self._layers_and_user(container))
-        with closing(pack_path(root, path, name, swap, owners)) as chunks:
+            layout = await self._runtime.layout(container.cri_id)
+            lower = [*map(Path, layout.lower_dirs)]
+            await in_thread(prepare_export, Path(layout.upper_dir), lower, await self._user_of(container))
+        with closing(pack_path(root, path, name, swap)) as chunks:
             while chunk := await in_thread(lambda: next(chunks, b"")):
                 yield chunk
-
-    async def _layers_and_user(self, container: Container) -> tuple[str, list[str], tuple[int, int]]:
-        layout = await self._runtime.layout(container.cri_id)
-        return layout.upper_dir, [*layout.lower_dirs], await self._user_of(container)
 
     async def _user_of(self, container: Container) -> tuple[int, int]:
         user = (await self._runtime.status(container.cri_id))[0].user.linux

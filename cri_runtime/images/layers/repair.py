@@ -9,6 +9,7 @@ import tarfile
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.cri_runtime.id_emulation.image_owners import forget_records
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer import LayerReader
 from knarr.linux.directories import remove_tree
@@ -60,7 +61,9 @@ def repair(layer: Path, intact: Path) -> int:
     Return the number of replaced entries. Raises OSError.
     """
     with Held(os.open(layer, _READ)) as damaged, Held(os.open(intact, _READ)) as source:
-        return _repair_directory(damaged, source)
+        count = _repair_directory(damaged, source)
+    forget_records(layer)
+    return count
 
 
 def _repair_directory(damaged: int, source: int) -> int:

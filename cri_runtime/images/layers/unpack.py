@@ -16,13 +16,13 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from knarr.cri_runtime.id_emulation import records
 from knarr.cri_runtime.id_emulation.image_owners import Owners
-from knarr.cri_runtime.id_emulation.owners import ORIGIN_XATTR
+from knarr.cri_runtime.id_emulation.old_records import ORIGIN_XATTR
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer_tree import write_owners
 from knarr.cri_runtime.images.layers.stack import LAYER_KEEPS, Stack, StackEntry, check_depth, is_whiteout, open_layers
 from knarr.cri_runtime.images.layers.whiteouts import WHITEOUT_PREFIX, Whiteouts, make_opaque
+from knarr.linux import owner_records
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, FILE, BadArchive, Entry
@@ -34,7 +34,7 @@ from knarr.trees.validation import check_owner
 
 Below = Sequence[Path] | Callable[[], Sequence[Path]]
 """The lower layers' directories (topmost first), or a function that waits for them and then returns them."""
-_BOOKKEEPING_XATTRS = frozenset((ORIGIN_XATTR, records.XATTR))
+_BOOKKEEPING_XATTRS = frozenset((ORIGIN_XATTR, owner_records.XATTR))
 """The attributes of a writable layer's file that are simply removed when the file is moved to an image."""
 
 

@@ -1,36 +1,46 @@
 """Assigns owners to the files in volumes and writable layers that were written on a node with a single user ID.
 
-The records of ``id_emulation`` give the owners, or else its ``lost_owners.py`` chooses them. ``volume_owners.py``
+The files' records give the owners, or else ``id_emulation/lost_owners.py`` chooses them. ``volume_owners.py``
 applies them in a way that survives a crash. The functions block, and may raise OSError.
 """
 
 import os
 import shlex
 import stat
-from collections.abc import Sequence
-from pathlib import Path, PurePath
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from knarr.containers.id_sharing import SharedVolume
 from knarr.cri_runtime.id_emulation import lost_owners
-from knarr.cri_runtime.id_emulation.image_owners import ROOT
-from knarr.cri_runtime.id_emulation.owners import ContainerOwners
+from knarr.cri_runtime.id_emulation.image_owners import open_in_layer
 from knarr.cri_runtime.pod.keep_id import volume_owners
 from knarr.cri_runtime.pod.keep_id.choice import UNMAPPED, Ids
 from knarr.cri_runtime.pod.keep_id.volume_owners import Record
-from knarr.cri_runtime.pod.users import open_entry, open_in_layers, owner_of
+from knarr.cri_runtime.pod.users import open_in_layers, owner_of
+from knarr.linux import owner_records
 from knarr.linux.id_swap import IdSwap
+from knarr.linux.owner_records import fd_path
+from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES
+from knarr.trees.walk import list_tree
 
 
 def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping: Ids) -> list[str]:
-    """Chown a volume that was written with a single user ID to the user who probably wrote it. Return any warnings.
+    """Set the owners in a volume that was written with a single user ID. Return any warnings.
 
-    ``lower`` holds the layers of the container's image, and ``mapping`` is its keep-id mapping. If the owner cannot be
-    inferred from this container, the decision is left to a later container.
+    ``lower`` holds the layers of the container's image, and ``mapping`` is its keep-id mapping. Files without a record
+    go to the user who probably wrote them. If no file has one, and this container does not tell who that user is, the
+    decision is left to a later container.
     """
     path = Path(volume.path)
     mount_point = owner_of(open_in_layers(lower, volume.target.strip("/"))) if volume.target else None
     owner = lost_owners.of_volume(user, mount_point, volume.is_readonly)
+    if records := _records_in(path):
+        default = owner if owner and volume.target else owner_records.ROOT
+        recorded = {name: record.owner for name, record in records.items()}
+        _apply(path, mapping, recorded, default)
+        return []
+    owner_records.remove(volume.path, path.stat())
     if owner is None and not user[0] and mapping == UNMAPPED:
         return []
     if volume_owners.has_owners(path):  # the user or an entrypoint has already run chown
@@ -48,27 +58,44 @@ def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping
     return [f"{cause}. Its files now belong to {owner[0]}:{owner[1]}. If that is wrong, run: {command}"]
 
 
-def adopt_layer(upper: Path, user: Ids, lower: Sequence[Path]) -> None:
+def is_adopted(upper: Path) -> bool:
+    """Return whether :func:`adopt_layer` has set the owners in a writable layer, and finish that if it has begun."""
+    return volume_owners.read(upper) is not None
+
+
+def adopt_layer(upper: Path, user: Ids) -> None:
     """Set the file owners in a stopped container's writable layer, unless that has already been done."""
-    if volume_owners.read(upper) is not None:
+    if is_adopted(upper):
         return
-    user = PRIVILEGES.owner(*user)
-    owners = {".": ROOT}
-    recorded = ContainerOwners(str(upper), [str(layer) for layer in lower], user)
-    # Another user keeps the image's files that it has changed, which only a single ID has allowed.
-    is_complete = recorded.records.cover_all_writes() and user == ROOT
+    owners = {}
+    for path, record in _records_in(upper).items():
+        # With knarr 0.8, the container's user could change the files of any owner, and must keep the changed ones.
+        is_changed = record.is_open and user[0] and not stat.S_ISDIR((upper / path).lstat().st_mode)
+        owners[path] = user if is_changed else record.owner
+    _apply(upper, UNMAPPED, owners, owner_records.ROOT)
+
+
+def _apply(top: Path, mapping: Ids, owners: dict[str, Ids], default: Ids) -> None:
+    """Give the files of the node's root the ``owners`` that are listed for their paths, and remove the records."""
 
     def choose(path: str, info: os.stat_result) -> Ids:
-        owner = info.st_uid, info.st_gid
-        if owner == ROOT and path != "." and not stat.S_ISCHR(info.st_mode):  # a device here marks a deleted file
-            file = recorded.find(path)
-            if file and (file.record or is_complete):
-                owner = PRIVILEGES.owner(*recorded.owner_of_written(path, file))
-            else:
-                in_image = owner_of(open_entry(lower, path))
-                parent = owners[str(PurePath(path).parent)]
-                owner = lost_owners.of_layer_entry(user, in_image, parent, stat.S_ISDIR(info.st_mode))
-        owners[path] = owner
-        return owner
+        if info.st_uid or stat.S_ISCHR(info.st_mode):  # in a layer, a device marks a deleted file
+            return info.st_uid, info.st_gid
+        return IdSwap(*mapping)(*PRIVILEGES.owner(*owners.get(path, default)))
 
-    volume_owners.change_owners(upper, UNMAPPED, choose)
+    volume_owners.change_owners(top, mapping, choose)
+    for _, fd in _files_in(top):
+        owner_records.remove(fd_path(fd), os.fstat(fd))
+
+
+def _records_in(top: Path) -> dict[str, owner_records.Record]:
+    records = {path: owner_records.read(fd_path(fd), os.fstat(fd)) for path, fd in _files_in(top)}
+    return {path: record for path, record in records.items() if record}
+
+
+def _files_in(top: Path) -> Iterator[tuple[str, int]]:
+    """Yield the relative path and a descriptor of each file. The top comes last, because its record marks the rest."""
+    for path in (*(path for path, _ in list_tree(top)), "."):
+        if (fd := open_in_layer(str(top), path)) is not None:
+            with Held(fd):
+                yield path, fd

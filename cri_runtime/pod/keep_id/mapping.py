@@ -23,6 +23,7 @@ from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.pod.state import RuntimeState
 from knarr.cri_runtime.pod.users import User
 from knarr.cri_runtime.shim.spec import Spec
+from knarr.linux import owner_records
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -161,6 +162,8 @@ def _peer_conflicts(peers: Sequence[tuple[Member, Ids]], own: Ids) -> list[str]:
 
 async def _inspect(runtime: RuntimeState, volume: SharedVolume) -> _Use:
     record = await in_thread(volume_owners.read, Path(volume.path)) if volume.is_owned else None
+    if volume.is_owned and owner_records.is_volume(volume.path):  # it may come from the backup of such a node
+        record = Record(UNMAPPED, lacks_owners=True)
     running = {}
     for config, ids in runtime.mapped_in_creation.values():
         if _mounts(config, volume):

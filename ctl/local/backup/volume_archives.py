@@ -16,6 +16,7 @@ from pathlib import Path
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Damaged
 from knarr.ctl.local.state.layout import Layout
+from knarr.linux import owner_records
 from knarr.storage.files import make_directory
 from knarr.trees.entry import BadArchive, Owner
 from knarr.trees.keep import Keep, is_portable_xattr
@@ -29,7 +30,8 @@ PACK = "pack"
 UNPACK = "unpack"
 TOP = "volume"
 """The name of the top-level directory in a volume's archive. This entry preserves the volume's owner and mode."""
-_KEEP = Keep(xattrs=lambda name: is_portable_xattr(name) or name.startswith("system.posix_acl_"), special_files=True)
+_PERMISSIONS = ("system.posix_acl_", owner_records.XATTR)
+_KEEP = Keep(xattrs=lambda name: is_portable_xattr(name) or name.startswith(_PERMISSIONS), special_files=True)
 """The attributes that volume archives keep. Without its ACL, a file's group would get all of the ACL's permissions."""
 
 

@@ -8,8 +8,8 @@ import stat
 from pathlib import Path
 
 from knarr.control.kubelet.storage.csi.requests import VolumeSpec
+from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
-from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
 
@@ -44,7 +44,7 @@ def set_volume_ownership(top: Path, group: int, only_if_needed: bool = False) ->
     for _, _, files, dir_fd in os.fwalk(top, topdown=False):
         for name in files:
             _set_file_ownership(name, dir_fd, group)
-        os.fchown(dir_fd, *PRIVILEGES.owner(-1, group))
+        owner_records.chown(owner_records.fd_path(dir_fd), -1, group)
         os.fchmod(dir_fd, stat.S_IMODE(os.fstat(dir_fd).st_mode) | DIR_MODE)
 
 
@@ -55,7 +55,7 @@ def _set_file_ownership(name: str, dir_fd: int, group: int) -> None:
     try:
         mode = os.fstat(file).st_mode
         if not stat.S_ISLNK(mode):  # the ownership of a link does not matter
-            os.chown(f"/proc/self/fd/{file}", *PRIVILEGES.owner(-1, group))
+            owner_records.chown(owner_records.fd_path(file), -1, group)
             Path(f"/proc/self/fd/{file}").chmod(stat.S_IMODE(mode) | FILE_MODE)
     finally:
         os.close(file)

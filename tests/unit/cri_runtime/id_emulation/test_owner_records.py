@@ -5,10 +5,10 @@ import os
 from contextlib import suppress
 
 import pytest
-
 from knarr.cri_runtime.id_emulation.exported_owners import ExportedOwners
 from knarr.cri_runtime.id_emulation.owners import ContainerOwners
 from knarr.cri_runtime.id_emulation.records import Records
+
 from knarr.cri_runtime.pod.layout import move_layer
 from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES

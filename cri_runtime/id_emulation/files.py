@@ -1,0 +1,122 @@
+"""A file that a container's thread has named, with the owner that the thread sees."""
+
+import ctypes
+import errno
+import os
+import struct
+from itertools import pairwise
+
+from knarr.cri_runtime.id_emulation.model.credentials import EFFECTIVE, Credentials
+from knarr.cri_runtime.id_emulation.mounts import PROC, RECORDED, SHARED, VOLUME
+from knarr.cri_runtime.id_emulation.threads import Thread
+from knarr.linux import owner_records
+from knarr.linux.constants import AT_EMPTY_PATH
+from knarr.linux.libc import check, prepared_syscall
+from knarr.linux.owner_records import ROOT, Owner, Record
+
+STATX_MNT_ID, AT_STATX_DONT_SYNC = 0x1000, 0x4000
+_MOUNT_ID = struct.Struct("=144xQ")
+statx = prepared_syscall("statx")
+_buffer = ctypes.create_string_buffer(256)
+_OF_ROOT = Record(ROOT)
+
+
+def mount_id(fd: int) -> int:
+    """Return the ID of an open file's mount, without asking its file system. Raises OSError."""
+    check(statx(fd, b"", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_MNT_ID, _buffer), "statx")
+    return int(_MOUNT_ID.unpack_from(_buffer)[0])
+
+
+class File:
+    """An open file, as ``thread`` sees it with the credentials ``who``. It is an ``Inode`` for the model.
+
+    The descriptor is closed with the object. The methods raise OSError.
+    """
+
+    __slots__ = ("_kind", "_record", "fd", "mode", "st", "thread", "who")
+
+    def __init__(self, fd: int, thread: Thread, who: Credentials) -> None:
+        self.fd = fd
+        self.thread = thread
+        self.who = who
+        self.st = st = os.fstat(fd)
+        self.mode = st.st_mode
+        self._kind = RECORDED if st.st_dev == thread.mounts.root_device else ""
+        self._record: Record | None = None
+
+    def __del__(self) -> None:
+        os.close(self.fd)
+
+    @property
+    def path(self) -> str:
+        """A path that leads to the file. The emulator's working directory is /proc/self/fd."""
+        return str(self.fd)
+
+    @property
+    def kind(self) -> str:
+        """The kind of the file's mount (see ``mounts.py``)."""
+        if not self._kind:
+            self._kind = self.thread.mounts.kind_of(mount_id(self.fd), self.thread.tid)
+        return self._kind
+
+    @property
+    def keeps_owner(self) -> bool:
+        """Whether the file may get a record."""
+        return self.kind in (RECORDED, VOLUME) and self.st.st_uid == 0
+
+    @property
+    def record(self) -> Record:
+        """The owner that stat(2) reports, which is stored or follows from the kind of the mount."""
+        if self._record is None:
+            self._record = self._read_record()
+        return self._record
+
+    @property
+    def owner(self) -> Owner:
+        """The owner that decides about permissions."""
+        record = self.record
+        return self.who.file_ids if record.is_open else record.owner
+
+    def _read_record(self) -> Record:
+        st = self.st
+        kind = self._kind or self.kind
+        if st.st_uid:  # it belongs to another account of the host, so the kernel decides
+            return Record((st.st_uid, st.st_gid), is_open=True)
+        if kind == PROC:
+            process = self.process()
+            return Record(
+                (process.credentials.uids[EFFECTIVE], process.credentials.gids[EFFECTIVE]) if process else ROOT
+            )
+        if kind != SHARED and (record := owner_records.read(str(self.fd), st)):
+            return record
+        if kind == RECORDED:
+            return _OF_ROOT
+        uid, gid = self.who.file_ids
+        return Record((uid, st.st_gid or gid), is_open=True)
+
+    def process(self) -> Thread | None:
+        """Return the thread that a file in /proc describes, if it belongs to the pod."""
+        names = os.readlink(self.path).split("/")
+        numbers = [name for above, name in pairwise(names) if name.isdigit() and above in ("proc", "task")]
+        return self.thread.table.with_inner_id(self.thread, int(numbers[-1])) if numbers else None
+
+    def set_owner(self, owner: Owner) -> None:
+        """Record the file's owner."""
+        owner_records.write(self.path, self.st, owner)
+
+    def xattrs(self) -> list[str]:
+        """Return the names of the file's extended attributes."""
+        try:
+            return os.listxattr(self.path)
+        except OSError as err:
+            if err.errno != errno.ENOTSUP:
+                raise
+            return []
+
+    def is_in_mount_of(self, other: "File") -> bool:
+        """Return whether both files are in the same mount."""
+        return mount_id(self.fd) == mount_id(other.fd)
+
+    def is_same(self, other: "File") -> bool:
+        """Return whether both objects are one file in one mount."""
+        return os.path.samestat(self.st, other.st) and self.is_in_mount_of(other)

@@ -1,0 +1,46 @@
+"""What the handlers of file calls have in common. The functions raise OSError."""
+
+import errno
+import os
+
+from knarr.cri_runtime.id_emulation import memory, paths
+from knarr.cri_runtime.id_emulation.files import File
+from knarr.cri_runtime.id_emulation.model.credentials import Credentials, require
+from knarr.cri_runtime.id_emulation.threads import Thread
+from knarr.linux.constants import AT_EMPTY_PATH
+
+AT_SYMLINK_NOFOLLOW = 0x100
+DESCRIPTOR = 1 << 64
+"""Takes the place of a path's address in a call that names its file by a descriptor, such as fchmod(2)."""
+
+
+def file_at(thread: Thread, dirfd: int, address: int, flags: int = 0, who: Credentials | None = None) -> File:
+    """Return the file that a call such as fstatat(2) names."""
+    if address == DESCRIPTOR:
+        require(dirfd & paths.INT != paths.CWD, errno.EBADF)
+    elif address or not flags & AT_EMPTY_PATH:
+        path = memory.read_string(thread.tid, address)
+        if path or not flags & AT_EMPTY_PATH:
+            return paths.find(thread, dirfd, path, not flags & AT_SYMLINK_NOFOLLOW, who)
+    return File(paths.open_descriptor(thread, dirfd), thread, who or thread.credentials)
+
+
+def place_at(thread: Thread, dirfd: int, address: int) -> paths.Place:
+    """Return the directory entry that a call such as unlinkat(2) names."""
+    return paths.locate(thread, dirfd, memory.read_string(thread.tid, address))
+
+
+class Changing:
+    """Surrounds the permission checks for changing a file. On a read-only mount, the kernel reports EROFS instead."""
+
+    __slots__ = ("_file",)
+
+    def __init__(self, file: File) -> None:
+        self._file = file
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _: object, err: BaseException | None, __: object) -> None:
+        if isinstance(err, PermissionError):
+            require(not os.fstatvfs(self._file.fd).f_flag & os.ST_RDONLY, errno.EROFS)

@@ -1,0 +1,109 @@
+"""The calls that change a file's mode, owner and times, and those for extended attributes."""
+
+import errno
+import os
+import stat
+import struct
+import time
+
+from knarr.cri_runtime.id_emulation import memory, paths
+from knarr.cri_runtime.id_emulation.files import File
+from knarr.cri_runtime.id_emulation.handlers.arguments import AT_SYMLINK_NOFOLLOW, DESCRIPTOR, Changing, file_at
+from knarr.cri_runtime.id_emulation.model import permissions
+from knarr.cri_runtime.id_emulation.model.credentials import require
+from knarr.cri_runtime.id_emulation.model.permissions import READ
+from knarr.cri_runtime.id_emulation.paths import INT
+from knarr.cri_runtime.id_emulation.threads import Thread
+from knarr.linux import owner_records
+from knarr.linux.constants import AT_EMPTY_PATH
+
+UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
+TIMESPECS, TIMEVALS, SECONDS = ("=4q", 1), ("=4q", 1000), ("=2q", 0)
+"""How a call stores its two times, as a struct format and the nanoseconds in the unit of the fraction."""
+TIMESPECS_32, TIMEVALS_32, SECONDS_32 = ("=4i", 1), ("=4i", 1000), ("=2i", 0)
+_FLAGS = AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH
+_HIDDEN = owner_records.PREFIX.encode()
+
+
+def fchmodat(thread: Thread, dirfd: int, path: int, mode: int, flags: int, *_: int) -> int | None:
+    require(not flags & INT & ~_FLAGS, errno.EINVAL)
+    file = file_at(thread, dirfd, path, flags)
+    if stat.S_ISLNK(file.mode) or not file.keeps_owner:
+        return None
+    with Changing(file):
+        mode = permissions.new_mode(thread.credentials, file, mode & 0o7777)
+    os.chmod(file.path, mode)
+    _note_change(file)
+    return 0
+
+
+def fchownat(thread: Thread, dirfd: int, path: int, uid: int, gid: int, flags: int, *_: int) -> int:
+    require(not flags & INT & ~_FLAGS, errno.EINVAL)
+    file = file_at(thread, dirfd, path, flags)
+    if not file.keeps_owner:  # it already belongs to whoever uses it
+        return 0
+    with Changing(file):
+        owner, mode = permissions.new_owner(thread.credentials, file, uid & INT, gid & INT)
+    # This copies the file to the writable layer and removes its capabilities, as any chown does.
+    os.chown(file.path, -1, -1)
+    if owner != file.record.owner or file.record.is_open:
+        file.set_owner(owner)
+    if file.mode & stat.S_ISGID and not stat.S_ISDIR(file.mode):
+        os.chmod(file.path, mode)
+    _note_change(file)
+    return 0
+
+
+def _note_change(file: File) -> None:
+    if stat.S_ISDIR(file.mode):
+        paths.forget_directories()
+
+
+def set_times(thread: Thread, dirfd: int, path: int, address: int, flags: int, layout: tuple[str, int]) -> int | None:
+    """Handle utimensat(2) and its predecessors."""
+    times = _read_times(thread, address, *layout) if address else [(0, UTIME_NOW)] * 2
+    fractions = {fraction for _, fraction in times}
+    is_valid = all(0 <= fraction < 10**9 for fraction in fractions - {UTIME_NOW, UTIME_OMIT})
+    if fractions == {UTIME_OMIT} or not is_valid or flags & INT & ~_FLAGS:
+        return None
+    require(path or dirfd & INT != paths.CWD, errno.EFAULT)
+    file = file_at(thread, dirfd, path or DESCRIPTOR, flags)
+    with Changing(file):
+        permissions.check_new_times(thread.credentials, file, fractions == {UTIME_NOW})
+    if file.st.st_atime_ns < owner_records.FIRST_TIME_NS or not file.record.is_in_time:
+        return None
+    seconds, fraction = times[1]
+    modified = {UTIME_NOW: time.time_ns(), UTIME_OMIT: file.st.st_mtime_ns}.get(fraction, seconds * 10**9 + fraction)
+    os.utime(file.path, ns=(file.st.st_atime_ns, modified))  # the access time holds the owner
+    return 0
+
+
+def _read_times(thread: Thread, address: int, layout: str, unit_ns: int) -> list[tuple[int, int]]:
+    numbers = struct.unpack(layout, memory.read(thread.tid, address, struct.calcsize(layout)))
+    if not unit_ns:
+        return [(seconds, 0) for seconds in numbers]
+    return [(numbers[0], numbers[1] * unit_ns), (numbers[2], numbers[3] * unit_ns)]
+
+
+def use_xattr(thread: Thread, dirfd: int, path: int, flags: int, address: int, wanted: int) -> None:
+    """Handle a call that reads, sets or removes an extended attribute."""
+    name = memory.read_string(thread.tid, address)
+    require(not name.startswith(_HIDDEN), errno.ENODATA if wanted == READ else errno.EPERM)
+    if wanted == READ and thread.credentials.effective & permissions.SEARCHES_ALL:
+        return
+    file = file_at(thread, dirfd, path, flags)
+    if wanted == READ:
+        return permissions.check_xattr(thread.credentials, file, name, wanted)
+    with Changing(file):
+        permissions.check_xattr(thread.credentials, file, name, wanted)
+    return _note_change(file)  # an ACL sets the mode
+
+
+def list_xattrs(thread: Thread, dirfd: int, path: int, flags: int, address: int, size: int) -> int:
+    file = file_at(thread, dirfd, path, flags)
+    names = [os.fsencode(name) for name in os.listxattr(file.path)]
+    text = b"".join(name + b"\0" for name in names if not name.startswith(_HIDDEN))
+    if size and text:
+        require(len(text) <= size, errno.ERANGE)
+        memory.write(thread.tid, address, text)
+    return len(text)

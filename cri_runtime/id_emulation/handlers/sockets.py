@@ -1,0 +1,137 @@
+"""The calls for sockets: the owners and permissions of Unix sockets, their peers' credentials, and raw sockets."""
+
+import errno
+import os
+import socket
+import stat
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from knarr.cri_runtime.id_emulation import memory, paths
+from knarr.cri_runtime.id_emulation.handlers import entries
+from knarr.cri_runtime.id_emulation.model import permissions
+from knarr.cri_runtime.id_emulation.model.credentials import mask_of, require
+from knarr.cri_runtime.id_emulation.paths import CWD, INT
+from knarr.cri_runtime.id_emulation.peers import CLIENT, SERVER
+from knarr.cri_runtime.id_emulation.threads import Thread
+from knarr.linux import compat, procfs
+from knarr.linux.constants import AF_PACKET, O_PATH, SO_PEERCRED
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held
+
+SO_PEERGROUPS = 59
+NET_BIND_SERVICE, NET_RAW = mask_of("NET_BIND_SERVICE"), mask_of("NET_RAW")
+_ADDRESS_BYTES_MAX = 128
+_FAMILY, _PORT, _LENGTH = struct.Struct("=H"), struct.Struct("!2xH"), struct.Struct("=i")
+_PEER = struct.Struct("=iII")
+"""``struct ucred``."""
+_INTERNET = (socket.AF_INET, socket.AF_INET6)
+
+
+def open_raw(thread: Thread, family: int, *_: int) -> None:
+    """Handle socket(2) for a raw or a packet socket."""
+    require(family & INT not in (*_INTERNET, AF_PACKET) or thread.credentials.effective & NET_RAW)
+
+
+def _read_address(thread: Thread, address: int, size: int) -> tuple[int, bytes]:
+    """Return the family and the bytes of a socket address. The family is 0 if the kernel will refuse the address."""
+    if not _FAMILY.size < size & INT <= _ADDRESS_BYTES_MAX:
+        return 0, b""
+    data = memory.read(thread.tid, address, size & INT)
+    return _FAMILY.unpack_from(data)[0], data
+
+
+def _path_in(address: bytes) -> bytes:
+    """Return the path in the address of a Unix socket. It is empty for an abstract address."""
+    return address[_FAMILY.size :].partition(b"\0")[0]
+
+
+def _duplicate(thread: Thread, fd: int) -> Held:
+    with Held(compat.pidfd_open(thread.identity.pid)) as process:
+        return Held(syscall("pidfd_getfd", process, fd & INT, 0))
+
+
+def bind(thread: Thread, fd: int, address: int, size: int, *_: int) -> int | None:
+    family, data = _read_address(thread, address, size)
+    if family in _INTERNET and len(data) >= _PORT.size and not thread.credentials.effective & NET_BIND_SERVICE:
+        (port,) = _PORT.unpack_from(data)
+        require(not port or port >= int(procfs.read("", "sys/net/ipv4/ip_unprivileged_port_start")), errno.EACCES)
+    if family != socket.AF_UNIX or not (path := _path_in(data)):
+        return None
+    place = paths.locate(thread, CWD, path)
+    require(place.file is None, errno.EADDRINUSE)
+
+    def make(_: int) -> None:
+        with _duplicate(thread, fd) as sock:
+            # The socket must get the address that the thread has named, because getsockname(2) reports it.
+            with suppress(FileNotFoundError), _directories_of(thread):
+                syscall("bind", sock, data, len(data))
+                return
+            short = data[: _FAMILY.size] + os.fsencode(place.directory.path) + b"/" + place.name
+            syscall("bind", sock, short, len(short))  # the path leads through /proc/self
+
+    return entries.create(thread, place, stat.S_IFSOCK, make)
+
+
+@contextmanager
+def _directories_of(thread: Thread) -> Iterator[None]:
+    """Use the thread's root and working directory for the duration of the block."""
+    with (
+        Held(os.open("/", O_PATH)) as own_root,
+        Held(os.open(".", O_PATH)) as own_directory,
+        Held(paths.open_root(thread)) as root,
+        Held(paths.open_descriptor(thread, CWD)) as directory,
+    ):
+        try:
+            _enter(root, directory)
+            yield
+        finally:
+            _enter(own_root, own_directory)
+
+
+def _enter(root: int, directory: int) -> None:
+    os.fchdir(root)
+    os.chroot(".")
+    os.fchdir(directory)
+
+
+def connect(thread: Thread, _fd: int, address: int, size: int, *_: int) -> None:
+    family, data = _read_address(thread, address, size)
+    if family == socket.AF_UNIX:
+        thread.table.peers.publish(thread.identity, CLIENT, thread.credentials)
+        if (path := _path_in(data)) and not thread.credentials.effective & permissions.DAC_OVERRIDE:
+            permissions.check_access(thread.credentials, paths.find(thread, CWD, path), permissions.WRITE)
+
+
+def may_wait(thread: Thread, fd: int, *_: int) -> bool:
+    """Return whether connect(2) may wait in the kernel."""
+    return not int(procfs.status(thread.tid, f"fdinfo/{fd & INT}")["flags"], 8) & os.O_NONBLOCK
+
+
+def listen(thread: Thread, *_: int) -> None:
+    thread.table.peers.publish(thread.identity, SERVER, thread.credentials)
+
+
+def socketpair(thread: Thread, *_: int) -> None:
+    thread.table.peers.publish(thread.identity, CLIENT, thread.credentials)
+
+
+def describe_peer(thread: Thread, fd: int, _level: int, option: int, address: int, size: int, *_: int) -> int | None:
+    """Handle getsockopt(2) for SO_PEERCRED and SO_PEERGROUPS."""
+    require(option & INT == SO_PEERCRED, errno.ENOPROTOOPT)  # programs then look up the user's groups
+    with _duplicate(thread, fd) as copy, socket.socket(fileno=os.dup(copy)) as sock:
+        pid, uid, _gid = _PEER.unpack(sock.getsockopt(socket.SOL_SOCKET, SO_PEERCRED, _PEER.size))
+        if not pid or uid:
+            return None
+        is_server = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) or (
+            sock.getpeername() and not sock.getsockname()
+        )
+    peer = thread.table.peers.look_up(pid, SERVER if is_server else CLIENT, thread.identity)
+    (room,) = _LENGTH.unpack(memory.read(thread.tid, size, _LENGTH.size))
+    if peer is None or room < 0:
+        return None
+    data = _PEER.pack(*peer)[:room]
+    memory.write(thread.tid, address, data)
+    memory.write(thread.tid, size, _LENGTH.pack(len(data)))
+    return 0

@@ -1,0 +1,64 @@
+"""Reads and writes the memory of another process. See process_vm_readv(2).
+
+Most intercepted calls pass through here twice, so the buffers are allocated only once.
+"""
+
+import ctypes
+import errno
+
+from knarr.cri_runtime.id_emulation.model.credentials import require
+from knarr.linux.libc import prepared_syscall
+
+PATH_MAX = 4096
+_PAGE_BYTES = 4096
+_SHORT_BYTES = 256
+"""How much of a string is read at first. Few paths are longer."""
+
+_read = prepared_syscall("process_vm_readv")
+_write = prepared_syscall("process_vm_writev")
+_buffer = ctypes.create_string_buffer(_PAGE_BYTES)
+_bytes = memoryview(_buffer).cast("B")
+_local = (ctypes.c_size_t * 2)(ctypes.addressof(_buffer), 0)
+_remote = (ctypes.c_size_t * 2)()
+_ONE, _NO_FLAGS = ctypes.c_long(1), ctypes.c_long(0)
+
+
+def read(tid: int, address: int, size: int) -> bytes:
+    """Read ``size`` bytes. Raises OSError, with EFAULT for a wrong address."""
+    if size > _PAGE_BYTES:
+        starts = range(0, size, _PAGE_BYTES)
+        return b"".join(read(tid, address + start, min(size - start, _PAGE_BYTES)) for start in starts)
+    _remote[0] = address
+    _remote[1] = _local[1] = size
+    if _read(tid, _local, _ONE, _remote, _ONE, _NO_FLAGS) != size:
+        raise OSError(errno.EFAULT, "cannot read the caller's memory")
+    return _bytes[:size].tobytes()
+
+
+def read_string(tid: int, address: int) -> bytes:
+    """Read a string that is shorter than PATH_MAX. Raises OSError."""
+    text = b""
+    size = _SHORT_BYTES
+    while True:
+        # The next page may not be mapped.
+        piece, end, _ = read(tid, address, min(size, _PAGE_BYTES - address % _PAGE_BYTES)).partition(b"\0")
+        text += piece
+        require(len(text) < PATH_MAX, errno.ENAMETOOLONG)
+        if end:
+            return text
+        address += len(piece)
+        size = _PAGE_BYTES
+
+
+def write(tid: int, address: int, data: bytes | bytearray | memoryview) -> None:
+    """Write ``data``. Raises OSError, with EFAULT for a wrong address."""
+    size = len(data)
+    if size > _PAGE_BYTES:
+        for start in range(0, size, _PAGE_BYTES):
+            write(tid, address + start, data[start : start + _PAGE_BYTES])
+        return
+    _bytes[:size] = data
+    _remote[0] = address
+    _remote[1] = _local[1] = size
+    if _write(tid, _local, _ONE, _remote, _ONE, _NO_FLAGS) != size:
+        raise OSError(errno.EFAULT, "cannot write to the caller's memory")

@@ -1,0 +1,1 @@
+"""Linux's rules for users and permissions. The modules are pure, and a test compares them with the kernel."""

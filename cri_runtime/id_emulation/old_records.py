@@ -1,0 +1,115 @@
+"""Converts the writable layer of a container that knarr 0.8 or earlier has run with a single ID.
+
+knarr 0.8 recorded an owner only where these rules give another one:
+
+1. A file of the image has its owner in the image, also after overlayfs has copied it to the writable layer.
+2. Any other file belongs to the container's user. In a directory with the setgid bit, it has the directory's group.
+3. If a user was noted as unobserved, that user owns the new files in the user's own directories.
+
+Its record was an extended attribute that overlayfs hides, or else a link in the directory ``owners`` beside the layer,
+named after the file's handle. Modes were not enforced, so each converted record is open: every user keeps the access
+that it had. The functions block, and raise OSError.
+"""
+
+import ctypes
+import os
+import stat
+import struct
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+
+from knarr.containers import single_id
+from knarr.cri_runtime.id_emulation.image_owners import ImageOwners, open_in_layer, record_owners
+from knarr.linux import owner_records
+from knarr.linux.constants import AT_EMPTY_PATH
+from knarr.linux.libc import syscall
+from knarr.linux.owner_records import ROOT, Owner, fd_path
+from knarr.linux.paths import Held
+from knarr.linux.privileges import PRIVILEGES
+from knarr.trees.walk import list_tree
+
+XATTR = "user.overlay.knarr.owner"
+ORIGIN_XATTR = f"{PRIVILEGES.overlay_marks}origin"
+"""The xattr that overlayfs sets on a file or directory that it has copied from the image, unless it has hard links."""
+_HANDLE_BYTES_MAX = 128
+
+
+def is_old(upper: Path) -> bool:
+    """Return whether a writable layer needs :func:`convert`. A newer layer has a record on its top directory."""
+    had_one_id = PRIVILEGES.has_one_id or (upper.parent / single_id.MARKER).exists()
+    return had_one_id and owner_records.recorded_owner(upper) is None
+
+
+def prepare_export(upper: Path, lower: Sequence[Path], user: Owner) -> None:
+    """Make sure that the files of a container have their records, although it may still be running."""
+    record_owners(lower)
+    if is_old(upper):
+        convert(upper, lower, user)
+
+
+def convert(upper: Path, lower: Sequence[Path], user: Owner) -> None:
+    """Give each file in an old layer a record. ``user`` is the container's. This may be repeated."""
+    layer = _OldLayer(upper, lower, user)
+    for path, fd, st in _files_of(upper):
+        recorded = layer.recorded_owner(fd, st)
+        present = owner_records.read(fd_path(fd), st)
+        owner = recorded or (present.owner if present else layer.derive_owner(path, fd, st))
+        layer.directories[path] = owner, st.st_mode
+        owner_records.write(fd_path(fd), st, owner, is_open=True)
+
+
+def _files_of(upper: Path) -> Iterator[tuple[str, int, os.stat_result]]:
+    for path, st in list_tree(upper):
+        if not stat.S_ISCHR(st.st_mode) and (fd := open_in_layer(str(upper), path)) is not None:  # not a whiteout
+            with Held(fd):
+                yield path, fd, os.fstat(fd)
+
+
+class _OldLayer:
+    def __init__(self, upper: Path, lower: Sequence[Path], user: Owner) -> None:
+        self._image = ImageOwners([*map(str, lower)])
+        self._user = user
+        self._notes = upper.with_name("owners")
+        self._has_records = self._notes.is_dir() and not (self._notes / "unrecorded-past").exists()
+        unobserved = (_parse(note.name.removeprefix("unobserved-")) for note in self._notes.glob("unobserved-*"))
+        self._unobserved = {owner[0]: owner for owner in unobserved}
+        self.directories: dict[str, tuple[Owner, int]] = {"": (ROOT, 0)}
+        """The owner and the mode of the files that have been converted, by their paths."""
+
+    def recorded_owner(self, fd: int, st: os.stat_result) -> Owner | None:
+        with suppress(OSError):  # it has no record
+            if stat.S_ISREG(st.st_mode) or stat.S_ISDIR(st.st_mode):
+                return _parse(os.getxattr(fd_path(fd), XATTR).decode())
+            handle = ctypes.create_string_buffer(struct.pack("=Ii", _HANDLE_BYTES_MAX, 0), 8 + _HANDLE_BYTES_MAX)
+            syscall("name_to_handle_at", fd, b"", handle, ctypes.byref(ctypes.c_int()), AT_EMPTY_PATH)
+            (size,) = struct.unpack_from("=I", handle)
+            return _parse(os.readlink(self._notes / handle.raw[8 : 8 + size].hex()))
+        return None
+
+    def derive_owner(self, path: str, fd: int, st: os.stat_result) -> Owner:
+        before = self._image.topmost(path)
+        has_origin = ORIGIN_XATTR in os.listxattr(fd_path(fd))
+        if before and stat.S_IFMT(before.st.st_mode) == stat.S_IFMT(st.st_mode):
+            # Links, pipes and files with several names get no mark when they are copied.
+            is_copy = before.st.st_mtime_ns == st.st_mtime_ns or (stat.S_ISREG(st.st_mode) and before.st.st_nlink > 1)
+            if has_origin or is_copy or (self._user == ROOT and not self._has_records):
+                return before.owner
+        if has_origin:  # it is a file of the image that has got another name
+            return self._by_size_and_time.get((st.st_size, st.st_mtime_ns), ROOT)
+        (uid, gid), mode = self.directories.get(os.path.dirname(path), (ROOT, 0))
+        creator = self._unobserved.get(uid, self._user)
+        if not self._has_records and self._user == ROOT:  # an entrypoint has probably switched to this user
+            creator = uid, gid
+        return creator[0], gid if mode & stat.S_ISGID else creator[1]
+
+    @cached_property
+    def _by_size_and_time(self) -> dict[tuple[int, int], Owner]:
+        files = filter(None, map(self._image.topmost, self._image.paths()))
+        return {(file.st.st_size, file.st.st_mtime_ns): file.owner for file in files}
+
+
+def _parse(text: str) -> Owner:
+    uid, _, gid = text.removesuffix("?").partition(":")
+    return int(uid), int(gid)

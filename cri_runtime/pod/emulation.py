@@ -1,0 +1,43 @@
+"""Prepares a container for the emulation of its users (``cri_runtime/id_emulation``), on a node with a single ID."""
+
+import os
+from pathlib import Path
+
+from knarr.cri_runtime.id_emulation import filters
+from knarr.cri_runtime.id_emulation.image_owners import record_owners
+from knarr.cri_runtime.id_emulation.mounts import RECORDED, SHARED, VOLUME
+from knarr.cri_runtime.shim.spec import Mount, Spec
+from knarr.linux import owner_records
+
+PEERS = "peers"
+"""The name of the file for ``id_emulation/peers.py`` in the runtime's state directory."""
+
+
+def add_to(document: Spec, state: Path) -> None:
+    """Add the settings of the emulation to a container's spec, and give its image's files their records.
+
+    ``state`` is the runtime's state directory. Blocks, and raises OSError.
+    """
+    rows = document["mounts"]
+    record_owners(map(Path, (*document["lower"], *(layer for row in rows for layer in _layers_of(row)))))
+    owner_records.chown(document["upper"], 0, 0)
+    pods = state / "pods"
+    kinds = {"/": RECORDED, "/dev/shm": RECORDED if Path(document["shm"]).is_relative_to(pods) else SHARED}
+    kinds |= {row["target"]: _kind_of(row, pods) for row in rows}
+    document["emulation"] = {
+        "filter": filters.program(os.uname().machine).hex(),
+        "mounts": kinds,
+        "peers": str(state / PEERS),
+    }
+
+
+def _layers_of(row: Mount) -> list[str]:
+    return row.get("lower") or row.get("shows") or []
+
+
+def _kind_of(row: Mount, pods: Path) -> str:
+    if _layers_of(row):
+        return RECORDED
+    if owner_records.is_volume(row["source"]):
+        return VOLUME
+    return RECORDED if Path(row["source"]).is_relative_to(pods) else SHARED

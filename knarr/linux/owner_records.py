@@ -1,0 +1,144 @@
+"""Records who owns a file on a node with a single ID, where every file belongs to root on disk.
+
+A record is the extended attribute ``user.knarr.owner``, with the text ``UID:GID``. It follows renames and hard links,
+and overlayfs copies it with the file.
+
+Symbolic links, pipes and sockets cannot have such an attribute, and tmpfs has none before Linux 6.6. The record of such
+a file is its access time, set to a date after 2106 that encodes the two IDs. The kernel leaves a future access time
+alone (see ``relatime`` in mount(8)), so this record follows the file in the same way.
+
+The functions follow symbolic links. To name a link itself, open it with O_PATH and pass :func:`fd_path`.
+"""
+
+import errno
+import os
+import stat
+from contextlib import suppress
+
+from knarr.linux.constants import O_PATH
+from knarr.linux.paths import Held
+from knarr.linux.privileges import PRIVILEGES
+
+Owner = tuple[int, int]
+ROOT: Owner = (0, 0)
+PREFIX = "user.knarr."
+"""The prefix of the attributes that containers cannot see, and that images never contain."""
+XATTR = f"{PREFIX}owner"
+FIRST_TIME_NS = 2**32 * 10**9
+"""The access time that stands for root. Each later nanosecond is another pair of IDs."""
+_GIDS = 4 * 10**9
+_UIDS_MAX = 2**31
+"""The limits of the IDs in an access time. They keep it before 2446, the last year that ext4 can store."""
+_OPEN_MARK = b"+"
+_NO_OWNER = b"*"
+"""The value of the attribute for the top of a volume that has no recorded owner."""
+
+
+class Record:
+    """A file's owner. If the file is open, every user has the owner's permissions (see ``old_records.py``)."""
+
+    __slots__ = ("is_in_time", "is_open", "owner")
+
+    def __init__(self, owner: Owner, is_open: bool = False, is_in_time: bool = False) -> None:
+        self.owner = owner
+        self.is_open = is_open
+        self.is_in_time = is_in_time
+
+
+def fd_path(fd: int) -> str:
+    """Return a path for the calls that do not accept a descriptor that was opened with O_PATH."""
+    return f"/proc/self/fd/{fd}"
+
+
+def read(file: str, st: os.stat_result) -> Record | None:
+    """Return the record of a file whose status is ``st``, or None if it has none. Raises OSError."""
+    if _may_have_xattrs(st):
+        try:
+            return parse(os.getxattr(file, XATTR))
+        except OSError as err:
+            if err.errno in (errno.ENODATA, errno.EACCES):
+                return None
+            if err.errno != errno.ENOTSUP:
+                raise
+    if st.st_atime_ns < FIRST_TIME_NS:
+        return None
+    return Record(divmod(st.st_atime_ns - FIRST_TIME_NS, _GIDS), is_in_time=True)
+
+
+def parse(text: bytes) -> Record | None:
+    """Return the record in the value of the attribute, or None if it names no owner."""
+    uid, _, gid = text.removesuffix(_OPEN_MARK).partition(b":")
+    return Record((int(uid), int(gid)), text.endswith(_OPEN_MARK)) if uid.isdigit() and gid.isdigit() else None
+
+
+def write(file: str, st: os.stat_result, owner: Owner, is_open: bool = False) -> None:
+    """Replace the record of a file whose status is ``st``. Raises OSError."""
+    if _may_have_xattrs(st):
+        try:
+            return os.setxattr(file, XATTR, b"%d:%d" % owner + (_OPEN_MARK if is_open else b""))
+        except OSError as err:
+            if err.errno != errno.ENOTSUP:
+                raise
+    uid, gid = owner
+    if uid >= _UIDS_MAX or gid >= _GIDS:
+        raise OSError(errno.EOVERFLOW, f"without subordinate IDs, this type of file cannot belong to {uid}:{gid}")
+    return os.utime(file, ns=(FIRST_TIME_NS + uid * _GIDS + gid, st.st_mtime_ns))
+
+
+def remove(file: str, st: os.stat_result) -> None:
+    """Remove the record of a file, if it has one. Raises OSError."""
+    if (record := read(file, st)) and record.is_in_time:
+        os.utime(file, ns=(st.st_mtime_ns, st.st_mtime_ns))
+    elif XATTR in os.listxattr(file):
+        os.removexattr(file, XATTR)
+
+
+def _may_have_xattrs(st: os.stat_result) -> bool:
+    return stat.S_IFMT(st.st_mode) in (stat.S_IFREG, stat.S_IFDIR)
+
+
+def recorded_owner(path: "str | os.PathLike[str]", dir_fd: int | None = None) -> Owner | None:
+    """Return the owner in a file's record, or None if it has none. A final link is not followed. Raises OSError."""
+    with Held(os.open(path, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)) as fd:
+        record = read(fd_path(fd), os.fstat(fd))
+    return record.owner if record else None
+
+
+def record_owner(path: "str | os.PathLike[str]", owner: Owner, dir_fd: int | None = None) -> None:
+    """Replace the record of a file. A final link is not followed. Raises OSError."""
+    with Held(os.open(path, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)) as fd:
+        write(fd_path(fd), os.fstat(fd), owner)
+
+
+def is_volume(path: "str | os.PathLike[str]") -> bool:
+    """Return whether knarr has created a file or directory for containers, so that its files may get records.
+
+    The top of such a volume has a record, or the mark of :func:`mark_volume`. The user's own files have neither.
+    """
+    with suppress(OSError):  # the file system may have no attributes
+        if XATTR in os.listxattr(path):
+            return True
+    with suppress(OSError):
+        return read(os.fspath(path), os.stat(path)) is not None
+    return False
+
+
+def mark_volume(path: "str | os.PathLike[str]") -> None:
+    """With a single ID, let a volume of knarr 0.8 or earlier get records, without giving it an owner."""
+    if PRIVILEGES.has_one_id:
+        with suppress(OSError):  # it has a record, or its file system cannot store any
+            os.setxattr(path, XATTR, _NO_OWNER, os.XATTR_CREATE)
+
+
+def chown(path: "str | os.PathLike[str]", uid: int, gid: int) -> None:
+    """Set the owner that containers see for a file that knarr has created. An ID of -1 stays as it is.
+
+    With a single ID, the owner is recorded. With subordinate IDs, root takes the place of an ID that the node lacks.
+    Raises OSError.
+    """
+    if not PRIVILEGES.has_one_id:
+        return os.chown(path, *PRIVILEGES.owner(uid, gid))
+    st = os.stat(path)
+    record = read(os.fspath(path), st)
+    old_uid, old_gid = record.owner if record else ROOT
+    return write(os.fspath(path), st, (old_uid if uid == -1 else uid, old_gid if gid == -1 else gid))
