@@ -2,6 +2,7 @@
 
 import errno
 import os
+import stat
 
 from knarr.cri_runtime.id_emulation import memory, paths
 from knarr.cri_runtime.id_emulation.files import File
@@ -23,6 +24,14 @@ def file_at(thread: Thread, dirfd: int, address: int, flags: int = 0, who: Crede
         if path or not flags & AT_EMPTY_PATH:
             return paths.find(thread, dirfd, path, not flags & AT_SYMLINK_NOFOLLOW, who)
     return File(paths.open_descriptor(thread, dirfd), thread, who or thread.credentials)
+
+
+def opened_file_at(thread: Thread, dirfd: int, address: int, flags: int) -> File:
+    """Like :func:`file_at`, for the calls that refuse a descriptor which was opened with O_PATH."""
+    file = file_at(thread, dirfd, address, flags)
+    if address == DESCRIPTOR:  # the mode of the link shows for what the file is open
+        require(stat.S_IMODE(os.lstat(f"/proc/{thread.tid}/fd/{dirfd & paths.INT}").st_mode), errno.EBADF)
+    return file
 
 
 def place_at(thread: Thread, dirfd: int, address: int) -> paths.Place:

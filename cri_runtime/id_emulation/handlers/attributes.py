@@ -8,7 +8,7 @@ import time
 
 from knarr.cri_runtime.id_emulation import memory, paths
 from knarr.cri_runtime.id_emulation.files import File
-from knarr.cri_runtime.id_emulation.handlers.arguments import AT_SYMLINK_NOFOLLOW, DESCRIPTOR, Changing, file_at
+from knarr.cri_runtime.id_emulation.handlers.arguments import AT_SYMLINK_NOFOLLOW, DESCRIPTOR, Changing, opened_file_at
 from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.id_emulation.model.permissions import READ
@@ -27,7 +27,7 @@ _HIDDEN = owner_records.PREFIX.encode()
 
 def fchmodat(thread: Thread, dirfd: int, path: int, mode: int, flags: int, *_: int) -> int | None:
     require(not flags & INT & ~_FLAGS, errno.EINVAL)
-    file = file_at(thread, dirfd, path, flags)
+    file = opened_file_at(thread, dirfd, path, flags)
     if stat.S_ISLNK(file.mode) or not file.keeps_owner:
         return None
     with Changing(file):
@@ -39,7 +39,7 @@ def fchmodat(thread: Thread, dirfd: int, path: int, mode: int, flags: int, *_: i
 
 def fchownat(thread: Thread, dirfd: int, path: int, uid: int, gid: int, flags: int, *_: int) -> int:
     require(not flags & INT & ~_FLAGS, errno.EINVAL)
-    file = file_at(thread, dirfd, path, flags)
+    file = opened_file_at(thread, dirfd, path, flags)
     if not file.keeps_owner:  # it already belongs to whoever uses it
         return 0
     with Changing(file):
@@ -67,7 +67,7 @@ def set_times(thread: Thread, dirfd: int, path: int, address: int, flags: int, l
     if fractions == {UTIME_OMIT} or not is_valid or flags & INT & ~_FLAGS:
         return None
     require(path or dirfd & INT != paths.CWD, errno.EFAULT)
-    file = file_at(thread, dirfd, path or DESCRIPTOR, flags)
+    file = opened_file_at(thread, dirfd, path or DESCRIPTOR, flags)
     with Changing(file):
         permissions.check_new_times(thread.credentials, file, fractions == {UTIME_NOW})
     if file.st.st_atime_ns < owner_records.FIRST_TIME_NS or not file.record.is_in_time:
@@ -91,7 +91,7 @@ def use_xattr(thread: Thread, dirfd: int, path: int, flags: int, address: int, w
     require(not name.startswith(_HIDDEN), errno.ENODATA if wanted == READ else errno.EPERM)
     if wanted == READ and thread.credentials.effective & permissions.SEARCHES_ALL:
         return
-    file = file_at(thread, dirfd, path, flags)
+    file = opened_file_at(thread, dirfd, path, flags)
     if wanted == READ:
         return permissions.check_xattr(thread.credentials, file, name, wanted)
     with Changing(file):
@@ -100,7 +100,7 @@ def use_xattr(thread: Thread, dirfd: int, path: int, flags: int, address: int, w
 
 
 def list_xattrs(thread: Thread, dirfd: int, path: int, flags: int, address: int, size: int) -> int:
-    file = file_at(thread, dirfd, path, flags)
+    file = opened_file_at(thread, dirfd, path, flags)
     names = [os.fsencode(name) for name in os.listxattr(file.path)]
     text = b"".join(name + b"\0" for name in names if not name.startswith(_HIDDEN))
     if size and text:
