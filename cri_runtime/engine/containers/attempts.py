@@ -29,6 +29,7 @@ from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.pod import extensions
 from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume
 from knarr.cri_runtime.pod.users import read_from_layers
+from knarr.linux import owner_records
 from knarr.linux.paths import Held, open_plain
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.rpc.blocking_client import CallFailed
@@ -188,6 +189,7 @@ class Attempts:
             elif entry.kind == "tmpfs":
                 source = tmpfs.tmpfs_path(container, index)
                 source.mkdir(parents=True, exist_ok=True)
+                owner_records.mark_volume(source)  # the runtime inspects it before the tmpfs is mounted
             else:
                 source = _ensure_bind_source(entry)
             mounts.append(replace(entry, source=str(source)))

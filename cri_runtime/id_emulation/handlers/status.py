@@ -12,6 +12,7 @@ from knarr.cri_runtime.id_emulation.handlers.arguments import AT_SYMLINK_NOFOLLO
 from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import mask_of, require
 from knarr.cri_runtime.id_emulation.model.permissions import EXECUTE, SEARCHES_ALL, WRITE
+from knarr.cri_runtime.id_emulation.mounts import PROC
 from knarr.cri_runtime.id_emulation.paths import INT
 from knarr.cri_runtime.id_emulation.threads import Thread
 from knarr.cri_runtime.linux.ptrace import MACHINE
@@ -80,7 +81,10 @@ def faccessat(thread: Thread, dirfd: int, path: int, wanted: int, flags: int, *_
 def look_up(thread: Thread, dirfd: int, path: int, flags: int = 0) -> None:
     """Handle a call that needs no permission for the file itself, such as readlink(2)."""
     if not thread.credentials.effective & SEARCHES_ALL:
-        file_at(thread, dirfd, path, flags)
+        file = file_at(thread, dirfd, path, flags)
+        if stat.S_ISLNK(file.mode) and file.kind == PROC and (process := file.process()):
+            is_own = process.identity.pid == thread.identity.pid
+            require(is_own or permissions.may_inspect(thread.credentials, process.credentials), errno.EACCES)
 
 
 def add_watch(thread: Thread, dirfd: int, path: int, flags: int) -> None:

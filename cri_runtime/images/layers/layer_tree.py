@@ -36,4 +36,4 @@ class LayerTree(Tree):
             return st
         uid, gid, mode = recorded
         fields = (stat.S_IFMT(st.st_mode) | mode, st.st_ino, st.st_dev, st.st_nlink, uid, gid, *st[stat.ST_SIZE :])
-        return os.stat_result(fields, {"st_mtime_ns": st.st_mtime_ns, "st_rdev": st.st_rdev})
+        return os.stat_result(fields, {"st_atime_ns": 0, "st_mtime_ns": st.st_mtime_ns, "st_rdev": st.st_rdev})
