@@ -154,7 +154,7 @@ def parser() -> argparse.ArgumentParser:
         "--no-id-emulation",
         dest="id_emulation",
         action="store_false",
-        help="if the user namespace maps only one ID, let setuid and chown fail in containers instead of faking them",
+        help="if the user namespace maps only one ID, let setuid and chown fail instead of emulating users",
     )
     flags.add_argument(
         "--userns-launcher",

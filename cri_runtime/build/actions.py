@@ -376,8 +376,9 @@ class ActionExecutor:
                 self._tools.runner.run(action, lower, output, mounts) as result,
             ):
                 if result.exit_code:
-                    step.report_status("exited", "", command=action.argv, exit_code=result.exit_code)
-                    failure = StepFailed(action.line, _exit_text(action, result.exit_code, last))
+                    note = _note_on(last)
+                    step.report_status("exited", note, command=action.argv, exit_code=result.exit_code)
+                    failure = StepFailed(action.line, _exit_text(action, result.exit_code, last) + note)
                     await self._offer_debug_shell(step, result, failure)
                     raise failure
                 for path in result.changed_network_files:
@@ -455,10 +456,13 @@ def _format_command(action: RunCommand) -> str:
     return f'"{action.argv[-1] if action.shell else " ".join(action.argv)}"'
 
 
+def _note_on(last: Sequence[str]) -> str:
+    """Return a line to append to a failed command's error if its ``last`` output reveals the cause, or else ""."""
+    return f"\nnote: {single_id.EXPLANATION}." if PRIVILEGES.has_one_id and single_id.has_id_failure(last) else ""
+
+
 def _exit_text(action: RunCommand, code: int, last: Sequence[str]) -> str:
     output = "".join(f"\n    {line}" for line in last)
-    if PRIVILEGES.has_one_id and single_id.has_id_failure(last):
-        output += f"\nnote: {single_id.EXPLANATION}."
     return f"{_format_command(action)} exited with code {code}{'; last output:' if output else ''}{output}"
 
 

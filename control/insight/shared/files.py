@@ -171,17 +171,12 @@ def _empty_host_directory(subject: Subject, missing: Sequence[str]) -> Finding |
 
 
 def _single_id(subject: Subject, log: Sequence[str]) -> Finding | None:
-    """Explain a failure that involves users or file owners on a rootless node that has only one user ID."""
+    """Explain a failure that the emulation of users cannot prevent, on a rootless node with one user ID."""
     facts = subject.facts() if single_id.has_id_failure(log) else None
     if facts is None or facts.user_ids != 1:
         return None
     get_ids = ("ctl doctor", "show the command that gets you subordinate IDs")
-    if single_id.needs_several_ids(log):
-        return f"it probably needs several users, but its node {single_id.CAUSE}", [get_ids]
-    change = "start it as a user other than root, so that the program does not try to become one"
-    step = subject.patch({"securityContext": {"runAsUser": 1000}}, change)
-    text = f"it cannot change its user or a file's owner: its node {single_id.CAUSE}"
-    return text, [step, get_ids]
+    return f"it probably needs more user IDs, but its node {single_id.CAUSE}", [get_ids]
 
 
 def _denied_file(subject: Subject, log: Sequence[str]) -> Finding | None:

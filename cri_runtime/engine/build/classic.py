@@ -24,7 +24,8 @@ class CommandFailed(EngineError):
     """A RUN command failed. ``docker build`` exits with the command's exit code."""
 
     def __init__(self, exited: pb.Progress) -> None:
-        super().__init__(f"The command '{' '.join(exited.command)}' returned a non-zero code: {exited.exit_code}")
+        command = " ".join(exited.command)
+        super().__init__(f"The command '{command}' returned a non-zero code: {exited.exit_code}{exited.text}")
         self.exit_code = exited.exit_code
 
 

@@ -115,7 +115,7 @@ class Steps:
                 self._print_for_step(progress, f" ---> Failed: {progress.text}")
             case "warning":
                 self._print(format_message(f"warning: {progress.text}", self._out))
-            case "ended":
+            case "ended" | "exited":
                 pass
             case _ if progress.text:
                 self._print_for_step(progress, progress.text)

@@ -111,7 +111,7 @@ def selinux(facts: Facts) -> Iterator[Finding]:
 def ids(facts: Facts) -> Iterator[Finding]:
     """Check that containers can run as users other than root."""
     if facts.user and not facts.has_subordinate_ids:
-        text = "you have no subordinate user IDs: a container's users are not separated, and all files have one owner"
+        text = "you have no subordinate user IDs: a container's users are emulated, which slows down file access"
         yield note(text, id_mapping.remedy())
     else:
         yield ok("containers can run as any user")

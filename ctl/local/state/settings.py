@@ -193,8 +193,8 @@ class Settings:
     )  # fmt: skip
     id_emulation: bool = setting(
         True, "--id-emulation/--no-id-emulation",
-        "If you have neither root nor subordinate IDs, make changes of user and file owner in containers appear "
-        "to succeed (default).",
+        "If you have neither root nor subordinate IDs, emulate the users, file owners and permissions of "
+        "containers (default).",
     )  # fmt: skip
     keep_id: bool = setting(
         False, "--keep-id/--no-keep-id",

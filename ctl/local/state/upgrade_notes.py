@@ -6,6 +6,7 @@ A note is shown once, and only on hosts that it affects. The state directory rec
 titles must never change.
 """
 
+import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -43,6 +44,12 @@ def _has_images(layout: Layout) -> bool:
 
 def _has_rootless_images(layout: Layout) -> bool:
     return _has_images(layout) and layout.rootless.exists()
+
+
+def _has_single_id_images(layout: Layout) -> bool:
+    with suppress(OSError, ValueError):  # the cluster is not rootless, or its record is damaged
+        return _has_images(layout) and not json.loads(layout.rootless.read_bytes()).get("ranges")
+    return False
 
 
 def _has_registry(layout: Layout) -> bool:
@@ -189,6 +196,11 @@ NOTES = (
         "Pods no longer resolve the public hostnames of Ingresses to the cluster",
         _has_cluster,
         'if a pod needs such a name, give the Ingress the annotation knarr.dev/resolve-in-pods: "true"',
+    ),
+    Note(
+        "Without subordinate IDs, file modes are now enforced",
+        _has_single_id_images,
+        "a container's user can no longer write to the files of root: if a container fails, run 'ctl why'",
     ),
 )
 

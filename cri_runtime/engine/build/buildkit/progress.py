@@ -153,6 +153,7 @@ class InstructionProgress:
             case "exited" if not self.exit_text:
                 command = json.dumps(" ".join(progress.command), ensure_ascii=False)
                 self.exit_text = f"process {command} did not complete successfully: exit code: {progress.exit_code}"
+                self.exit_text += progress.text
             case "warning" if not progress.text.startswith(_UNUSED_ARGS):
                 self._feed.warn(progress.text)
 

@@ -1,8 +1,9 @@
 """Keeps a rootless cluster's data usable when its user gets subordinate IDs, and warns if those IDs change.
 
-With a single ID, all stored files belong to root. This module only marks that data. The runtime gives it owners when a
-container next uses it (``cri_runtime/id_emulation``). The marks are written before the new IDs are recorded, and
-so before any container can use those IDs. After an interruption, the next command writes the marks again.
+With a single ID, all stored files belong to root on disk. This module only marks that data. The runtime gives it
+owners when a container next uses it (``cri_runtime/pod/keep_id/adoption.py``). The marks are written before the new IDs
+are recorded, and so before any container can use those IDs. After an interruption, the next command writes the marks
+again.
 """
 
 from pathlib import Path
@@ -14,10 +15,9 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.storage.files import replace_file
 
 GAINED = (
-    "You now have subordinate IDs, so files in containers have separate owners. knarr adjusts each image, container "
-    "and volume when it is next used. Rebuild the images that you built here, since they lack the owners that RUN "
-    "sets. If a container can no longer use a file, run 'ctl why', and see \"Getting subordinate IDs later\" in "
-    "docs/operate/rootless.md."
+    "You now have subordinate IDs, so users are no longer emulated. The files of each image, container and volume "
+    "get their real owners when it is next used. If a container can no longer use a file, run 'ctl why', and see "
+    '"Getting subordinate IDs later" in docs/operate/rootless.md.'
 )
 
 

@@ -453,7 +453,8 @@ def print_limitations(layout: Layout, emulates_ids: bool = True) -> None:
         return
     record = read_record(layout)
     if not shows_details():
-        limitations = [] if record.ranges else ["all containers share one user ID"]
+        users = "the users of containers are emulated" if emulates_ids else "all containers share one user ID"
+        limitations = [] if record.ranges else [users]
         if not record.has_cgroup:
             limitations.append("CPU limits are not enforced")
         if limitations:
@@ -465,11 +466,11 @@ def print_limitations(layout: Layout, emulates_ids: bool = True) -> None:
         f"so port 80 is published as {SHIFT + 80}."
     )
     if not record.ranges:
-        lines.append(f"All containers and files share one user ID. For more, {id_mapping.remedy()}.")
+        lines.append(f"On this host, all containers and their files have one user ID. For more, {id_mapping.remedy()}.")
     if not record.ranges and emulates_ids:
         lines.append(
-            "Changes of users and owners in containers are faked, so a container's users are not separated. "
-            "'ctl up --no-id-emulation' lets such changes fail instead."
+            "knarr emulates the users of containers, which slows down file access and does not confine hostile code. "
+            "With 'ctl up --no-id-emulation', changes of users and owners fail instead."
         )
     if not record.has_cgroup:
         lines.append(f"Limits are best effort: memory is monitored, CPU is not limited. For cgroups, {cgroup.REMEDY}.")
