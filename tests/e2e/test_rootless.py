@@ -16,7 +16,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from knarr.cri_runtime.id_emulation.tracee import CALLS_MAX
 from support import gateway_api, isolation
 from support.rootless_host import PROJECT, ROUTER, USER, Computer
 from support.waiting import until
@@ -170,7 +169,7 @@ def test_the_url_of_a_cluster_ip_works_after_the_command_has_exited(many: User) 
 def test_the_rootless_limitations_are_reported_once(many: User, one: User) -> None:
     assert "runs without root" in many.messages and "Limits are best effort" in many.messages
     assert "one user ID" in one.messages and "one user ID" not in many.messages
-    assert "--no-id-emulation" in one.messages and "faked" not in many.messages
+    assert "--no-id-emulation" in one.messages and "emulate" not in many.messages
     assert "note:" not in one.sh("ctl up; ctl status")
 
 
@@ -189,7 +188,7 @@ def test_a_pod_has_its_user_and_reads_its_volumes(many: User, one: User) -> None
     program = f"import os; open('{TOKEN}'); open('/dev/stdout', 'w'); print(os.getuid(), os.getgid(), *os.getgroups())"
     context = {"runAsUser": 1000, "runAsGroup": 3000, "fsGroup": 2000}
     assert many.output("user", program, securityContext=context) == "1000 3000 2000 3000"
-    assert one.output("user", program, securityContext=context) == "1000 3000"
+    assert one.output("user", program, securityContext=context) == "1000 3000 2000 3000"
 
 
 def test_a_host_path_that_needs_root_is_kept_in_the_state_directory(one: User) -> None:
@@ -290,12 +289,6 @@ def test_with_one_id_generated_set_id_calls_have_the_kernels_results(many: User,
     assert one.ctl(*run).splitlines() == expected
 
 
-def test_with_one_id_a_program_that_is_no_longer_followed_can_still_change_its_user(one: User) -> None:
-    program = f"import os; os.seteuid(5); [os.getppid() for _ in range({CALLS_MAX})]; print(os.geteuid())"
-    program += "; os.seteuid(0); os.setuid(6); print(os.getuid(), os.stat('/').st_uid)"
-    assert one.ctl("container", "run", "--rm", "python:host", "python3", "-c", program) == "0\n6 6\n"
-
-
 @pytest.mark.needs("gosu", "setpriv")
 @pytest.mark.parametrize("tool", ["gosu 999:998", "setpriv --reuid 999 --regid 998 --clear-groups --bounding-set=-all"])
 def test_with_one_id_an_entrypoint_restarts_itself_as_another_user(one: User, system: str, tool: str) -> None:
@@ -350,16 +343,43 @@ def test_ids_are_not_emulated_with_subordinate_ids(many: User) -> None:
     assert many.output("real", program) == "(7, 8) True"
 
 
-def test_a_failure_due_to_one_id_is_explained(many: User, one: User) -> None:
-    python = ("python3", "-c", "import os, sys; print('chown: Invalid argument'); os.chown('/', 6, 6)")
+SET_ACL = """
+import os, struct
+entries = [(1, 6, -1), (2, 6, 5), (4, 4, -1), (16, 6, -1), (32, 4, -1)]
+acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+try:
+    os.setxattr("/tmp", "system.posix_acl_access", acl)
+except OSError as err:
+    raise SystemExit(f"setfacl: /tmp: {err.strerror}")
+"""
+
+
+@pytest.mark.needs("docker")
+def test_a_failure_due_to_one_id_is_explained(many: User, one: User, system: str) -> None:
+    python = ("python3", "-c", SET_ACL)
     cause = "/etc/subuid"
-    run = ("ctl", "container", "run", "--name=owner", "--user=5", "python:host", *python)
-    assert cause in one.run(*run, check=False).stderr and cause not in many.run(*run, check=False).stderr
+    run = ("ctl", "container", "run", "--name=owner", "python:host", *python)
+    assert cause in one.run(*run, check=False).stderr and cause not in many.run(*run).stderr
     assert cause in one.run("ctl", "why", "container/owner", check=False).stdout
-    dockerfile = f"FROM python:host\nUSER 5\nRUN {json.dumps(python)}"
+    dockerfile = f"FROM python:host\nRUN {json.dumps(python)}"
     assert cause in one.run("ctl", "image", "build", "-", input=dockerfile, check=False).stderr
+    if system == HERE:
+        docker = one.run("sh", "-c", 'eval "$(ctl env)"; docker build -', input=dockerfile, check=False)
+        assert cause in docker.stderr
     for user in (many, one):
         user.ctl("container", "rm", "owner")
+
+
+def test_why_names_the_owner_of_a_denied_file(many: User, one: User) -> None:
+    program = "import os; os.mkdir('/db'); os.chown('/db', 7, 8)"
+    for user in (many, one):
+        dockerfile = f"FROM python:host\nRUN {json.dumps(['python3', '-c', program])}"
+        user.run("ctl", "image", "build", "--tag=denied", "-", input=dockerfile)
+        run = ("ctl", "container", "run", "--name=denied", "--user=5", "denied")
+        user.run(*run, "python3", "-c", "open('/db/table', 'w')", check=False)
+        said = " ".join(user.run("ctl", "why", "container/denied", check=False).stdout.split())
+        assert "runs as user 5" in said and "owner 7:8" in said and "subordinate" not in said
+        user.ctl("container", "rm", "denied")
 
 
 def test_with_one_id_an_exec_opens_the_proc_files_of_its_own_user(one: User) -> None:
@@ -372,20 +392,22 @@ def test_with_one_id_an_exec_opens_the_proc_files_of_its_own_user(one: User) -> 
     one.ctl("container", "rm", "-f", "hooked")
 
 
-def test_with_one_id_chown_needs_no_capability(one: User) -> None:
-    program = "import os; os.chown('/tmp', 999, 999); print('done')"
-    assert one.ctl("container", "run", "--rm", "--cap-drop=ALL", "python:host", "python3", "-c", program) == "done\n"
+def test_chown_needs_its_capability(many: User, one: User) -> None:
+    run = ("ctl", "container", "run", "--rm", "--cap-drop=CHOWN", "python:host", "python3", "-c")
+    for user in (many, one):
+        errors = user.run(*run, "import os; os.chown('/tmp', 999, 999)", check=False).stderr
+        assert "Operation not permitted" in errors and "subordinate" not in errors
 
 
-def test_a_private_key_is_either_roots_or_closed_to_its_group(many: User, one: User) -> None:
+def test_a_private_key_that_the_fs_group_may_read_belongs_to_root(many: User, one: User) -> None:
     """PostgreSQL requires this."""
     program = "import os; key = os.fstat(os.open('/tls/key', os.O_RDONLY)); print(key.st_uid, oct(key.st_mode)[-3:])"
     container = {"volumeMounts": [{"name": "tls", "mountPath": "/tls"}]}
     volumes = [{"name": "tls", "secret": {"secretName": "tls", "defaultMode": 0o600}}]
     context = {"runAsUser": 999, "fsGroup": 999}
-    for user, expected in ((many, "0 640"), (one, "999 600")):
+    for user in (many, one):
         user.ctl("create", "secret", "generic", "tls", "--from-literal=key=x")
-        assert user.output("key", program, container, volumes=volumes, securityContext=context) == expected
+        assert user.output("key", program, container, volumes=volumes, securityContext=context) == "0 640"
 
 
 def test_why_suggests_keep_id_for_a_failed_chmod_on_a_bind_mount(many: User) -> None:
@@ -421,7 +443,7 @@ def test_a_bind_source_that_cannot_be_created_is_named(one: User) -> None:
 def test_id_emulation_can_be_turned_off() -> None:
     with User(has_ids=False) as user:
         try:
-            assert "faked" not in user.sh("ctl up --no-id-emulation; ctl image from-host chown --tag chown:1")
+            assert "emulates" not in user.sh("ctl up --no-id-emulation; ctl image from-host chown --tag chown:1")
             result = user.run("ctl", "container", "run", "--rm", "chown:1", "chown", "7", "/", check=False)
             assert result.returncode == 1 and "/etc/subuid" in result.stderr
             user.sh("ctl down; ctl up --id-emulation; ctl container run --rm chown:1 chown 7 /")
@@ -504,9 +526,9 @@ def test_a_build_removes_directories_of_lower_layers_and_gives_files_to_any_user
         "COPY --chown=77 app.py /app",
         *(f"RUN {json.dumps(['python3', '-c', step])}" for step in steps),
     ]
-    for user, flags, owner in ((many, "", 77), (one, "", 0), (one, "--build-arg KNARR_STAT_OWNERS=1", 77)):
-        result = user.run("sh", "-c", f'ctl image build {flags} -f - "$(ctl example)"', input="\n".join(lines))
-        assert f"has ['new'] {owner}" in result.stdout + result.stderr
+    for user in (many, one):
+        result = user.run("sh", "-c", 'ctl image build -f - "$(ctl example)"', input="\n".join(lines))
+        assert "has ['new'] 77" in result.stdout + result.stderr
 
 
 def test_a_container_of_the_engine_publishes_a_port_and_pauses(many: User) -> None:

@@ -6,6 +6,8 @@ The programs are the host's, so this complements the generated builds, which use
 import io
 import json
 import os
+import platform
+import struct
 import subprocess
 import tarfile
 from contextlib import contextmanager
@@ -14,8 +16,6 @@ from pathlib import Path
 import pytest
 from support.rootless_host import USER, Computer
 from support.waiting import until
-
-from knarr.linux import procfs
 
 pytestmark = [
     pytest.mark.root,
@@ -48,11 +48,14 @@ CHANGES = {
         echo more >>shared/linked
         mv shared/moved .; chgrp 60 late shared/a; chmod g+s late; touch late/late shared/a/late
         chmod g-s shared; touch shared/plain""",
+    "a user's edits": """chmod 666 roots shared/linked; mv roots home
+        gosu 1000:1001 sh -ec 'mkdir -p shared/a/b open/a; echo >>shared/linked; sed -i s/^/x/ home/roots'""",
     "other users": """gosu 5:6 sh -ec 'mkdir open/a shared/a; echo >open/a/f; ln -s f open/a/l; cp -a tool open'
         setpriv --reuid 7 --regid 8 --clear-groups mkfifo open/pipe; touch open/roots
         python3 -c 'import os; os.setegid(9); os.seteuid(10); open("open/b", "w"); os.seteuid(0); os.mkdir("c")'""",
 }
 SIGNALS = (Path(__file__).parents[1] / "support/chown_with_signals.py").read_text()
+SCENARIOS = ("python3", "-c", (Path(__file__).parents[1] / "support/user_scenarios.py").read_text())
 DEBUGGER = """
 import ctypes, os, time
 ptrace = ctypes.CDLL(None).ptrace
@@ -62,6 +65,22 @@ print(os.wait()[1])
 if not (child := os.fork()):
     time.sleep(999)
 print(ptrace(16, child, 0, 0))
+"""
+PROGRAM_32 = """
+static int call(int number, int a, int b, int c) {
+    __asm__ volatile("int $0x80" : "+a"(number) : "b"(a), "c"(b), "d"(c) : "memory");
+    return number;
+}
+void _start(void) {
+    enum { EXIT = 1, WRITE = 4, MKDIR = 39, STAT64 = 195, GETUID32 = 199, CHOWN32 = 212, SETUID32 = 213 };
+    static int st[24], out[6];
+    call(CHOWN32, (int)"tool", 70000, 8), call(STAT64, (int)"tool", (int)st, 0);
+    out[0] = st[6], out[1] = st[7];
+    call(SETUID32, 5, 0, 0), call(MKDIR, (int)"open/new", 0755, 0), call(STAT64, (int)"open/new", (int)st, 0);
+    out[2] = st[6], out[3] = call(GETUID32, 0, 0, 0);
+    out[4] = call(MKDIR, (int)"new", 0755, 0), out[5] = call(SETUID32, 0, 0, 0);
+    call(WRITE, 1, (int)out, sizeof out), call(EXIT, 0, 0, 0);
+}
 """
 RUN = ("container", "run", "--network=none")
 
@@ -183,22 +202,33 @@ def test_a_record_is_hidden_and_never_written_to_a_mount(one):
     script += "; ln -s /mnt/file link; chown 7 link /proc/self/fd/3 3</mnt/file"
     assert one.ctl(*RUN, "--rm", f"--volume={shared}:/mnt", "base", "sh", "-ec", script) == ""
     assert (shared / "file").stat().st_ctime_ns == before.st_ctime_ns
-    assert [os.listxattr(path) for path in (shared, *shared.iterdir())] == [[], [], []]
+    script = "echo >>/mnt/file; mkdir /mnt/new; mkfifo /mnt/pipe"
+    one.ctl(*RUN, "--rm", "--user=5:6", f"--volume={shared}:/mnt", "base", "sh", "-ec", script)
+    assert [os.listxattr(path) for path in (shared, *shared.iterdir())] == [[]] * 5
+    assert (shared / "pipe").stat().st_atime < 2**32  # a later time would be a record
 
 
-def test_a_blind_copy_gets_a_warning_that_names_the_setting(many, one):
+def test_a_script_passes_on_the_owner_that_it_has_read(many, one):
     program = "import os, shutil; shutil.copy('home/a', 'a'); st = os.stat('home/a'); os.chown('a', *st[4:6])"
-    steps = step("python3", "-c", program)
-    for _ in range(2):  # the second build is cached
-        assert "--build-arg KNARR_STAT_OWNERS=1" in one.build(steps)
-    many.build(steps)
-    assert "warning" not in one.build(steps, "--build-arg=KNARR_STAT_OWNERS=1")
+    for host in (many, one):
+        assert "warning" not in host.build(step("python3", "-c", program))
     assert one.last_layer("result") == many.last_layer("result")
+    assert one.last_layer("result")["w/a"][:2] == (1000, 1001)
+
+
+def test_the_mounts_of_a_step_have_owners(many, one):
+    mounts = "--mount=type=cache,target=/cache,uid=3,gid=4 --mount=type=tmpfs,target=/memory"
+    steps = f"RUN {mounts} cp -a home /cache && cp -a home /memory && cp -a /memory/home from-memory\n"
+    steps += f"RUN {mounts} cp -a /cache . && cp -a from-memory again\n"
+    for host in (many, one):
+        host.build(steps)
+    assert one.last_layer("result") == many.last_layer("result")
+    assert one.last_layer("result")["w/cache/home/link"][:2] == (1000, 1001)
 
 
 def test_frequent_signals_make_no_call_fail(one):
     expected = "failures: []\n"
-    assert expected in one.build(step("python3", "-c", SIGNALS), "--build-arg=KNARR_STAT_OWNERS=1")
+    assert expected in one.build(step("python3", "-c", SIGNALS))
     assert expected in one.ctl(*RUN, "--rm", "base", "python3", "-c", SIGNALS)
 
 
@@ -211,12 +241,85 @@ def test_tracing_does_not_show(many, one, program):
     assert expected.stdout or expected.returncode == 139
 
 
-@pytest.mark.parametrize("flags", [[], ["--cap-drop=CHOWN"], ["--read-only"], ["--user=5"]], ids=str)
-def test_only_a_container_that_can_change_owners_is_traced(one, flags):
-    name = one.ctl(*RUN, "-d", *flags, "base", "python3", "-c", "import signal; signal.pause()").strip()
-    pid = one.ctl("container", "inspect", "--format={{.State.Pid}}", name).strip()
-    assert (procfs.status(pid)["TracerPid"] == "0") == bool(flags)
-    one.ctl("container", "rm", "-f", name)
+PLACES = {"/w": [], "/volume": ["--volume=/volume"], "/memory": ["--tmpfs=/memory:exec,suid"]}
+
+
+@pytest.mark.parametrize(
+    ("scenario", "place"),
+    [
+        *((scenario, place) for scenario in ("modes", "owners", "privileged_programs") for place in PLACES),
+        *((scenario, "/w") for scenario in ("processes", "peers", "long_lives", "own_seccomp_filter")),
+        *((scenario, "/w") for scenario in ("ignored_signals", "killed_parents", "concurrent_chown")),
+    ],
+)
+def test_users_are_as_with_subordinate_ids(many, one, scenario, place):
+    run = (*RUN, "--rm", *PLACES[place], "base", *SCENARIOS, scenario, place)
+    expected = many.ctl(*run).splitlines()
+    assert len(expected) > 1 and expected[-1] == "done None"
+    assert one.ctl(*run).splitlines() == expected
+
+
+def test_a_tmpfs_and_a_process_get_the_requested_ids(many, one):
+    flags = ("--user=5:6", "--group-add=9", "--tmpfs=/t:uid=7,gid=9,mode=770")
+    script = "touch /t/file; stat -c %u:%g /t /t/file; python3 -c 'import os; print(os.getgroups())'"
+    for host in (many, one):
+        assert host.ctl(*RUN, "--rm", *flags, "base", "sh", "-ec", script) == "7:9\n5:6\n[6, 9]\n"
+
+
+def test_two_containers_see_each_others_users_through_a_socket_in_a_volume(many, one):
+    for host in (many, one):
+        run = (*RUN, "--rm", "--volume=sockets:/w/open")
+        host.ctl(*run, "-d", "--user=5:6", "base", *SCENARIOS, "serve", "open")
+        output = host.ctl(*run, "--user=7:8", "--group-add=6", "base", *SCENARIOS, "connect", "open")
+        assert output == "done ('server', (5, 6), b'client (7, 8)')\n"
+
+
+def test_a_debug_container_sees_the_owners_of_its_targets_files(one):
+    idle = ("--command", "--", "python3", "-c", "import signal; signal.pause()")
+    one.ctl("run", "target", "--image=base", "--image-pull-policy=Never", *idle)
+    one.ctl("wait", "pod/target", "--for=condition=Ready", "--timeout=120s")
+    command = ("--", "stat", "-c%u:%g", "/proc/1/root/w/home/a")
+    one.ctl("debug", "target", "--image=tools", "--image-pull-policy=Never", "--target=target", "-c", "look", *command)
+    assert until(lambda: one.run("ctl", "logs", "target", "-c", "look", check=False).stdout) == "1000:1001\n"
+    one.ctl("delete", "pod/target", "--grace-period=1", "--wait=false")
+
+
+@pytest.mark.needs("cc")
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="does not apply: the program is for x86")
+def test_a_32_bit_program_has_users_too(many, one):
+    results = []
+    for host in (many, one):
+        compiler = ["cc", "-m32", "-static", "-nostdlib", "-fno-pic", "-fno-stack-protector", "-xc", "-"]
+        subprocess.run([*compiler, "-o", program := host.home / "program"], input=PROGRAM_32, text=True, check=True)
+        if subprocess.run(["sh", "-c", f"exec {program}"], cwd="/proc", capture_output=True).returncode:
+            pytest.skip("does not apply: this kernel runs no 32-bit programs")
+        run = [*host.as_user, "ctl", *RUN, "--rm", f"--volume={program}:/program", "base", "/program"]
+        results.append(struct.unpack("6i", subprocess.check_output(run)))
+    assert results == [(70000, 8, 5, 5, -13, -1)] * 2
+
+
+def test_the_volumes_of_a_pod_have_their_owners_and_modes(many, one):
+    volumes = {
+        "disk": {"emptyDir": {}},
+        "memory": {"emptyDir": {"medium": "Memory"}},
+        "secret": {"secret": {"secretName": "key", "defaultMode": 0o400}},
+    }
+    script = "touch /disk/new /memory/new; stat -Lc '%n %u:%g %a' /disk /memory /disk/new /memory/new /secret/key"
+    script += "; python3 -c 'import os; print(os.getgroups(), os.access(\"/secret/key\", os.R_OK))'"
+    container = {"name": "c", "image": "base", "imagePullPolicy": "Never", "command": ["sh", "-ec", script]}
+    container["volumeMounts"] = [{"name": name, "mountPath": f"/{name}"} for name in volumes]
+    spec = {"containers": [container], "volumes": [{"name": name, **source} for name, source in volumes.items()]}
+    contexts = {"plain": {"supplementalGroups": [9]}, "grouped": {"fsGroup": 2000}}
+    results = []
+    for host in (many, one):
+        host.ctl("create", "secret", "generic", "key", "--from-literal=key=x")
+        for name, context in contexts.items():
+            overrides = json.dumps({"spec": {**spec, "securityContext": {"runAsUser": 5, "runAsGroup": 6, **context}}})
+            host.ctl("run", name, "--image=base", "--restart=Never", f"--overrides={overrides}")
+        host.ctl("wait", "pod", *contexts, "--for=jsonpath={.status.phase}=Succeeded", "--timeout=120s")
+        results.append([host.ctl("logs", name) for name in contexts])
+    assert results[1] == results[0]
+    assert results[0][0].endswith("[6, 9] False\n") and "/disk/new 5:2000" in results[0][1]
 
 
 def test_a_traced_container_pauses_and_gets_its_stop_signal(one):

@@ -20,6 +20,7 @@ from knarr.cri_runtime.build.errors import StepFailed
 from knarr.cri_runtime.build.execute import Builder
 from knarr.cri_runtime.build.request import BuildRequest
 from knarr.cri_runtime.build.runner import RunResult
+from knarr.cri_runtime.id_emulation.image_owners import record_owners
 from knarr.cri_runtime.images.content.blobs import BlobWriter
 from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.linux.privileges import PRIVILEGES
@@ -42,7 +43,7 @@ FROM_BASE = "FROM scratch AS base\nADD base.tar /\n"
 
 
 class HostRunner:
-    """Runs the host's programs in the directory where the layers are mounted. No supervisor records owners."""
+    """Runs the host's programs in the directory where the layers are mounted. New files get no records."""
 
     def __init__(self, directory):
         self._directory = directory
@@ -50,19 +51,15 @@ class HostRunner:
 
     @asynccontextmanager
     async def run(self, command, lower, *_):
-        user = int(command.user or 0)
-        on_host = 0 if PRIVILEGES.has_one_id else user
+        record_owners(lower)
         with tempfile.TemporaryDirectory(dir=self._directory) as home:
             options = f"lowerdir={':'.join(map(str, lower))},upperdir=upper,workdir=work,redirect_dir=off,metacopy=off"
-            script = (
-                f"mkdir upper work root; mount -t overlay -o {options},volatile overlay root; cd root;"
-                f'setpriv --reuid={on_host} --regid={on_host} --clear-groups sh -ec "$0"'
-            )
+            script = f'mkdir upper work root; mount -t overlay -o {options},volatile overlay root; cd root;sh -ec "$0"'
             await asyncio.to_thread(
                 subprocess.run, ["unshare", "--mount", "sh", "-ec", script, command.argv[-1]], cwd=home, check=True
             )
             self.prepare(Path(home, "upper"))
-            yield RunResult(0, Path(home, "upper"), user=(user, user))
+            yield RunResult(0, Path(home, "upper"))
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -127,15 +124,12 @@ async def test_a_directory_can_be_a_change_although_its_mode_and_owner_are_the_s
         "COPY --chown=7:8 file /new/a\nCOPY file /new/b",
         "COPY file /srv/new/",
         "FROM scratch\nCOPY --from=base /home /copy",
-        "RUN cd home/app; echo >>own; touch tool new ../../srv/new",
-        "RUN sed -i s/x/y/ home/app/own",
+        "RUN cd home/app; echo >>own; touch tool new",
         "RUN cd home/app; mv own moved; mv tool shared",
         "RUN cp -a tmp copy; rm -r home/app",
         "RUN find . -type f -perm /6000 -exec chmod a-s {} +",
         "RUN ln home/app/own first",
         "RUN rm -r home/app/log; mkdir home/app/log; touch home/app/log/old",
-        "USER 1000\nRUN mkdir -p srv/a/b tmp/a; echo >>home/app/shared; ln -s a tmp/link",
-        "USER 1000\nRUN sed -i s/x/y/ home/app/shared",
     ],
 )
 async def test_a_single_id_gives_the_layer_that_root_gets(build, store, runner, tmp_path, monkeypatch, steps):
@@ -162,12 +156,6 @@ async def test_the_owners_of_a_layer_that_an_older_release_unpacked_are_recovere
     assert top_layer(upgraded, image)["home/app"] == (*BASE["home/app/"], NOTE)
     ImageStore(store.root).snapshots.sweep(set())
     assert not any((store.root / "snapshots").iterdir())
-
-
-async def test_a_command_without_records_is_reported_even_if_it_is_cached(build, monkeypatch):
-    keep_one_id(monkeypatch)
-    for _ in range(2):
-        assert any("may be lost" in text for text in warnings(await build(f"{FROM_BASE}RUN touch new", context())))
 
 
 @pytest.mark.parametrize("step", ["RUN touch home/app/.wh.own", "COPY file /home/app/.wh.own"])

@@ -8,7 +8,7 @@ from knarr.cri_runtime.engine.model.settings import swap_after_update
 
 ULIMITS = {"memlock": 8192, "core": -1}
 ROOT = NodeLimits(available_controllers("v1"), False, ULIMITS, 0)
-USER = NodeLimits(available_controllers("none"), True, ULIMITS, 0, may_set_groups=False)
+USER = NodeLimits(available_controllers("none"), True, ULIMITS, 0)
 
 
 @pytest.mark.parametrize(
@@ -22,7 +22,6 @@ USER = NodeLimits(available_controllers("none"), True, ULIMITS, 0, may_set_group
         ({"CgroupParent": "/shop"}, "--cgroup-parent"),
         ({"OomScoreAdj": -500}, "--oom-score-adj"),
         ({"DeviceCgroupRules": ["c 1:3 r"]}, "--device-cgroup-rule"),
-        ({"GroupAdd": ["audio"]}, "--group-add"),
         ({"Ulimits": [{"Name": "memlock", "Soft": -1, "Hard": -1}]}, "memlock=-1:-1 was lowered to 8192"),
         ({"Ulimits": [{"Name": "memlock", "Soft": 1, "Hard": 8193}]}, "memlock=1:8193 was lowered to 8192"),
     ],
@@ -45,8 +44,8 @@ def test_only_the_limits_of_a_missing_controller_cause_a_warning() -> None:
     assert "controller cpu " in warning
 
 
-def test_a_user_with_subordinate_ids_can_add_groups() -> None:
-    assert NodeLimits(set(), True, ULIMITS, 0, may_set_groups=True).warnings({"GroupAdd": ["audio"]}) == []
+def test_a_user_can_add_groups() -> None:
+    assert USER.warnings({"GroupAdd": ["audio"]}) == []
 
 
 def test_an_update_of_the_memory_limit_keeps_the_swap_limit() -> None:

@@ -1,43 +1,50 @@
-"""Which containers get the filters of ID emulation. tests/e2e/test_rootless.py runs them on the kernel."""
+"""What a container's spec gets for the emulation of users. tests/e2e/test_rootless_owners.py runs it on the kernel."""
 
+import copy
+import os
 from pathlib import Path
 
 import pytest
 
-from knarr.cri_runtime.id_emulation import filters as id_filters
+from knarr.cri_runtime.id_emulation import filters
+from knarr.cri_runtime.id_emulation.mounts import RECORDED, SHARED, VOLUME
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
-from knarr.cri_runtime.pod import spec
+from knarr.cri_runtime.pod import emulation, spec
 from knarr.cri_runtime.pod.users import User
+from knarr.linux import owner_records
+from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 
-DEFAULT = cri.SecurityProfile(profile_type=cri.SecurityProfile.RuntimeDefault)
 
-
-def process(emulates_ids: bool, machine: str = "x86_64", **security):
-    config = cri.ContainerConfig(command=["sh"], linux={"security_context": {"seccomp": DEFAULT, **security}})
-    paths = spec.HostPaths(Path("/c"), Path("/s"), [], [], "")
+@pytest.fixture
+def document(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """The spec of a container that has the user's own seccomp profile."""
+    monkeypatch.setattr(PRIVILEGES, "has_one_id", True)
+    (tmp_path / "profile.json").write_text('{"defaultAction": "SCMP_ACT_ERRNO"}')
+    (tmp_path / "upper").mkdir()
+    profile = cri.SecurityProfile(profile_type=cri.SecurityProfile.Localhost, localhost_ref=f"{tmp_path}/profile.json")
+    config = cri.ContainerConfig(command=["sh"], linux={"security_context": {"seccomp": profile}})
+    paths = spec.HostPaths(tmp_path, tmp_path / "pods/p", [], [], "")
     user = User(0, 0, (0,), "/")
-    return spec.build("c", config, cri.PodSandboxConfig(), ImageConfig(), user, paths, machine, -1, emulates_ids)[
-        "process"
-    ]
+    return spec.build("c", config, cri.PodSandboxConfig(), ImageConfig(), user, paths, os.uname().machine, -1)
 
 
 @pytest.mark.parametrize("machine", ["x86_64", "aarch64"])
-def test_only_emulation_adds_filters_and_extends_the_default_profile(machine: str) -> None:
-    plain = process(False, machine)
-    emulated = process(True, machine)
-    assert "id_filters" not in plain and all(emulated["id_filters"].values())
-    assert plain["seccomp"] != emulated["seccomp"]
+def test_the_filter_fits_into_the_kernels_limit(machine: str) -> None:
+    assert 0 < len(filters.program(machine)) <= 8 * 4096
 
 
-def test_a_container_without_capabilities_gets_only_a_faked_chown() -> None:
-    dropped = {"capabilities": {"drop_capabilities": ["ALL"]}}
-    chown = id_filters._program((id_filters.CHOWN,), "x86_64")
-    assert process(True, **dropped) == {**process(False, **dropped), "id_filters": {"faked": chown, "notified": ""}}
+def test_emulation_adds_a_filter_and_leaves_the_users_profile_alone(document, tmp_path: Path) -> None:
+    plain = copy.deepcopy(document)
+    emulation.add_to(document, tmp_path)
+    assert document.pop("emulation")["filter"] and document == plain
 
 
-def test_a_users_profile_is_not_extended(tmp_path: Path) -> None:
-    (tmp_path / "profile.json").write_text('{"defaultAction": "SCMP_ACT_ERRNO"}')
-    profile = cri.SecurityProfile(profile_type=cri.SecurityProfile.Localhost, localhost_ref=f"{tmp_path}/profile.json")
-    emulated = process(True, seccomp=profile)
-    assert emulated["seccomp"] == process(False, seccomp=profile)["seccomp"] and not emulated["id_filters"]["notified"]
+def test_only_a_volume_of_knarr_gets_records(document, tmp_path: Path) -> None:
+    sources = {"/volume": tmp_path / "volume", "/own": tmp_path / "own", "/hosts": tmp_path / "pods/p"}
+    for source in sources.values():
+        source.mkdir(parents=True)
+    owner_records.mark_volume(sources["/volume"])
+    document["mounts"] = [{"source": str(source), "target": target} for target, source in sources.items()]
+    emulation.add_to(document, tmp_path)
+    assert [document["emulation"]["mounts"][target] for target in sources] == [VOLUME, SHARED, RECORDED]

@@ -8,10 +8,11 @@ import pytest
 
 from knarr.containers.id_sharing import SharedVolume
 from knarr.cri_runtime.id_emulation import lost_owners
-from knarr.cri_runtime.id_emulation.image_owners import ROOT
 from knarr.cri_runtime.id_emulation.lost_owners import Ids
 from knarr.cri_runtime.pod.keep_id import adoption, volume_owners
 from knarr.cri_runtime.pod.keep_id.volume_owners import Record
+from knarr.linux import owner_records
+from knarr.linux.owner_records import ROOT
 
 APP = (1000, 2000)
 DATABASE = (999, 998)
@@ -25,20 +26,6 @@ PENDING = Record(ROOT, lacks_owners=True)
 def test_a_volume_goes_to_the_user_that_writes_it(user: Ids, mount_point: Ids | None, expected: Ids | None) -> None:
     assert lost_owners.of_volume(user, mount_point, is_readonly=False) == expected
     assert lost_owners.of_volume(user, mount_point, is_readonly=True) is None
-
-
-@pytest.mark.parametrize(
-    ("user", "in_image", "is_directory", "expected"),
-    [
-        (APP, ROOT, True, ROOT),
-        (APP, ROOT, False, APP),
-        (APP, None, True, APP),
-        (ROOT, ROOT, False, ROOT),
-        (ROOT, None, False, DATABASE),
-    ],
-)
-def test_the_owner_of_a_layers_entry(user: Ids, in_image: Ids | None, is_directory: bool, expected: Ids) -> None:
-    assert lost_owners.of_layer_entry(user, in_image, DATABASE, is_directory) == expected
 
 
 @pytest.fixture
@@ -111,8 +98,31 @@ def test_an_interrupted_adoption_of_a_volume_is_completed(data: Path, completed:
 @pytest.mark.root
 @pytest.mark.parametrize("completed", range(2))
 def test_an_interrupted_adoption_of_a_layer_is_completed(data: Path, completed: int) -> None:
+    for name in ("db", "db/table"):
+        owner_records.record_owner(data / name, DATABASE)
     with pytest.MonkeyPatch.context() as patch, pytest.raises(OSError, match="cannot change the owner"):
         interrupt_chown(patch, completed)
-        adoption.adopt_layer(data, ROOT, [data.with_name("image")])
-    adoption.adopt_layer(data, ROOT, [data.with_name("image")])
+        adoption.adopt_layer(data, ROOT)
+    adoption.adopt_layer(data, ROOT)
     assert owners(data) == [ROOT, DATABASE, DATABASE, ROOT]
+
+
+@pytest.mark.root
+def test_the_records_of_a_volume_become_its_owners_and_the_other_files_go_to_its_user(data: Path) -> None:
+    for name, owner in {".": ROOT, "db/table": DATABASE, "link": (7, 8)}.items():
+        owner_records.record_owner(data / name, owner)
+    (data / "db/table").chmod(0o4755)
+    assert adopt(data, APP, "/db") == ""
+    assert owners(data) == [ROOT, APP, DATABASE, (7, 8)] and (data / "db/table").stat().st_mode & 0o4000
+    assert not any(owner_records.recorded_owner(path) for path in (data, *data.rglob("*")))
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(("user", "owner"), [(APP, APP), (ROOT, DATABASE)])
+def test_a_user_keeps_the_files_that_it_has_changed_with_the_previous_release(
+    data: Path, user: Ids, owner: Ids
+) -> None:
+    for path in (data / "db", data / "db/table"):
+        owner_records.write(str(path), path.stat(), DATABASE, is_open=True)
+    adoption.adopt_layer(data, user)
+    assert owners(data) == [ROOT, DATABASE, owner, ROOT]
