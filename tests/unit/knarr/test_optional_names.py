@@ -22,13 +22,13 @@ POSIX = {
         EACCES EADDRINUSE EADDRNOTAVAIL EAFNOSUPPORT EAGAIN EBADF EBUSY ECONNREFUSED ECONNRESET EDQUOT EEXIST EFBIG
         EHOSTUNREACH EINPROGRESS EINTR EINVAL EIO EISDIR ELOOP EMFILE ENAMETOOLONG ENETDOWN ENETUNREACH ENFILE ENOBUFS
         ENODEV ENOENT ENOMEM ENOSPC ENOSYS ENOTDIR ENOTEMPTY ENOTSUP ENOTTY ENXIO EOPNOTSUPP EPERM EPIPE EPROTO ERANGE
-        EFAULT ENODATA EROFS ESRCH ETIMEDOUT EXDEV""",
+        EFAULT ENODATA ENOPROTOOPT EOVERFLOW EROFS ESRCH ETIMEDOUT EXDEV""",
     "fcntl": "F_DUPFD_CLOEXEC F_WRLCK fcntl ioctl lockf",
     "os": """
         F_OK R_OK W_OK X_OK O_APPEND O_CLOEXEC O_CREAT O_DIRECTORY O_EXCL O_NOCTTY O_NOFOLLOW O_NONBLOCK O_RDONLY O_RDWR
         O_TRUNC O_WRONLY POSIX_SPAWN_CLOSE POSIX_SPAWN_DUP2 POSIX_SPAWN_OPEN PRIO_PROCESS P_PGID P_PID SEEK_CUR SEEK_END
         SEEK_SET ST_RDONLY WCONTINUED WEXITED WIFSTOPPED WNOHANG WNOWAIT WSTOPPED WSTOPSIG WUNTRACED P_ALL _exit
-        access chdir
+        ST_NOSUID WIFSIGNALED access chdir
         chmod chown close dup dup2 execve execvpe fchdir fchmod fchown fdatasync fork fstat fstatvfs fsync ftruncate
         getcwd getegid geteuid getgid getgroups getpgid getpgrp getpid getppid getpriority getsid getuid isatty kill
         killpg lchown link lseek lstat mkdir mknod open pipe pipe2 posix_fallocate posix_spawn pread pwrite read
@@ -45,14 +45,14 @@ POSIX = {
         AF_INET AF_INET6 AF_UNIX AF_UNSPEC AI_NUMERICHOST AI_PASSIVE CMSG_LEN CMSG_SPACE IPPROTO_IP IPPROTO_IPV6
         IPPROTO_TCP IPPROTO_UDP IPV6_V6ONLY MSG_CMSG_CLOEXEC MSG_NOSIGNAL MSG_PEEK SCM_RIGHTS SHUT_RD SHUT_WR
         SOCK_CLOEXEC SOCK_DGRAM SOCK_NONBLOCK SOCK_RAW SOCK_SEQPACKET SOCK_STREAM SOL_SOCKET SOMAXCONN SO_ERROR
-        SO_KEEPALIVE SO_LINGER SO_RCVBUF SO_RCVTIMEO
+        SO_ACCEPTCONN SO_KEEPALIVE SO_LINGER SO_RCVBUF SO_RCVTIMEO
         SO_REUSEADDR TCP_NODELAY getaddrinfo gethostname htons if_indextoname
         if_nameindex if_nametoindex inet_ntoa socket socketpair""",
 }
 EVERY_LINUX = {
     "fcntl": "LOCK_EX LOCK_NB LOCK_SH LOCK_UN flock",
     "os": """chroot getxattr initgroups listxattr major makedev minor removexattr sched_getaffinity sendfile setgroups
-        setxattr""",
+        setxattr XATTR_CREATE""",
     "select": "EPOLLERR EPOLLET EPOLLHUP EPOLLIN EPOLLOUT epoll",
     "signal": "SIGIO",
     "socket": "MSG_DONTWAIT inet_aton",
@@ -64,7 +64,7 @@ PYTHON = {
         DirEntry PathLike closerange cpu_count defpath devnull environ environb fdopen fsdecode fsencode fspath fwalk
         get_blocking get_exec_path get_terminal_size listdir makedirs path pathsep replace scandir sep set_blocking
         set_inheritable stat_result statvfs_result terminal_size urandom waitstatus_to_exitcode walk""",
-    "signal": "Signals default_int_handler getsignal raise_signal set_wakeup_fd valid_signals",
+    "signal": "NSIG Signals default_int_handler getsignal raise_signal set_wakeup_fd valid_signals",
     "socket": "AddressFamily SocketKind create_connection create_server gaierror getdefaulttimeout recv_fds send_fds",
 }
 """What Python implements itself."""
