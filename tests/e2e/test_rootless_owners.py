@@ -276,7 +276,7 @@ def test_two_containers_see_each_others_users_through_a_socket_in_a_volume(many,
 
 def test_a_debug_container_sees_the_owners_of_its_targets_files(one):
     idle = ("--command", "--", "python3", "-c", "import signal; signal.pause()")
-    one.ctl("run", "target", "--image=base", "--image-pull-policy=Never", *idle)
+    one.ctl("run", "target", "--image=base", "--image-pull-policy=Never", "--restart=Never", *idle)
     one.ctl("wait", "pod/target", "--for=condition=Ready", "--timeout=120s")
     command = ("--", "stat", "-c%u:%g", "/proc/1/root/w/home/a")
     one.ctl("debug", "target", "--image=tools", "--image-pull-policy=Never", "--target=target", "-c", "look", *command)
