@@ -22,6 +22,7 @@ TIMESPECS, TIMEVALS, SECONDS = ("=4q", 1), ("=4q", 1000), ("=2q", 0)
 """How a call stores its two times, as a struct format and the nanoseconds in the unit of the fraction."""
 TIMESPECS_32, TIMEVALS_32, SECONDS_32 = ("=4i", 1), ("=4i", 1000), ("=2i", 0)
 _FLAGS = AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH
+_USES_ALL_XATTRS = permissions.DAC_OVERRIDE | permissions.FOWNER | permissions.SETFCAP
 _HIDDEN = owner_records.PREFIX.encode()
 
 
@@ -89,8 +90,8 @@ def use_xattr(thread: Thread, dirfd: int, path: int, flags: int, address: int, w
     """Handle a call that reads, sets or removes an extended attribute."""
     name = memory.read_string(thread.tid, address)
     require(not name.startswith(_HIDDEN), errno.ENODATA if wanted == READ else errno.EPERM)
-    if wanted == READ and thread.credentials.effective & permissions.SEARCHES_ALL:
-        return
+    if thread.credentials.effective & _USES_ALL_XATTRS == _USES_ALL_XATTRS:
+        return None if wanted == READ else paths.forget_directories()
     file = opened_file_at(thread, dirfd, path, flags)
     if wanted == READ:
         return permissions.check_xattr(thread.credentials, file, name, wanted)
