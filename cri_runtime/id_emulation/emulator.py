@@ -15,8 +15,8 @@ import sys
 from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation import calls
+from knarr.cri_runtime.id_emulation.descriptors import NewDescriptor
 from knarr.cri_runtime.id_emulation.files import mount_id
-from knarr.cri_runtime.id_emulation.handlers import NewDescriptor
 from knarr.cri_runtime.id_emulation.model.credentials import Credentials
 from knarr.cri_runtime.id_emulation.mounts import Mounts
 from knarr.cri_runtime.id_emulation.paths import Unknown
@@ -34,7 +34,9 @@ from knarr.linux.paths import Held, openat2
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from knarr.cri_runtime.shim.spec import Spec
+    from collections.abc import Mapping
+
+    from knarr.cri_runtime.id_emulation.settings import Emulation
 
 NAME = "knarr-users"
 _MESSAGE_BYTES_MAX = 1 << 18
@@ -68,11 +70,9 @@ class Emulator:
         return self._socket.fileno()
 
 
-def join(spec: "Spec", emulator: int) -> None:
+def join(process: "Mapping[str, object]", settings: "Emulation", emulator: int) -> None:
     """Make the emulator answer the calls of this process, which is setting up a container. Raises OSError."""
-    process = spec["process"]
-    settings = spec["emulation"]
-    ids = {name: process[name] for name in ("uid", "gid", "groups", *_CAPABILITY_SETS)}  # type: ignore[literal-required]
+    ids = {name: process[name] for name in ("uid", "gid", "groups", *_CAPABILITY_SETS)}
     message = json.dumps({**ids, "mounts": settings["mounts"]}).encode()
     with socket.socket(fileno=os.dup(emulator)) as sock:
         try:

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
 
-from knarr.cri_runtime.id_emulation.handlers import NewDescriptor
+from knarr.cri_runtime.id_emulation.descriptors import NewDescriptor
 from knarr.cri_runtime.id_emulation.model.credentials import Credentials, Program
 from knarr.cri_runtime.id_emulation.mounts import Mounts
 from knarr.cri_runtime.id_emulation.peers import Identity, Peers

@@ -132,7 +132,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     if is_emulated:
         step("set up ID emulation")
         with Held(fds.emulator):
-            emulator.join(spec, fds.emulator)
+            emulator.join(spec["process"], spec["emulation"], fds.emulator)
     else:
         step("become the user")
         this.prctl(linux.PR_SET_KEEPCAPS, 1)

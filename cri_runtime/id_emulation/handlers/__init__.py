@@ -7,16 +7,3 @@ three ways:
 - It returns the call's result, after it has executed the call itself. The result is a number or a ``NewDescriptor``.
 - It raises OSError, and the call fails with that error.
 """
-
-import os
-
-
-class NewDescriptor:
-    """An open file that the thread gets as the result of its call. ``fd`` is closed with the object."""
-
-    def __init__(self, fd: int, closes_on_exec: bool) -> None:
-        self.fd = fd
-        self.closes_on_exec = closes_on_exec
-
-    def __del__(self) -> None:
-        os.close(self.fd)

@@ -7,8 +7,9 @@ import struct
 from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation import memory, paths
+from knarr.cri_runtime.id_emulation.descriptors import NewDescriptor
 from knarr.cri_runtime.id_emulation.files import File
-from knarr.cri_runtime.id_emulation.handlers import NewDescriptor, processes
+from knarr.cri_runtime.id_emulation.handlers import processes
 from knarr.cri_runtime.id_emulation.handlers.arguments import Changing, file_at
 from knarr.cri_runtime.id_emulation.handlers.entries import plan_creation
 from knarr.cri_runtime.id_emulation.model import permissions

@@ -6,8 +6,8 @@ import signal
 from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation import memory
+from knarr.cri_runtime.id_emulation.descriptors import NewDescriptor
 from knarr.cri_runtime.id_emulation.files import File
-from knarr.cri_runtime.id_emulation.handlers import NewDescriptor
 from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import Credentials, mask_of, require
 from knarr.cri_runtime.id_emulation.paths import INT
