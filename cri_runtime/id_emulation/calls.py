@@ -7,8 +7,8 @@ programs.
 import os
 from collections.abc import Callable
 
+from knarr.cri_runtime.id_emulation.descriptors import NewDescriptor
 from knarr.cri_runtime.id_emulation.handlers import (
-    NewDescriptor,
     attributes,
     entries,
     ids,
