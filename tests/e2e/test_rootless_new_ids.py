@@ -1,4 +1,4 @@
-"""A user stores data with a single ID, and then follows knarr's advice to get subordinate IDs."""
+"""Data that was stored with a single ID keeps its owners in copies, after an upgrade and with subordinate IDs."""
 
 import json
 from contextlib import contextmanager
@@ -32,6 +32,23 @@ chown -R 5:6 own; chown -h 7:8 link pipe; chmod 4750 own/file
 LIST = "cd /data; stat -c '%u:%g %a' . own own/file roots link pipe"
 FILLED = ["5:6 755", "5:6 4750", "0:0 644", "7:8 777", "7:8 644"]
 TOOLS = ("image", "from-host", "sh", "cat", "chown", "chmod", "stat", "mkdir", "mkfifo", "ln", "sleep", "--tag=tools")
+SNAPSHOT = """
+import json, sys, knarr
+tools, claim, fill, look = map(json.loads, sys.argv[1:])
+def run(app, pod):
+    app.ctl("apply", "-f", "-", stdin=json.dumps(pod))
+    app.ctl("wait", "pod/c", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=120s")
+    print(app.ctl("logs", "c"), end="")
+    app.ctl("delete", "pod/c")
+with knarr.TemporaryCluster() as cluster:
+    app = knarr.Namespace(cluster, "default")
+    app.ctl(*tools)
+    app.ctl("apply", "-f", "-", stdin=json.dumps(claim))
+    run(app, fill)
+    cluster.save("snapshot", resume=False)
+with knarr.TemporaryCluster(snapshot="snapshot") as cluster:
+    run(knarr.Namespace(cluster, "default"), look)
+"""
 RUN = ("container", "run", "--network=none", "--pull=never")
 
 
@@ -60,8 +77,7 @@ def ctl_of(release: str, host: Computer, *words: str, **more: str) -> str:
     return host.run("env", f"PYTHONPATH={release}", "ctl", *words, **more).stdout
 
 
-def run_pod(host: Computer, name: str, command: list[str], user: int, claim: dict, release: str = "") -> str:
-    ctl = partial(ctl_of, release, host)
+def pod_of(name: str, command: list[str], user: int, claim: dict) -> dict:
     container = {"name": "c", "image": "db:1", "command": command}
     spec = {
         "containers": [{**container, "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
@@ -69,7 +85,12 @@ def run_pod(host: Computer, name: str, command: list[str], user: int, claim: dic
         "securityContext": {"runAsUser": user},
         "restartPolicy": "Never",
     }
-    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+
+
+def run_pod(host: Computer, name: str, command: list[str], user: int, claim: dict, release: str = "") -> str:
+    ctl = partial(ctl_of, release, host)
+    pod = pod_of(name, command, user, claim)
     ctl("apply", "-f", "-", input=f"{json.dumps(claim)}\n{json.dumps(pod)}")
     ctl("wait", f"pod/{name}", "--for=jsonpath={.status.containerStatuses[0].state.terminated}", "--timeout=120s")
     return ctl("logs", name)
@@ -134,6 +155,14 @@ def test_the_owners_in_volumes_survive_clones_restarts_and_backups_and_become_re
             host.ctl("backup", "restore", backup)
             host.ctl("up")
             check(stage)
+
+
+def test_the_snapshot_of_a_test_cluster_has_the_owners_in_its_volumes() -> None:
+    pods = [pod_of("c", ["sh", "-ec", script], 0, CLAIM) for script in (FILL, LIST)]
+    arguments = map(json.dumps, ([*TOOLS[:-1], "--tag=db:1"], CLAIM, *pods))
+    with Computer(has_ids=False) as host:
+        output = host.run("env", "-C", str(host.home), "python", "-c", SNAPSHOT, *arguments).stdout
+    assert output.splitlines() == ["3:4 777", *FILLED]
 
 
 def test_what_the_previous_release_has_stored_and_started_stays_usable() -> None:
