@@ -44,11 +44,12 @@ def as_user(ids, action):
 
 
 def idle(*ids):
-    """Start a process of a user, and return its pid when it has become that user."""
+    """Start a process of a user, and return its pid when its program runs."""
     reader, writer = os.pipe()
     if not (pid := os.fork()):
         become(*ids)
-        os.execv(sys.executable, ["python3", "-c", "import signal; signal.pause()"])
+        os.dup2(writer, 1)
+        os.execv(sys.executable, ["python3", "-c", "import signal; print(flush=True); signal.pause()"])
     os.close(writer)
     os.read(reader, 1)
     return pid

@@ -2,14 +2,15 @@
 
 import ctypes
 import errno
+import itertools
 import json
 import os
 import random
 import re
 import shutil
+import signal
 import stat
 import struct
-import subprocess
 import tempfile
 from functools import partial
 from pathlib import Path
@@ -118,6 +119,9 @@ def random_change(rng, who):
 def change_randomly(seed):
     """Make random calls, check that the model follows them, and return the resulting credentials."""
     rng = random.Random(seed)
+    if seed % 2:  # random calls rarely lead to an ambient capability
+        capset(held := own_credentials().permitted, held, mask_of("CHOWN"))
+        prctl(linux.PR_CAP_AMBIENT, linux.PR_CAP_AMBIENT_RAISE, linux.CAPABILITIES.index("CHOWN"))
     who = own_credentials()
     for _ in range(rng.randint(1, 15)):
         in_kernel, in_model = random_change(rng, who)
@@ -186,7 +190,7 @@ def compare_execution(seed, path, program):
             if KERNEL >= (6, 17) or (len({*who.uids}) == len({*who.gids, *who.groups}) == 1):
                 assert (vars(result[0]), result[1]) == (vars(actual), is_secure), (seed, fields, vars(program))
     finally:
-        os.kill(pid, 9)
+        os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)
         os.close(input_end)
         os.close(lines)
@@ -279,13 +283,22 @@ def test_files_allow_what_the_kernel_allows(directory):
 
 
 def test_a_signal_is_allowed_as_in_the_kernel():
-    def compare(seed):
-        who = change_randomly(seed)
-        error = attempt(partial(os.kill, target.pid, 0))[1]
-        assert permissions.may_signal(who, receiver) == (not error), (seed, vars(who))
+    def compare(real, effective):
+        os.setresuid(real, effective, 5)
+        error = attempt(partial(os.kill, target, 0))[1]
+        assert permissions.may_signal(own_credentials(), receiver) == (not error), (real, effective)
 
-    ids = partial(os.setresuid, 5, 0, 6)
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, preexec_fn=ids) as target:
-        receiver = credentials_of(target.pid, 0)
-        for seed in SEEDS[:40]:
-            in_child(partial(compare, seed))
+    if not (target := os.fork()):
+        try:
+            os.setresuid(5, 6, 7)
+            os.kill(os.getpid(), signal.SIGSTOP)
+        finally:
+            os._exit(0)
+    try:
+        os.waitpid(target, os.WUNTRACED)
+        receiver = credentials_of(target, 0)
+        for ids in itertools.product((0, 5, 6, 7), repeat=2):
+            in_child(partial(compare, *ids))
+    finally:
+        os.kill(target, signal.SIGKILL)
+        os.waitpid(target, 0)
