@@ -103,7 +103,7 @@ def test_down_on_pods_leaves_the_copy_on_the_engine_alone(engine, pods, flags, d
     assert pods.down.call_args.args[2] is deletes_data
 
 
-@pytest.mark.parametrize("line", ["rm -f", "down --rmi all"])
+@pytest.mark.parametrize("line", ["rm -f -v", "down --rmi all"])
 def test_removing_containers_or_images_is_refused_on_pods(engine, pods, line):
     with pytest.raises(CtlError, match="runs on pods"):
         removed_by(engine, line)
