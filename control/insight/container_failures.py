@@ -7,7 +7,6 @@ This module is pure (it does no I/O).
 
 import re
 
-from knarr.containers import hidden_limits
 from knarr.control.api.pods import resources
 from knarr.control.api.pods.restarts import should_restart
 from knarr.control.insight import configuration, logs, probes, remedies
@@ -34,6 +33,7 @@ EXIT_CODES = {
     127: "which shells use for a command that was not found",
 }
 """The conventional meanings of exit codes. Codes of 128 and above indicate a signal."""
+EMULATED_KILLER = "knarr, which enforces memory limits on a node without cgroups,"
 
 
 def last_termination(status: core.ContainerStatus) -> core.ContainerStateTerminated:
@@ -45,7 +45,7 @@ def describe_exit(last: core.ContainerStateTerminated, facts: InspectResponse | 
     """Describe the meaning of an exit code. ``facts`` about the container show who enforces its memory limit."""
     prefix = f"The container exited with code {last.exitCode}"
     if last.reason == "OOMKilled":
-        killer = "its node" if facts is None else hidden_limits.KILLER if facts.lacks_cgroups else "the kernel"
+        killer = "its node" if facts is None else EMULATED_KILLER if facts.lacks_cgroups else "the kernel"
         victim = "it" if last.exitCode else "one of its processes"
         return f"{prefix}: {killer} killed {victim}, because it ran out of memory."
     if last.message:
@@ -122,22 +122,15 @@ def _why_killed(
     limit = resources.amounts(spec.resources.limits).get("memory")
     pod_limit = resources.amounts(pod.spec.resources.limits).get("memory")
 
-    def with_heap_advice(text: str, step: Step, limit_bytes: int) -> tuple[str, list[Step]]:
-        facts = cluster.container(pod, status.name)
-        if facts is None or not facts.has_sized_heap:
-            return text, [step]
-        set_heap = remedies.manifest(pod, cluster, hidden_limits.remedy(limit_bytes))
-        return f"{text} {hidden_limits.CAUSE}", [step, set_heap, hidden_limits.GET_CGROUPS]
-
     # The status does not report which limit was reached, so the lower one is assumed.
     if last.reason == "OOMKilled" and pod_limit and (not limit or limit >= pod_limit):
         step = remedies.manifest(pod, cluster, "raise the pod's resources.limits.memory")
         text = f"{start} was killed at the pod's memory limit of {amount('memory', pod_limit)}."
-        return with_heap_advice(text, step, pod_limit)
+        return text, [step]
     if last.reason == "OOMKilled" and limit:
         arguments = f"-c {status.name} --limits=memory={resources.text_of('memory', 2 * limit)}"
         step = remedies.change(pod, cluster, "set resources", arguments, "double the limit")
-        return with_heap_advice(f"{start} exceeded its memory limit of {amount('memory', limit)}.", step, limit)
+        return f"{start} exceeded its memory limit of {amount('memory', limit)}.", [step]
     if kind := probes.killing_probe(pod, status.name, last, cluster):
         cause, fixes = probes.failing_probe(pod, status.name, kind, cluster)
         return sentence(f"{start} was killed, because {cause}"), fixes

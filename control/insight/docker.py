@@ -8,7 +8,6 @@ import re
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 
-from knarr.containers import hidden_limits
 from knarr.control.insight import addresses, logs
 from knarr.control.insight.checklist import Checklist, Issue, attach_log, describe_checks
 from knarr.control.insight.container_failures import EXIT_CODES, SIGNALS
@@ -149,12 +148,6 @@ def _failure(container: Container) -> tuple[str, list[Step]]:
         fixes = [container.edit("raise its memory limit")]
         if container.facts is not None and container.facts.lacks_cgroups:
             text += ", which knarr enforces itself on a node without cgroups"
-        if container.facts is not None and container.facts.has_sized_heap:
-            text += f". {hidden_limits.CAUSE.removesuffix('.')}"
-            fixes = [
-                container.edit(f"raise its memory limit, or {hidden_limits.remedy(limit)}"),
-                hidden_limits.GET_CGROUPS,
-            ]
         return text, [*fixes, *steps]
     meaning = ""
     if code - 128 in SIGNALS:

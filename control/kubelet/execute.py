@@ -1,7 +1,6 @@
 """Executes the actions of a plan with CRI calls, files and API requests. It makes no decisions."""
 
 import asyncio
-import json
 import logging
 import os
 from collections import defaultdict
@@ -11,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
-from knarr.containers import hidden_limits, id_sharing
+from knarr.containers import id_sharing
 from knarr.containers.stop_plan import MIN_GRACE_S
 from knarr.control.api.pods.resources import has_pod_level
 from knarr.control.client import errors
@@ -236,17 +235,7 @@ class Executor:
         self.subject.event("Normal", "Created", f"Created container: {spec.name}", spec.name)
         if (node.keeps_id or PRIVILEGES.has_subordinate_ids) and keep_id.may_be_mapped(pod):
             await self._report_id_warnings(response.container_id, spec.name)
-        limit_bytes = config.linux.resources.memory_limit_in_bytes
-        if PRIVILEGES.is_confined and limit_bytes > 0 and not action.attempt:
-            await self._report_hidden_limit(response.container_id, spec.name, limit_bytes)
         return str(response.container_id)
-
-    async def _report_hidden_limit(self, container_id: str, name: str, limit_bytes: int) -> None:
-        request = cri.ContainerStatusRequest(container_id=container_id, verbose=True)
-        response = await self.services.runtime.call("ContainerStatus", request)
-        runtime_spec = json.loads(response.info.get("info", "{}")).get("spec") or {}
-        if runtime_spec.get(hidden_limits.SPEC_KEY):
-            self.subject.event("Warning", "MemoryLimitHidden", hidden_limits.warning(limit_bytes), name)
 
     async def _report_id_warnings(self, container_id: str, name: str) -> None:
         request = cri.ContainerStatusRequest(container_id=container_id, verbose=True)

@@ -293,7 +293,6 @@ class _Run:
             places,
             os.uname().machine,
             self._runtime.available_capabilities,
-            is_build=True,
         )
         if "HOSTNAME" not in self._command.environment:  # BuildKit does not set it
             document["process"]["env"].remove(f"HOSTNAME={_HOSTNAME}")

@@ -39,6 +39,16 @@ class Usage:
 
 
 @dataclass(frozen=True)
+class Hierarchy:
+    """A cgroup file system of the host, and the names of its files that an emulated cgroup replaces."""
+
+    filesystem: str
+    controllers: str
+    """The controllers of a cgroup v1 hierarchy, such as "cpu,cpuacct", or "" for cgroup v2."""
+    names: tuple[str, ...]
+
+
+@dataclass(frozen=True)
 class Join:
     """The paths that a new process needs in order to join a cgroup."""
 
@@ -51,6 +61,10 @@ class Join:
     """The cgroup v2 directory for CLONE_INTO_CGROUP, or "" if v2 is not mounted."""
     oom_file: str
     """The file that contains the ``oom_kill`` counter, or "" if the host has no such file."""
+    limit_directory: str = ""
+    """The directory with the files that show the limits of an emulated cgroup, or "" for a real cgroup."""
+    hierarchies: tuple[Hierarchy, ...] = ()
+    """Where the container finds the files of ``limit_directory``."""
 
 
 class Cgroups(Protocol):

@@ -1,6 +1,7 @@
 """Emulates cgroups for a user who has none: measures processes in /proc, and polls their memory usage.
 
-Each cgroup is a plain directory. CPU, process and device limits have no effect. Source: proc(5).
+Each cgroup is a plain directory, with the files from which its container reads its limits (``limit_files.py``). CPU,
+process and device limits have no effect. Source: proc(5).
 """
 
 import asyncio
@@ -8,18 +9,21 @@ import os
 import shutil
 import signal
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from knarr.concurrency.clock import EARLY_S, until_tick
-from knarr.cri_runtime.cgroups import oom
+from knarr.cri_runtime.cgroups import limit_files, oom
 from knarr.cri_runtime.cgroups.base import Join, Usage
 from knarr.cri_runtime.cgroups.files import ancestors, read, read_int, read_table, subdirectory_names
-from knarr.cri_runtime.cgroups.limits import Limits
+from knarr.cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits
 from knarr.cri_runtime.linux.container_pids import pids_by_container, pids_of_container, signal_all
 from knarr.linux import procfs
 from knarr.linux.libc import syscall
+from knarr.linux.paths import Held
 from knarr.linux.signals import signal_found
 from knarr.storage.files import replace_file
 
@@ -48,7 +52,8 @@ class EmulatedCgroups:
 
     def __init__(self, top: Path) -> None:
         self._top = top
-        self._limited = {file.parent: _Watch() for file in top.rglob("memory.max")}
+        self._limited = {file.parent: _Watch() for file in top.rglob("memory.max") if read_int(file)}
+        self._hierarchies = limit_files.hierarchies(procfs.cgroups("self"))
         self._changed = asyncio.Event()
         self._killed: set[int] = set()
         """The killed processes that still exist. Their memory no longer counts, or a second one would be killed."""
@@ -98,37 +103,52 @@ class EmulatedCgroups:
             pid: cgroup for cgroup in cgroups for pid in self._seen.get(cgroup.name, ()) if pid not in self._killed
         }
         # The resident size is cheap to read, but counts a shared page for each process.
-        used = resident = _memory(list(members), "status", "Rss")
+        used = resident = _memory(_live_threads(members).values(), "status", "Rss")
         if resident > 0.9 * limit:
             used = _used_bytes(list(members))
         # A process that exits during the measurement leaves its share of the pages to the others, who are read later.
-        if used > limit and _used_bytes(list(members)) > limit:
-            self._kill_one(members, limit)
+        if used > limit and (used := _used_bytes(list(members))) > limit:
+            self._kill_excess(members, used - limit, limit)
+        with suppress(FileNotFoundError):  # another thread has removed the cgroup
+            _write_files(directory, limit_files.usage_files(min(used, limit), limit))
         growth = resident - watch.resident_bytes
         watch.resident_bytes = resident
         return oom.next_check_s(now - watch.started_at, growth, used, limit)
 
-    def _kill_one(self, members: dict[int, Path], limit: int) -> None:
-        """Kill the process that the kernel would choose, or its whole container if ``memory.oom.group`` is set."""
-        victim = oom.choose_victim(filter(None, map(_candidate, members)), limit)
-        if victim is None:
-            return
-        cgroup = members[victim.pid]
-        events = cgroup / "memory.events"
-        replace_file(events, f"oom_kill {read_table(events).get('oom_kill', 0) + 1}\n", durable=False)
-        if read(cgroup / OOM_GROUP) == "1":
-            self._killed.update(pid for pid in members if members[pid] == cgroup)
-            signal_all(cgroup.name, signal.SIGKILL)
-            return
-        victims = [pid for pid in members if pid == victim.pid or _share_memory(pid, victim.pid)]
-        self._killed.update(victims)
-        signal_found(victims, signal.SIGKILL, lambda: pids_of_container(cgroup.name))
+    def _kill_excess(self, members: dict[int, Path], excess_bytes: int, limit: int) -> None:
+        """Kill the processes that the kernel would choose, until their memory adds up to ``excess_bytes``.
+
+        If ``memory.oom.group`` is set, a victim's whole container is killed.
+        """
+        threads = _live_threads(members)
+        chosen: dict[Path, list[int]] = {}
+        for victim in oom.rank_victims(filter(None, map(_candidate, threads, threads.values())), limit):
+            if excess_bytes <= 0:
+                break
+            if victim.pid in self._killed:
+                continue
+            cgroup = members[victim.pid]
+            if read(cgroup / OOM_GROUP) == "1":
+                pids = [pid for pid in members if members[pid] == cgroup]
+            else:
+                pids = [pid for pid in threads if pid == victim.pid or _share_memory(threads[pid], threads[victim.pid])]
+            excess_bytes -= _used_bytes(pids)
+            self._killed.update(pids)
+            chosen.setdefault(cgroup, []).extend(pids)
+        for cgroup, pids in chosen.items():
+            events = cgroup / "memory.events"
+            replace_file(events, f"oom_kill {read_table(events).get('oom_kill', 0) + len(pids)}\n", durable=False)
+            if read(cgroup / OOM_GROUP) == "1":
+                signal_all(cgroup.name, signal.SIGKILL)
+            else:
+                signal_found(pids, signal.SIGKILL, partial(pids_of_container, cgroup.name))
 
     def missing_ancestors(self, path: str) -> list[str]:
         return [above for above in ancestors(path) if not self._dir(above).exists()]
 
     def create(self, path: str, limits: Limits) -> Join:
         self._dir(path).mkdir(parents=True, exist_ok=True)
+        self._dir(path).chmod(0o755)  # for every user of the container, whatever the umask is
         self._seen_at = 0.0
         self.apply(path, limits)
         return self.join(path)
@@ -137,16 +157,21 @@ class EmulatedCgroups:
         directory = self._dir(path)
         if OOM_GROUP in limits.unified:
             (directory / OOM_GROUP).write_text(limits.unified[OOM_GROUP])
-        if limits.memory_bytes > 0:
-            (directory / "memory.max").write_text(str(limits.memory_bytes))
+        # A zero keeps the earlier value, and a negative number removes the limit.
+        limit = max(limits.memory_bytes or read_int(directory / "memory.max") or 0, 0)
+        quota_us = limits.cpu_quota_us or read_int(directory / "cpu.cfs_quota_us") or -1
+        period_us = limits.cpu_period_us or read_int(directory / "cpu.cfs_period_us") or CPU_PERIOD_US
+        usage = limit_files.usage_files(read_int(directory / "memory.current") or 0, limit)
+        _write_files(directory, limit_files.memory_files(limit) | limit_files.cpu_files(quota_us, period_us) | usage)
+        if limit:
             self._limited.setdefault(directory, _Watch()).due_at = 0.0
             self._changed.set()
-        elif limits.memory_bytes < 0:
-            (directory / "memory.max").unlink(missing_ok=True)
+        else:
             self._limited.pop(directory, None)
 
     def join(self, path: str) -> Join:
-        return Join((), "", str(self._dir(path) / "memory.events"))
+        directory = self._dir(path)
+        return Join((), "", str(directory / "memory.events"), str(directory), self._hierarchies)
 
     def kill(self, path: str) -> None:
         signal_all(self._dir(path).name, signal.SIGKILL)
@@ -186,6 +211,9 @@ class EmulatedCgroups:
         self._cpu_ns[name] = max(self._cpu_ns.get(name, 0), sum(map(_ticks, pids)) * TICK_NS)
         used = _used_bytes(pids)
         limit = read_int(directory / "memory.max")
+        if directory not in self._limited:
+            with suppress(FileNotFoundError):  # another thread has removed the cgroup
+                _write_files(directory, limit_files.usage_files(used, limit))
         return Usage(self._cpu_ns[name], used, used, used, memory_limit_bytes=limit, pids=len(pids))
 
     def counters(self, path: str) -> dict[str, int]:
@@ -206,12 +234,35 @@ class EmulatedCgroups:
         self._killed.intersection_update(pid for pids in self._seen.values() for pid in pids)
 
 
+def _write_files(directory: Path, contents: dict[str, str]) -> None:
+    """Write files in place, because a container has mounted them. A reader never finds one empty."""
+    for name, text in contents.items():
+        data = f"{text}\n".encode()
+        with Held(os.open(directory / name, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC)) as fd:
+            os.fchmod(fd, 0o644)
+            os.write(fd, data.ljust(os.fstat(fd).st_size, b"\n"))
+            os.ftruncate(fd, len(data))
+
+
 def _used_bytes(pids: list[int]) -> int:
     """Return the memory of the processes, counting each page once."""
     # Between vfork(2) and exec, a child has its parent's address space, and each of them reports all of it.
-    known = set(pids)
-    owners = [pid for pid in pids if not ((parent := _parent_of(pid)) in known and _share_memory(pid, parent))]
+    threads = _live_threads(pids)
+    owners = [
+        thread
+        for thread in threads.values()
+        if not ((parent := _parent_of(thread)) in threads and _share_memory(thread, threads[parent]))
+    ]
     return _memory(owners, "smaps_rollup", "Pss_")
+
+
+def _live_threads(pids: Iterable[int]) -> dict[int, int]:
+    """Map each process that still exists to the thread under which /proc shows its memory."""
+    threads = {}
+    for pid in pids:
+        with suppress(OSError):  # it has exited
+            threads[pid] = procfs.live_thread(pid)
+    return threads
 
 
 def _parent_of(pid: int) -> int:
@@ -220,21 +271,21 @@ def _parent_of(pid: int) -> int:
     return 0
 
 
-def _share_memory(pid: int, other: int) -> bool:
+def _share_memory(thread: int, other: int) -> bool:
     with suppress(OSError):  # one of them has exited, or the kernel lacks this call
-        return syscall("kcmp", pid, other, KCMP_VM) == 0
+        return syscall("kcmp", thread, other, KCMP_VM) == 0
     return False
 
 
-def _candidate(pid: int) -> oom.Candidate | None:
+def _candidate(pid: int, thread: int) -> oom.Candidate | None:
     with suppress(OSError):  # it has exited
-        sizes = procfs.sizes(pid, "status")
+        sizes = procfs.sizes(thread, "status")
         resident = sum(sizes.get(name, 0) for name in ("VmRSS", "VmSwap", "VmPTE"))
-        return oom.Candidate(pid, resident, int(procfs.read(pid, "oom_score_adj"))) if resident else None
+        return oom.Candidate(pid, resident, int(procfs.read(thread, "oom_score_adj"))) if resident else None
     return None
 
 
-def _memory(pids: list[int], file: str, prefix: str) -> int:
+def _memory(pids: Iterable[int], file: str, prefix: str) -> int:
     """Return the total anonymous and shared memory of the processes, in bytes, from ``/proc/PID/<file>``."""
     total = 0
     for pid in pids:

@@ -1,4 +1,4 @@
-"""Decides when emulated memory limits are checked, and which process is killed. Source: the kernel's mm/oom_kill.c.
+"""Decides when emulated memory limits are checked, and which processes are killed. Source: the kernel's mm/oom_kill.c.
 
 This module is pure (it does no I/O).
 """
@@ -24,10 +24,13 @@ class Candidate:
     adjustment: int
 
 
-def choose_victim(candidates: Iterable[Candidate], limit_bytes: int) -> Candidate | None:
-    """Return the process that the kernel would kill. An adjustment of 1000 counts as much as the whole limit."""
+def rank_victims(candidates: Iterable[Candidate], limit_bytes: int) -> list[Candidate]:
+    """Return the processes in the order in which the kernel would kill them.
+
+    An adjustment of 1000 counts as much as the whole limit.
+    """
     killable = [candidate for candidate in candidates if candidate.adjustment != IMMUNE]
-    return max(killable, key=lambda one: one.resident_bytes + one.adjustment * limit_bytes // 1000, default=None)
+    return sorted(killable, key=lambda one: one.resident_bytes + one.adjustment * limit_bytes // 1000, reverse=True)
 
 
 def next_check_s(age_s: float, growth_bytes: int, used_bytes: int, limit_bytes: int) -> float:

@@ -9,7 +9,7 @@ from google.protobuf.descriptor import FileDescriptor, MethodDescriptor, Service
 from google.protobuf.message_factory import GetMessageClass
 
 from knarr.concurrency.tasks import TaskSet
-from knarr.containers import hidden_limits, id_sharing
+from knarr.containers import id_sharing
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.pod.extensions import START_FAILURE
 from knarr.linux.id_swap import NO_SWAP, IdSwap
@@ -97,12 +97,6 @@ class Runtime:
         """The translation of file owners between a CRI container and the node. Raises CallFailed."""
         layout = await self.find_layout(cri_id) if PRIVILEGES.is_confined else None
         return IdSwap(layout.swapped_uid, layout.swapped_gid) if layout else NO_SWAP
-
-    async def has_sized_heap(self, cri_id: str) -> bool:
-        """Return whether a container has a program that cannot size its heap without cgroups. Raises CallFailed."""
-        response = await self.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=cri_id, verbose=True))
-        spec = json.loads(response.info.get("info", "{}")).get("spec") or {}
-        return bool(spec.get(hidden_limits.SPEC_KEY))
 
     async def id_warnings(self, cri_id: str) -> list[str]:
         """Return the runtime's warnings about the user ID mapping of a container's volumes. Raises CallFailed."""

@@ -28,7 +28,7 @@ def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, 
     for name, inode in processes:
         try:
             if (name, inode) not in foreign:
-                namespaces.setdefault(procfs.namespace(name, "mnt"), []).append(int(name))
+                namespaces.setdefault(_namespace_of(name), []).append(int(name))
         except PermissionError:
             foreign.add((name, inode))
         except OSError:  # the process has exited
@@ -44,6 +44,13 @@ def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, 
     return containers
 
 
+def _namespace_of(pid: str) -> str:
+    try:
+        return procfs.namespace(pid, "mnt")
+    except OSError:
+        return procfs.namespace(procfs.live_thread(int(pid)), "mnt")
+
+
 def _members_beside(witness: int, pids: list[int]) -> tuple[str, list[int]]:
     """Return the ID of the container that the process ``witness`` is in, and those of ``pids`` that belong to it.
 
@@ -51,7 +58,7 @@ def _members_beside(witness: int, pids: list[int]) -> tuple[str, list[int]]:
     """
     try:
         # The open file keeps the namespace alive, so that no other mount gets the ID of one of its mounts.
-        with open(f"/proc/{witness}/mountinfo", "rb") as file:
+        with open(f"/proc/{procfs.live_thread(witness)}/mountinfo", "rb") as file:
             lines = file.readlines()
             container = _container_of(lines)
             if not container:
@@ -72,10 +79,11 @@ def _container_of(mountinfo: list[bytes]) -> str:
 def _is_member(pid: int, mounts: set[int]) -> bool:
     """Return whether a process belongs to the container whose mounts have these IDs."""
     try:
-        if _mount_id(f"/proc/{pid}/root") not in mounts:
+        thread = procfs.live_thread(pid)
+        if _mount_id(f"/proc/{thread}/root") not in mounts:
             return False
         # A pod's supervisor and 'ctl intercept' enter a container for a moment, in order to copy mounts.
-        program = f"/proc/{pid}/exe"
+        program = f"/proc/{thread}/exe"
         return _mount_id(program) in mounts or not os.path.samefile(program, "/proc/self/exe")
     except OSError:  # the process has exited
         return False

@@ -9,10 +9,9 @@ import re
 import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Literal
 
-from knarr.containers import hidden_limits
 from knarr.cri_runtime.cgroups import DeviceRule, Limits
 from knarr.cri_runtime.cgroups.base import CgroupError, Join
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
@@ -22,7 +21,6 @@ from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.system_paths import MASKED, READONLY
 from knarr.cri_runtime.pod.users import User, UserRequest, exists_in_layers
 from knarr.cri_runtime.pod.validate import has_user_namespace
-from knarr.cri_runtime.shim.init import environment_of
 from knarr.cri_runtime.shim.spec import Cgroup, Device, Mount, PidMode, Process, Propagation, Spec, UserNamespace
 from knarr.formats.text import decode_text, reason
 from knarr.linux import procfs
@@ -77,7 +75,6 @@ def build(
     paths: HostPaths,
     machine: str,
     available: int,
-    is_build: bool = False,
 ) -> Spec:
     """Build the spec from which the shim starts a container. Raises InvalidConfig.
 
@@ -106,7 +103,6 @@ def build(
         "userns": user_namespace(options),
         "shm": os.path.realpath("/dev/shm") if options.ipc == cri.NODE else f"{paths.shared}/shm",
         "cgroup_mounts": list(paths.cgroup_mounts),
-        "has_sized_heap": not (paths.cgroup_mounts or is_build) and _has_sized_heap(process, paths.lower),
         "writable_cgroups": extensions.has_writable_cgroups(config, sandbox),
         "masked": [] if security.privileged else list(security.masked_paths or (() if bare else MASKED)),
         "readonly": [] if security.privileged else list(security.readonly_paths or (() if bare else READONLY)),
@@ -124,18 +120,21 @@ def build(
     }
 
 
-def _has_sized_heap(process: Process, lower: Sequence[Path]) -> bool:
-    """Return whether a container runs Java or Node.js, or has one of them on its PATH or in JAVA_HOME."""
-    variables = environment_of(process)
-    if "JAVA_HOME" in variables or PurePath(process["args"][0]).name in hidden_limits.PROGRAMS:
-        return True
-    directories = variables.get("PATH", "").split(":")
-    return any(exists_in_layers(lower, f"{top}/{name}") for top in directories for name in hidden_limits.PROGRAMS)
-
-
 def cgroup_spec(cgroup: Join) -> Cgroup:
     """Describe a container's cgroup in the format of the shim's spec."""
-    return {"tasks": list(cgroup.tasks), "directory": cgroup.directory, "oom_file": cgroup.oom_file}
+    document: Cgroup = {"tasks": list(cgroup.tasks), "directory": cgroup.directory, "oom_file": cgroup.oom_file}
+    if cgroup.limit_directory:
+        document["limit_files"] = [
+            {
+                "source": cgroup.limit_directory,
+                "names": list(hierarchy.names),
+                "target": os.path.normpath(f"/sys/fs/cgroup/{hierarchy.controllers}"),
+                "filesystem": hierarchy.filesystem,
+                "options": hierarchy.controllers,
+            }
+            for hierarchy in cgroup.hierarchies
+        ]
+    return document
 
 
 def user_namespace(options: cri.NamespaceOption) -> UserNamespace | None:

@@ -39,7 +39,7 @@ from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from knarr.cri_runtime.shim.spec import Device, Spec
+    from knarr.cri_runtime.shim.spec import Device, LimitFiles, Spec
 
 NODES = (("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0))
 LINKS = (
@@ -132,7 +132,10 @@ def _mount_cgroups(root: int, spec: "Spec") -> None:
     """
     mounts = spec["cgroup_mounts"]
     flags = INERT if spec.get("writable_cgroups", spec["privileged"]) else INERT | MS_RDONLY
+    limit_files = spec["cgroup"].get("limit_files", ())
     with Held(openat2(root, "/sys/fs/cgroup", O_PATH)) as fd:
+        if limit_files and limit_files[0]["filesystem"] == "cgroup2":
+            return _show_limits(root, limit_files[0])
         if len(mounts) == 1 and not mounts[0][2]:
             return mount(mounts[0][0], _fd_path(fd), mounts[0][0], flags)
         mount("tmpfs", _fd_path(fd), "tmpfs", INERT, "mode=755,size=64k")
@@ -146,12 +149,38 @@ def _mount_cgroups(root: int, spec: "Spec") -> None:
             os.mkdir(directory, 0o755, dir_fd=top)
             with suppress(OSError):
                 mount(fstype, f"{_fd_path(top)}/{directory}", fstype, flags, data)
-            if "," in directory:  # programs look for "cpu", which systemd mounts on "cpu,cpuacct"
-                for controller in directory.split(","):
-                    os.symlink(directory, controller, dir_fd=top)
+            _link_controllers(top, directory)
+        for files in limit_files:
+            _show_limits(root, files)
+            _link_controllers(top, files["options"])
         setns(namespace, CLONE_NEWCGROUP)
         if not spec["process"]["bounding"] & SYS_ADMIN:  # with it, systemd mounts further hierarchies here
             mount("", _fd_path(top), "", MS_BIND | MS_REMOUNT | flags)
+
+
+def _show_limits(root: int, files: "LimitFiles") -> None:
+    """Put files that show an emulated cgroup's limits where programs look for them.
+
+    Java and Go believe only a real cgroup file system, so the user's own cgroup is mounted read-only, and its files are
+    covered one by one. If it lacks the first file, the whole directory is covered. That is the second choice, because
+    Java 25 also checks the type of the directory's file system.
+    """
+    target = files["target"]
+    with suppress(OSError), Held(ensure(root, target)) as point:  # the kernel may lack this file system
+        mount(files["filesystem"], _fd_path(point), files["filesystem"], INERT | MS_RDONLY, files["options"])
+    with Held(openat2(root, target, O_PATH)) as directory:
+        existing = [name for name in files["names"] if os.access(name, os.F_OK, dir_fd=directory)]
+        for name in existing if existing[:1] == files["names"][:1] else ["."]:
+            with Held(open_tree(f"{files['source']}/{name}")) as tree, Held(openat2(directory, name, O_PATH)) as point:
+                move_mount(tree, point)
+                make_readonly(tree)
+
+
+def _link_controllers(top: int, directory: str) -> None:
+    """Link each controller to a directory that several share. Programs look for "cpu" instead of "cpu,cpuacct"."""
+    if "," in directory:
+        for controller in directory.split(","):
+            os.symlink(directory, controller, dir_fd=top)
 
 
 def _make_devices(root: int, spec: "Spec", taken: Callable[[str], bool], step: Steps) -> None:

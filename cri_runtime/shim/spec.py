@@ -46,12 +46,28 @@ class Mount(TypedDict):
     """If ``source`` shows a part of a build stage, its layers, whose files need records of their owners."""
 
 
+class LimitFiles(TypedDict):
+    """Plain files of the host that show a container its limits in one directory, on a node without cgroups."""
+
+    source: str
+    """The host directory that contains the files. The runtime rewrites them in place when a value changes."""
+    names: list[str]
+    """The files to show. The first one is the most important."""
+    target: str
+    """The directory in the container: /sys/fs/cgroup for cgroup v2, or one below it for v1."""
+    filesystem: str
+    """The type that the container's mount table must show for ``target``, either "cgroup" or "cgroup2"."""
+    options: str
+    """The controllers that the mount table must show for cgroup v1, such as "cpu,cpuacct"."""
+
+
 class Cgroup(TypedDict):
     """How a process joins the container's cgroup; see :class:`knarr.cri_runtime.cgroups.base.Join`."""
 
     tasks: list[str]
     directory: str
     oom_file: str
+    limit_files: NotRequired[list[LimitFiles]]
 
 
 class Process(TypedDict):
@@ -139,8 +155,6 @@ class Spec(TypedDict):
     """The directory to mount on /dev/shm."""
     cgroup_mounts: list[tuple[str, str, str]]
     """The cgroup file systems to mount, as (type, options, directory under /sys/fs/cgroup)."""
-    has_sized_heap: NotRequired[bool]
-    """Whether the container has Java or Node.js, and no cgroups. Only used for diagnostics."""
     writable_cgroups: NotRequired[bool]
     """Whether the cgroup mounts are writable. Defaults to the value of ``privileged``."""
     masked: list[str]

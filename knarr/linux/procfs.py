@@ -35,6 +35,17 @@ def threads(pid: int) -> list[str]:
     return [f"{pid}/task/{tid}" for tid in os.listdir(f"/proc/{pid}/task")]
 
 
+def live_thread(pid: int) -> int:
+    """Return ``pid``, or the ID of another thread of that process if its main thread has exited.
+
+    /proc shows the memory, the root and the namespaces of such a process only under the IDs of its other threads.
+    """
+    has_other_threads = os.stat(f"/proc/{pid}/task").st_nlink > 3
+    if not has_other_threads or not Stat(pid).has_exited:
+        return pid
+    return next((tid for tid in map(int, os.listdir(f"/proc/{pid}/task")) if tid != pid), pid)
+
+
 def children(pid: int) -> list[int]:
     """The children of all threads of a process."""
     return [int(child) for thread in threads(pid) for child in read(thread, "children").split()]

@@ -29,7 +29,15 @@ DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
 ONLY_HERE = "does not apply: the test uses a program of this host"
 CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 10"
 STATE = ".local/share/knarr"
-JAVA_HOME = {"name": "JAVA_HOME", "value": "/opt/java"}
+READ_LIMITS = """
+mounts = [line.split() for line in open("/proc/self/mounts")]
+def read(controller, v1, v2):  # as Java and Go do
+    if ":memory:" not in open("/proc/self/cgroup").read():
+        return open(next(f"{mount[1]}/{v2}" for mount in mounts if mount[2] == "cgroup2")).read().split()[0]
+    top = next(mount[1] for mount in mounts if mount[2] == "cgroup" and controller in mount[3].split(","))
+    return open(f"{top}/{v1}").read().strip()
+print(read("memory", "memory.limit_in_bytes", "memory.max"), read("cpu", "cpu.cfs_quota_us", "cpu.max"))
+"""
 TOKEN = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 
 pytestmark = [
@@ -472,21 +480,24 @@ def test_a_container_above_its_memory_limit_is_killed(one: User) -> None:
     pods = one.ctl("get", "pods")
     assert re.search(r"greedy +0/1 +OOMKilled", pods) and not re.search("modest.*OOMKilled", pods)
     said = " ".join(one.why("greedy").split())
-    assert "knarr, which enforces" in said and "-Xmx" not in said
-    one.output("java", "import time; data = b'x' * 100_000_000; time.sleep(999)", limits | {"env": [JAVA_HOME]})
-    assert "-Xmx30m" in one.why("java")
-    until(lambda: "MemoryLimitHidden" in one.ctl("describe", "pod/java"))
-    assert "MemoryLimitHidden" not in one.ctl("describe", "pod/modest")
+    assert "knarr, which enforces" in said
 
 
-def test_a_docker_container_that_cannot_read_its_memory_limit_gets_advice(one: User) -> None:
+def test_a_pod_can_read_its_limits(many: User, one: User) -> None:
+    container = {"resources": {"limits": {"memory": "60Mi", "cpu": "500m"}}, "securityContext": {"runAsUser": 1000}}
+    for user in (many, one):
+        assert user.output("reader", READ_LIMITS, container) == f"{60 << 20} 50000"
+
+
+def test_a_docker_container_can_read_a_new_limit_and_is_killed_above_it(one: User) -> None:
+    one.ctl("container", "run", "-d", "--name=greedy", "python:host", "python3", "-c", "import time; time.sleep(999)")
+    one.ctl("container", "update", "-m60m", "--memory-swap=60m", "--cpus=0.5", "greedy")
+    assert one.ctl("container", "exec", "greedy", "python3", "-c", READ_LIMITS).split() == [str(60 << 20), "50000"]
+    one.ctl("container", "rm", "-f", "greedy")
     python = ("python3", "-c", "import time; data = b'x' * 100_000_000; time.sleep(999)")
-    one.run("ctl", "image", "build", "--tag=node:1", "-", input="FROM python:host\nCOPY <<EOF /usr/bin/node\nEOF")
-    for image, has_heap in (("python:host", False), ("node:1", True)):
-        result = one.run("ctl", "container", "run", "--name=greedy", "-m60m", image, *python, check=False)
-        said = " ".join(one.run("ctl", "why", "container/greedy", check=False).stdout.split())
-        assert ["-Xmx30m" in result.stderr, "-Xmx30m" in said] == [has_heap] * 2 and "knarr enforces" in said
-        one.ctl("container", "rm", "greedy")
+    one.run("ctl", "container", "run", "--name=greedy", "-m60m", "python:host", *python, check=False)
+    assert "knarr enforces" in " ".join(one.run("ctl", "why", "container/greedy", check=False).stdout.split())
+    one.ctl("container", "rm", "greedy")
 
 
 def test_the_containers_of_a_pod_share_its_memory_limit(one: User) -> None:

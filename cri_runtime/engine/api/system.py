@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from knarr.containers import hidden_limits, single_id
+from knarr.containers import single_id
 from knarr.containers.docker_responses import BuildCacheRecord
 from knarr.cri_runtime.cgroups.detect import detect
 from knarr.cri_runtime.engine.api.containers import sizes
@@ -134,7 +134,8 @@ def _host_info() -> JsonObject:
 
 
 def _limit_warnings() -> list[str]:
-    return [hidden_limits.APPROXIMATE] if detect().version == "none" else []
+    warning = "WARNING: Without cgroups, memory limits are only approximate, and CPU and process limits have no effect."
+    return [warning] if detect().version == "none" else []
 
 
 def _limits() -> JsonObject:

@@ -7,15 +7,14 @@ import random
 import secrets
 import socket
 import time
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, cast
+from typing import cast
 
 from knarr.concurrency.tasks import run_all, shielded
-from knarr.containers import hidden_limits, interception
+from knarr.containers import interception
 from knarr.cri_runtime.cgroups import detect
 from knarr.cri_runtime.engine import own_socket, stored
 from knarr.cri_runtime.engine.containers.attempts import Attempts
@@ -141,7 +140,6 @@ class Containers(Lifecycle):
         self._table[id] = container
         async with container.lock:  # no other request can take it first
             await shielded(self._make(container, mounts))
-        warnings += await self._heap_warnings(container, host)
         return container, warnings + await self._keep_id_warnings(container)
 
     def _find_donor(self, name: str) -> Container:
@@ -150,13 +148,6 @@ class Containers(Lifecycle):
             return self.find(name)
         except NotFound as err:
             raise BadRequest(str(err)) from None
-
-    async def _heap_warnings(self, container: Container, changes: Mapping[str, Any]) -> list[str]:
-        """Warn about a new memory limit that the container's Java or Node.js cannot read."""
-        is_hidden = self._cgroup_version == "none" and (changes.get("Memory") or 0) > 0
-        if is_hidden and await self._runtime.has_sized_heap(container.cri_id):
-            return [hidden_limits.warning(changes["Memory"])]
-        return []
 
     async def _keep_id_warnings(self, container: Container) -> list[str]:
         host = container.host
@@ -247,8 +238,7 @@ class Containers(Lifecycle):
             container.host = host
             container.save_settings()
         self.announce(container, "update")
-        warnings = support.discard_warnings(changes) + NodeLimits.read(self._cgroup_version).warnings(changes)
-        return warnings + await self._heap_warnings(container, changes)
+        return support.discard_warnings(changes) + NodeLimits.read(self._cgroup_version).warnings(changes)
 
     async def _apply_limits(self, container: Container, limits: cri.LinuxContainerResources) -> None:
         """Change the limits of a running container. It is not an error if the container has just exited."""

@@ -43,6 +43,17 @@ os.write(pipe[1], b"\\n")
 child = os.posix_spawn("/bin/sh", ["sh", "-c", ":"], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, "/dev/shm/gate", 0, 0)])
 print("finished", os.waitpid(child, 0)[1])
 """
+NO_MAIN_THREAD = """
+import ctypes, os, threading, time
+def work():
+    while "zombie" not in open("/proc/self/status").read():
+        time.sleep(0.01)
+    data = b"x" * (100 << 20)
+    time.sleep(60)
+    os._exit(0)
+threading.Thread(target=work).start()
+ctypes.CDLL(None).pthread_exit(None)
+"""
 FROM_HOST = ("image", "from-host", "python3", "sh", "sleep", "--tag=limits")
 
 
@@ -133,6 +144,10 @@ def test_a_pods_container_dies_as_a_whole_only_on_cgroup_v2(clusters, seed):
 
 def test_a_child_that_shares_its_parents_memory_counts_once(engines):
     assert [outcome(api, 256, SPAWN) for api in engines] == [(0, "finished 0\n", False)] * 2
+
+
+def test_a_process_whose_main_thread_has_exited_is_killed(engines):
+    assert [outcome(api, 64, NO_MAIN_THREAD) for api in engines] == [(137, "", True)] * 2
 
 
 def test_info_warns_that_limits_are_approximate(engines):

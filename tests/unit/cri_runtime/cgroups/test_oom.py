@@ -29,16 +29,23 @@ def test_only_a_steady_container_is_checked_rarely(age_s, growth_mib, used_mib, 
 
 def test_a_process_with_the_lowest_adjustment_is_never_killed():
     immune, small = oom.Candidate(1, 900 * MIB, -1000), oom.Candidate(2, MIB, -999)
-    assert oom.choose_victim([immune, small], 64 * MIB) == small
-    assert oom.choose_victim([immune], 64 * MIB) is None
+    assert oom.rank_victims([immune, small], 64 * MIB) == [small]
+    assert oom.rank_victims([immune], 64 * MIB) == []
 
 
-@pytest.mark.parametrize(("unified", "killed"), [({}, [False, True]), ({"memory.oom.group": "1"}, [True, True])])
-def test_the_kubelets_setting_kills_the_whole_container(tmp_path, monkeypatch, unified, killed):
+@pytest.mark.parametrize(
+    ("unified", "sizes_mib", "killed"),
+    [
+        ({}, [1, 40], [False, True]),
+        ({"memory.oom.group": "1"}, [1, 40], [True, True]),
+        ({}, [30, 1, 35, 40], [True, False, True, True]),
+    ],
+)
+def test_one_check_kills_as_many_as_it_takes_or_the_whole_container(tmp_path, monkeypatch, unified, sizes_mib, killed):
     program = "import sys; data = b'x' * (int(sys.argv[1]) << 20); print(flush=True); sys.stdin.read()"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with ExitStack() as stack:
-        argvs = ([sys.executable, "-c", program, size_mib] for size_mib in ("1", "40"))
+        argvs = ([sys.executable, "-c", program, str(size_mib)] for size_mib in sizes_mib)
         processes = [stack.enter_context(subprocess.Popen(argv, **pipes)) for argv in argvs]
         assert all(process.stdout.readline() for process in processes)
         for module in (emulated, container_pids):

@@ -1,0 +1,72 @@
+"""The files from which a container reads its limits on a node without cgroups, in the formats of cgroup v1 and v2.
+
+Java, Node.js and Go learn the cgroup version from /proc/self/cgroup, which no mount can replace. A container therefore
+gets the files of the host's version. Source: the kernel's Documentation/admin-guide/cgroup-v{1,2}.
+This module is pure (it does no I/O).
+"""
+
+from collections.abc import Collection
+
+from knarr.cri_runtime.cgroups.base import Hierarchy
+
+UNLIMITED_V1 = 0x7FFFFFFFFFFFF000
+"""The memory limit that cgroup v1 reports if there is none."""
+_V1_NAMES = {
+    "memory": (
+        "memory.limit_in_bytes",
+        "memory.memsw.limit_in_bytes",
+        "memory.soft_limit_in_bytes",
+        "memory.usage_in_bytes",
+        "memory.memsw.usage_in_bytes",
+        "memory.stat",
+    ),
+    "cpu": ("cpu.cfs_quota_us", "cpu.cfs_period_us"),
+    "cpuacct": (),  # Java ignores all limits unless these two are mounted too
+    "cpuset": (),
+}
+_V2_NAMES = ("memory.max", "memory.high", "memory.current", "memory.stat", "cpu.max", "cgroup.controllers")
+
+
+def hierarchies(controller_lists: Collection[str]) -> tuple[Hierarchy, ...]:
+    """Return what a container's /sys/fs/cgroup shows. ``controller_lists`` is the second column of /proc/PID/cgroup."""
+    if not any("memory" in controllers.split(",") for controllers in controller_lists):
+        return (Hierarchy("cgroup2", "", _V2_NAMES),)
+    found = []
+    for controllers in controller_lists:
+        if known := [name for name in controllers.split(",") if name in _V1_NAMES]:
+            found.append(Hierarchy("cgroup", controllers, tuple(file for name in known for file in _V1_NAMES[name])))
+    return tuple(found)
+
+
+def memory_files(limit_bytes: int | None) -> dict[str, str]:
+    """Return the content of each file that shows the memory limit, where None means that there is no limit."""
+    return {
+        "memory.max": str(limit_bytes or "max"),
+        "memory.high": "max",  # Node.js ignores the limit if it cannot read the soft limit
+        "memory.limit_in_bytes": str(limit_bytes or UNLIMITED_V1),
+        "memory.memsw.limit_in_bytes": str(limit_bytes or UNLIMITED_V1),
+        "memory.soft_limit_in_bytes": str(UNLIMITED_V1),
+        "cgroup.controllers": "cpu memory",
+    }
+
+
+def usage_files(used_bytes: int, limit_bytes: int | None) -> dict[str, str]:
+    """Return the content of each file that shows the memory in use. The page cache is not measured."""
+    statistics = {
+        **dict.fromkeys(("anon", "rss", "total_rss"), used_bytes),
+        **dict.fromkeys(("file", "cache", "total_cache", "inactive_file", "total_inactive_file"), 0),
+        **dict.fromkeys(("hierarchical_memory_limit", "hierarchical_memsw_limit"), limit_bytes or UNLIMITED_V1),
+    }
+    return {
+        **dict.fromkeys(("memory.current", "memory.usage_in_bytes", "memory.memsw.usage_in_bytes"), str(used_bytes)),
+        "memory.stat": "\n".join(f"{name} {value}" for name, value in statistics.items()),
+    }
+
+
+def cpu_files(quota_us: int, period_us: int) -> dict[str, str]:
+    """Return the content of each file that shows the CPU limit, where a quota of -1 means that there is no limit."""
+    return {
+        "cpu.max": f"{quota_us if quota_us > 0 else 'max'} {period_us}",
+        "cpu.cfs_quota_us": str(max(quota_us, -1)),
+        "cpu.cfs_period_us": str(period_us),
+    }
