@@ -1,6 +1,7 @@
 """Carries TCP connections and UDP datagrams between sockets, where the kernel cannot translate them.
 
-The port forwarder uses it between network namespaces, and the container engine between IPv6 and IPv4.
+The port forwarder uses it between network namespaces, and the container engine between IPv6 and IPv4. On a node
+without namespaces, it carries all traffic to published ports.
 """
 
 import asyncio
@@ -69,10 +70,13 @@ RouteFunc = Callable[[Endpoint, Endpoint], Hop]
 """Chooses a destination, given a client's address and the address it connected to. Raises OSError to refuse."""
 
 
-async def relay_connection(near: socket.socket, connect: Callable[[], Awaitable[socket.socket]]) -> None:
+async def relay_connection(
+    near: socket.socket, connect: Callable[[], Awaitable[socket.socket]], resets: bool = True
+) -> None:
     """Copy between a client and the server that ``connect`` reaches, until both have closed.
 
-    An OSError on one side becomes a reset on the other.
+    An OSError on one side becomes a reset on the other. If ``resets`` is false, a client whose server cannot be reached
+    gets an orderly close instead, unless it has half-closed the connection. That is how ``ctl url`` probes a port.
     """
     with ExitStack() as closing:
         sockets = [closing.enter_context(near)]
@@ -86,8 +90,18 @@ async def relay_connection(near: socket.socket, connect: Callable[[], Awaitable[
                 both.create_task(_copy(near, remote))
                 both.create_task(_copy(remote, near))
         except* OSError:
-            for sock in sockets:
-                sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            if resets or len(sockets) > 1 or _is_half_closed(near):
+                for sock in sockets:
+                    sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            else:
+                with suppress(OSError):
+                    near.shutdown(socket.SHUT_WR)  # closing a socket with unread data would send only a reset
+
+
+def _is_half_closed(sock: socket.socket) -> bool:
+    with suppress(OSError):
+        return not sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+    return False
 
 
 async def _copy(source: socket.socket, target: socket.socket) -> None:
@@ -128,12 +142,22 @@ async def _copy_messages(source: socket.socket, target: socket.socket) -> bytes:
 class Relay:
     """Listens on a TCP or UDP port and forwards its traffic. Open TCP connections survive :meth:`close`."""
 
-    def __init__(self, side: Side, protocol: int, endpoint: Endpoint, choose: RouteFunc, startup_s: float = 0) -> None:
+    def __init__(
+        self,
+        side: Side,
+        protocol: int,
+        endpoint: Endpoint,
+        choose: RouteFunc,
+        startup_s: float = 0,
+        resets: bool = True,
+    ) -> None:
         """Listen on ``endpoint`` in the namespace of ``side``. The address cannot be ``::``. Raises OSError.
 
         For the first ``startup_s`` seconds, a TCP client that has sent data waits for the server to listen.
+        ``resets`` is passed to :func:`relay_connection`.
         """
         self._choose = choose
+        self._resets = resets
         self._loop = asyncio.get_running_loop()
         self._startup_ends = self._loop.time() + startup_s
         self._flows: dict[tuple[Endpoint, Hop], tuple[socket.socket, float]] = {}  # least recently used first
@@ -173,7 +197,7 @@ class Relay:
             self._timer = self._loop.call_later(PAUSE_S, self._loop.add_reader, self._socket, self._accept)
             return
         connect = partial(self._connect, client[:2], near)
-        _connections.start(relay_connection(near, connect), name="connection")
+        _connections.start(relay_connection(near, connect, self._resets), name="connection")
 
     async def _connect(self, client: Endpoint, near: socket.socket) -> socket.socket:
         """Connect to the server on behalf of the client whose accepted socket is ``near``. Raises OSError."""

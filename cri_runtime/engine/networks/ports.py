@@ -228,6 +228,7 @@ class Reservations:
             to_host_port(port).protocol,
             endpoint,
             lambda *_: Hop(side, (self._address_of(owner), port.container_port)),
+            resets=False,
         )
         sockets.callback(relay.close)
         return relay.endpoint[1]

@@ -253,8 +253,7 @@ def test_the_port_of_a_cluster_ip_admits_only_the_owner_and_root(plain: Network)
         "sh", "-ec", f"cd; mkdir -p {service_ports.DIRECTORY}; touch {service_ports.DIRECTORY}/{service}"
     )
     port = until(lambda: service_ports.assigned(plain.computer.home, service))
-    with pytest.raises(ConnectionResetError):
-        plain.connect(plain.machine, TCP, "127.0.0.1", port, USER + 1).recv(1)
+    assert plain.connect(plain.machine, TCP, "127.0.0.1", port, USER + 1).recv(1) == b""
     for user in (USER, 0):
         assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", port, user), server)
 

@@ -94,10 +94,14 @@ class Relays:
     """The port relays that listen in one network namespace.
 
     ``plan`` maps each desired port to its target. ``refused`` maps each port that could not be opened to the error.
+    ``resets`` is passed to each :class:`Relay`.
     """
 
-    def __init__(self, side: NetworkNamespace, choose: Callable[[Port, Endpoint, Endpoint], Hop]) -> None:
+    def __init__(
+        self, side: NetworkNamespace, choose: Callable[[Port, Endpoint, Endpoint], Hop], resets: bool = True
+    ) -> None:
         self._side = side
+        self._resets = resets
         self._choose = choose
         self._listeners = side.call(sockets.Listeners)
         self._open: dict[Port, Relay] = {}
@@ -129,7 +133,7 @@ class Relays:
             try:
                 if port not in self._open:
                     self._open[port] = Relay(
-                        self._side, port.protocol, port[1:], partial(self._choose, port), STARTUP_S
+                        self._side, port.protocol, port[1:], partial(self._choose, port), STARTUP_S, self._resets
                     )
             except OSError as err:
                 self.refused[port] = err.strerror or str(err)
@@ -148,7 +152,8 @@ class Forwarder:
         self._cluster = NetworkNamespace(lambda: setns(namespace, CLONE_NEWNET))
         self._gateway = Gateway(self._cluster, namespace, self._shared)
         self._translated = self._cluster.call(sockets.TranslatedPorts)
-        self._inward = Relays(self._host, self._route_to_cluster)
+        # Clients that wait for a container's server retry after dockerd's orderly close, but not after a reset.
+        self._inward = Relays(self._host, self._route_to_cluster, resets=False)
         self._outward = Relays(self._cluster, self._route_to_host)
         self._outgoing = Relays(self._gateway, self._route_to_internet)
         self._outgoing.plan = {port: port for port in gateway.RELAYS}
