@@ -20,6 +20,8 @@ class Sharing:
     cache_bytes_max: int = 0
     lender: str = ""
     """The directory of another store, whose unpacked layers this store may use: see ``storage/snapshots.py``."""
+    registries: str = ""
+    """The user's registries file, which need not exist. It applies to registries that the run does not configure."""
 
     def write(self, store: Path) -> None:
         """Save the settings in the directory of an image store that is not open. Raises OSError."""

@@ -10,7 +10,7 @@ import grpc
 from knarr.concurrency.tasks import in_thread
 from knarr.containers import single_id
 from knarr.cri_runtime.build.execute import Builder
-from knarr.cri_runtime.images.client.hosts import load_registries
+from knarr.cri_runtime.images.client.hosts import load_registries, with_fallback
 from knarr.cri_runtime.images.client.remote import Session
 from knarr.cri_runtime.images.sharing import read_sharing
 from knarr.cri_runtime.images.storage.store import ImageStore
@@ -57,6 +57,8 @@ async def open_images(
     store = await in_thread(ImageStore, root)
     sharing = read_sharing(root)
     cache = ImageCache(Path(sharing.cache), sharing.cache_bytes_max) if sharing.cache else None
+    if sharing.registries:
+        hosts = with_fallback(hosts, Path(sharing.registries))
     if sharing.lender:
         store.snapshots.borrow_from(Path(sharing.lender))
     async with Session(docker_socket, borrowed_port_file) as session:

@@ -20,6 +20,7 @@ from knarr.ctl.client.images.run_cache import cache_directory
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Damaged
 from knarr.ctl.local.backup.images import STORE, blob_path, read_catalog, share_images
+from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.testkit.environment import cache_bytes_max
 from knarr.formats import go_json
 from knarr.storage.stored_records import NewerFormat
@@ -29,12 +30,14 @@ USER_IMAGES = "user-images.json"
 
 
 def add_user_images(user_dir: Path, targets: Sequence[Path], warn: Callable[[str], None]) -> dict[str, Digest]:
-    """Share the user's images, and the cache for pulled images, with the nodes in ``targets``.
+    """Share the user's images and registry settings, and the cache for pulled images, with the nodes in ``targets``.
 
     Returns the IDs of the user's images by name. Raises CtlError, OSError.
     """
     bytes_max = cache_bytes_max()
-    sharing = Sharing(_usable_cache(bytes_max, warn), bytes_max, str(user_dir / STORE))
+    sharing = Sharing(
+        _usable_cache(bytes_max, warn), bytes_max, str(user_dir / STORE), _usable_registries(user_dir, warn)
+    )
     for target in targets:
         sharing.write(target / STORE)
     try:
@@ -47,6 +50,19 @@ def add_user_images(user_dir: Path, targets: Sequence[Path], warn: Callable[[str
     for target in targets:
         share_images(user_dir, target)
     return _ids_by_name(targets[0])
+
+
+def _usable_registries(user_dir: Path, warn: Callable[[str], None]) -> str:
+    """Return the path of the user's registries.toml, or an empty string if the run may not read it."""
+    path = Layout(user_dir).registries
+    try:
+        path.open("rb").close()
+    except FileNotFoundError:
+        pass  # there may still be a certs.d beside it
+    except OSError as err:
+        warn(f"the test run ignores your registry settings: cannot read {path}: {err.strerror}")
+        return ""
+    return str(path)
 
 
 def _usable_cache(bytes_max: int, warn: Callable[[str], None]) -> str:

@@ -20,6 +20,7 @@ The same goes for other names that resolve to 127.0.0.0/8, but they are tried wi
 
 import ssl
 import tomllib
+from collections import ChainMap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import astuple, dataclass, field, replace
 from pathlib import Path
@@ -287,6 +288,15 @@ def load_registries(path: Path | None) -> Registries:
     return Registries(_File(path), (path.parent / "certs.d", *directories))
 
 
+def with_fallback(registries: Registries, path: Path) -> Registries:
+    """Add the settings of a second file, if it exists, and of the ``certs.d`` beside it. Raises RegistriesFileError.
+
+    If both configure a registry, ``registries`` wins.
+    """
+    tables: list[Any] = [registries.tables, *([_File(path)] if path.exists() else [])]  # a ChainMap only reads them
+    return Registries(ChainMap(*tables), (*registries.directories, path.parent / "certs.d"))
+
+
 class _File(Mapping[str, Settings]):
     """A mapping of registry hosts to their settings that reloads the registries file whenever it changes."""
 
@@ -387,4 +397,5 @@ __all__: Sequence[str] = [
     "RegistriesFileError",
     "is_loopback",
     "load_registries",
+    "with_fallback",
 ]

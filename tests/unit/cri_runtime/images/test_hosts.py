@@ -4,7 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from knarr.cri_runtime.images.client.hosts import Auth, Registries, RegistriesFileError, is_loopback, load_registries
+from knarr.cri_runtime.images.client.hosts import (
+    Auth,
+    Registries,
+    RegistriesFileError,
+    is_loopback,
+    load_registries,
+    with_fallback,
+)
 
 
 def load(tmp_path: Path, text: str) -> Registries:
@@ -76,3 +83,18 @@ def test_a_missing_ca_is_named(tmp_path: Path) -> None:
     hosts = load(tmp_path, '["a.example"]\nca = "nosuch.pem"')
     with pytest.raises(RegistriesFileError, match=r"CA file .*nosuch\.pem"):
         hosts.endpoints("a.example")
+
+
+def test_a_test_run_falls_back_to_the_users_settings(tmp_path: Path) -> None:
+    own, user = tmp_path / "own.toml", tmp_path / "user/registries.toml"
+    own.write_text('["a.test"]\nmirrors = ["https://own.test"]\n')
+    assert tmp_path / "user/certs.d" in with_fallback(load_registries(own), user).directories
+    user.parent.mkdir()
+    user.with_name("secret").write_text("word")
+    user.write_text(
+        '["a.test"]\nmirrors = ["https://user.test"]\n'
+        '["b.test"]\nmirrors = ["https://user.test"]\nusername = "me"\npassword_file = "secret"\n'
+    )
+    hosts = with_fallback(load_registries(own), user)
+    assert [hosts.endpoints(name)[0].url for name in ("a.test", "b.test")] == ["https://own.test", "https://user.test"]
+    assert hosts.endpoints("b.test")[-1].auth.password == "word"
