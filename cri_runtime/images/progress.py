@@ -2,8 +2,9 @@
 
 import io
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from typing import BinaryIO, cast
 
 REPORT_INTERVAL_S = 0.1
@@ -27,6 +28,34 @@ Report = Callable[[Progress], None]
 
 def ignore_progress(progress: Progress) -> None:
     """Ignore the progress."""
+
+
+class SharedProgress:
+    """Passes the progress of a download or an unpacking to every pull that waits for it.
+
+    Some clients, such as Testcontainers for Java, abort a pull that reports nothing for 30 seconds.
+    """
+
+    def __init__(self) -> None:
+        self._listeners: list[tuple[str, str, Report]] = []
+
+    @contextmanager
+    def join(self, key: str, blob: str, report: Report) -> Iterator[Report]:
+        """Yield a function that reports to everybody who has joined ``key``.
+
+        ``report`` gets the updates with the ID ``blob``, because another image may store a layer in a different blob.
+        """
+
+        def report_to_all(progress: Progress) -> None:
+            for other_key, other_blob, other_report in self._listeners:
+                if other_key == key:
+                    other_report(replace(progress, id=other_blob))
+
+        self._listeners.append((key, blob, report))
+        try:
+            yield report_to_all
+        finally:
+            self._listeners.remove((key, blob, report))
 
 
 class ReportingReader(io.BufferedReader):

@@ -152,6 +152,8 @@ async def _pull_one(
             continue
         if heading:
             yield heading.pop()
+        if progress.status == "exists" and progress.id in statuses:  # another pull has just downloaded it
+            continue
         if progress.id and progress.status in _PULLING:
             if progress.status != "exists":
                 if progress.id not in statuses:

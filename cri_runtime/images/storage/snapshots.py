@@ -29,7 +29,7 @@ import logging
 import os
 import secrets
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
@@ -43,7 +43,7 @@ from knarr.cri_runtime.images.layers.repair import file_bytes, repair, was_misre
 from knarr.cri_runtime.images.layers.unpack import Limits, Usage, unpack
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.digest import Digest
-from knarr.cri_runtime.images.progress import Progress, Report, ReportingReader, ignore_progress
+from knarr.cri_runtime.images.progress import Progress, Report, ReportingReader, SharedProgress, ignore_progress
 from knarr.cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
 from knarr.linux.directories import remove_tree
 from knarr.linux.privileges import PRIVILEGES
@@ -107,6 +107,7 @@ class Snapshots:
         self.workers = Workers()
         """The pool of processes that unpack layers in parallel during a pull."""
         self._locks = KeyedLocks()
+        self._progress = SharedProgress()
         self._known: dict[Digest, Snapshot] = {}
         self._checked: set[Digest] = set()  # those whose files this process has found to have the right size
         self._lender: Path | None = None
@@ -243,7 +244,7 @@ class Snapshots:
             below: returns when the layers below are unpacked. Awaited before this layer reads them.
             on_start: called when unpacking has begun, or is done.
             verify: check an existing snapshot as a pull does.
-            report: receives the progress in the event loop, but only if this call unpacks the layer.
+            report: receives the progress in the event loop, if this call or a concurrent one unpacks the layer.
 
         To unpack the layers of an image in parallel, call this for a layer only after the layer below has begun. Then
         no layer can occupy a process while it waits for a lower layer that has none.
@@ -251,7 +252,9 @@ class Snapshots:
         Raises UnsafeLayer, ContentMismatch if the tar does not have ``diff_id``, BlobNotFound, OSError.
         """
         chain_id = chain[-1]
-        async with self._locks(chain_id):
+        async with AsyncExitStack() as stack:
+            report = stack.enter_context(self._progress.join(chain_id, layer, report))
+            await stack.enter_async_context(self._locks(chain_id))
             is_borrowed = self._borrow(chain_id)
             snapshot = self.get(chain_id)
             is_misread = False

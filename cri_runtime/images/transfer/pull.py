@@ -44,7 +44,7 @@ from knarr.cri_runtime.images.oci.manifest import (
     parse_document,
 )
 from knarr.cri_runtime.images.oci.reference import Reference, normalize
-from knarr.cri_runtime.images.progress import Progress, Report, ignore_progress
+from knarr.cri_runtime.images.progress import Progress, Report, SharedProgress, ignore_progress
 from knarr.cri_runtime.images.storage.image import Artifact, Image
 from knarr.cri_runtime.images.storage.store import Hold, ImageStore
 from knarr.cri_runtime.images.transfer.cache import ImageCache
@@ -76,6 +76,7 @@ class Puller:
         self._session = session
         self._cache = CachedPulls(store, cache)
         self._locks = KeyedLocks()
+        self._progress = SharedProgress()
         self._seen: set[Reference] = set()  # the names that the store has had, which must not be restored again
 
     async def restore(self, name: str) -> None:
@@ -439,17 +440,19 @@ class Puller:
 
     async def blob(self, remote: Remote, descriptor: Descriptor, report: Report) -> None:
         """Download a blob unless it is already stored. Raises the same errors as :meth:`pull`."""
-        async with self._locks(descriptor.digest):
-            if await self._cache.has_blob(remote, descriptor.digest):
-                report(Progress(descriptor.digest, "exists", descriptor.size, descriptor.size))
-                return
-            try:
-                await download(self._store.blobs, remote, remote.url(f"blobs/{descriptor.digest}"), descriptor, report)
-            except NotInRegistry:
-                if not descriptor.urls:
-                    raise
-                await self._download_foreign(descriptor, report)
-            report(Progress(descriptor.digest, "done", descriptor.size, descriptor.size))
+        digest = descriptor.digest
+        with self._progress.join(digest, digest, report) as report_to_all:
+            async with self._locks(digest):
+                if await self._cache.has_blob(remote, digest):
+                    report(Progress(digest, "exists", descriptor.size, descriptor.size))
+                    return
+                try:
+                    await download(self._store.blobs, remote, remote.url(f"blobs/{digest}"), descriptor, report_to_all)
+                except NotInRegistry:
+                    if not descriptor.urls:
+                        raise
+                    await self._download_foreign(descriptor, report_to_all)
+                report_to_all(Progress(digest, "done", descriptor.size, descriptor.size))
 
     async def _download_foreign(self, blob: Descriptor, report: Report) -> None:
         """Download a foreign blob, which the registry does not host, from the URLs in its descriptor."""

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from aiohttp import web
+from support.waiting import until_async
 
 from knarr.cri_runtime.images.client.hosts import Auth, Registries, Settings
 from knarr.cri_runtime.images.client.remote import Session
@@ -89,6 +90,37 @@ async def test_concurrent_pulls_share_each_download(add: Make, store: ImageStore
         images = await asyncio.gather(*(puller.pull(f"{address}/{name}") for name in "abaabb"))
     assert len({image.id for image in images}) == 1
     assert sorted(fetched) == sorted(set(fetched))
+
+
+async def test_a_pull_that_waits_for_another_reports_the_same_progress(
+    add: Make, store: ImageStore, tmp_path: Path, faulty: Any
+) -> None:
+    layer = (await add("docker.io/library/kubia:latest")).layers[0].descriptor.digest
+    first: list[Progress] = []
+    second: list[Progress] = []
+
+    async def delay(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if request.method == "GET" and request.path.endswith(layer):
+            await until_async(lambda: puller._locks._locks[layer][1] == 2)  # both pulls need the layer
+        return await handler(request)
+
+    async with faulty(tmp_path / "r", delay) as address, Session() as session:
+        await Pusher(store, Registries(), session).push("kubia", f"{address}/a")
+        puller = Puller(ImageStore(tmp_path / "other"), Registries(), session)
+        await asyncio.gather(*(puller.pull(f"{address}/a", report=seen.append) for seen in (first, second)))
+    for seen in (first, second):
+        assert {"downloading", "done"} <= {progress.status for progress in seen if progress.id == layer}
+
+
+async def test_concurrent_callers_see_one_unpacking(add: Make, store: ImageStore, tmp_path: Path) -> None:
+    image = await add("docker.io/library/kubia:latest")
+    blob = image.layers[0].descriptor.digest
+    diff_id = image.layers[0].diff_id
+    other = ImageStore(tmp_path / "other")
+    other.blobs.put(store.blobs.read(blob), blob)
+    seen: list[Progress] = []
+    await asyncio.gather(*(other.snapshots.ensure(blob, diff_id, [diff_id], report=seen.append) for _ in range(2)))
+    assert [progress.status for progress in seen].count("unpacked") == 2
 
 
 async def test_an_abandoned_pull_does_not_cancel_other_pulls(
