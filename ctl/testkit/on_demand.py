@@ -20,7 +20,7 @@ from knarr.ctl.lib.errors import CtlError, report
 from knarr.ctl.local.state.layout import Layout
 
 CHUNK_BYTES = 1 << 16
-_INFO_REQUEST = re.compile(rb"GET (/v[\d.]+)?/info[ ?]")
+_PROBE = re.compile(rb"(GET|HEAD) (/v[\d.]+)?/(info|_ping)[ ?]")
 
 
 class OnDemandEngine:
@@ -120,16 +120,19 @@ def _copy(source: socket.socket, target: socket.socket) -> None:
 def _refuse(client: socket.socket, reason: str) -> None:
     """Answer one request with the reason why the engine did not start.
 
-    Testcontainers for Node.js tries the host's other Docker sockets if ``GET /info`` fails. That request therefore
-    succeeds, with the reason as a warning, so that the client stays with this socket and fails at its next request.
+    Testcontainers tries the host's other Docker sockets if its probe fails. The probe is a ping for .NET, and
+    ``GET /info`` for Java, Go and Node.js. Both therefore succeed, so that the client stays with this socket and fails
+    at its next request.
     """
     with client, suppress(OSError):
         with client.makefile("rb") as request:
-            is_info = _INFO_REQUEST.match(request.readline(CHUNK_BYTES))
-        status = "200 OK" if is_info else "500 Internal Server Error"
-        body = json.dumps({"OSType": "linux", "Warnings": [reason]} if is_info else {"message": reason})
+            line = request.readline(CHUNK_BYTES)
+        is_probe = _PROBE.match(line)
+        status = "200 OK" if is_probe else "500 Internal Server Error"
+        body = json.dumps({"OSType": "linux", "Warnings": [reason]} if is_probe else {"message": reason})
         head = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nConnection: close"
-        client.sendall(f"HTTP/1.1 {status}\r\n{head}\r\n\r\n{body}".encode())
+        content = "" if line.startswith(b"HEAD ") else body
+        client.sendall(f"HTTP/1.1 {status}\r\n{head}\r\n\r\n{content}".encode())
         client.shutdown(socket.SHUT_WR)
         while client.recv(CHUNK_BYTES):  # closing with unread input would reset the connection
             pass

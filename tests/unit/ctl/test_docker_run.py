@@ -55,11 +55,11 @@ def test_clients_learn_why_the_engine_did_not_start_and_seek_no_other(home: Path
     catalog.parent.mkdir(parents=True)
     catalog.write_text("damaged")
     with closing(DockerRun.start()) as run:
-        # If this probe fails, Testcontainers for Node.js goes on to /var/run/docker.sock.
-        probes = [ask(run, request) for request in ("GET /info", "GET /v1.44/info")]
+        # If its probe fails, Testcontainers goes on to /var/run/docker.sock.
+        probes = [ask(run, request) for request in ("GET /info", "GET /v1.44/info", "GET /_ping", "GET /v1.44/_ping")]
         (reason,) = run.warnings()
         assert "is not a valid catalog" in reason
-        assert [(status, body["Warnings"]) for status, body in probes] == [(200, [reason])] * 2
+        assert [(status, body["Warnings"]) for status, body in probes] == [(200, [reason])] * 4
         for request in ("GET /version", "GET /images/info/json", "POST /containers/create"):
             assert ask(run, request) == (500, {"message": reason})
 
