@@ -40,6 +40,7 @@ FLAGS = (
     cli.option("--env-file", "env_files", multiple=True, metavar="FILE", help="Environment file [.env]; repeatable."),
     cli.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a profile; repeatable."),
     cli.option("--all-resources", is_flag=True, help="With config, include the resources that no service uses."),
+    cli.option("--compatibility", is_flag=True, help="Join the parts of container and image names with _, not with -."),
     cli.option("--ansi", metavar="auto|never", help="Set to never to disable colored output [auto]."),
     cli.option(
         "--run-on",

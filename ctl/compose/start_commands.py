@@ -178,7 +178,7 @@ def run(
     steps = Up(session.client, project)
     steps.wait_for_dependencies(service)
     slug = os.urandom(32).hex()
-    container_name = flags["own"] or f"{project.name}-{name}-run-{slug[:12]}"
+    container_name = flags["own"] or project.separator.join((project.name, name, "run", slug[:12]))
     with errors_about(f'service "{name}"'):
         body = steps.body_of(name, service, [container_name, name] if flags["use_aliases"] else [container_name])
     body["Labels"] |= {labels.ONE_OFF: "True", f"{labels.LABEL}.slug": slug}

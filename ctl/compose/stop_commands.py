@@ -75,11 +75,12 @@ def down(
         for volume in client.list_volumes(filters=filters):
             if _is_owned(project, "volumes", volume["Name"]):
                 remove_resource(client, "volume", volume["Name"])
+    separator = project.separator if project else "-"
     images = {key: project.image_of(key) for key in project.services} if project else {}
     for service, image in (
         images or {container.service: container.summary["Image"] for container in of_services(containers, names)}
     ).items():
-        if rmi == "all" or (rmi and image == f"{name}-{service}".lower()):
+        if rmi == "all" or (rmi and image == f"{name}{separator}{service}".lower()):
             remove_resource(client, "image", image)
 
 

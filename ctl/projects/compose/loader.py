@@ -43,6 +43,7 @@ class Options:
     project_directory: str = ""
     env_files: Sequence[str] = ()
     profiles: Sequence[str] = ()
+    compatibility: bool = False
     defaults: Mapping[str, str] = field(default_factory=dict, repr=False)
     """Fallback values for variables that are unset or empty in the environment and the env files."""
     stand_in: StandIn | None = None
@@ -155,6 +156,8 @@ def _open(
     documents = reader.documents(files)
     name = _project_name(options.project_name or variables.get("COMPOSE_PROJECT_NAME", ""), documents, reader)
     variables["COMPOSE_PROJECT_NAME"] = name
+    if options.compatibility:
+        variables["COMPOSE_COMPATIBILITY"] = "true"
     return reader, files, documents
 
 

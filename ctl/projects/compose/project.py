@@ -52,9 +52,14 @@ class Project:
         """The selected services."""
         return dict(self.model["services"])
 
+    @property
+    def separator(self) -> str:
+        """The character that joins the parts of a generated container or image name."""
+        return "_" if is_true(self.variables, "COMPOSE_COMPATIBILITY") else "-"
+
     def image_of(self, name: str) -> str:
         """The name of the image that a service runs."""
-        return str((self.services | self.inactive)[name].get("image") or f"{self.name}-{name}".lower())
+        return str((self.services | self.inactive)[name].get("image") or f"{self.name}{self.separator}{name}".lower())
 
     def pre_start_of(self, name: str) -> list[PreStartHook]:
         """Return a service's ``pre_start`` hooks, completed with the settings that they inherit from it.
@@ -83,7 +88,7 @@ class Project:
 
     def container_name_of(self, name: str, number: int = 1) -> str:
         """Return the name that Compose gives to one of the containers of the service ``name``."""
-        return self.services[name].get("container_name") or f"{self.name}-{name}-{number}"
+        return self.services[name].get("container_name") or self.separator.join((self.name, name, str(number)))
 
     def platform_of(self, service: Service) -> str:
         """Return the platform for a service's image, or an empty string for the host's platform."""

@@ -205,3 +205,16 @@ def test_an_override_file_may_have_only_comments(project):
 def test_an_alias_means_the_latest_definition_of_its_anchor(project):
     services = project("services: {a: &s {image: one}, b: *s, c: &s {image: two}, d: {<<: *s, tty: yes}}").services
     assert [service["image"] for service in services.values()] == ["one", "one", "two", "two"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "image", "container"),
+    [
+        ({}, "shop-app", "shop-app-2"),
+        ({"compatibility": True}, "shop_app", "shop_app_2"),
+        ({"others": {".env": "COMPOSE_COMPATIBILITY=true"}}, "shop_app", "shop_app_2"),
+    ],
+)
+def test_compatibility_joins_names_with_underscores(project, flags, image, container):
+    loaded = project("services: {app: {build: .}}", **flags)
+    assert (loaded.image_of("app"), loaded.container_name_of("app", 2)) == (image, container)
