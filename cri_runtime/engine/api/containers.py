@@ -7,6 +7,7 @@ from contextlib import aclosing, suppress
 from aiohttp import web
 
 from knarr.cri_runtime.engine import events
+from knarr.cri_runtime.engine.api import versions
 from knarr.cri_runtime.engine.api.httputils import (
     JsonLinesResponse,
     body_of,
@@ -18,16 +19,18 @@ from knarr.cri_runtime.engine.api.httputils import (
     int_param,
     json_response,
     no_content,
+    stream_type_of,
+    version_of,
     warnings_of,
 )
 from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict, NotFound, Unsupported
 from knarr.cri_runtime.engine.filters import Filters, parse_time
 from knarr.cri_runtime.engine.model import settings, views
-from knarr.cri_runtime.engine.model.docker_types import Config
+from knarr.cri_runtime.engine.model.docker_types import Config, HostConfig
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.request_types import ContainerCreate, ContainerUpdate
-from knarr.cri_runtime.engine.model.response_types import ListEntry
+from knarr.cri_runtime.engine.model.response_types import JsonObject, ListEntry
 from knarr.cri_runtime.engine.networks.endpoints import unsupported_options
 from knarr.cri_runtime.engine.networks.ports import wait_until_forwarded
 from knarr.cri_runtime.engine.second_copies import second_copy_warnings
@@ -44,11 +47,19 @@ routes = web.RouteTableDef()
 async def create(request: web.Request) -> web.Response:
     body = await body_of(request, ContainerCreate)
     config = decode(body, Config)  # without the two other parts, which are stored separately
-    host = body["HostConfig"]
+    if body["HostConfig"]["Umask"] not in (None, 0o022):
+        raise Unsupported("a Umask other than 0022 is not supported: call umask in the container's command")
+    host = decode(body["HostConfig"], HostConfig)
     endpoints = body["NetworkingConfig"]["EndpointsConfig"] or {}
     name = request.query.get("name", "")
     platform = request.query.get("platform", "")
     container, warnings = await engine_of(request).containers.create(name, config, host, endpoints, platform)
+    if version_of(request) >= versions.DOCKER_29:
+        warnings += [
+            f"The empty list of bindings publishes {port} on a random port. This is deprecated: add a binding"
+            for port, bindings in (body["HostConfig"]["PortBindings"] or {}).items()
+            if not bindings
+        ]
     warnings += second_copy_warnings(engine_of(request).state_dir, config["Labels"] or {})
     discarded_input(request).extend(
         option for endpoint in endpoints.values() for option in unsupported_options(endpoint)
@@ -75,9 +86,11 @@ async def list_containers(request: web.Request) -> web.Response:
     rows = [pair for pair in rows if views.matches_filters(*pair, filters, engine.containers.find, image_ids)]
     rows = rows[:limit] if limit > 0 else rows
     await _replace_moved_tags(engine, [row for _, row in rows])
-    return json_response(
-        [{**row, **await sizes(engine, container)} if bool_param(request, "size") else row for container, row in rows]
-    )
+    documents: list[JsonObject] = []
+    for container, row in rows:
+        health = {} if version_of(request) < versions.DOCKER_29 else {"Health": views.health_summary(container)}
+        documents.append({**row, **health, **(await sizes(engine, container) if bool_param(request, "size") else {})})
+    return json_response(documents)
 
 
 async def _replace_moved_tags(engine: Engine, rows: list[ListEntry]) -> None:
@@ -130,6 +143,8 @@ async def inspect(request: web.Request) -> web.Response:
     document = views.to_inspect_response(
         container, layout, engine.networks.settings(container), engine.streams.execs.ids_in(container)
     )
+    if version_of(request) >= versions.DOCKER_29:
+        document = versions.container(document)
     return json_response(document | await sizes(engine, container) if bool_param(request, "size") else document)
 
 
@@ -269,7 +284,8 @@ async def diagnose(request: web.Request) -> web.Response:
 @routes.get("/events")
 async def follow_events(request: web.Request) -> web.StreamResponse:
     filters = Filters.parse(request.query.get("filters", ""), events.FILTERS, ignores_others=True)  # as dockerd does
-    lines = JsonLinesResponse(request)
+    has_former_fields = version_of(request) < versions.DOCKER_29
+    lines = JsonLinesResponse(request, stream_type_of(request))
     since, until = (parse_time(text) if (text := request.query.get(name)) else None for name in ("since", "until"))
     if since and until and since > until:
         raise BadRequest(f"`since` time ({request.query['since']}) cannot be after `until` time")
@@ -278,5 +294,5 @@ async def follow_events(request: web.Request) -> web.StreamResponse:
             if event is None:
                 await lines.begin()
             elif events.matches_filters(event, filters):
-                await lines.send(event)
+                await lines.send(event if has_former_fields else versions.event(event))
     return lines

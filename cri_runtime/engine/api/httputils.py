@@ -19,13 +19,15 @@ from knarr.streams.transport import LosslessProtocol, send_nowait
 
 T = TypeVar("T")
 
-NEWEST, OLDEST = "1.51", "1.24"
+NEWEST, OLDEST = "1.56", "1.24"
 """The range of supported API versions. Newer clients negotiate down."""
 ENGINE = web.AppKey("engine", Engine)
 DISCARDED = request_key("discarded")
 RESPONSE_STARTED = request_key("response_started")
 RAW = "application/vnd.docker.raw-stream"
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
+JSON_SEQUENCE = "application/json-seq"
+"""The media type of RFC 7464, in which each line starts with a record separator."""
 
 
 def engine_of(request: web.Request) -> Engine:
@@ -108,6 +110,17 @@ async def body_of(request: web.Request, kind: type[T]) -> T:
     return body
 
 
+def stream_type_of(request: web.Request) -> str:
+    """Return the media type for a stream of JSON documents that the request's Accept header prefers."""
+    qualities = {"application/json": 0.0}
+    for entry in request.headers.get("Accept", "").replace(" ", "").split(","):
+        name, _, quality = entry.partition(";q=")
+        if name in ("application/json", "application/jsonl", "application/x-ndjson", JSON_SEQUENCE):
+            with suppress(ValueError):
+                qualities[name] = float(quality or 1)
+    return max(qualities, key=qualities.__getitem__)
+
+
 def json_response(document: object, status: int = 200) -> web.Response:
     return web.Response(body=_line(document), status=status, content_type="application/json")
 
@@ -123,8 +136,9 @@ def _line(document: object) -> bytes:
 class JsonLinesResponse(web.StreamResponse):
     """A stream of JSON lines. Until the first line is sent, an error in the handler still sets the HTTP status."""
 
-    def __init__(self, request: web.Request) -> None:
-        super().__init__(headers={"Content-Type": "application/json"})
+    def __init__(self, request: web.Request, content_type: str = "application/json") -> None:
+        super().__init__(headers={"Content-Type": content_type})
+        self._prefix = b"\x1e" if content_type == JSON_SEQUENCE else b""
         self._request = request
 
     async def begin(self) -> None:
@@ -134,7 +148,7 @@ class JsonLinesResponse(web.StreamResponse):
     async def send(self, document: object) -> None:
         """Send one line as one chunk, because docker-py parses each chunk separately."""
         await self.begin()
-        await self.write(_line(document))
+        await self.write(self._prefix + _line(document))
 
 
 class HijackedResponse(web.StreamResponse):

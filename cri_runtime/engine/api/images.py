@@ -9,6 +9,7 @@ from aiohttp import web
 
 from knarr.concurrency.tasks import background
 from knarr.containers.docker_responses import JsonMessage
+from knarr.cri_runtime.engine.api import versions
 from knarr.cri_runtime.engine.api.httputils import (
     JsonLinesResponse,
     body_of,
@@ -68,7 +69,13 @@ async def _save(request: web.Request) -> web.StreamResponse:
 @routes.get("/images/{name:.+}/json")
 async def _inspect(request: web.Request) -> web.Response:
     name = await _require_platform(request, request.match_info["name"])
-    return json_response(await listing.document(engine_of(request), name, version_of(request)))
+    document = await listing.document(engine_of(request), name, version_of(request))
+    return json_response(document if version_of(request) < versions.DOCKER_29 else versions.image(document))
+
+
+@routes.get("/images/{name:.+}/attestations")
+async def _attestations(request: web.Request) -> web.Response:
+    raise Unsupported("attestations are not supported: read them from the registry with 'docker buildx imagetools'")
 
 
 @routes.get("/images/{name:.+}/history")

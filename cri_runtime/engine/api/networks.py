@@ -1,10 +1,13 @@
 """The ``/networks`` routes."""
 
 from contextlib import suppress
+from ipaddress import ip_address, ip_network
+from pathlib import Path
 
 from aiohttp import web
 
 from knarr.concurrency.tasks import shielded
+from knarr.cri_runtime.engine.api import versions
 from knarr.cri_runtime.engine.api.httputils import (
     body_of,
     container_of,
@@ -20,13 +23,16 @@ from knarr.cri_runtime.engine.errors import BadRequest, Forbidden, NotFound
 from knarr.cri_runtime.engine.model.request_types import NetworkConnect, NetworkCreate, NetworkDisconnect
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.engine.networks import endpoints
-from knarr.cri_runtime.engine.networks.definition import Network, unsupported_settings
+from knarr.cri_runtime.engine.networks.definition import BRIDGE, Network, unsupported_settings
 from knarr.cri_runtime.engine.networks.networks import Networks
 from knarr.formats.rfc3339 import docker_time
+from knarr.linux import host_access
 
 routes = web.RouteTableDef()
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
+CONTAINER_MARKER = Path("/.dockerenv")
+"""The file by which Testcontainers finds out that it runs in a container."""
 
 
 @routes.get("/networks")
@@ -82,7 +88,11 @@ async def inspect(request: web.Request) -> web.Response:
     name = request.match_info["name"]
     if request.query.get("scope", "") not in ("", "local"):
         raise NotFound(f"network {name} not found")
-    return json_response(_document(networks.catalog.find(name), networks))
+    network = networks.catalog.find(name)
+    document = _document(network, networks)
+    if version_of(request) >= versions.DOCKER_29:
+        document["Status"] = {"IPAM": {"Subnets": _subnet_statuses(network, networks)}}
+    return json_response(document)
 
 
 @routes.delete("/networks/{name:.+}")
@@ -121,6 +131,35 @@ async def remove_link(request: web.Request) -> web.Response:
     return no_content()
 
 
+def _subnet_statuses(network: Network, networks: Networks) -> JsonObject:
+    """Count the used and the free addresses of each subnet. As in Docker, reserved addresses count as used."""
+    assigned = [ip for member in networks.members(network) for ip in member.ips(network)]
+    statuses: JsonObject = {}
+    for pool in network.pools:
+        subnet = ip_network(pool["Subnet"])
+        dynamic = ip_network(pool.get("IPRange") or subnet, strict=False)
+        addresses = map(ip_address, (pool["Gateway"], *pool.get("AuxiliaryAddresses", {}).values(), *assigned))
+        used = {subnet.network_address, *(address for address in addresses if address in subnet)}
+        if subnet.version == 4:
+            used.add(subnet.broadcast_address)
+        free = dynamic.num_addresses - sum(address in dynamic for address in used)
+        statuses[pool["Subnet"]] = {"IPsInUse": len(used), "DynamicIPsAvailable": min(free, 2**64 - 1)}
+    return statuses
+
+
+def _visible_pools(network: Network) -> list[JsonObject]:
+    """Return a network's subnets, without a gateway that would mislead Testcontainers for Rust.
+
+    In a container, that library connects to published ports at the gateway of "bridge", or at localhost if there is no
+    gateway. No variable overrides this, and the gateway of a rootless engine is unreachable from outside.
+    """
+    hides_gateway = network.name == BRIDGE and CONTAINER_MARKER.exists() and host_access.is_forwarded()
+    return [
+        {name: value for name, value in pool.items() if not (hides_gateway and name == "Gateway")}
+        for pool in network.pools
+    ]
+
+
 def _document(network: Network, networks: Networks | None) -> JsonObject:
     """Return Docker's Network object. It includes the containers if ``networks`` is set."""
     containers = {}
@@ -146,7 +185,7 @@ def _document(network: Network, networks: Networks | None) -> JsonObject:
         "Driver": network.driver,
         "EnableIPv4": True,
         "EnableIPv6": len(network.pools) > 1,
-        "IPAM": {"Driver": "default", "Options": network.ipam_options, "Config": network.pools or None},
+        "IPAM": {"Driver": "default", "Options": network.ipam_options, "Config": _visible_pools(network) or None},
         "Internal": network.is_internal,
         "Attachable": network.is_attachable,
         "Ingress": False,

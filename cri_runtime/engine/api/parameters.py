@@ -55,18 +55,21 @@ SUPPORTED = {
     "DELETE /volumes/{name}": "force",
     "POST /volumes/prune": "filters",
     "GET /events": "since until filters",
-    "GET /system/df": "type",
+    "GET /system/df": "type verbose",
     "POST /knarr/shutdown": "t",
 }
 """The parameters that a route's handler implements or refuses."""
 NO_ACTION = {
     "POST /containers/{name}/start": "detachKeys",  # the attach request also carries them
     "DELETE /containers/{name}/{alias}": "link force v",
-    "GET /images/json": "all digests manifests",  # no intermediate images; digests are always listed; one platform
+    # There are no intermediate images, digests are always listed, and an image has one platform and no verified signer.
+    "GET /images/json": "all digests manifests identity",
     "GET /images/{name}/json": "manifests",
     "DELETE /images/{name}": "noprune",  # parent images are never removed
     "POST /build": "rm forcerm",  # no intermediate containers remain
     "GET /networks/{name}": "verbose",  # it lists the services of a swarm
+    # A client that asks for a stream must also accept one report, which dockerd sends if it has authorization plugins.
+    **{f"POST /{kind}/prune": "stream" for kind in ("containers", "images", "networks", "volumes", "build")},
 }
 """Query parameters that are accepted without a warning, because the engine already behaves as they request."""
 _UNSET = ("", "0", "false", "null", "[]", "{}", "default")

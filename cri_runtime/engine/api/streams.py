@@ -4,6 +4,7 @@ from contextlib import aclosing, suppress
 
 from aiohttp import web
 
+from knarr.cri_runtime.engine.api import versions
 from knarr.cri_runtime.engine.api.attach_clients import WebSocketClient, content_type, frame, hijack_client
 from knarr.cri_runtime.engine.api.httputils import (
     HijackedResponse,
@@ -14,6 +15,7 @@ from knarr.cri_runtime.engine.api.httputils import (
     engine_of,
     int_param,
     json_response,
+    version_of,
 )
 from knarr.cri_runtime.engine.errors import BadRequest
 from knarr.cri_runtime.engine.filters import parse_time
@@ -177,13 +179,15 @@ async def stats(request: web.Request) -> web.StreamResponse:
     one_shot = bool_param(request, "one-shot")
     if stream and one_shot:
         raise BadRequest("cannot have stream=true and one-shot=true")
+    added = {} if version_of(request) < versions.DOCKER_29 else {"os_type": "linux"}
     async with aclosing(engine_of(request).streams.stats_of(container)) as samples:
         if not stream:
             first = await anext(samples)
-            return json_response(await anext(samples, first) if container.is_running and not one_shot else first)
+            last = await anext(samples, first) if container.is_running and not one_shot else first
+            return json_response({**last, **added})
         lines = JsonLinesResponse(request)
         async for sample in samples:
-            await lines.send(sample)
+            await lines.send({**sample, **added})
     return lines
 
 

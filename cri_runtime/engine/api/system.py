@@ -12,8 +12,9 @@ from aiohttp import web
 from knarr.containers import single_id
 from knarr.containers.docker_responses import BuildCacheRecord
 from knarr.cri_runtime.cgroups.detect import detect
+from knarr.cri_runtime.engine.api import versions
 from knarr.cri_runtime.engine.api.containers import sizes
-from knarr.cri_runtime.engine.api.httputils import NEWEST, OLDEST, engine_of, json_response, version_of
+from knarr.cri_runtime.engine.api.httputils import NEWEST, OLDEST, bool_param, engine_of, json_response, version_of
 from knarr.cri_runtime.engine.build import cache
 from knarr.cri_runtime.engine.containers.limits import available_controllers
 from knarr.cri_runtime.engine.engine import Engine
@@ -41,7 +42,7 @@ LIMITS = {
 }
 """The cgroup controller that each kind of limit needs."""
 
-DOCKER_VERSION = "28.3.0+knarr"
+DOCKER_VERSION = "29.8.0+knarr"
 """The Docker version that the engine reports. It matches the newest supported API version.
 
 Clients check this version to decide which features to use.
@@ -176,7 +177,12 @@ async def _disk_usage(request: web.Request) -> web.Response:
         ]
     if "build-cache" in kinds:
         usage["BuildCache"] = await _build_cache(engine)
-    return json_response(usage)
+    version = version_of(request)
+    if version < versions.DOCKER_29:
+        return json_response(usage)
+    is_verbose = bool_param(request, "verbose")
+    has_both_formats = version == versions.DOCKER_29 and not is_verbose
+    return json_response((usage if has_both_formats else {}) | versions.disk_usage(usage, is_verbose))
 
 
 async def _build_cache(engine: Engine) -> list[BuildCacheRecord]:

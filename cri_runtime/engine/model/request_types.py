@@ -19,10 +19,16 @@ class NetworkingConfig(TypedDict):
     EndpointsConfig: dict[str, Endpoint] | None
 
 
+class RequestedHostConfig(HostConfig):
+    """A HostConfig with the field that the engine checks, but does not store."""
+
+    Umask: int | None
+
+
 class ContainerCreate(Config):
     """The request body of ``POST /containers/create``."""
 
-    HostConfig: HostConfig
+    HostConfig: RequestedHostConfig
     NetworkingConfig: NetworkingConfig
 
 

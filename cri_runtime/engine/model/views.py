@@ -23,7 +23,7 @@ from knarr.protos.knarr.pods_pb2 import ContainerLayout
 STATES = ("created", "running", "paused", "restarting", "removing", "exited", "dead")
 FILTERS = (
     *("id", "name", "label", "status", "ancestor", "exited", "before", "since", "volume", "network", "publish"),
-    *("expose", "health", "is-task", "isolation"),
+    *("expose", "health", "is-task", "isolation", "annotation"),
 )
 OMITTED = ("MacAddress", "StopSignal", "StopTimeout", "Healthcheck", "ExposedPorts", "Shell", "NetworkDisabled")
 """The fields of Config that Docker omits when they are empty."""
@@ -172,6 +172,12 @@ def to_list_entry(container: Container, network: NetworkSettings) -> ListEntry:
     }
 
 
+def health_summary(container: Container) -> JsonObject:
+    """Return the field Health of a container's ``docker ps`` entry."""
+    health = container.state.health
+    return {"Status": health["Status"] if health else "none", "FailingStreak": health["FailingStreak"] if health else 0}
+
+
 def status_of(container: Container) -> str:
     """Return the container state that clients see, such as "running" or "removing"."""
     return "removing" if container.is_removing and not container.is_running else container.state.status
@@ -251,6 +257,7 @@ def matches_filters(
     ]
     return (
         filters.has_labels(container.labels)
+        and Filters({"label": filters.get("annotation")}).has_labels(container.host["Annotations"])
         and filters.passes("id", container.id.startswith)
         and filters.matches_regex("name", container.name, f"/{container.name}")
         and filters.matches("status", row["State"])

@@ -55,7 +55,7 @@ def programs(isolated_node):
         options = {"cwd": directory, "env": {**os.environ, "DOCKER_HOST": host, "DOCKER_BUILDKIT": "0"}}
         return subprocess.run([COMPOSE, *words], input="", capture_output=True, text=True, timeout=TIMEOUT_S, **options)
 
-    with docker.APIClient(node.host) as api, docker.APIClient(host) as reference_api:
+    with docker.APIClient(node.host, "1.45") as api, docker.APIClient(host, "1.45") as reference_api:
         api.trust_env = reference_api.trust_env = False  # looking for proxies is most of the cost of a request
         root = b"".join(api.export(api.create_container("busybox", "true")))
         for engine in (api, reference_api) if DOCKERD else (api,):

@@ -269,8 +269,8 @@ def test_disk_usage_and_prune_agree_with_the_files_of_the_store(client: DockerCl
 
     client.api.remove_image(imported(client, "gone"))  # this also collects the garbage of earlier tests
     stored = stored_bytes()
-    reported = client.df()["LayersSize"]
+    reported = client.df()["ImageUsage"]["TotalSize"]
     client.api.import_image_from_data(build_archive(noise=os.urandom(100_000)))
     added = stored_bytes() - stored
-    assert client.df()["LayersSize"] - reported == added > 200_000
+    assert client.df()["ImageUsage"]["TotalSize"] - reported == added > 200_000
     assert client.images.prune()["SpaceReclaimed"] == added

@@ -50,4 +50,5 @@ def test_the_build_cache_stays_within_its_limit(client: docker.DockerClient) -> 
         dockerfile = f"FROM busybox\nRUN head -c 200000 /dev/urandom > /{number}"
         client.images.build(fileobj=io.BytesIO(dockerfile.encode()))[0].remove()
     layer_bytes = pytest.approx(2 * 200_000, rel=0.01)  # the random file, and its archive
-    assert [entry["Size"] for entry in client.df()["BuildCache"] if entry["Size"]] == [layer_bytes] * 2
+    entries = client.api.get(f"{client.api.base_url}/system/df?verbose=1").json()["BuildCacheUsage"]["Items"]
+    assert [entry["Size"] for entry in entries if entry["Size"]] == [layer_bytes] * 2

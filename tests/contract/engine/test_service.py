@@ -62,17 +62,17 @@ def test_an_idle_engine_exits(node, tmp_path):
     assert node.client().api.inspect_container(container)["State"]["Running"]
 
 
-@pytest.mark.parametrize("version", ["1.24", "1.51", ""])
+@pytest.mark.parametrize("version", ["1.24", "1.51", "1.53", "1.56", ""])
 def test_all_versions_are_served_with_and_without_a_prefix(client, version):
     response = client.api.get(f"{client.api.base_url}{version and f'/v{version}'}/containers/json")
-    assert (response.status_code, response.json(), response.headers["Api-Version"]) == (200, [], "1.51")
+    assert (response.status_code, response.json(), response.headers["Api-Version"]) == (200, [], "1.56")
 
 
 @pytest.mark.parametrize(
     ("method", "path", "body", "status", "words"),
     [
         ("get", "/v1.23/info", "", 400, "too old"),
-        ("get", "/v1.99/info", "", 400, "Maximum supported API version is 1.51"),
+        ("get", "/v1.99/info", "", 400, "Maximum supported API version is 1.56"),
         ("get", "/nothing", "", 404, "page not found"),
         ("post", "/containers/create", "{", 400, "invalid JSON"),
         ("post", "/containers/create", '{"Image": "busybox", "Env": "A=1"}', 400, "Env must be a list"),

@@ -1,6 +1,7 @@
 """The engine's version, info and disk usage endpoints, and unsupported requests."""
 
 import os
+from typing import Any
 
 import pytest
 from docker import DockerClient
@@ -21,7 +22,8 @@ def test_version_and_info_describe_the_host(client: DockerClient) -> None:
     assert info["Swarm"]["LocalNodeState"] == "inactive"
 
 
-def test_disk_usage_counts_a_shared_layer_once(client: DockerClient) -> None:
+def test_disk_usage_counts_a_shared_layer_once(node: Any, client: DockerClient) -> None:
+    client = node.client("1.52")  # this version has the former lists beside the summaries
     before = client.df()["LayersSize"]
     script = "head -c 65536 /dev/urandom | tee /own >/v/file"
     container = client.containers.run("busybox", ["sh", "-c", script], volumes=["data:/v"], detach=True)
@@ -36,6 +38,14 @@ def test_disk_usage_counts_a_shared_layer_once(client: DockerClient) -> None:
     assert (base["Containers"], own["Containers"], own["SharedSize"]) == (1, 0, base["SharedSize"])
     assert 0 < base["Size"] - base["SharedSize"] < 4096  # only its manifest and config are not shared
     assert [volume["UsageData"] for volume in usage["Volumes"]] == [{"RefCount": 1, "Size": 65536}]
+    assert usage["VolumeUsage"] == {"ActiveCount": 1, "TotalCount": 1, "Reclaimable": 0, "TotalSize": 65536}
+    assert usage["ImageUsage"] == {
+        "ActiveCount": 1,
+        "TotalCount": len(rows),
+        "Reclaimable": own["Size"] - own["SharedSize"],
+        "TotalSize": usage["LayersSize"],
+    }
+    assert (usage["ContainerUsage"]["ActiveCount"], usage["ContainerUsage"]["TotalCount"]) == (0, 1)
     until(lambda: client.df()["Containers"][0]["SizeRw"] >= 65536)
 
 

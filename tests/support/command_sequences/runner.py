@@ -43,7 +43,7 @@ class Runner:
     def __init__(self, host: str, directory: Path, busybox: bytes) -> None:
         self._host = host
         self._directory = directory
-        self._api = docker.APIClient(host, timeout=90 * TIMEOUT_FACTOR)
+        self._api = docker.APIClient(host, version="1.45", timeout=90 * TIMEOUT_FACTOR)
         self._api.trust_env = False  # looking for proxies is most of the cost of a request
         self._aliases: dict[str, str] = {}
         _write_files(directory, busybox)

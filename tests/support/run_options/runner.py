@@ -69,7 +69,7 @@ class Runner:
         self._host_pid = host_pid
         self._files = files
         self._cgroup = cgroup
-        self._api = docker.APIClient(host, timeout=90 * TIMEOUT_FACTOR)
+        self._api = docker.APIClient(host, version="1.45", timeout=90 * TIMEOUT_FACTOR)
         self._api.trust_env = False  # looking for proxies is most of the cost of a request
         self._others: dict[str, dict] = {}
 
