@@ -11,6 +11,7 @@ if __name__ == "__main__":  # the imports below need Linux
     from knarr.installation.portable import exit_unless_linux
 
     exit_unless_linux("the container runtime")
+    gc.disable()  # until main() has frozen the imported modules, which create almost no garbage
 
 from knarr.cri_runtime import TEARDOWN_REQUEST
 from knarr.cri_runtime.daemon import Config, check_platform, serve
@@ -200,6 +201,7 @@ def main() -> None:
     configure_logging("cri_runtime", args.log_format, args.log_level)
     os.umask(0o022)  # containers' users must be able to read their files; private files get a mode of their own
     gc.freeze()  # exclude imported modules from garbage collection, which would block all calls for some 12 ms
+    gc.enable()
     settings = {name: getattr(args, name) for name in Config.__dataclass_fields__}
     config = Config(**settings)
     full_disk.set_data_directory(config.root)

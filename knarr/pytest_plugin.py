@@ -29,7 +29,7 @@ import pytest
 import knarr as api
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator, Sequence
+    from collections.abc import Callable, Generator, Iterator, Sequence
     from types import FrameType
     from typing import Any
 
@@ -64,6 +64,7 @@ It is not set for clusters with machines, which are never kept.
 _DOCKER = pytest.StashKey["DockerRun"]()
 _STARTED_NS = pytest.StashKey[int]()
 """The stash key for the time at which a test's setup began."""
+_DOCKER_CLIENTS = ("testcontainers", "docker", "aiodocker", "python_on_whales")
 _NO_DAEMON = re.compile(
     r"Error while fetching server API version|Cannot connect to the Docker daemon|failed to connect to the docker API"
     r"|The binary 'docker' could not be found|docker(-compose)?: (command )?not found"
@@ -115,6 +116,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     option("--knarr-keep-failed", action="store_true", help="keep the cluster and the namespace of a failed test")
 
 
+class _ClientImports:
+    """An import hook that starts the run's engine when a Docker client is imported, usually during the collection."""
+
+    def __init__(self, run: DockerRun) -> None:
+        self._run = run
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> None:
+        if name in _DOCKER_CLIENTS:
+            self._run.prepare()
+
+
 class _EarlyDocker:
     """Provides Docker's API before any conftest.py is loaded, but after plugins such as pytest-env have run."""
 
@@ -130,7 +142,8 @@ def _provide_docker(config: pytest.Config, has_flag: bool) -> None:
     from knarr.ctl.testkit.environment import client_environment, hide_other_daemon
 
     stack = ExitStack()
-    if _ends_process():  # the suite's own atexit functions run earlier, and may still use the engine
+    ends_process = _ends_process()
+    if ends_process:  # the suite's own atexit functions run earlier, and may still use the engine
         owner = os.getpid()
         atexit.register(lambda: stack.close() if os.getpid() == owner else None)  # and not in a forked child
     else:
@@ -139,11 +152,13 @@ def _provide_docker(config: pytest.Config, has_flag: bool) -> None:
         run = DockerRun.inherited()
         if run is None:
             run = DockerRun.start()
-            stack.callback(_close_docker, run)
+            stack.callback(_close_docker, run.release if ends_process else run.close)
             stack.enter_context(client_environment(run.env | hide_other_daemon(run.directory, stack)))
     except api.CtlError as err:
         raise pytest.UsageError(f"--knarr-docker: {err}") from None
     config.stash[_DOCKER] = run
+    sys.meta_path.insert(0, hook := _ClientImports(run))
+    stack.callback(sys.meta_path.remove, hook)
 
 
 def _ends_process() -> bool:
@@ -152,9 +167,9 @@ def _ends_process() -> bool:
     return is_command and "PYTEST_CURRENT_TEST" not in os.environ
 
 
-def _close_docker(run: DockerRun) -> None:
+def _close_docker(close: Callable[[], None]) -> None:
     try:
-        run.close()
+        close()
     except api.CtlError as err:
         print(f"knarr: {err}", file=sys.stderr)
 

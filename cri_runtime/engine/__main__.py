@@ -61,6 +61,7 @@ async def _serve(args: argparse.Namespace) -> None:
     from knarr.cri_runtime.engine.service import serve  # the first client can connect while this loads
 
     gc.freeze()
+    gc.enable()
     state_dir = args.state_dir.absolute()
     tls = tls_of(state_dir) if any(listener.family != socket.AF_UNIX for listener in sockets) else None
     await serve(args.runtime, state_dir, arguments(args.runtime, state_dir), sockets, tls, args.idle)
@@ -69,6 +70,7 @@ async def _serve(args: argparse.Namespace) -> None:
 def main() -> None:
     """Parse the flags and serve."""
     args = parser().parse_args()
+    gc.disable()  # until the imports are done, which create almost no garbage
     import knarr.network.aiohttp_without_cas  # noqa: F401 - a client is waiting, and the engine is only a server
 
     configure_logging("engine", args.log_format, args.log_level)

@@ -36,7 +36,8 @@ class Engine:
         """Serializes ``docker rmi``, so that an image is deleted even if its last two tags are removed at once."""
         table: dict[str, Container] = {}
         self.events = Events(state_dir / "events.jsonl")
-        self.volumes = Volumes(state_dir / "volumes", table, self.events)
+        is_test_run = (state_dir / exit_records.DIRECTORY).is_dir()
+        self.volumes = Volumes(state_dir / "volumes", table, self.events, self.tasks if is_test_run else None)
         self.networks = Networks(runtime, state_dir, table, self.events, self.tasks)
         sharing = VolumeSharing(self.volumes, table)
         attempts = Attempts(runtime, self.volumes, sharing, self.networks, program, socket)
@@ -44,7 +45,7 @@ class Engine:
         self.streams = Streams(runtime, self.containers, self.volumes, self.tasks)
         self._health = HealthMonitor(self.containers, self.streams.execs, self.tasks)
         self.containers.observers += [self._health, self.streams]
-        if (state_dir / exit_records.DIRECTORY).is_dir():
+        if is_test_run:
             self.containers.observers.append(ExitRecorder(state_dir / exit_records.DIRECTORY))
 
     async def aclose(self) -> None:

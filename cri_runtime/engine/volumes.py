@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from knarr.concurrency.tasks import in_thread
+from knarr.concurrency.tasks import TaskSet, in_thread
 from knarr.cri_runtime.engine import stored
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict, EngineError, NotFound
 from knarr.cri_runtime.engine.events import Events
@@ -100,9 +100,15 @@ class Volume:
 
 
 class Volumes:
-    """All volumes in ``directory``. ``table`` holds the containers by ID."""
+    """All volumes in ``directory``. ``table`` holds the containers by ID.
 
-    def __init__(self, directory: Path, table: dict[str, Container], events: Events) -> None:
+    If ``background`` is given, the files of a removed volume are deleted in one of its tasks, so that no client waits.
+    """
+
+    def __init__(
+        self, directory: Path, table: dict[str, Container], events: Events, background: TaskSet | None
+    ) -> None:
+        self._background = background
         self._directory = directory
         self._table = table
         self._events = events
@@ -217,7 +223,10 @@ class Volumes:
         _unmount(volume)
         renamed = volume.data.parent.rename(self._directory / f"{_REMOVED}{secrets.token_hex(8)}")
         self._publish("destroy", name)
-        await in_thread(_remove_renamed, renamed)
+        if self._background is None:
+            await in_thread(_remove_renamed, renamed)
+        else:
+            self._background.start(in_thread(_remove_renamed, renamed))
 
     async def prune(self, filters: Filters, with_named: bool) -> tuple[list[str], int]:
         """Remove unused anonymous volumes, or all unused volumes. Return their names and the bytes freed."""

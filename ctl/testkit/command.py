@@ -6,7 +6,7 @@ import signal
 import tempfile
 import warnings
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NoReturn
 
@@ -128,7 +128,10 @@ def test_cluster(
 
 
 def _run_with_docker(command: list[str]) -> int:
-    with closing(DockerRun.start()) as run, ExitStack() as stack:
+    with ExitStack() as stack:
+        run = DockerRun.start()
+        stack.callback(run.release if command else run.close)
+        run.prepare()
         if not command:
             _print_and_wait(run.env, "Docker engine")
         apply_variables(os.environ, run.env | hide_other_daemon(run.directory, stack))

@@ -6,10 +6,12 @@ This is the side of the process that runs the tests. Every such run imports it, 
 import os
 import shlex
 import shutil
+import socket
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
+from knarr.containers.engine_ping import PING
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.layout import Layout
@@ -17,12 +19,13 @@ from knarr.ctl.testkit.environment import USER_STATE_VARIABLE, cache_bytes_max, 
 from knarr.ctl.testkit.keeper import SOCKET, WARNINGS, Keeper
 from knarr.installation import installed, portable
 
+KILL_TIMEOUT_S = 30.0
 CONTAINERS_MAX = 8
 """The number of containers whose logs a report shows."""
 
 
 class DockerRun:
-    """A Docker engine that starts when its first client connects, and is removed with all that it holds."""
+    """A Docker engine that starts when a client connects or is expected, and is removed with all that it holds."""
 
     def __init__(self, keeper: Keeper) -> None:
         self._keeper = keeper
@@ -53,6 +56,26 @@ class DockerRun:
             return None
         run = cls(Keeper(Path(state_dir).parent, 0))
         return run if os.environ.get("DOCKER_HOST") == run.host and run.directory.exists() else None
+
+    def prepare(self) -> None:
+        """Start the engine in the background, because a client will probably connect soon."""
+        with suppress(OSError), socket.socket(socket.AF_UNIX) as connection:  # the client will report any failure
+            connection.connect(str(self.directory / SOCKET))
+            connection.sendall(PING)
+
+    def release(self) -> None:
+        """Kill the containers, and let the keeper remove the rest after this process has exited. Raises CtlError.
+
+        A port that a container has published is free when this returns. If that is uncertain, this calls :meth:`close`.
+        """
+        layout = Layout(self._keeper.state_dir)
+        try:
+            has_containers = layout.containers.exists() and any(path.is_dir() for path in layout.containers.iterdir())
+            is_idle = not layout.config.exists() and (not has_containers or _kill_containers(layout.engine_socket))
+        except OSError:
+            is_idle = False
+        if not is_idle or not self._keeper.begin_removal():
+            self.close()
 
     def close(self) -> None:
         """Remove the engine with its containers, networks and volumes. Raises CtlError if anything remains."""
@@ -106,6 +129,15 @@ class DockerRun:
         if len(records) > CONTAINERS_MAX:
             sections.append(f"{len(records) - CONTAINERS_MAX} more have exited.")
         return "\n\n".join(sections)
+
+
+def _kill_containers(engine: Path) -> bool:
+    """Ask an engine to kill all of its containers, and return whether it has. Raises OSError."""
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(KILL_TIMEOUT_S)
+        connection.connect(str(engine))
+        connection.sendall(b"POST /knarr/shutdown?t=0 HTTP/1.0\r\n\r\n")
+        return connection.recv(1024).split()[1:2] == [b"200"]
 
 
 def _is_missing(program: str) -> bool:

@@ -146,6 +146,19 @@ class Keeper:
         """Whether any process has called :meth:`keep`."""
         return (self.directory / KEEP).exists()
 
+    def begin_removal(self) -> bool:
+        """Ask the keeper to remove the cluster, without waiting. Return False if the keeper is no longer running."""
+        try:
+            with self.log.open() as log:
+                fcntl.flock(log, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            with suppress(OSError):  # without this file, the keeper begins when its owner has exited
+                (self.directory / STOP).touch()
+            return True
+        except FileNotFoundError:
+            pass
+        return False
+
     def remove(self) -> None:
         """Remove the cluster if it was started, and wait until it is gone. Raises CtlError if anything remains."""
         try:

@@ -2,6 +2,8 @@
 
 import socket
 
+PING = b"HEAD /_ping HTTP/1.0\r\n\r\n"
+
 
 def ping(path: str, timeout_s: float | None = None) -> bytes:
     """Return the start of the engine's response, which is empty if it disconnects. Raises OSError or TimeoutError.
@@ -11,5 +13,5 @@ def ping(path: str, timeout_s: float | None = None) -> bytes:
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(timeout_s)
         connection.connect(path)
-        connection.sendall(b"HEAD /_ping HTTP/1.0\r\n\r\n")
+        connection.sendall(PING)
         return connection.recv(1024)

@@ -106,9 +106,10 @@ def run(rounds: int, seconds: float) -> Section:
     facts = (
         f"Five tests use Redis {version('redis-server', '--version')} and five use PostgreSQL "
         f"{version('psql', '--version')}, through testcontainers-python. The images are made from the host's programs, "
-        "and both engines already have them. knarr runs as a user with a single ID, and its time includes starting and "
-        "removing the engine. dockerd is already running, as root, and Ryuk is turned off. An unmeasured first round "
-        "fills the page cache. Memory is measured while both containers run, and excludes pytest and the databases."
+        "and both engines already have them. knarr runs as a user with a single ID, and its time includes starting the "
+        "engine, whose files are removed afterwards. dockerd is already running, as root, and Ryuk is turned off. "
+        "An unmeasured first round fills the page cache. Memory is measured while both containers run, and excludes "
+        "pytest and the databases."
     )
     return Section(NAME, "A test suite with Testcontainers", rows, facts=facts)
 
@@ -147,7 +148,15 @@ def _time(command: Sequence[str], home: Path) -> float:
     result = subprocess.run(command, cwd=home, capture_output=True, text=True)
     if result.returncode:
         raise Skip(f"{shlex.join(command)}: {result.stdout[-2000:]}{result.stderr[-2000:]}")
-    return time.monotonic() - start
+    duration_s = time.monotonic() - start
+    while _keepers(os.fspath(home)):  # the removal in the background must not slow down the next measurement
+        time.sleep(0.05)
+    return duration_s
+
+
+def _keepers(word: str) -> list[str]:
+    """Return the command lines of the processes that own a test run's engine, if they contain ``word``."""
+    return [line for line in naming(Path("knarr.ctl.testkit.keeper")).values() if word in line]
 
 
 def _memory(command: Sequence[str], home: Path, dockerd: Path) -> float:
@@ -155,9 +164,7 @@ def _memory(command: Sequence[str], home: Path, dockerd: Path) -> float:
     with subprocess.Popen(command, cwd=home, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as suite:
         if not any("paused" in line for line in suite.stdout):
             raise Skip(f"{shlex.join(command)} has failed")
-        keepers = [
-            line for line in naming(Path("knarr.ctl.testkit.keeper")).values() if f'"owner": {suite.pid},' in line
-        ]
+        keepers = _keepers(f'"owner": {suite.pid},')
         directory = Path(keepers[0].split()[4]) if keepers else dockerd
         own_namespace = Path("/proc/self/ns/pid").readlink()
         pids = [pid for pid in naming(directory) if Path(f"/proc/{pid}/ns/pid").readlink() == own_namespace]

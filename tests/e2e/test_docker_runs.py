@@ -114,14 +114,18 @@ def user() -> Iterator[User]:
             user.ctl("image", "from-host", "busybox", "--tag=box:1")
             user.ctl("container", "run", "--detach", "--name=mine", "box:1", "sleep", "9999")
             yield user
+            until(lambda: f'"docker_images": "{user.home}' not in command_lines(), "the removal of all runs", 150)
         finally:
             user.ctl("down", "--purge")
 
 
+def command_lines() -> str:
+    return subprocess.run(["ps", "-eww", "-o", "args="], capture_output=True, text=True, check=True).stdout
+
+
 def is_removed(directory: Path) -> bool:
     """Whether neither a file nor a process of a run is left."""
-    commands = subprocess.run(["ps", "-eww", "-o", "args="], capture_output=True, text=True, check=True).stdout
-    return not directory.exists() and str(directory) not in commands
+    return not directory.exists() and str(directory) not in command_lines()
 
 
 def test_an_unchanged_suite_gets_one_engine_and_a_failure_shows_the_log(user: User) -> None:
@@ -137,7 +141,7 @@ def test_an_unchanged_suite_gets_one_engine_and_a_failure_shows_the_log(user: Us
     words = (user.home / "engines").read_text().split()
     (socket,) = set(words[1::2])
     assert len(set(words[::2])) == 2
-    assert is_removed(Path(socket).parent)
+    until(lambda: is_removed(Path(socket).parent), "the run's removal", 150)
     assert user.has_own_container()
 
 
@@ -171,6 +175,7 @@ def test_an_interrupted_run_removes_its_own_containers_and_no_others(user: User)
         assert (second_container / "cmdline").read_text() == "sleep\x009999\x00"
         os.killpg(second.pid, signal.SIGINT)
         assert second.wait(150) != 0
+        assert not second_container.exists()  # only the files are removed in the background
         until(lambda: is_removed(second_directory) and not second_container.exists(), "the second run's removal", 150)
     assert user.has_own_container()
 

@@ -140,6 +140,8 @@ def running(host: SharedHost, command: list[str]) -> Iterator[str]:
             yield output
         finally:
             process.communicate()
+            keeper = ["pgrep", "--full", f'"docker_images": "{host.home}']
+            until(lambda: subprocess.run(keeper, capture_output=True).returncode, "the test engine's removal", 150)
 
 
 def program_at(host: SharedHost, place: str) -> str:

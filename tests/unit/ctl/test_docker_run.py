@@ -2,6 +2,8 @@
 
 import json
 import os
+import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -9,6 +11,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
+from support.waiting import until
 
 from knarr.containers.exit_records import DIRECTORY, ExitRecord
 from knarr.cri_runtime.images.sharing import Sharing
@@ -178,7 +181,33 @@ def test_the_socket_outlasts_exit_handlers_only_in_the_pytest_command(tmp_path: 
     output = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True, check=False).stdout
     path, existed = output.split()[-2:]
     assert existed == expected
-    assert not Path(path).parent.exists()
+    until(lambda: not Path(path).parent.exists(), "the run's removal")
+
+
+@pytest.mark.slow
+def test_importing_a_client_starts_the_engine(home: Path) -> None:
+    catalog = home.with_name("state") / "cri/images/catalog.json"
+    catalog.parent.mkdir(parents=True)
+    catalog.write_text("damaged")  # the start then ends early, with a warning
+    test = """
+import docker, os, time
+def test_a():
+    while not os.path.exists(os.path.dirname(os.environ["KNARR_STATE_DIR"]) + "/warnings"):
+        time.sleep(0.05)
+"""
+    (home / "test_a.py").write_text(test)
+    argv = [sys.executable, "-m", "pytest", "-p", "knarr.pytest_plugin", "--knarr-docker"]
+    env = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    subprocess.run(argv, cwd=home, env=env, capture_output=True, check=True, timeout=100)
+
+
+def test_a_release_reports_a_keeper_that_was_killed(home: Path) -> None:
+    run = DockerRun.start()
+    os.kill(run._keeper._pid, signal.SIGKILL)
+    os.waitid(os.P_PID, run._keeper._pid, os.WEXITED | os.WNOWAIT)
+    with pytest.raises(CtlError, match="was not removed completely"):
+        run.release()
+    shutil.rmtree(run.directory)
 
 
 CONNECT = "import docker; docker.DockerClient('unix://' + __file__ + '.sock')"
