@@ -64,17 +64,17 @@ class DockerRun:
             connection.sendall(PING)
 
     def release(self) -> None:
-        """Kill the containers, and let the keeper remove the rest after this process has exited. Raises CtlError.
+        """Kill the containers, and let the keeper remove the rest in the background. Raises CtlError.
 
-        A port that a container has published is free when this returns. If that is uncertain, this calls :meth:`close`.
+        If a test has started a cluster, or the engine or the keeper fails, this waits as :meth:`close` does.
         """
         layout = Layout(self._keeper.state_dir)
         try:
             has_containers = layout.containers.exists() and any(path.is_dir() for path in layout.containers.iterdir())
-            is_idle = not layout.config.exists() and (not has_containers or _kill_containers(layout.engine_socket))
+            is_stopped = not layout.config.exists() and (not has_containers or _kill_containers(layout.engine_socket))
         except OSError:
-            is_idle = False
-        if not is_idle or not self._keeper.begin_removal():
+            is_stopped = False
+        if not is_stopped or not self._keeper.begin_removal():
             self.close()
 
     def close(self) -> None:
