@@ -323,7 +323,8 @@ def docker_api() -> Iterator[str]:
         ),
         ("Network endpoint options other than the interface name and sysctls", IGNORED),
         ("`docker load --platform`", "The whole archive is loaded, and you get a warning."),
-        ("Checkpoints, swarm mode, plugins and `docker search`", REFUSED),
+        ("`stream` in a prune request", "You get the complete report at the end, without progress messages."),
+        ("A `Umask` other than 0022, attestations, checkpoints, swarm mode, plugins and `docker search`", REFUSED),
     )
     yield table(("Unsupported feature", "What happens if you use it"), rows)
     yield paragraph("""
