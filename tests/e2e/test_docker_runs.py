@@ -33,7 +33,7 @@ services:
   web: {image: "box:1", command: [httpd, -f, -h, /etc], ports: ["80"], stop_signal: SIGKILL}
 """,
     "test_suite.py": """
-import os, subprocess
+import os, socket, subprocess
 from urllib.request import urlopen
 from python_on_whales import docker
 from testcontainers.core.container import DockerContainer
@@ -49,6 +49,19 @@ def test_testcontainers():
     web = DockerContainer("box:1", command="httpd -f -h /etc", ports=[80])
     with web.waiting_for(HttpWaitStrategy(80, "/passwd")):
         assert b"root" in urlopen(f"http://{web.get_container_host_ip()}:{web.get_exposed_port(80)}/passwd").read()
+
+def test_rules_of_other_languages(client):
+    assert os.environ["TESTCONTAINERS_HOST_OVERRIDE"] == "127.0.0.1"  # Java, Go, Node.js and .NET connect there
+    pool = client.networks.get("bridge").attrs["IPAM"]["Config"][0]
+    rust_host = pool.get("Gateway", "localhost") if os.path.exists("/.dockerenv") else "localhost"
+    idle = client.containers.run("box:1", "sleep 600", ports={80: None}, detach=True)
+    idle.reload()
+    (binding,) = idle.ports["80/tcp"]
+    assert binding["HostIp"] == "0.0.0.0"  # Rust and Node.js select a binding by the family of its address
+    for host in ("127.0.0.1", rust_host):
+        with socket.create_connection((host, int(binding["HostPort"])), 60) as early:
+            assert early.recv(1) == b""  # clients retry after an orderly close
+    idle.remove(force=True)
 
 def test_pytest_docker(docker_ip, docker_services):
     url = f"http://{docker_ip}:{docker_services.port_for('web', 80)}/passwd"
@@ -136,7 +149,7 @@ def test_an_unchanged_suite_gets_one_engine_and_a_failure_shows_the_log(user: Us
         output = user.run("env", "-C", str(project), *other_daemon, *PYTEST, "-n", "2", check=False).stdout
     finally:
         (user.home / ".testcontainers.properties").unlink()
-    assert "1 failed, 5 passed" in output, output
+    assert "1 failed, 6 passed" in output, output
     assert "(box:1) exited with code 3:\n" + "\n".join(map(str, range(11, 31))) in output
     words = (user.home / "engines").read_text().split()
     (socket,) = set(words[1::2])
