@@ -163,7 +163,13 @@ async def create_container(state: RuntimeState, kernel: Kernel, sandbox_id: str,
     (home / "upper").mkdir()
     mounts = [{"source": mount.host_path, "target": mount.container_path} for mount in config.mounts]
     layers = {"upper": f"{home}/upper", "work": f"{home}/work", "lower": [f"{state.root}/layer"]}
-    document = {**layers, "mounts": mounts, "process": {}, "pid": "container", "cgroup": {"tasks": []}}
+    document = {
+        **layers,
+        "mounts": mounts,
+        "process": {"uid": 0, "gid": 0},
+        "pid": "container",
+        "cgroup": {"tasks": []},
+    }
     (home / "spec.json").write_text(json.dumps(document))
     state.containers[container_id] = Container(record)
     state.events.publish(container_id, sandbox.record.id, Kind.CREATED)
