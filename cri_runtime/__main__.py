@@ -19,6 +19,7 @@ from knarr.cri_runtime.network.bridge import CLUSTER_CIDRS
 from knarr.cri_runtime.pod.cdi import DIRECTORIES
 from knarr.cri_runtime.teardown import teardown
 from knarr.formats.units import parse_size
+from knarr.linux.privileges import PRIVILEGES
 from knarr.rpc.serving import add_flags, configure_logging, require_root, run
 from knarr.storage import full_disk
 
@@ -196,7 +197,8 @@ def main() -> None:
         flags.error("--host-netns needs --node-name, and a --node-ip in --pod-cidr other than its first address")
     if not args.host_netns and (args.node_ip or args.node_name):
         flags.error("--node-ip and --node-name need --host-netns")
-    require_root("knarr.cri_runtime")
+    if not PRIVILEGES.uses_ptrace:
+        require_root("knarr.cri_runtime")
     check_platform()
     configure_logging("cri_runtime", args.log_format, args.log_level)
     os.umask(0o022)  # containers' users must be able to read their files; private files get a mode of their own

@@ -7,14 +7,14 @@ mounts there and removes them (:func:`unmount_below`).
 import os
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Literal
 
 from knarr.cri_runtime.build.mounts import MountSource
+from knarr.cri_runtime.pod.isolation import ISOLATION
 from knarr.cri_runtime.shim.spec import Mount
 from knarr.linux import owner_records
 from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOSUID
-from knarr.linux.directories import remove_tree
-from knarr.linux.mount import mount, umount2
-from knarr.linux.overlay import mount_overlay
+from knarr.linux.mount import umount2
 
 MOUNTS = "mounts"
 
@@ -25,46 +25,36 @@ def make_binds(mounts: Sequence[MountSource], home: Path, state: Path) -> list[M
     Writable files are stored under ``home``. Secrets are stored under ``state``, which is usually in memory. Does
     blocking I/O. Raises OSError.
     """
-    rows: list[Mount] = []
-    for number, bound in enumerate(mounts):
-        source = _source(bound, home / f"mount-{number}", state / MOUNTS / str(number))
-        rows.append(
-            {
-                "source": str(source),
-                "target": bound.target,
-                "readonly": "ro" if bound.readonly else "",
-                "propagation": "private",
-            }
-        )
-        if bound.layers:
-            rows[-1]["shows"] = [str(layer) for layer in bound.layers]
-    return rows
+    return [_row(bound, home / f"mount-{number}", state / MOUNTS / str(number)) for number, bound in enumerate(mounts)]
 
 
-def _source(bound: MountSource, on_disk: Path, directory: Path) -> Path:
+def _row(bound: MountSource, on_disk: Path, directory: Path) -> Mount:
+    merged = directory / "merged"
+    readonly: Literal["", "ro"] = "ro" if bound.readonly else ""
+    row: Mount = {
+        "source": str(bound.host or merged),
+        "target": bound.target,
+        "readonly": readonly,
+        "propagation": "private",
+    }
     if bound.host is not None:
-        return bound.host
+        return row
+    _private_directory(directory)
     if bound.content is not None and not bound.mode & 0o111:
-        return _file(bound, _private_directory(directory) / "file")
-    (_private_directory(directory) / "merged").mkdir()
-    merged = str(directory / "merged")
+        return {**row, "source": str(_file(bound, directory / "file"))}
+    merged.mkdir()
     if bound.content is not None:
         # The state directory may be mounted noexec, so an executable file gets its own tmpfs.
-        mount("tmpfs", merged, "tmpfs", MS_NOSUID | MS_NODEV, "mode=700")
-        return _file(bound, directory / "merged" / "file")
+        ISOLATION.mount_tmpfs(str(merged), MS_NOSUID | MS_NODEV, {"mode": "700"})
+        return {**row, "source": str(_file(bound, merged / "file"))}
     if bound.tmpfs_bytes is None:
         writable = bound.kept or _private_directory(on_disk)
-        upper = writable / "upper"
-        work = writable / "work"
-        upper.mkdir(mode=0o755, exist_ok=True)
-        if work.exists():  # the kernel refuses the work directory of an earlier volatile overlay
-            remove_tree(work)
-        work.mkdir()
-        mount_overlay([str(path) for path in bound.layers], str(upper), str(work), merged)
+        (writable / "upper").mkdir(mode=0o755, exist_ok=True)
+        ISOLATION.mount_layers(row, [str(path) for path in bound.layers], writable, bound.inside)
     else:
-        size = f",size={bound.tmpfs_bytes}" if bound.tmpfs_bytes else ""
-        mount("tmpfs", merged, "tmpfs", MS_NOSUID | MS_NODEV, f"mode=1777{size}")
-    return directory / "merged" / bound.inside
+        size = {"size": str(bound.tmpfs_bytes)} if bound.tmpfs_bytes else {}
+        ISOLATION.mount_tmpfs(str(merged), MS_NOSUID | MS_NODEV, {"mode": "1777", **size})
+    return row
 
 
 def _private_directory(directory: Path) -> Path:
@@ -77,8 +67,8 @@ def _file(bound: MountSource, path: Path) -> Path:
     fd = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600)
     with open(fd, "wb") as file:  # noqa: PTH123 (a descriptor)
         file.write(bound.content or b"")
-        owner_records.chown(path, *bound.owner)
         os.fchmod(fd, bound.mode)
+    owner_records.chown(path, *bound.owner)
     return path
 
 

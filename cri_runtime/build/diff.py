@@ -13,17 +13,10 @@ from functools import cache
 from pathlib import Path
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.stack import (
-    LAYER_KEEPS,
-    Stack,
-    check_depth,
-    has_opaque_mark,
-    hides_lower,
-    is_whiteout,
-    open_layers,
-)
+from knarr.cri_runtime.images.layers.stack import LAYER_KEEPS, Stack, check_depth, hides_lower, open_layers
 from knarr.cri_runtime.images.layers.whiteouts import OPAQUE_MARKER, WHITEOUT_PREFIX
 from knarr.linux.id_swap import NO_SWAP, IdSwap
+from knarr.linux.layer_marks import has_opaque_mark, is_whiteout
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.entry import DIRECTORY, Entry, PendingParents
 from knarr.trees.keep import is_portable_xattr

@@ -7,6 +7,7 @@ from knarr.cri_runtime.cgroups.emulated import EmulatedCgroups
 from knarr.cri_runtime.cgroups.v1 import V1
 from knarr.cri_runtime.cgroups.v2 import V2
 from knarr.linux import procfs
+from knarr.linux.privileges import PRIVILEGES
 
 V1_CONTROLLERS = (
     *("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer"),
@@ -16,10 +17,20 @@ V1_CONTROLLERS = (
 TOP = Path("/sys/fs/cgroup")
 NO_CGROUPS = "knarr-no-cgroups"
 """The name of the tmpfs that a rootless cluster mounts on /sys/fs/cgroup if its user has no cgroup."""
+_emulated_top = TOP
+
+
+def emulate_in(state: Path) -> None:
+    """Tell a process the runtime's state directory. A node without namespaces keeps its emulated cgroups there."""
+    global _emulated_top
+    _emulated_top = state / "cgroups"
 
 
 def detect() -> Cgroups:
     """Return the cgroup implementation that matches the host's mounts. Raises CgroupError if no cgroups are mounted."""
+    if PRIVILEGES.uses_ptrace:
+        _emulated_top.mkdir(exist_ok=True)
+        return EmulatedCgroups(_emulated_top)
     mounts = procfs.read("self", "mountinfo")
     if f" - tmpfs {NO_CGROUPS} " in mounts:
         return EmulatedCgroups(TOP)

@@ -3,6 +3,7 @@
 import json
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from google.protobuf.descriptor import FileDescriptor, MethodDescriptor, ServiceDescriptor
@@ -10,6 +11,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from knarr.concurrency.tasks import TaskSet
 from knarr.containers import id_sharing
+from knarr.cri_runtime.cgroups.detect import emulate_in
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.pod.extensions import START_FAILURE
 from knarr.linux.id_swap import NO_SWAP, IdSwap
@@ -61,6 +63,7 @@ class Runtime:
         if (name := (await self.cri.Version(cri.VersionRequest())).runtime_name) != "knarr":
             raise OSError(f"Docker containers need more than CRI, and {self.endpoint} is {name}: use 'ctl cri' instead")
         self.config = json.loads((await self.cri.Status(cri.StatusRequest(verbose=True))).info["config"])
+        emulate_in(Path(self.config.get("state", "")))
 
     async def aclose(self) -> None:
         """Cancel all calls and close the connection."""

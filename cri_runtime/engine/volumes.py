@@ -6,6 +6,7 @@ A volume exists once ``_data`` does, which is created last. Its removal begins w
 """
 
 import asyncio
+import errno
 import os
 import re
 import secrets
@@ -288,6 +289,8 @@ def _mount(volume: Volume) -> None:
     """Mount a volume's file system, unless it is mounted. Blocks. Raises OSError."""
     if volume.data.is_mount() or os.statvfs(volume.data).f_flag & os.ST_RDONLY:  # a bind mount has the same device
         return
+    if PRIVILEGES.uses_ptrace:
+        raise OSError(errno.ENOTSUP, "this node isolates containers with ptrace, so it cannot mount file systems")
     words = [word for word in volume.options.get("o", "").split(",") if word not in _FLAGS]
     data = ",".join(f"addr={_address(word[5:])}" if word.startswith("addr=") else word for word in words)
     mount(volume.options["device"], str(volume.data), volume.options["type"], volume.flags, data)

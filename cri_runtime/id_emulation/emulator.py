@@ -5,6 +5,7 @@ hang, and because the supervisor blocks while it sets up a container. If it dies
 """
 
 import errno
+import gc
 import json
 import os
 import resource
@@ -19,7 +20,7 @@ from knarr.cri_runtime.id_emulation.descriptors import NewDescriptor
 from knarr.cri_runtime.id_emulation.files import mount_id
 from knarr.cri_runtime.id_emulation.model.credentials import Credentials
 from knarr.cri_runtime.id_emulation.mounts import Mounts
-from knarr.cri_runtime.id_emulation.paths import Unknown
+from knarr.cri_runtime.id_emulation.paths import Caller, Unknown
 from knarr.cri_runtime.id_emulation.peers import Peers
 from knarr.cri_runtime.id_emulation.threads import Thread, Threads
 from knarr.cri_runtime.id_emulation.tracer import ORPHAN_TIMEOUT_S, Tracer
@@ -35,6 +36,7 @@ from knarr.linux.paths import Held, openat2
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
+    from typing import Any
 
     from knarr.cri_runtime.id_emulation.settings import Emulation
 
@@ -72,8 +74,7 @@ class Emulator:
 
 def join(process: "Mapping[str, object]", settings: "Emulation", emulator: int) -> None:
     """Make the emulator answer the calls of this process, which is setting up a container. Raises OSError."""
-    ids = {name: process[name] for name in ("uid", "gid", "groups", *_CAPABILITY_SETS)}
-    message = json.dumps({**ids, "mounts": settings["mounts"]}).encode()
+    message = json.dumps({**describe_user(process), "mounts": settings["mounts"]}).encode()
     with socket.socket(fileno=os.dup(emulator)) as sock:
         try:
             listener = install_listener(bytes.fromhex(settings["filter"]))
@@ -84,15 +85,48 @@ def join(process: "Mapping[str, object]", settings: "Emulation", emulator: int) 
     os.getuid()  # this waits until the emulator traces the process, so that it also sees a fork
 
 
+def describe_user(process: "Mapping[str, object]") -> dict[str, object]:
+    """Return the fields of a spec's process that :func:`credentials_of` needs."""
+    return {name: process[name] for name in ("uid", "gid", "groups", *_CAPABILITY_SETS)}
+
+
+def credentials_of(fields: "Mapping[str, Any]") -> Credentials:
+    """Return the credentials with which a process executes its first program."""
+    credentials = Credentials(fields["uid"], fields["gid"], fields["groups"])
+    return credentials.changed(**{name: fields[name] for name in _CAPABILITY_SETS})
+
+
+def receive(sock: socket.socket) -> "tuple[int, int, dict[str, Any]] | None":
+    """Return the sender's pid, the descriptor and the fields of a request to join, or None if the socket is closed."""
+    message, ancillary, _, _ = sock.recvmsg(_MESSAGE_BYTES_MAX, 128)
+    if not message:
+        return None
+    values = {kind: int.from_bytes(data[:4], sys.byteorder) for _, kind, data in ancillary}
+    fd = values.pop(socket.SCM_RIGHTS)
+    (pid,) = values.values()
+    return pid, fd, json.loads(message.decode())
+
+
+def detach(name: str, sock: socket.socket) -> None:
+    """Drop what this process has inherited from the supervisor, except for ``sock``. Raises OSError."""
+    this.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    this.set_name(name)
+    signal.set_wakeup_fd(-1)
+    signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGCHLD, signal.SIGTERM))
+    this.close_all_but([sock.fileno()], above=2)
+    gc.freeze()  # the supervisor's objects would close descriptors whose numbers have been reused
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    os.chdir("/proc/self/fd")
+
+
+def watch_children() -> int:
+    """Return a descriptor that becomes readable when a traced thread stops or exits. Raises OSError."""
+    return syscall("signalfd4", -1, (1 << signal.SIGCHLD - 1).to_bytes(8, sys.byteorder), 8, os.O_NONBLOCK)
+
+
 def _main(sock: socket.socket, peers: str) -> None:
     try:
-        this.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-        this.set_name(NAME)
-        signal.set_wakeup_fd(-1)
-        signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGCHLD, signal.SIGTERM))
-        this.close_all_but([sock.fileno()], above=2)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-        os.chdir("/proc/self/fd")
+        detach(NAME, sock)
         _Server(sock, Peers(peers)).run()
     except BaseException:
         sys.excepthook(*sys.exc_info())
@@ -121,7 +155,7 @@ class _Server:
 
     def run(self) -> None:
         """Serve until the supervisor has exited."""
-        children = syscall("signalfd4", -1, (1 << signal.SIGCHLD - 1).to_bytes(8, sys.byteorder), 8, os.O_NONBLOCK)
+        children = watch_children()
         for fd in (children, self._socket.fileno()):
             self._poll.register(fd, select.POLLIN)
         tracer = self._tracer
@@ -144,17 +178,11 @@ class _Server:
 
     def _accept(self) -> bool:
         """Receive a message of :func:`join`. Return False if the supervisor has exited."""
-        message, ancillary, _, _ = self._socket.recvmsg(_MESSAGE_BYTES_MAX, 128)
-        if not message:
+        if (request := receive(self._socket)) is None:
             return False
-        values = {kind: int.from_bytes(data[:4], sys.byteorder) for _, kind, data in ancillary}
-        fd = values.pop(socket.SCM_RIGHTS)
-        (pid,) = values.values()
-        fields = json.loads(message.decode())
-        first = Credentials(fields["uid"], fields["gid"], fields["groups"])
-        first = first.changed(**{name: fields[name] for name in _CAPABILITY_SETS})
+        pid, fd, fields = request
         try:
-            thread = Thread(pid, first, _read_mounts(pid, fields["mounts"]), self._threads)
+            thread = Caller(pid, credentials_of(fields), _read_mounts(pid, fields["mounts"]), self._threads)
             self._listeners[fd] = Listener(fd), thread.child(pid)
             thread.is_set_up = False
             self._tracer.attach(thread)

@@ -13,11 +13,13 @@ from knarr.linux import owner_records
 from knarr.linux.constants import AT_EMPTY_PATH
 from knarr.linux.libc import check, prepared_syscall
 from knarr.linux.owner_records import ROOT, Owner, Record
+from knarr.linux.privileges import PRIVILEGES
 
 STATX_MNT_ID, AT_STATX_DONT_SYNC = 0x1000, 0x4000
 _MOUNT_ID = struct.Struct("=144xQ")
 statx = prepared_syscall("statx")
 _buffer = ctypes.create_string_buffer(256)
+_OWN_UID, _OWN_GID = PRIVILEGES.root_on_disk
 _OF_ROOT = Record(ROOT)
 
 
@@ -62,13 +64,15 @@ class File:
     @property
     def keeps_owner(self) -> bool:
         """Whether the file may get a record."""
-        return self.kind in (RECORDED, VOLUME) and self.st.st_uid == 0
+        return self.kind in (RECORDED, VOLUME) and self.st.st_uid == _OWN_UID
 
     @property
     def record(self) -> Record:
         """The owner that stat(2) reports, which is stored or follows from the kind of the mount."""
         if self._record is None:
-            self._record = self._read_record()
+            self._record = record = self._read_record()
+            if record.mode is not None:
+                self.mode = record.mode_of(self.mode)
         return self._record
 
     @property
@@ -80,29 +84,56 @@ class File:
     def _read_record(self) -> Record:
         st = self.st
         kind = self._kind or self.kind
-        if st.st_uid:  # it belongs to another account of the host, so the kernel decides
+        if st.st_uid != _OWN_UID:  # it belongs to another account of the host, so the kernel decides
             return Record((st.st_uid, st.st_gid), is_open=True)
         if kind == PROC:
             process = self.process()
             return Record(
                 (process.credentials.uids[EFFECTIVE], process.credentials.gids[EFFECTIVE]) if process else ROOT
             )
-        if kind != SHARED and (record := owner_records.read(str(self.fd), st)):
+        if kind != SHARED and (record := owner_records.read(self.path, st)):
             return record
         if kind == RECORDED:
             return _OF_ROOT
         uid, gid = self.who.file_ids
-        return Record((uid, st.st_gid or gid), is_open=True)
+        return Record((uid, gid if st.st_gid == _OWN_GID else st.st_gid), is_open=True)
+
+    def location(self) -> str:
+        """Return the file's path in the container."""
+        return os.readlink(self.path)
 
     def process(self) -> Thread | None:
         """Return the thread that a file in /proc describes, if it belongs to the pod."""
-        names = os.readlink(self.path).split("/")
+        names = self.location().split("/")
         numbers = [name for above, name in pairwise(names) if name.isdigit() and above in ("proc", "task")]
         return self.thread.table.with_inner_id(self.thread, int(numbers[-1])) if numbers else None
 
     def set_owner(self, owner: Owner) -> None:
         """Record the file's owner."""
-        owner_records.write(self.path, self.st, owner)
+        owner_records.write(self.path, self.st, owner, mode=self._record.mode if self._record else None)
+
+    def set_mode(self, mode: int) -> None:
+        """Change the file's permission bits."""
+        os.chmod(self.path, mode)
+        if self.record.mode is not None:  # a node without namespaces has recorded the former ones
+            owner_records.write(self.path, self.st, self.record.owner, self.record.is_open)
+
+    def drop_capabilities(self) -> None:
+        """Remove a program's capabilities after a chown(2), unless the kernel does that."""
+
+    def writable(self) -> "File":
+        """Return the file through which the emulator can change this one."""
+        return self
+
+    @property
+    def is_readonly(self) -> bool:
+        """Whether the file is in a read-only mount."""
+        return bool(os.fstatvfs(self.fd).f_flag & os.ST_RDONLY)
+
+    @property
+    def identity(self) -> tuple[int, int] | None:
+        """The device and the inode number that stat(2) reports, if they are not those on disk."""
+        return None
 
     def xattrs(self) -> list[str]:
         """Return the names of the file's extended attributes."""

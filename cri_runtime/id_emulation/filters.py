@@ -20,26 +20,30 @@ IPC_SET, IPC_COMMAND = 1, 0xFF
 _SOCKET_TYPE = 0xF
 
 
-def _equals(index: int, value: int, mask: int = INT) -> Arg:
+def equals(index: int, value: int, mask: int = INT) -> Arg:
+    """Return the condition that the bits ``mask`` of an argument have a value."""
     return Arg(index, Op.MASKED_EQ, mask, value)
 
 
 _CONDITIONS: dict[str, list[tuple[Arg, ...]]] = {
-    "prctl": [(_equals(0, option),) for option in PRCTL_OPTIONS],
-    "ptrace": [(_equals(0, kind),) for kind in (ptrace.TRACEME, ptrace.ATTACH, ptrace.SEIZE)],
-    "socket": [(_equals(0, AF_PACKET),), (_equals(1, socket.SOCK_RAW, _SOCKET_TYPE),)],
-    "getsockopt": [(_equals(1, socket.SOL_SOCKET), _equals(2, option)) for option in (SO_PEERCRED, SO_PEERGROUPS)],
+    "prctl": [(equals(0, option),) for option in PRCTL_OPTIONS],
+    "ptrace": [(equals(0, kind),) for kind in (ptrace.TRACEME, ptrace.ATTACH, ptrace.SEIZE)],
+    "socket": [(equals(0, AF_PACKET),), (equals(1, socket.SOCK_RAW, _SOCKET_TYPE),)],
+    "getsockopt": [(equals(1, socket.SOL_SOCKET), equals(2, option)) for option in (SO_PEERCRED, SO_PEERGROUPS)],
 }
 """The calls that are intercepted only if their arguments meet one of these conditions."""
 
+IPC_OWNERS = (
+    Rule(("shmctl", "msgctl"), bpf.ERRNO, (equals(1, IPC_SET, IPC_COMMAND),)),
+    Rule(("semctl",), bpf.ERRNO, (equals(2, IPC_SET, IPC_COMMAND),)),
+)
+"""Every user may use every System V object, so giving one away succeeds without effect."""
 _ANSWERED = (
     # These reach files without the emulator. Programs use the usual calls instead.
     Rule(("io_uring_setup", "setxattrat", "getxattrat", "listxattrat", "removexattrat"), bpf.ERRNO | errno.ENOSYS),
     # A program's Landlock rules would not apply to the files that the emulator creates for it.
     Rule(("landlock_create_ruleset",), bpf.ERRNO | errno.EOPNOTSUPP),
-    # Every user may use every System V object, so giving one away has no effect.
-    Rule(("shmctl", "msgctl"), bpf.ERRNO, (_equals(1, IPC_SET, IPC_COMMAND),)),
-    Rule(("semctl",), bpf.ERRNO, (_equals(2, IPC_SET, IPC_COMMAND),)),
+    *IPC_OWNERS,
 )
 
 

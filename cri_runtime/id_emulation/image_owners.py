@@ -62,10 +62,11 @@ def record_owners(layers: Iterable[Path]) -> None:
     for layer in layers if PRIVILEGES.is_confined else ():
         if not os.path.exists(f"{layer}{SUFFIX}") or _RECORDED in os.listxattr(layer):
             continue
-        for path, (uid, gid, _) in read_owners(str(layer)).items():
+        for path, (uid, gid, mode) in read_owners(str(layer)).items():
             if (fd := open_in_layer(str(layer), path)) is not None:
                 with Held(fd):
-                    owner_records.write(fd_path(fd), os.fstat(fd), (uid, gid))
+                    st = os.fstat(fd)
+                    owner_records.write(fd_path(fd), st, (uid, gid), mode=mode if (mode ^ st.st_mode) & 0o777 else None)
         os.setxattr(layer, _RECORDED, b"")
 
 
@@ -99,7 +100,7 @@ class ImageOwners:
             if (fd := open_in_layer(layer, path)) is not None:
                 with Held(fd):
                     st = os.fstat(fd)
-                uid, gid, *_ = owners.get(path, (st.st_uid, st.st_gid))
+                uid, gid, *_ = owners.get(path, PRIVILEGES.from_disk(st.st_uid, st.st_gid))
                 return ImageFile((uid, gid), st)
         return None
 

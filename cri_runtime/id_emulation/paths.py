@@ -157,7 +157,7 @@ def locate(
     require(path, errno.ENOENT)
     who = who or thread.credentials
     start = root or File(open_root(thread) if path[0] == 0x2F else open_descriptor(thread, dirfd), thread, who)
-    walk = _Walk(thread, who, root)
+    walk = Walk(thread, who, root)
     parents, _, name = path.rpartition(b"/")
     if not name or root or thread.mounts.has_foreign:
         return walk.run(start, path, follows)
@@ -173,7 +173,7 @@ def locate(
     return place
 
 
-class _Walk:
+class Walk:
     """Resolves a path name by name."""
 
     def __init__(self, thread: Thread, who: Credentials, root: File | None) -> None:
@@ -243,6 +243,17 @@ class _Walk:
         self._root()
         self._thread = process
         return process
+
+
+class Caller(Thread):
+    """A thread whose paths the kernel resolves, in the container's mount namespace."""
+
+    find = find
+    locate = locate
+
+    def descriptor(self, fd: int, who: Credentials | None = None) -> File:
+        """Return the file behind a descriptor, or the working directory."""
+        return File(open_descriptor(self, fd), self, who or self.credentials)
 
 
 def _reversed_names(path: bytes) -> list[bytes]:

@@ -8,6 +8,8 @@ class Emulation(TypedDict):
 
     filter: str
     """The hex-encoded seccomp filter."""
+    uses_ptrace: bool
+    """Whether the container has no namespaces, which also changes the whiteouts in its layer."""
     mounts: dict[str, str]
     """The kind of each mount (see ``mounts.py``), by its path in the container."""
     peers: str

@@ -30,7 +30,9 @@ _TIMEOUT_ARGUMENT = 3
 class Signals:
     """The signals that are being delivered to the threads of a pod."""
 
-    def __init__(self) -> None:
+    def __init__(self, calls_can_wait: bool = True) -> None:
+        """``calls_can_wait`` says whether threads wait for the emulator in a way that a signal interrupts."""
+        self._waiting_calls = calls.HANDLERS if calls_can_wait else {}
         self._masks: dict[int, int] = {}
         """The own signal masks of the threads whose signals are held back, by thread ID."""
         self._waits: dict[int, tuple[list[int], float]] = {}
@@ -59,7 +61,7 @@ class Signals:
         if not registers.is_64_bit or tid in self._masks:
             return number
         name = _NAMES.get(registers.number, "")
-        if name in calls.HANDLERS and registers.is_in_interrupted_call():
+        if name in self._waiting_calls and registers.is_in_interrupted_call():
             if not _may_wait(thread, name, registers.args):
                 # The kernel queues a signal again if it is blocked when the thread resumes.
                 self._masks[tid] = ptrace.swap_signal_mask(tid, ptrace.ALL_SIGNALS)
@@ -89,15 +91,16 @@ def _may_wait(thread: Thread, name: str, args: list[int]) -> bool:
     return False
 
 
-def _has_signal(mask: str, number: int) -> bool:
+def has_signal(mask: str, number: int) -> bool:
+    """Return whether a mask in /proc/PID/status contains a signal."""
     return bool(int(mask, 16) >> (number - 1) & 1)
 
 
 def _is_ignored(thread: Thread, number: int) -> bool:
     status = procfs.status(thread.tid)
-    if number == signal.SIGSTOP or _has_signal(status["SigCgt"], number):
+    if number == signal.SIGSTOP or has_signal(status["SigCgt"], number):
         return False
-    return _has_signal(status["SigIgn"], number) or number in _IGNORED_BY_DEFAULT or thread.identity.inner_pid == 1
+    return has_signal(status["SigIgn"], number) or number in _IGNORED_BY_DEFAULT or thread.identity.inner_pid == 1
 
 
 def is_fatal_for_init(thread: Thread, number: int) -> bool:
@@ -107,4 +110,4 @@ def is_fatal_for_init(thread: Thread, number: int) -> bool:
     """
     if number not in _FAULTS or thread.identity.inner_pid != 1:
         return False
-    return not _has_signal(procfs.status(thread.tid)["SigCgt"], number)
+    return not has_signal(procfs.status(thread.tid)["SigCgt"], number)

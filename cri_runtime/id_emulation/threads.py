@@ -51,7 +51,7 @@ class Thread:
 
     def child(self, tid: int) -> "Thread":
         """Return the state of a thread or process that this thread has created."""
-        child = Thread(tid, self.credentials, self.mounts, self.table)
+        child = type(self)(tid, self.credentials, self.mounts, self.table)
         child.is_set_up = self.is_set_up
         return child
 

@@ -17,7 +17,7 @@ STOP_SIGNALS = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 ORPHAN_TIMEOUT_S = 0.1
 """How long a new thread waits for its creator to report it, before it is checked whether the creator was killed."""
 AT_UID, AT_EUID, AT_GID, AT_EGID, AT_SECURE = 11, 12, 13, 14, 23
-_OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC | ptrace.O_CHILDREN | ptrace.O_EXITKILL
+OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC | ptrace.O_CHILDREN | ptrace.O_EXITKILL
 _ALL_THREADS = 0x40000000
 """__WALL."""
 _PAGE_BYTES = 4096
@@ -38,7 +38,7 @@ class Tracer:
     def attach(self, thread: Thread) -> None:
         """Start tracing the first process of a container or an exec. Raises OSError if it has exited."""
         try:
-            ptrace.request(ptrace.SEIZE, thread.tid, _OPTIONS)
+            ptrace.request(ptrace.SEIZE, thread.tid, OPTIONS)
         except PermissionError:  # the host forbids ptrace(2), or a developer traces knarr
             self._threads.add_untraced(thread)
         else:
@@ -129,7 +129,7 @@ class Tracer:
         self._forget(thread.tid)
         self._threads.add_untraced(thread)
 
-    def _on_exec(self, tid: int) -> None:
+    def _follow_exec(self, tid: int) -> Thread:
         # A thread that executes a program takes the ID of its process. The event has its former ID.
         former = self._threads.traced[ptrace.event_message(tid)]
         if former.tid != tid:
@@ -137,13 +137,22 @@ class Tracer:
             self._forget(former.tid)
             self._threads.traced[tid] = former.child(tid)
             self._threads.traced[tid].after_exec = former.after_exec
-        thread = self._threads.traced[tid]
-        is_secure = thread.finish_exec()
-        uids, gids = thread.credentials.uids, thread.credentials.gids
-        values = {AT_UID: uids[REAL], AT_EUID: uids[EFFECTIVE], AT_GID: gids[REAL], AT_EGID: gids[EFFECTIVE]}
-        if (is_secure or any(values.values())) and thread.is_emulated:
+        return self._threads.traced[tid]
+
+    def _on_exec(self, tid: int) -> None:
+        thread = self._follow_exec(tid)
+        values = finish_exec(thread)
+        if any(values.values()) and thread.is_emulated:
             with suppress(OSError):
-                _set_auxiliary_values(tid, {**values, AT_SECURE: is_secure})
+                set_auxiliary_values(tid, values)
+
+
+def finish_exec(thread: Thread) -> dict[int, int]:
+    """Change a thread's credentials after an exec, and return the entries of the auxiliary vector that show them."""
+    is_secure = thread.finish_exec()
+    uids, gids = thread.credentials.uids, thread.credentials.gids
+    values = {AT_UID: uids[REAL], AT_EUID: uids[EFFECTIVE], AT_GID: gids[REAL], AT_EGID: gids[EFFECTIVE]}
+    return {**values, AT_SECURE: is_secure}
 
 
 def _is_orphan(tid: int) -> bool:
@@ -155,7 +164,7 @@ def _is_orphan(tid: int) -> bool:
     return False
 
 
-def _set_auxiliary_values(tid: int, values: dict[int, int]) -> None:
+def set_auxiliary_values(tid: int, values: dict[int, int]) -> None:
     """Change a new program's auxiliary vector, from which C libraries learn about setuid. See getauxval(3)."""
     address, word_bytes = ptrace.stack_of(tid)
     entry = struct.Struct("=QQ" if word_bytes == 8 else "=II")

@@ -5,14 +5,21 @@ ID in its path. A process belongs to the container if its root directory is on o
 
 A process can change its namespace between any two reads of /proc, so what one process shows proves nothing about
 another. A namespace is therefore only a hint of where to look, and each process is checked by itself.
+
+On a node without namespaces, a process belongs to the container whose tracer traces it.
 """
 
 import os
+from contextlib import suppress
 
 from knarr.linux import procfs
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
+from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.signals import signal_every
+
+TRACER_NAME = "knarr-tracer"
+"""The process name of a container's tracer. Its standard input is the container's directory."""
 
 
 def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, list[int]]:
@@ -20,6 +27,8 @@ def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, 
 
     ``foreign`` is an optional cache of inaccessible processes. Pass the same set on every call to speed up polling.
     """
+    if PRIVILEGES.uses_ptrace:
+        return _traced_pids()
     # The inode distinguishes processes that reuse a pid.
     processes = [(entry.name, entry.inode()) for entry in os.scandir("/proc") if entry.name.isdigit()]
     foreign = set() if foreign is None else foreign
@@ -41,6 +50,20 @@ def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, 
             if members:
                 containers.setdefault(container, []).extend(members)
                 break
+    return containers
+
+
+def _traced_pids() -> dict[str, list[int]]:
+    by_tracer: dict[int, list[int]] = {}
+    for pid in procfs.pids():
+        with suppress(OSError):  # the process has exited
+            tracer = int(procfs.read(pid, "status").partition("\nTracerPid:")[2].split()[0])
+            by_tracer.setdefault(tracer, []).append(pid)
+    containers = {}
+    for tracer, pids in by_tracer.items():
+        with suppress(OSError):  # there is no tracer, or it belongs to another account
+            if procfs.name(tracer) == TRACER_NAME:
+                containers[os.path.basename(os.readlink(f"/proc/{tracer}/fd/0"))] = pids
     return containers
 
 

@@ -113,7 +113,7 @@ def leave_keyring() -> None:
     try:
         syscall("keyctl", KEYCTL_JOIN_SESSION_KEYRING, 0)
     except OSError as err:
-        if err.errno != errno.ENOSYS:
+        if err.errno not in (errno.ENOSYS, errno.EPERM):  # if an outer container refuses it, nothing can use keys
             raise
 
 

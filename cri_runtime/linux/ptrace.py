@@ -4,13 +4,17 @@ import ctypes
 import os
 import struct
 
-from knarr.linux.libc import syscall
+from knarr.linux.libc import check, prepared_syscall, syscall
 
-TRACEME, PEEKTEXT, CONT, ATTACH, DETACH, SYSCALL, SYSEMU = 0, 1, 7, 16, 17, 24, 31
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+TRACEME, PEEKTEXT, POKETEXT, CONT, ATTACH, DETACH, SYSCALL, SYSEMU = 0, 1, 4, 7, 16, 17, 24, 31
 GETEVENTMSG, GETSIGINFO, GETREGSET, SETREGSET = 0x4201, 0x4202, 0x4204, 0x4205
 SEIZE, INTERRUPT, LISTEN, GETSIGMASK, SETSIGMASK, GET_SYSCALL_INFO = 0x4206, 0x4207, 0x4208, 0x420A, 0x420B, 0x420E
-O_TRACESYSGOOD, O_TRACEEXEC, O_EXITKILL = 0x1, 0x10, 0x100000
-EVENT_EXEC, EVENT_STOP = 4, 128
+O_TRACESYSGOOD, O_TRACEEXEC, O_TRACESECCOMP, O_EXITKILL = 0x1, 0x10, 0x80, 0x100000
+EVENT_CLONE, EVENT_EXEC, EVENT_SECCOMP, EVENT_STOP = 3, 4, 7, 128
 O_CHILDREN, EVENTS_OF_CHILDREN = 0x2 | 0x4 | 0x8, (1, 2, 3)
 """The ptrace options and event numbers for tracing fork(2), vfork(2) and clone(2)."""
 SYSCALL_STOP = 0x85
@@ -26,16 +30,21 @@ MACHINE = os.uname().machine
 IS_X86 = MACHINE == "x86_64"
 ARCHITECTURE, ARCHITECTURE_32 = (0xC000003E, 0x40000003) if IS_X86 else (0xC00000B7, 0x40000028)
 """The AUDIT_ARCH values of the system calls of 64-bit programs and of 32-bit programs."""
-_NT_PRSTATUS = 1
+_NT_PRSTATUS, _NT_ARM_SYSTEM_CALL = 1, 0x404
 _REGISTER_COUNT, _NUMBER, _RESULT, _COUNTER = (27, 15, 10, 16) if IS_X86 else (34, 8, 0, 32)
 _ARGUMENTS = (14, 13, 12, 7, 9, 8) if IS_X86 else (0, 1, 2, 3, 4, 5)
 _CALL_INSTRUCTION_BYTES = 2 if IS_X86 else 4
 _SVC_INSTRUCTION = 0xD4000001
+_CALL_INSTRUCTION = 0x050F if IS_X86 else _SVC_INSTRUCTION
+_ptrace = prepared_syscall("ptrace")
+_Words = ctypes.c_uint64 * _REGISTER_COUNT
+_Vector = ctypes.c_uint64 * 2
+_GET, _SET, _STATUS = map(ctypes.c_long, (GETREGSET, SETREGSET, _NT_PRSTATUS))
 
 
 def request(kind: int, tid: int, data: int = 0) -> None:
     """Make a ptrace request that takes a single integer, such as a signal number or options. Raises OSError."""
-    syscall("ptrace", kind, tid, 0, data, subject=tid)
+    check(_ptrace(kind, tid, None, ctypes.c_long(data)), "ptrace", tid)
 
 
 def _query(kind: int, tid: int, layout: str) -> tuple[int, ...]:
@@ -72,10 +81,10 @@ class Registers:
 
     def __init__(self, tid: int) -> None:
         self._tid = tid
-        self._values = (ctypes.c_uint64 * _REGISTER_COUNT)()
-        self._vector = (ctypes.c_uint64 * 2)(ctypes.addressof(self._values), ctypes.sizeof(self._values))
-        syscall("ptrace", GETREGSET, tid, _NT_PRSTATUS, ctypes.byref(self._vector), subject=tid)
-        self.is_64_bit = self._vector[1] == ctypes.sizeof(self._values)
+        self._values = _Words()
+        self._vector = _Vector(ctypes.addressof(self._values), 8 * _REGISTER_COUNT)
+        check(_ptrace(_GET, tid, _STATUS, self._vector), "ptrace", tid)
+        self.is_64_bit = self._vector[1] == 8 * _REGISTER_COUNT
 
     @property
     def number(self) -> int:
@@ -86,6 +95,11 @@ class Registers:
     def args(self) -> list[int]:
         """The arguments of the current system call. On aarch64, its result replaces the first one."""
         return [self._values[index] for index in _ARGUMENTS]
+
+    @property
+    def counter(self) -> int:
+        """The program counter."""
+        return int(self._values[_COUNTER])
 
     @property
     def result(self) -> int:
@@ -117,5 +131,52 @@ class Registers:
             self._values[_NUMBER] = -1
         self._save()
 
-    def _save(self) -> None:
-        syscall("ptrace", SETREGSET, self._tid, _NT_PRSTATUS, ctypes.byref(self._vector), subject=self._tid)
+    def skip_call(self, result: int) -> None:
+        """Make the call at whose start the thread has stopped return ``result`` without any effect."""
+        self._set_number(self._values, -1)
+        self.set_result(result)
+
+    def replace_call(self, number: int, args: "Sequence[int]") -> None:
+        """Replace the call at whose start the thread has stopped. This object keeps the former registers."""
+        values = self._with_arguments(args)
+        self._set_number(values, number)
+        self._save(values)
+
+    def make_call(self, number: int, args: "Sequence[int]", is_at_instruction: bool) -> None:
+        """Make a thread that has stopped at the end of a call execute another. This object stays unchanged.
+
+        ``is_at_instruction`` means that the program counter points to the instruction, instead of after it.
+        """
+        values = self._with_arguments(args)
+        values[_RESULT if IS_X86 else _NUMBER] = number
+        values[_COUNTER] -= 0 if is_at_instruction else _CALL_INSTRUCTION_BYTES
+        self._save(values)
+
+    def plant_instruction(self) -> int:
+        """Overwrite the next instruction with one that makes a system call. Return the value for :meth:`poke`."""
+        word = ctypes.c_uint64()
+        syscall("ptrace", PEEKTEXT, self._tid, self._values[_COUNTER], ctypes.byref(word), subject=self._tid)
+        self.poke(_CALL_INSTRUCTION)
+        return word.value
+
+    def poke(self, word: int) -> None:
+        """Overwrite the eight bytes at the program counter."""
+        syscall("ptrace", POKETEXT, self._tid, self._values[_COUNTER], word, subject=self._tid)
+
+    def _with_arguments(self, args: "Sequence[int]") -> "ctypes.Array[ctypes.c_uint64]":
+        values = _Words.from_buffer_copy(self._values)
+        for index, value in zip(_ARGUMENTS, args, strict=False):
+            values[index] = value
+        return values
+
+    def _set_number(self, values: "ctypes.Array[ctypes.c_uint64]", number: int) -> None:
+        if IS_X86:
+            values[_NUMBER] = number
+        else:
+            word = ctypes.c_int(number)
+            vector = _Vector(ctypes.addressof(word), ctypes.sizeof(word))
+            syscall("ptrace", SETREGSET, self._tid, _NT_ARM_SYSTEM_CALL, vector, subject=self._tid)
+
+    def _save(self, values: "ctypes.Array[ctypes.c_uint64] | None" = None) -> None:
+        vector = self._vector if values is None else _Vector(ctypes.addressof(values), 8 * _REGISTER_COUNT)
+        check(_ptrace(_SET, self._tid, _STATUS, vector), "ptrace", self._tid)

@@ -1,13 +1,13 @@
 """Prepares a container for the emulation of its users (``cri_runtime/id_emulation``), on a node with a single ID."""
 
-import os
 from pathlib import Path
 
-from knarr.cri_runtime.id_emulation import filters
 from knarr.cri_runtime.id_emulation.image_owners import record_owners
 from knarr.cri_runtime.id_emulation.mounts import RECORDED, SHARED, VOLUME
+from knarr.cri_runtime.pod.isolation import ISOLATION
 from knarr.cri_runtime.shim.spec import Mount, Spec
 from knarr.linux import owner_records
+from knarr.linux.privileges import PRIVILEGES
 
 PEERS = "peers"
 """The name of the file for ``id_emulation/peers.py`` in the runtime's state directory."""
@@ -25,7 +25,8 @@ def add_to(document: Spec, state: Path) -> None:
     kinds = {"/": RECORDED, "/dev/shm": RECORDED if Path(document["shm"]).is_relative_to(pods) else SHARED}
     kinds |= {row["target"]: _kind_of(row, pods) for row in rows}
     document["emulation"] = {
-        "filter": filters.program(os.uname().machine).hex(),
+        "filter": ISOLATION.seccomp_filter().hex(),
+        "uses_ptrace": PRIVILEGES.uses_ptrace,
         "mounts": kinds,
         "peers": str(state / PEERS),
     }

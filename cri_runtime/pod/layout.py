@@ -9,7 +9,7 @@ from knarr.cri_runtime.pod.id_shifting import copy_atomically
 from knarr.cri_runtime.pod.keep_id.adoption import adopt_layer, is_adopted
 from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.shim.spec import Spec
-from knarr.linux import owner_records
+from knarr.linux import layer_marks, owner_records
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
@@ -61,6 +61,8 @@ def _update_owners(home: Path, spec: Spec) -> None:
     upper = home / "upper"
     lower = [*map(Path, spec["lower"])]
     user = spec["process"]["uid"], spec["process"]["gid"]
+    if ("emulation" in spec and spec["emulation"].get("uses_ptrace", False)) != PRIVILEGES.uses_ptrace:
+        layer_marks.convert_marks(str(upper))
     if not is_adopted(upper) and old_records.is_old(upper):
         old_records.convert(upper, lower, user)
         owner_records.record_owner(upper, owner_records.ROOT)

@@ -35,7 +35,7 @@ from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from knarr.cri_runtime.shim.spec import Process, Spec
 
@@ -69,7 +69,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     """
     process = spec["process"]
     is_exec = fds.container >= 0
-    _detach_from_supervisor(fds)
+    detach_from_supervisor(fds)
     is_emulated = fds.emulator >= 0
     proc_self = os.open("/proc/self", O_PATH) if PRIVILEGES.has_one_id else -1
 
@@ -77,7 +77,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     step("join the cgroup")
     for tasks in spec["cgroup"]["tasks"]:
         this.write(tasks, "0")
-    warnings = _set_oom_score(spec["oom_score_adj"])
+    warnings = set_oom_score(spec["oom_score_adj"])
     if profile := process.get("apparmor"):
         step(f"set the AppArmor profile {profile}")
         this.write(apparmor.exec_attribute(), f"exec {profile}")
@@ -96,7 +96,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
         volumes.add(root, spec, fds.volumes, step)
         step("wait for hooks")
         os.write(REPORT_FD, messages.encode({"seq": 0, "root": root, "warnings": warnings}))
-        _wait()
+        wait()
         rootfs.seal(root, spec, step)
         rootfs.enter(root, step)
 
@@ -122,7 +122,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     _enter_directory(process["cwd"], make=not process.get("stays_out"))
     step("set resource limits")
     for name, soft, hard in process["rlimits"]:
-        _set_limit(name, soft, hard)
+        set_limit(name, soft, hard)
 
     # 6. The user. The capabilities outlast this change, because the next steps need them.
     # An emulated user is root to the kernel, which must leave the decisions about files to the emulator.
@@ -152,7 +152,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     this.set_ambient(process["ambient"])
     if fds.processes >= 0:
         step("enter the process namespace")
-        _continue_as_child(is_exec)
+        continue_as_child(is_exec)
     if spec["tty"]:
         step("take the terminal")
         syscall("ioctl", 0, linux.TIOCSCTTY, 0)
@@ -165,14 +165,19 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     # 8. CreateContainer ends here, and StartContainer lets the process continue.
     if not is_exec:
         step("wait for the start")
-        _wait()
+        wait()
+    execute(process, fds, step)
+
+
+def execute(process: "Process", fds: InitDescriptors, step: Steps) -> None:
+    """Execute the container's program, or the init process that starts it."""
     if fds.keeper >= 0:
         step("become the program's keeper")
         _execute_reaper(fds.keeper, process["args"])
     _execute(process, step)
 
 
-def main(spec: "Spec", fds: InitDescriptors) -> None:
+def main(spec: "Spec", fds: InitDescriptors, set_up: "Callable[[Spec, InitDescriptors, Steps], None]" = run) -> None:
     """Run the container setup in a newly forked process, and report any failure to the supervisor.
 
     This function never returns.
@@ -180,7 +185,7 @@ def main(spec: "Spec", fds: InitDescriptors) -> None:
     step = Steps()
     code = errno.EINVAL
     try:
-        run(spec, fds, step)
+        set_up(spec, fds, step)
     except BaseException as err:
         failure = step.failure(err)
         code = failure.errno or code
@@ -189,7 +194,7 @@ def main(spec: "Spec", fds: InitDescriptors) -> None:
         os._exit(code)
 
 
-def _detach_from_supervisor(fds: InitDescriptors) -> None:
+def detach_from_supervisor(fds: InitDescriptors) -> None:
     """Connect the container's standard streams, and drop the state that was inherited from the supervisor."""
     sys.meta_path.clear()  # an import would soon run the image's code with the node's privileges
     gc.disable()  # the supervisor's objects would close descriptors whose numbers have been reused by then
@@ -213,13 +218,13 @@ def _die_with_supervisor() -> None:
     syscall("sendto", REPORT_FD, b"", 0, socket.MSG_NOSIGNAL, 0, 0)  # fails if the supervisor has already exited
 
 
-def _wait() -> None:
+def wait() -> None:
     """Wait until the supervisor lets this process continue."""
     if not os.read(REPORT_FD, 1):
         raise OSError(errno.EPIPE, "the supervisor has given this process up")
 
 
-def _set_oom_score(adjustment: "int | None") -> list[str]:
+def set_oom_score(adjustment: "int | None") -> list[str]:
     """Set this process's OOM score adjustment. Return a warning if the node does not allow the value."""
     try:
         if adjustment is not None:
@@ -229,7 +234,7 @@ def _set_oom_score(adjustment: "int | None") -> list[str]:
     return []
 
 
-def _set_limit(name: str, soft: int, hard: int) -> None:
+def set_limit(name: str, soft: int, hard: int) -> None:
     """Set a resource limit. In rootless mode, the value is capped at the user's hard limit."""
     ceiling = resource.getrlimit(RLIMITS[name])[1]
     if PRIVILEGES.is_confined and ceiling >= 0:
@@ -279,7 +284,7 @@ def _enter_directory(path: str, make: bool) -> None:
         os.fchdir(directory)
 
 
-def _continue_as_child(is_exec: bool) -> None:
+def continue_as_child(is_exec: bool) -> None:
     """Fork and continue in the new process, because setns(2) changes the PID namespace only for new processes.
 
     Privileges must be dropped first, because processes in that namespace may be able to ptrace the new process. For an

@@ -222,14 +222,20 @@ def _make_node(dev: int, node: "Device") -> None:
 
 def _bind_node(dev: int, name: str, kind: str, number: int) -> None:
     """Bind-mount the node's own device file, with its owner and mode. In a user namespace mknod is not allowed."""
-    source = f"/dev/{name}"
-    if not os.path.exists(source) or os.stat(source).st_rdev != number:
-        uevent = f"/sys/dev/{'block' if kind == 'b' else 'char'}/{os.major(number)}:{os.minor(number)}/uevent"
-        with open(uevent, "rb") as file:
-            source = "/dev/" + os.fsdecode(file.read().partition(b"DEVNAME=")[2].partition(b"\n")[0])
+    source = find_device(name, kind, number)
     with suppress(FileExistsError):
         os.mknod(name, stat.S_IFREG, dir_fd=dev)
         mount(source, f"{_fd_path(dev)}/{name}", "", MS_BIND)
+
+
+def find_device(name: str, kind: str, number: int) -> str:
+    """Return the node's path of the device that a container has as /dev/``name``. Raises OSError."""
+    source = f"/dev/{name}"
+    if os.path.exists(source) and os.stat(source).st_rdev == number:
+        return source
+    uevent = f"/sys/dev/{'block' if kind == 'b' else 'char'}/{os.major(number)}:{os.minor(number)}/uevent"
+    with open(uevent, "rb") as file:
+        return "/dev/" + os.fsdecode(file.read().partition(b"DEVNAME=")[2].partition(b"\n")[0])
 
 
 def seal(root: int, spec: "Spec", step: Steps) -> None:

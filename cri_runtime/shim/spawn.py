@@ -205,7 +205,7 @@ def spawn_init(
         if spec["tty"]:
             _terminal(process, streams, fds.volumes)
         else:
-            _pipes(process, streams, spec["stdin"])
+            make_pipes(process, streams, spec["stdin"])
         userns.chown_streams(spec, tuple(streams))
         step("begin")
         if spec.get("stand_in"):
@@ -281,7 +281,7 @@ def was_stopped(pid: int) -> bool:
     return False
 
 
-def _pipes(process: InitProcess, child_ends: list[int], stdin: bool) -> None:
+def make_pipes(process: InitProcess, child_ends: list[int], stdin: bool) -> None:
     """Create the stdin, stdout and stderr pipes, and append the container's ends to ``child_ends``."""
     for number in range(3):
         if number == 0 and not stdin:

@@ -12,9 +12,9 @@ import signal
 import socket
 
 from knarr.cri_runtime.id_emulation.emulator import Emulator
-from knarr.cri_runtime.linux.namespace import loopback_up, unshare
+from knarr.cri_runtime.linux.namespace import loopback_up, setns, unshare
 from knarr.cri_runtime.linux.process import prctl, set_name
-from knarr.cri_runtime.shim import messages, pause, termination, userns
+from knarr.cri_runtime.shim import messages, pause, termination, userns, watchdog
 from knarr.cri_runtime.shim.container import Container
 from knarr.cri_runtime.shim.execs import Exec
 from knarr.cri_runtime.shim.failures import Failure, Steps
@@ -57,14 +57,12 @@ SPARE = "knarr-spare"
 """The process name of a supervisor that has no pod yet."""
 
 
-def main(kind: "Message", connection: socket.socket, host_namespaces: HostNamespaces, empty_root: int) -> None:
+def main(kind: "Message", connection: socket.socket, supervisor: "Supervisor") -> None:
     """Create the namespaces that ``kind`` describes, wait for a pod, and supervise the pod until told to quit.
 
-    Return early if the daemon exits before assigning a pod. ``empty_root`` is an empty mount namespace for the pod's
-    pause process.
+    Return early if the daemon exits before assigning a pod.
     """
     step = Steps()
-    supervisor = Supervisor(host_namespaces, empty_root)
     failure: BaseException | None = None
     try:
         supervisor.make_namespaces(kind, step)
@@ -97,9 +95,20 @@ class Supervisor:
     pre-created sandbox, ``ahead`` replaces the last three, which follow with the request ``settle``.
     """
 
-    def __init__(self, host_namespaces: HostNamespaces, empty_root: int) -> None:
-        self._host_namespaces = host_namespaces
-        self._empty_root = empty_root
+    _host_namespaces: HostNamespaces
+    _empty_root: int
+    """An empty mount namespace for the pod's pause process."""
+
+    @classmethod
+    def prepare_zygote(cls) -> None:
+        """Create what all supervisors share, before the first one is forked. Raises OSError."""
+        pause.executable()
+        watchdog.executable()
+        cls._host_namespaces = HostNamespaces()
+        cls._empty_root = pause.empty_root()
+        setns(cls._host_namespaces.mounts)
+
+    def __init__(self) -> None:
         self._state = ""
         self._loop = Loop()
         self._emulator = Emulator()
@@ -163,7 +172,10 @@ class Supervisor:
             make_shm(f"{shared}/{SHM}", pod.get("userns"))
         self._precreated = pod.get("ahead", False)
         if not self._precreated:
-            apply_settings(pod, step)
+            self._apply_settings(pod, step)
+
+    def _apply_settings(self, pod: "Message", step: Steps) -> None:
+        apply_settings(pod, step)
 
     def _make_pod_init(self) -> None:
         """Start process 1 of a pod whose containers share a process namespace. It reaps orphans and does nothing else;
@@ -253,7 +265,7 @@ class Supervisor:
     def _do_settle(self, request: "Message", fds: list[int]) -> "Result":
         step = Steps()
         try:
-            apply_settings(request, step)
+            self._apply_settings(request, step)
         except OSError as err:
             raise Failure.of(step.current, err) from err
         self._precreated = False
@@ -265,7 +277,7 @@ class Supervisor:
     def _prepare(self, directory: str, lease: "Lease | None" = None) -> Container:
         if self._terminations is not None:
             raise Failure("begin", 0, "", "the pod is terminating")
-        container = Container(self._loop, directory, lease)
+        container = self._new_container(directory, lease)
         if process := container.spec.get("target_process"):
             with open_process(process[0], process[1], "join the other container's process namespace") as target:
                 others: SharedPidNamespace = (target, ProcMount("/proc", target))
@@ -274,6 +286,9 @@ class Supervisor:
             others = self._shared_pid_namespace(container.spec)
             container.prepare(self._host_namespaces, self._user_namespace, others, self._emulator)
         return container
+
+    def _new_container(self, directory: str, lease: "Lease | None") -> Container:
+        return Container(self._loop, directory, lease)
 
     def _do_start(self, request: "Message", outputs: list[int]) -> None:
         name = request["container"]

@@ -1,31 +1,38 @@
 """The zygote process, which preloads all modules so that starting a pod's supervisor only takes a fork."""
 
+import array  # noqa: F401 -- socket.recv_fds would import it after the fork
 import gc
 import os
 import signal
 import socket
 
-from knarr.cri_runtime.linux.namespace import setns
+from knarr.cri_runtime.linux.calls import REPORT_FD
 from knarr.cri_runtime.linux.process import prctl, set_name
-from knarr.cri_runtime.shim import inheritance, messages, pause, supervisor, watchdog
-from knarr.cri_runtime.shim.spawn import HostNamespaces
+from knarr.cri_runtime.shim import inheritance, messages, supervisor
 from knarr.linux.constants import PR_SET_DUMPABLE
 
 
-def main(connection: socket.socket) -> None:
+def main(supervisor_class: type[supervisor.Supervisor]) -> None:
+    """Serve the daemon, which is connected to standard input. This function never returns."""
+    while (null := os.open("/dev/null", os.O_RDWR)) < REPORT_FD:
+        # Keep the low numbers taken: a process that is about to enter a container moves its own descriptors there.
+        pass
+    connection = socket.socket(fileno=os.dup(0))
+    os.dup2(null, 0)
+    _serve(connection, supervisor_class)
+    os._exit(0)
+
+
+def _serve(connection: socket.socket, supervisor_class: type[supervisor.Supervisor]) -> None:
     """Fork a supervisor per request until the daemon is gone. Supervisors outlive this process."""
     set_name("knarr-zygote")
     inheritance.reset()
     # Forbid others to trace this process and all that it forks: a container may share the node's processes, or see a
     # process that is about to enter it.
     prctl(PR_SET_DUMPABLE, 0)
-    pause.executable()
-    watchdog.executable()
     for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)  # SIGCHLD: the kernel reaps the supervisors
-    host_namespaces = HostNamespaces()
-    empty_root = pause.empty_root()
-    setns(host_namespaces.mounts)
+    supervisor_class.prepare_zygote()
     os.dup2(1, 2)  # the daemon's log; until now, the daemon has kept the errors in order to report a failed start
     reader = messages.Reader(connection)
     # Forked pages stay shared until they are written to. The garbage collector writes to every object that it checks:
@@ -42,6 +49,4 @@ def main(connection: socket.socket) -> None:
     connection.close()
     os.setsid()
     ((request, (fd,)),) = reader.cut()
-    supervisor.main(
-        request["kind"], socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, 0, fd), host_namespaces, empty_root
-    )
+    supervisor.main(request["kind"], socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, 0, fd), supervisor_class())

@@ -61,8 +61,14 @@ class Upstream:
         """Create a socket that can reach the servers."""
         return socket.socket(family, kind)
 
+    def locate(self, server: str, kind: int) -> tuple[str, int]:
+        """Return the address and the port at which a socket of the type ``kind`` reaches a server. Raises OSError."""
+        return server, self._port
+
     async def _connect(self, server: str, kind: int) -> socket.socket:
-        family, _, _, _, address = socket.getaddrinfo(server, self._port, type=kind, flags=socket.AI_NUMERICHOST)[0]
+        family, _, _, _, address = socket.getaddrinfo(
+            *self.locate(server, kind), type=kind, flags=socket.AI_NUMERICHOST
+        )[0]
         sock = self.open_socket(family, kind)
         try:
             sock.setblocking(False)

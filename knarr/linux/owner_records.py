@@ -1,7 +1,8 @@
 """Records who owns a file on a node with a single ID, where every file belongs to root on disk.
 
 A record is the extended attribute ``user.knarr.owner``, with the text ``UID:GID``. It follows renames and hard links,
-and overlayfs copies it with the file.
+and overlayfs copies it with the file. A node without namespaces cannot override a file's mode, so it makes every file
+readable and writable on disk (see :func:`usable_mode`). If that changes the mode, the text is ``UID:GID:MODE``.
 
 Symbolic links, pipes and sockets cannot have such an attribute, and tmpfs has none before Linux 6.6. The record of such
 a file is its access time, set to a date after 2106 that encodes the two IDs. The kernel leaves a future access time
@@ -24,6 +25,8 @@ ROOT: Owner = (0, 0)
 PREFIX = "user.knarr."
 """The prefix of the attributes that containers cannot see, and that images never contain."""
 XATTR = f"{PREFIX}owner"
+CAPABILITIES = f"{PREFIX}capability" if PRIVILEGES.uses_ptrace else "security.capability"
+"""The attribute in which this node stores a program's capabilities. Setting the real one needs a privilege."""
 FIRST_TIME_NS = 2**32 * 10**9
 """The access time that stands for root. Each later nanosecond is another pair of IDs."""
 _GIDS = 4 * 10**9
@@ -37,12 +40,28 @@ _NO_OWNER = b"*"
 class Record:
     """A file's owner. If the file is open, every user has the owner's permissions (see ``old_records.py``)."""
 
-    __slots__ = ("is_in_time", "is_open", "owner")
+    __slots__ = ("is_in_time", "is_open", "mode", "owner")
 
-    def __init__(self, owner: Owner, is_open: bool = False, is_in_time: bool = False) -> None:
+    def __init__(self, owner: Owner, is_open: bool = False, is_in_time: bool = False, mode: int | None = None) -> None:
         self.owner = owner
+        self.mode = mode
+        """The permission bits, if those on disk differ."""
         self.is_open = is_open
         self.is_in_time = is_in_time
+
+    def mode_of(self, on_disk: int) -> int:
+        """Return the file's mode, given the one that it has on disk."""
+        return on_disk if self.mode is None else on_disk & ~0o777 | self.mode
+
+
+def usable_mode(mode: int) -> int:
+    """Return the mode on disk with which an unprivileged node can use a file or directory of the given mode.
+
+    A changed mode grants nothing to others, so that whoever checks their permissions must read the record.
+    """
+    needed = 0o700 if stat.S_ISDIR(mode) or mode & 0o111 else 0o600
+    is_usable = mode & needed == needed or stat.S_IFMT(mode) not in (0, stat.S_IFREG, stat.S_IFDIR)
+    return mode if is_usable else mode & ~0o777 | needed
 
 
 def fd_path(fd: int) -> str:
@@ -67,15 +86,19 @@ def read(file: str, st: os.stat_result) -> Record | None:
 
 def parse(text: bytes) -> Record | None:
     """Return the record in the value of the attribute, or None if it names no owner."""
-    uid, _, gid = text.removesuffix(_OPEN_MARK).partition(b":")
-    return Record((int(uid), int(gid)), text.endswith(_OPEN_MARK)) if uid.isdigit() and gid.isdigit() else None
+    try:
+        uid, gid, *mode = text.removesuffix(_OPEN_MARK).split(b":")
+        return Record((int(uid), int(gid)), text.endswith(_OPEN_MARK), mode=int(mode[0], 8) & 0o777 if mode else None)
+    except ValueError:
+        return None
 
 
-def write(file: str, st: os.stat_result, owner: Owner, is_open: bool = False) -> None:
+def write(file: str, st: os.stat_result, owner: Owner, is_open: bool = False, mode: int | None = None) -> None:
     """Replace the record of a file whose status is ``st``. Raises OSError."""
     if _may_have_xattrs(st):
+        text = b"%d:%d" % owner + (b"" if mode is None else b":%o" % (mode & 0o777))
         try:
-            return os.setxattr(file, XATTR, b"%d:%d" % owner + (_OPEN_MARK if is_open else b""))
+            return os.setxattr(file, XATTR, text + (_OPEN_MARK if is_open else b""))
         except OSError as err:
             if err.errno != errno.ENOTSUP:
                 raise
@@ -91,23 +114,47 @@ def remove(file: str, st: os.stat_result) -> None:
         os.utime(file, ns=(st.st_mtime_ns, st.st_mtime_ns))
     elif XATTR in os.listxattr(file):
         os.removexattr(file, XATTR)
+        if record and record.mode is not None:
+            os.chmod(file, stat.S_IMODE(record.mode_of(st.st_mode)))
+
+
+def make_usable(file: str, st: os.stat_result, default: Owner = ROOT) -> None:
+    """Give a file its :func:`usable_mode`, and record its true mode. ``default`` is its owner if it has no record."""
+    if (mode := usable_mode(st.st_mode)) != st.st_mode:
+        os.chmod(file, stat.S_IMODE(mode))
+        record = read(file, st) or Record(default)
+        write(file, st, record.owner, record.is_open, st.st_mode)
 
 
 def _may_have_xattrs(st: os.stat_result) -> bool:
     return stat.S_IFMT(st.st_mode) in (stat.S_IFREG, stat.S_IFDIR)
 
 
-def recorded_owner(path: "str | os.PathLike[str]", dir_fd: int | None = None) -> Owner | None:
-    """Return the owner in a file's record, or None if it has none. A final link is not followed. Raises OSError."""
+def record_of(path: "str | os.PathLike[str]", dir_fd: int | None = None) -> Record | None:
+    """Like :func:`read`, but a final link is not followed."""
     with Held(os.open(path, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)) as fd:
-        record = read(fd_path(fd), os.fstat(fd))
+        return read(fd_path(fd), os.fstat(fd))
+
+
+def recorded_owner(path: "str | os.PathLike[str]", dir_fd: int | None = None) -> Owner | None:
+    """Return the owner in the result of :func:`record_of`, or None if there is none."""
+    record = record_of(path, dir_fd)
     return record.owner if record else None
 
 
-def record_owner(path: "str | os.PathLike[str]", owner: Owner, dir_fd: int | None = None) -> None:
-    """Replace the record of a file. A final link is not followed. Raises OSError."""
+def record_owner(
+    path: "str | os.PathLike[str]", owner: Owner, dir_fd: int | None = None, mode: int | None = None
+) -> None:
+    """Set the owner in a file's record, and also the mode if one is given. A final link is not followed."""
     with Held(os.open(path, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)) as fd:
-        write(fd_path(fd), os.fstat(fd), owner)
+        _set_owner(fd_path(fd), os.fstat(fd), owner, mode)
+
+
+def _set_owner(file: str, st: os.stat_result, owner: Owner, mode: int | None = None) -> None:
+    if PRIVILEGES.uses_ptrace:
+        make_usable(file, st)
+    record = read(file, st)
+    write(file, st, owner, mode=record.mode if record and mode is None else mode)
 
 
 def is_volume(path: "str | os.PathLike[str]") -> bool:
@@ -141,4 +188,4 @@ def chown(path: "str | os.PathLike[str]", uid: int, gid: int) -> None:
     st = os.stat(path)
     record = read(os.fspath(path), st)
     old_uid, old_gid = record.owner if record else ROOT
-    return write(os.fspath(path), st, (old_uid if uid == -1 else uid, old_gid if gid == -1 else gid))
+    return _set_owner(os.fspath(path), st, (old_uid if uid == -1 else uid, old_gid if gid == -1 else gid))

@@ -10,12 +10,19 @@ import sys
 from knarr.linux import procfs
 
 ALL_IDS = 2**32 - 1
+PTRACE_VARIABLE = "KNARR_NODE_USES_PTRACE"
+"""Set for the processes of a node that has no namespaces, and isolates its containers with ptrace(2) instead."""
 
 
 class Privileges:
     """What root may do in a user namespace, derived from the namespace's uid_map, gid_map and setgroups files."""
 
-    def __init__(self, uid_map: str, gid_map: str, setgroups: str) -> None:
+    def __init__(self, uid_map: str, gid_map: str, setgroups: str, user: tuple[int, int] | None = None) -> None:
+        """``user`` has the IDs of this process if it belongs to a node without namespaces."""
+        self.uses_ptrace = user is not None
+        """Whether the node has no namespaces. It then acts like a node with a single ID, but has no privileges."""
+        self.root_on_disk = user or (0, 0)
+        """The user and group that the files of a container's root have on disk."""
         self.uids = _count(uid_map)
         self.gids = _count(gid_map)
         """The number of consecutive group IDs that are mapped, starting at 0. ``uids`` is the same for user IDs."""
@@ -31,6 +38,10 @@ class Privileges:
         self.overlay_marks = "user.overlay." if self.is_confined else "trusted.overlay."
         """The prefix of the extended attributes of overlayfs."""
 
+    def from_disk(self, uid: int, gid: int) -> tuple[int, int]:
+        """Return the IDs of a file on disk as the node sees them. Without namespaces, its own user stands for root."""
+        return (0, 0) if self.uses_ptrace else (uid, gid)
+
     def owner(self, uid: int, gid: int) -> tuple[int, int]:
         """Return the user and group ID, replacing either with root's if it is not mapped in this user namespace."""
         return uid if uid < self.uids else 0, gid if gid < self.gids else 0
@@ -45,22 +56,27 @@ def _count(id_map: str) -> int:
 
 def read_privileges() -> Privileges:
     """Read the privileges in this process's user namespace. Without user namespaces they are unrestricted."""
-    if sys.platform != "linux" or not os.path.exists("/proc/self/uid_map"):
+    if os.environ.get(PTRACE_VARIABLE):
+        return Privileges("0 0 1", "0 0 1", "deny", (os.geteuid(), os.getegid()))
+    if sys.platform != "linux" or not os.path.exists("/proc/self/setgroups"):  # gVisor has only the ID maps
         return Privileges(f"0 0 {ALL_IDS}", f"0 0 {ALL_IDS}", "allow")
     texts = []
     for name in ("uid_map", "gid_map", "setgroups"):
         with open(f"/proc/self/{name}", "rb") as file:
             texts.append(file.read().decode())
-    return Privileges(*texts)
+    uid_map, gid_map, setgroups = texts
+    return Privileges(uid_map, gid_map, setgroups)
 
 
 PRIVILEGES = read_privileges()
 
 CAP_NET_ADMIN, CAP_SYS_ADMIN = 12, 21
-NO_CONTAINERS = "cannot run containers: root lacks CAP_SYS_ADMIN or CAP_NET_ADMIN; run 'ctl doctor' for a fix"
+NO_CONTAINERS = "cannot create namespaces: root lacks CAP_SYS_ADMIN or CAP_NET_ADMIN; run 'ctl doctor' for a fix"
 
 
 def may_isolate() -> bool:
-    """Whether this process can create namespaces and networks. Root in an unprivileged container cannot."""
+    """Whether this process can run containers. Root in an unprivileged container can do so only with ptrace."""
+    if PRIVILEGES.uses_ptrace:
+        return True
     effective = int(procfs.status("self")["CapEff"], 16)
     return bool(effective >> CAP_NET_ADMIN & effective >> CAP_SYS_ADMIN & 1)

@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 
+from knarr.linux.privileges import PRIVILEGES
+
 NODE = Path("/etc/resolv.conf")
 UPSTREAM_FILES = (
     Path("/run/systemd/resolve/resolv.conf"),
@@ -84,6 +86,11 @@ def is_local(server: str) -> bool:
     return address.is_loopback or address.is_unspecified
 
 
+def _is_unreachable(server: str) -> bool:
+    """Return whether a pod cannot reach a name server. A tracer passes on the queries for most loopback addresses."""
+    return is_local(server) and not (PRIVILEGES.uses_ptrace and server.startswith("127.") and server != "127.0.0.1")
+
+
 def for_pods(node: str, behind: Iterable[str]) -> PodResolvConf:
     """Build the resolv.conf for pods that have their own network namespace.
 
@@ -94,10 +101,10 @@ def for_pods(node: str, behind: Iterable[str]) -> PodResolvConf:
     """
     node = without_root_domain(node)
     node_servers = servers(node)
-    if any(not is_local(server) for server in node_servers):
+    if any(not _is_unreachable(server) for server in node_servers):
         return PodResolvConf(_without_local_servers(node))
     for text in map(without_root_domain, behind):
-        if any(not is_local(server) for server in servers(text)):
+        if any(not _is_unreachable(server) for server in servers(text)):
             return PodResolvConf(_without_local_servers(text) + _missing_lines(node, text))
     problem = (
         f"lists only {', '.join(node_servers)}, which containers cannot reach"
@@ -112,7 +119,7 @@ def for_pods(node: str, behind: Iterable[str]) -> PodResolvConf:
 
 def _without_local_servers(text: str) -> str:
     lines = text.splitlines()
-    return "".join(f"{line}\n" for line in lines if not any(map(is_local, servers(line))))
+    return "".join(f"{line}\n" for line in lines if not any(map(_is_unreachable, servers(line))))
 
 
 def _missing_lines(node: str, text: str) -> str:

@@ -20,6 +20,7 @@ from knarr.trees.walk import Enters, walk
 _TYPES = {stat.S_IFREG: FILE, stat.S_IFDIR: DIRECTORY, stat.S_IFLNK: SYMLINK}
 _SPECIAL_TYPES = {bits: kind for kind, bits in SPECIAL_TYPES.items()}
 _BLOCK_BYTES = 512
+_SHOWN_XATTRS = {owner_records.CAPABILITIES: "security.capability"}
 
 
 class Reader:
@@ -57,7 +58,9 @@ class Reader:
         kind = self._types.get(stat.S_IFMT(st.st_mode))
         if kind is None:
             return
-        entry = Entry(name, kind, stat.S_IMODE(st.st_mode), st.st_uid, st.st_gid, 0, st.st_mtime_ns)
+        entry = Entry(
+            name, kind, stat.S_IMODE(st.st_mode), *PRIVILEGES.from_disk(st.st_uid, st.st_gid), 0, st.st_mtime_ns
+        )
         fd = -1
         try:
             if kind == FILE:
@@ -82,13 +85,15 @@ class Reader:
                 os.close(fd)
 
     def _add_record(self, entry: Entry, path: str, dir_fd: int | None) -> None:
-        if not portable.LINUX or (owner := owner_records.recorded_owner(path, dir_fd)) is None:
+        if not portable.LINUX or (record := owner_records.record_of(path, dir_fd)) is None:
             return
+        owner = record.owner
         if not self._keep.recorded_owners:  # an archive has no access times, so it gets the record as an attribute
             if self._keep.xattrs and self._keep.xattrs(owner_records.XATTR):
                 entry.xattrs = {**entry.xattrs, owner_records.XATTR: b"%d:%d" % owner}
         elif (entry.uid, entry.gid) in (owner_records.ROOT, PRIVILEGES.owner(*owner)):  # else chown(2) has changed it
             entry.uid, entry.gid = owner
+            entry.mode = record.mode_of(entry.mode)
 
     def _open(self, path: str, dir_fd: int | None) -> int:
         if not (self._is_live and portable.LINUX):
@@ -105,7 +110,7 @@ class Reader:
         st = _regular_status(fd)
         if st.st_ino != listed.st_ino:  # an editor has replaced the file since it was listed
             entry.mode = stat.S_IMODE(st.st_mode)
-            entry.uid, entry.gid = st.st_uid, st.st_gid
+            entry.uid, entry.gid = PRIVILEGES.from_disk(st.st_uid, st.st_gid)
             entry.mtime_ns = st.st_mtime_ns
         if self._keep.xattrs:
             # A hard link needs them too. Other engines set its owner again, which clears the file's capabilities.
@@ -139,7 +144,8 @@ def read_xattrs(file: int | str, selects: XattrFilter) -> dict[str, bytes]:
     is_open = isinstance(file, int)  # Python refuses follow_symlinks=False for a descriptor
     try:
         names = os.listxattr(file, follow_symlinks=is_open)
-        return {name: os.getxattr(file, name, follow_symlinks=is_open) for name in sorted(names) if selects(name)}
+        shown = sorted((_SHOWN_XATTRS.get(name, name), name) for name in names)
+        return {key: os.getxattr(file, name, follow_symlinks=is_open) for key, name in shown if selects(key)}
     except OSError as err:
         if err.errno == errno.ENOTSUP:
             return {}

@@ -17,10 +17,11 @@ from knarr.installation import portable
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
+from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.content import write_content
 from knarr.trees.directory_times import DirectoryTimes
 from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SPECIAL_TYPES, SYMLINK, BadArchive, Entry, Owner
-from knarr.trees.keep import Keep
+from knarr.trees.keep import Keep, is_capability
 from knarr.trees.tree import NOT_THERE, OPEN_FILE, Rel, Tree, resolve
 from knarr.trees.validation import check_owner, names_of, target_of
 
@@ -267,11 +268,11 @@ class Unpacker:
     def _set_attributes(self, file: int | str, entry: Entry) -> None:
         """Set a file's attributes, starting with the owner because chown(2) clears setuid bits and capabilities."""
         present = os.stat(file)  # noqa: PTH116 (usually a descriptor)
-        if entry.uid != present.st_uid or entry.gid != present.st_gid:
+        if (entry.uid, entry.gid) != PRIVILEGES.from_disk(present.st_uid, present.st_gid):
             self._set_owner(partial(os.chown, file), entry, present)
         for name, value in entry.xattrs.items() if portable.LINUX else ():
             try:
-                os.setxattr(file, name, value)
+                os.setxattr(file, owner_records.CAPABILITIES if is_capability(name) else name, value)
             except OSError as err:
                 if err.errno not in self._ignored_xattr_errors:
                     raise
@@ -281,12 +282,15 @@ class Unpacker:
     def _set_owner(self, chown: Callable[[int, int], None], entry: Entry, present: os.stat_result) -> None:
         check_owner(entry.name, entry.uid, entry.gid)
         try:
-            chown(entry.uid, entry.gid)
+            if not PRIVILEGES.uses_ptrace:
+                chown(entry.uid, entry.gid)
+            elif entry.uid or entry.gid:  # root in a container could give the file away, and then not use it
+                raise OSError(errno.EPERM, "this node has a single user")
         except OSError as err:
             if self._keep.needs_owners or err.errno not in _UNSUPPORTED:
                 raise
             self.lost_owners.add((entry.uid, entry.gid))
-            entry.give_to(present.st_uid, present.st_gid)
+            entry.give_to(*PRIVILEGES.from_disk(present.st_uid, present.st_gid))
 
 
 def _restore_record(entry: Entry, parent: int, name: str) -> None:

@@ -19,7 +19,7 @@ async def get_archive(request: web.Request) -> web.StreamResponse:
     """Send a path as a tar archive. For HEAD, send only its metadata."""
     container = container_of(request)
     path = request.query.get("path", "")
-    async with engine_of(request).streams.files.root_of(container) as root:
+    async with engine_of(request).streams.files.root_of(container, path, has_contents=request.method != "HEAD") as root:
         stat = stat_of(container, root, path)
         headers = {"X-Docker-Container-Path-Stat": base64.b64encode(json.dumps(stat).encode()).decode()}
         if request.method == "HEAD":

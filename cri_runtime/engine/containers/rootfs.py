@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 
 from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.pod.isolation import ISOLATION
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
 
@@ -13,13 +14,14 @@ _DIRECTORY = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 
 @asynccontextmanager
 async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | None]:
-    """Yield a file descriptor for a running container's root directory, or None if the container is not running.
+    """Yield a file descriptor for a running container's root directory, or None if /proc does not show it.
 
     Raises CallFailed.
     """
     with ExitStack() as stack:
         root = None
-        if pid := (await runtime.status(cri_id))[1].pid:
+        pid = (await runtime.status(cri_id))[1].pid if ISOLATION.shows_running_root else 0
+        if pid:
             try:
                 root = stack.enter_context(Held(os.open(f"/proc/{pid}/root", _DIRECTORY)))
             except (FileNotFoundError, ProcessLookupError):

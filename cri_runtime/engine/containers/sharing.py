@@ -10,6 +10,7 @@ from knarr.cri_runtime.engine.model import keep_id
 from knarr.cri_runtime.engine.model.record import Container, Mount
 from knarr.cri_runtime.engine.volumes import Volumes
 from knarr.cri_runtime.images.locks import KeyedLocks
+from knarr.linux import owner_records
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -17,7 +18,7 @@ from knarr.protos.cri import runtime_pb2 as cri
 class VolumeSharing:
     """Coordinates the user ID mappings of rootless containers that share volumes.
 
-    The methods do nothing on nodes that do not use subordinate IDs.
+    On a node without subordinate IDs, the methods act only on volumes whose files must still get their real owners.
     """
 
     def __init__(self, volumes: Volumes, table: Mapping[str, Container]) -> None:
@@ -34,7 +35,7 @@ class VolumeSharing:
 
     def annotate(self, config: cri.ContainerConfig, container: Container) -> None:
         """Annotate a CRI config with the container's volumes and the containers that share them. Raises BadRequest."""
-        if not PRIVILEGES.has_subordinate_ids:
+        if not PRIVILEGES.has_subordinate_ids and not _has_emulated_owners(container):
             return
         try:
             # Compose names the services that have no container yet.
@@ -57,3 +58,9 @@ class VolumeSharing:
         return SharedVolume(
             mount.name, str(volume.data), mount.readonly, is_owned, "" if mount.subpath else mount.target
         )
+
+
+def _has_emulated_owners(container: Container) -> bool:
+    """Return whether a container of root's node mounts a volume that was written while the node had no namespaces."""
+    volumes = (mount.source for mount in container.mounts if mount.kind == "volume")
+    return not PRIVILEGES.is_confined and any(map(owner_records.is_volume, volumes))

@@ -13,11 +13,12 @@ from knarr.cri_runtime.engine.errors import EngineError
 from knarr.cri_runtime.engine.model import keep_id
 from knarr.cri_runtime.engine.model.mounts import with_shm
 from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.pod.isolation import ISOLATION
 from knarr.cri_runtime.pod.users import open_in_layers
 from knarr.linux import constants as linux
 from knarr.linux import owner_records
 from knarr.linux.id_swap import IdSwap
-from knarr.linux.mount import mount, umount2
+from knarr.linux.mount import umount2
 from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.knarr import pods_pb2
@@ -80,16 +81,15 @@ def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[
                 is_recorded = PRIVILEGES.has_one_id and all(map(str.isdecimal, owner))
                 if is_recorded:
                     values["uid"] = values["gid"] = "0"
-                data = ",".join(f"{name}={value}" for name, value in values.items())
                 path = str(tmpfs_path(container, index))
                 try:
-                    mount("tmpfs", path, "tmpfs", tmpfs_flags(options), data)
+                    ISOLATION.mount_tmpfs(path, tmpfs_flags(options), values)
                 except OSError as err:
                     raise EngineError(
                         f'cannot mount a tmpfs on {entry.target} with the options "{entry.options}": '
                         f"{os.strerror(err.errno or 0)}: check their values, and that this node has the uid and gid"
                     ) from err
-                stack.callback(umount2, path, linux.MNT_DETACH)
+                stack.callback(ISOLATION.unmount, path)
                 if is_recorded:
                     owner_records.chown(path, *map(int, owner))
         yield

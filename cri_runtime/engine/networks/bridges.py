@@ -7,33 +7,67 @@ finds the bridges through these directories.
 import asyncio
 import fcntl
 import socket
-from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from ipaddress import ip_address, ip_network
 from pathlib import Path
+from typing import Protocol
 
 from knarr.concurrency.tasks import TaskSet, in_thread
 from knarr.cri_runtime.engine.errors import Conflict, Forbidden, NotFound, Unsupported
+from knarr.cri_runtime.engine.model.docker_types import Endpoint
 from knarr.cri_runtime.engine.networks.definition import Network, Pool, free_subnet, overlap, try_parse, with_gateway
-from knarr.cri_runtime.linux.links import Prefix
+from knarr.cri_runtime.linux.links import Address, Prefix
 from knarr.cri_runtime.network import host_routes
 from knarr.cri_runtime.network.bridge import POOLS, BridgeNetwork, repair_forever
-from knarr.cri_runtime.network.node import remove_user_bridge
+from knarr.cri_runtime.network.node import USER_BRIDGES, remove_user_bridge
+from knarr.cri_runtime.network.types import Attachment, PortMapping
 from knarr.linux import forwarding, locks, resolver
 
 
-class Bridges:
-    """Manages the Linux bridges of user-defined networks. ``cluster`` lists the pod and service CIDRs."""
+class Bridge(Protocol):
+    """The operations on a user-defined network. :class:`BridgeNetwork` describes them."""
 
-    def __init__(self, directory: Path, cluster: list[str], tasks: TaskSet) -> None:
+    async def join(
+        self, owner: str, netns: Path, requested: Sequence[Address], interface: str, *, lineage: str
+    ) -> Attachment:
+        """Connect a container."""
+
+    async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
+        """Replace a container's host ports."""
+
+    async def detach(self, sandbox_id: str) -> None:
+        """Disconnect a container."""
+
+    async def reconcile(self, live: set[str]) -> None:
+        """Disconnect the containers that are not in ``live``."""
+
+    def addresses_of(self, owner: str) -> list[str]:
+        """Return the IP addresses of a container."""
+
+
+class Bridges:
+    """Manages the Linux bridges of user-defined networks.
+
+    ``state`` is the runtime's state directory, and ``cluster`` lists the pod and service CIDRs.
+    """
+
+    def __init__(self, state: Path, cluster: list[str], tasks: TaskSet) -> None:
         self._tasks = tasks
-        self._directory = directory
+        self._directory = state / USER_BRIDGES
         self._cluster = cluster
-        self._active: dict[str, BridgeNetwork] = {}
+        self._active: dict[str, Bridge] = {}
         self._watched: dict[str, BridgeNetwork] = {}  # the same bridges, by the name of their table
         self._watcher: asyncio.Task[None] | None = None
 
-    def get(self, network: Network) -> BridgeNetwork | None:
+    def check(self, endpoint: Endpoint) -> None:
+        """Raise Unsupported if this node cannot apply an endpoint's settings. A bridge can apply all of them."""
+
+    def lock(self) -> AbstractAsyncContextManager[None]:
+        """Return the lock under which a network is placed and set up."""
+        return allocation_lock()
+
+    def get(self, network: Network) -> Bridge | None:
         """The network's bridge, if it is set up."""
         return self._active.get(network.id)
 
@@ -49,7 +83,7 @@ class Bridges:
         """Check a network's explicit subnets for conflicts, and allocate its automatic subnets.
 
         ``outside`` lists the networks that the host routes outside of a rootless cluster's network namespace.
-        The bridge must not exist yet, and the caller must hold :func:`allocation_lock`. Raises EngineError.
+        The bridge must not exist yet, and the caller must hold :meth:`lock`. Raises EngineError.
         """
         others = [other for other in others if other is not network]
         if _exists(network.bridge) or any(other.bridge == network.bridge for other in others):
@@ -79,7 +113,7 @@ class Bridges:
                         raise
         network.pools = [pools[version] for version in sorted(pools)]
 
-    async def set_up(self, network: Network) -> BridgeNetwork:
+    async def set_up(self, network: Network) -> Bridge:
         """Create or adopt a network's bridge, and monitor it for changes to repair. Raises NetworkError, OSError."""
         directory = self._directory / network.bridge
         directory.mkdir(parents=True, exist_ok=True)
@@ -109,8 +143,8 @@ class Bridges:
 
     async def _close(self, id: str) -> None:
         if bridge := self._active.pop(id, None):
-            del self._watched[bridge.table]
-            await bridge.aclose()
+            table = next(table for table, watched in self._watched.items() if watched is bridge)
+            await self._watched.pop(table).aclose()
 
 
 @asynccontextmanager

@@ -21,7 +21,7 @@ from knarr.cri_runtime.engine import stored
 from knarr.cri_runtime.engine.errors import BadRequest, Conflict, EngineError, Forbidden, NotFound
 from knarr.cri_runtime.engine.events import Events
 from knarr.cri_runtime.engine.model.request_types import NetworkCreate
-from knarr.cri_runtime.engine.networks.bridges import Bridges, allocation_lock
+from knarr.cri_runtime.engine.networks.bridges import Bridge, Bridges
 from knarr.cri_runtime.engine.networks.definition import (
     MTU,
     NAME,
@@ -35,9 +35,7 @@ from knarr.cri_runtime.engine.networks.definition import (
 )
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.network import host_routes
-from knarr.cri_runtime.network.bridge import BridgeNetwork
 from knarr.cri_runtime.network.errors import AddressTaken, NetworkError
-from knarr.cri_runtime.network.node import USER_BRIDGES
 from knarr.cri_runtime.pod import files
 from knarr.linux.firewall.kernel import mtu_of, uplink_mtu
 from knarr.storage.files import TEMP_SUFFIX, make_directory, remove_durably, replace_file
@@ -49,7 +47,9 @@ log = logging.getLogger(__name__)
 class Catalog:
     """All networks, by name. Operations raise EngineError and OSError."""
 
-    def __init__(self, runtime: Runtime, directory: Path, events: Events, tasks: TaskSet) -> None:
+    def __init__(
+        self, runtime: Runtime, directory: Path, events: Events, tasks: TaskSet, bridges: type[Bridges]
+    ) -> None:
         self._runtime = runtime
         self._directory = directory
         self._events = events
@@ -58,7 +58,7 @@ class Catalog:
         """The cluster's address ranges, starting with the pod range."""
         if config["pod_cidr"] and not overlap(ip_network(config["pod_cidr"]), [*map(ip_network, self.cluster)]):
             self.cluster.insert(0, config["pod_cidr"])
-        self.bridges = Bridges(Path(config["state"]) / USER_BRIDGES, self.cluster, tasks)
+        self.bridges = bridges(Path(config["state"]), self.cluster, tasks)
         set_up_at = Path(config["root"]).stat().st_mtime_ns  # these networks exist since the runtime was set up
         self._by_name = {name: replace(predefined(name), created_at=set_up_at) for name in PREDEFINED}
         self.unreadable: list[str] = []
@@ -126,7 +126,7 @@ class Catalog:
         self.announce(network, "create")
         return network
 
-    async def bridge_of(self, network: Network) -> BridgeNetwork:
+    async def bridge_of(self, network: Network) -> Bridge:
         """Return the bridge of a user-defined network, and set it up first if necessary."""
         if bridge := self.bridges.get(network):
             return bridge
@@ -138,9 +138,9 @@ class Catalog:
             with translate_network_errors():
                 return await self.bridges.set_up(network)
 
-    async def _create_bridge(self, network: Network) -> BridgeNetwork:
+    async def _create_bridge(self, network: Network) -> Bridge:
         outside = await host_routes.ask_forwarder()
-        async with allocation_lock():
+        async with self.bridges.lock():
             self.bridges.place(network, (other for other in self._by_name.values() if not other.is_predefined), outside)
             make_directory(self._directory, 0o700)
             replace_file(self._path(network), stored.encode(asdict(network)), durable=True)

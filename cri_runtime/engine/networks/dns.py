@@ -7,8 +7,9 @@ container may run a DNS server itself, the engine listens on another port, and a
 import asyncio
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -94,16 +95,27 @@ def _is_for_local_cluster(query: bytes, cluster_dns: str) -> bool:
     return b"\x09localhost\x00" in query.lower() and source_address(cluster_dns) == cluster_dns
 
 
-class _NamespaceUpstream(Upstream):
-    """A DNS client that queries ``servers`` from inside a container's network namespace."""
+class ContainerUpstream(Upstream):
+    """A DNS client that queries ``servers`` on behalf of a container. Subclasses know the way to those servers."""
 
-    def __init__(self, netns: Path, servers: Sequence[str]) -> None:
+    def __init__(self, servers: Sequence[str]) -> None:
         super().__init__(resolver.NODE)
-        self._netns = netns
         self._addresses = [address for address in servers if address != DNS_ADDRESS]
 
     def servers(self) -> list[str]:
+        """Return the server addresses, in order."""
         return self._addresses
+
+
+MakeUpstream = Callable[[Sequence[str]], ContainerUpstream]
+
+
+class _NamespaceUpstream(ContainerUpstream):
+    """Queries the servers from inside a container's network namespace."""
+
+    def __init__(self, netns: Path, servers: Sequence[str]) -> None:
+        super().__init__(servers)
+        self._netns = netns
 
     def open_socket(self, family: int, kind: int) -> socket.socket:
         with self._netns.open("rb") as netns, entered(netns.fileno()):
@@ -113,9 +125,9 @@ class _NamespaceUpstream(Upstream):
 class _Forwarder(Upstream):
     """Forwards DNS queries to upstream servers, trying the cluster's DNS first for names that may be Services."""
 
-    def __init__(self, netns: Path, view: Callable[[], View]) -> None:
+    def __init__(self, upstream: MakeUpstream, view: Callable[[], View]) -> None:
         super().__init__(resolver.NODE)
-        self._netns = netns
+        self._upstream = upstream
         self._view = view
 
     async def resolve(self, query: bytes, tcp: bool = False) -> bytes:
@@ -126,9 +138,9 @@ class _Forwarder(Upstream):
             ):
                 return response
             if view.localhost_dns and _is_for_local_cluster(query, view.localhost_dns):
-                return await _NamespaceUpstream(self._netns, [view.localhost_dns]).resolve(query, tcp)
+                return await self._upstream([view.localhost_dns]).resolve(query, tcp)
         if view.servers or view.is_internal:
-            return await _NamespaceUpstream(self._netns, view.servers).resolve(query, tcp)
+            return await self._upstream(view.servers).resolve(query, tcp)
         return await super().resolve(query, tcp)
 
     async def _query_cluster(self, address: str, query: DNSRecord, tcp: bool) -> bytes:
@@ -138,7 +150,7 @@ class _Forwarder(Upstream):
         if not (full := to_cluster_name(name)):
             return b""
         query.questions = [DNSQuestion(full, question.qtype)]
-        response = DNSRecord.parse(await _NamespaceUpstream(self._netns, [address]).resolve(query.pack(), tcp))
+        response = DNSRecord.parse(await self._upstream([address]).resolve(query.pack(), tcp))
         if response.header.rcode != RCODE.NOERROR and not name.endswith(ZONE):
             return b""
         response.questions = [question]
@@ -149,12 +161,19 @@ class _Forwarder(Upstream):
 
 
 class _Resolver(server.Resolver):
-    def __init__(self, netns: Path, view: Callable[[], View]) -> None:
-        super().__init__(_Forwarder(netns, view))
+    def __init__(self, upstream: MakeUpstream, view: Callable[[], View]) -> None:
+        super().__init__(_Forwarder(upstream, view))
         self._view = view
 
     def find(self, name: str, kind: int) -> server.LookupResult | None:
         return find(name, kind, self._view())
+
+
+def serving(
+    upstream: MakeUpstream, view: Callable[[], View], sockets: tuple[socket.socket, socket.socket]
+) -> AbstractAsyncContextManager[None]:
+    """Answer one container's queries on a TCP and a UDP socket for the duration of the block."""
+    return server.serving(_Resolver(upstream, view), *sockets)
 
 
 async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:
@@ -165,7 +184,7 @@ async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:
     stack = AsyncExitStack()
     try:
         tables.request(*_redirection())
-        await stack.enter_async_context(server.serving(_Resolver(netns, view), *sockets))
+        await stack.enter_async_context(serving(partial(_NamespaceUpstream, netns), view, sockets))
     finally:
         asyncio.get_running_loop().run_in_executor(None, tables.close)  # takes the kernel about 10 ms
     return stack

@@ -1,9 +1,10 @@
 """The networks of one running container: reconciles its devices, routes and published ports with its endpoints."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.engine.model.docker_types import (
@@ -15,14 +16,21 @@ from knarr.cri_runtime.engine.model.translate import port_mapping
 from knarr.cri_runtime.engine.networks import endpoints
 from knarr.cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
 from knarr.cri_runtime.engine.networks.definition import BRIDGE, POD_NETWORKS, Network
+from knarr.cri_runtime.engine.programs import find_program
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.linux import links
 from knarr.cri_runtime.network.bridge import EXISTS, GONE, INTERFACE, device_of
+from knarr.cri_runtime.network.relay import Hop, Side
 from knarr.formats.go_json import zero_value
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
 from knarr.linux.netlink import Netlink
 from knarr.linux.netns import entered
 from knarr.protos.knarr import pods_pb2
+
+if TYPE_CHECKING:
+    from knarr.cri_runtime.engine.networks.dns import View
+
+_HERE = Side()
 
 
 class Member:
@@ -86,6 +94,31 @@ class Member:
         """The network that carries the container's default route and published ports."""
         return next(iter(self.gateways), None)
 
+    @property
+    def host_address(self) -> str:
+        """The address at which the container reaches the host, or "" if that is the pod network's gateway."""
+        return ""
+
+    def hop_to(self, port: int) -> Hop:
+        """Return the way from the engine to one of the container's ports. Raises OSError."""
+        if not self.gateway:
+            raise ConnectionRefusedError
+        return Hop(_HERE, (self.ips(self.gateway)[0], port))
+
+    async def serve_names(self, netns: Path, view: Callable[[], "View"]) -> None:
+        """Start the embedded DNS server. Raises OSError."""
+        from knarr.cri_runtime.engine.networks import dns
+
+        self.dns = await dns.start(netns, view)
+
+    async def add_iptables_rules(self, netns: Path) -> None:
+        """Add Docker's rules for the embedded DNS server, if the container can read them."""
+        from knarr.cri_runtime.engine.networks import iptables
+
+        if iptables.can_read_rules(self.container):
+            program = await find_program(self._runtime, self.container, "iptables")
+            await in_thread(iptables.add_dns_rules, self.container, netns, program)
+
     async def move_to(self, desired: list[Network]) -> None:
         """Connect the container to exactly the ``desired`` networks, and update its routes.
 
@@ -99,10 +132,10 @@ class Member:
         has_pods = any(network.name in POD_NETWORKS for network in desired)
         if self._pod_ips and not has_pods:
             await self._set_pod_network(False)
-            await in_thread(_delete, self._sandbox_id)
+            await self._delete_device(self._sandbox_id)
         for network in [network for network in self.networks if network not in desired]:
             if await self.leave(network):
-                await in_thread(_delete, self.owner(network))
+                await self._delete_device(self.owner(network))
         for network in desired:
             endpoint = self.container.endpoints[network.name]
             is_missing = not self.ips(network)
@@ -116,6 +149,9 @@ class Member:
             self._default_routes() != self._routed or bool(self._pod_ips) != had_pods
         ):  # else the container's own routes stay
             self._route(self.netns)
+
+    async def _delete_device(self, owner: str) -> None:
+        await in_thread(_delete, owner)
 
     async def _set_pod_network(self, is_attached: bool, ports: Sequence[Port] = ()) -> None:
         request = pods_pb2.SetNetworkRequest(

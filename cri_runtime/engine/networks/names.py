@@ -80,8 +80,12 @@ class Names:
         if container.joined:
             return {}
         ips = [*dict.fromkeys(ip for network in member.networks for ip in member.ips(network))]
+
+        def host_address(name: str) -> str:
+            return member.host_address or self.host_gateway(ips, name)
+
         extra = [
-            (name, self.host_gateway(ips, name) if ip == endpoints.HOST_GATEWAY else ip)
+            (name, host_address(name) if ip == endpoints.HOST_GATEWAY else ip)
             for name, ip in endpoints.extra_hosts(container)
         ]
         for alias, target, ip in self.resolve_links(container, is_strict=False):
@@ -89,7 +93,7 @@ class Names:
         is_host = HOST in container.endpoints
         if is_host or (member.gateway and not member.dns):  # in the other networks, the DNS server has these names
             defined = {name.lower() for names, _ in extra for name in names.split()}
-            extra += [(name, self.host_gateway(ips, name)) for name in host_access.HOST_NAMES if name not in defined]
+            extra += [(name, host_address(name)) for name in host_access.HOST_NAMES if name not in defined]
         base = (resolver.read(Path("/etc/hosts")) if is_host else "") or LOCALHOST
         node = resolver.read_for_host_network() if is_host else resolver.read_for_pods().text
         texts = files.hosts(container, base, ips, extra), files.resolv_conf(container.host, node, bool(member.dns))

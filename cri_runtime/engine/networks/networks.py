@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import cast
 
-from knarr.concurrency.tasks import TaskSet, in_thread
+from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
     BadRequest,
@@ -25,6 +25,7 @@ from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import NetworkSettings
 from knarr.cri_runtime.engine.model.translate import SandboxConnections
 from knarr.cri_runtime.engine.networks import endpoints, files, ports
+from knarr.cri_runtime.engine.networks.bridges import Bridges
 from knarr.cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
 from knarr.cri_runtime.engine.networks.definition import (
     BRIDGE,
@@ -36,12 +37,13 @@ from knarr.cri_runtime.engine.networks.definition import (
 )
 from knarr.cri_runtime.engine.networks.member import Member
 from knarr.cri_runtime.engine.networks.names import Names
-from knarr.cri_runtime.engine.programs import find_program
 from knarr.cri_runtime.engine.retries import Retries
 from knarr.cri_runtime.engine.runtime import Runtime
+from knarr.cri_runtime.network.relay import Hop
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.formats.go_json import decode
-from knarr.linux import host_access, resolver
+from knarr.linux import resolver
+from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import overwrite_file
 
@@ -59,14 +61,15 @@ class Networks:
     ) -> None:
         self._runtime = runtime
         self._table = table
-        self.catalog = Catalog(runtime, state_dir / "networks", events, tasks)
+        bridges, self._member_type, reservations = _implementation()
+        self.catalog = Catalog(runtime, state_dir / "networks", events, tasks, bridges)
         self._members: dict[str, Member] = {}  # by the id of the container
         self._held: list[Network] = []
         """Networks that count as in use until a container's change is saved, as a failure would undo the change."""
         self._names = Names(runtime, self.catalog, table, self._members)
         self.members = self._names.members
         self.host_gateway = self._names.host_gateway
-        self._reserved = ports.Reservations(self._published_address)
+        self._reserved = reservations(self._hop_to)
         self._retries = Retries(self._restore, tasks)
         # CNI plugins cannot change a sandbox's network, so its ports are set when it is created.
         self._uses_cni = bool(runtime.config["cni_conf_dir"])
@@ -92,7 +95,7 @@ class Networks:
         requested = ports.requested_ports(container.config, host)
         if requested and (mode := host["NetworkMode"]) in (HOST, NONE):
             return [f"Published ports are discarded when using {mode} network mode"]
-        warnings = ports.shift_warnings(requested, host_access.lowest_host_port()) if requested else []
+        warnings = ports.shift_warnings(requested, self._reserved.lowest_port()) if requested else []
         if [*container.endpoints] == [BRIDGE] and not host["Dns"] and (missing := resolver.read_for_pods().missing):
             warnings.append(f"{missing}, or use --dns")
         return warnings
@@ -109,6 +112,7 @@ class Networks:
 
     def _check(self, endpoint: Endpoint, name: str) -> None:
         endpoints.check(endpoint, self.catalog.get(name))
+        self.catalog.bridges.check(endpoint)
         is_customized = (
             endpoint["MacAddress"] or endpoints.sysctls(endpoint) or any((endpoint["IPAMConfig"] or {}).values())
         )
@@ -212,7 +216,7 @@ class Networks:
             with _log_errors(member.container.name):
                 member.adopt(list(filter(None, map(self.catalog.get, member.container.endpoints))))
                 if member.netns and _had_dns(member):
-                    await self._serve_names(member, member.netns)
+                    await member.serve_names(member.netns, partial(self._names.view, member))
                 member.files = self._names.render_files(member)
                 with self._retries.after_failure(member.container):
                     await self._restore(member.container)
@@ -234,7 +238,7 @@ class Networks:
         netns = None if self._uses_cni or is_shared else Path(json.loads(response.info["info"])["state"], NETNS)
         pod = response.status.network
         ips = [] if is_shared or not pod.ip else [pod.ip, *(address.ip for address in pod.additional_ips)]
-        return Member(container, netns, ips, self.catalog, self._runtime)
+        return self._member_type(container, netns, ips, self.catalog, self._runtime)
 
     async def _converge(self, member: Member, networks: list[Network]) -> None:
         """Connect a running container to exactly these networks, and update its ports, DNS and files to match."""
@@ -247,30 +251,18 @@ class Networks:
             await self._choose_ports(container, member.gateway)
         await member.publish(ports.nat_ports(container.state.ports))
         if member.netns and not member.dns and any(map(endpoints.has_dns, networks)):
-            await self._serve_names(member, member.netns)
-            await self._add_iptables_rules(container, member.netns)
+            await member.serve_names(member.netns, partial(self._names.view, member))
+            await member.add_iptables_rules(member.netns)
         for name, text in self._names.render_files(member).items():
             files.update(_file(member, name), member.files.get(name), text)
             member.files[name] = text
-
-    async def _serve_names(self, member: Member, netns: Path) -> None:
-        from knarr.cri_runtime.engine.networks import dns
-
-        member.dns = await dns.start(netns, partial(self._names.view, member))
-
-    async def _add_iptables_rules(self, container: Container, netns: Path) -> None:
-        from knarr.cri_runtime.engine.networks import iptables
-
-        if iptables.can_read_rules(container):
-            program = await find_program(self._runtime, container, "iptables")
-            await in_thread(iptables.add_dns_rules, container, netns, program)
 
     async def _choose_ports(self, container: Container, gateway: Network | None) -> None:
         requested = ports.requested_ports(
             container.config, container.host, gateway.options.get(HOST_BINDING, "") if gateway else ""
         )
         try:
-            container.state.ports = self._reserved.choose(container.id, requested, host_access.lowest_host_port())
+            container.state.ports = self._reserved.choose(container.id, requested, self._reserved.lowest_port())
         except EngineError as err:
             holder = self._table.get(self._reserved.holder(err.port)) if isinstance(err, ports.PortAllocated) else None
             cause = f'{err}, to container "{holder.name}"' if holder else str(err)
@@ -282,11 +274,11 @@ class Networks:
         if requested:
             container.save_state()
 
-    def _published_address(self, container_id: str) -> str:
-        """Return the address that a container's published ports are forwarded to. Raises ConnectionRefusedError."""
-        if not ((member := self._members.get(container_id)) and member.gateway):
+    def _hop_to(self, container_id: str, port: int) -> Hop:
+        """Return the way to a published port of a container. Raises OSError."""
+        if not (member := self._members.get(container_id)):
             raise ConnectionRefusedError
-        return member.ips(member.gateway)[0]
+        return member.hop_to(port)
 
     def require_running(self, name: str, message: str) -> Container:
         """Look up a running container. Raises NotFound, or Conflict with ``message`` if the container is stopped."""
@@ -407,6 +399,15 @@ class Networks:
         if all(network.is_internal for network in member.networks):
             exposed = []
         return endpoints.network_settings(settings, exposed, container.state.ports, str(member.netns or ""))
+
+
+def _implementation() -> tuple[type[Bridges], type[Member], type[ports.Reservations]]:
+    """Return the classes that connect containers under this node's isolation."""
+    if not PRIVILEGES.uses_ptrace:
+        return Bridges, Member, ports.Reservations
+    from knarr.cri_runtime.engine.networks import loopback  # it loads the DNS server
+
+    return loopback.LoopbackBridges, loopback.LoopbackMember, loopback.RelayedPorts
 
 
 def _etc_mounts(container: Container) -> dict[str, str]:

@@ -142,11 +142,11 @@ async def wait_until_forwarded(container: Container, state_dir: Path) -> None:
 class Reservations:
     """Reserves the host ports that containers publish, by holding sockets open on them.
 
-    ``address_of`` maps a container ID to the container's IPv4 address, or raises OSError.
+    ``hop_to`` returns the way to a port of the container with the given ID, or raises OSError.
     """
 
-    def __init__(self, address_of: Callable[[str], str]) -> None:
-        self._address_of = address_of
+    def __init__(self, hop_to: Callable[[str, int], Hop]) -> None:
+        self._hop_to = hop_to
         self._held: dict[str, dict[Port, ExitStack]] = {}
         self._kernel: Netlink | None = None  # kept open, because closing takes the kernel about 10 ms
 
@@ -154,6 +154,10 @@ class Reservations:
     def is_listening(self) -> bool:
         """Whether any host port is currently reserved."""
         return any(self._held.values())
+
+    def lowest_port(self) -> int:
+        """Return the lowest host port that can be published without a shift. Raises OSError."""
+        return host_access.lowest_host_port()
 
     def choose(self, owner: str, requests: list[tuple[Port, range]], lowest: int = 0) -> list[Port]:
         """Reserve a host port for each request. Ports below ``lowest`` are replaced by unprivileged ports.
@@ -163,10 +167,9 @@ class Reservations:
         self.release(owner)
         if not requests:
             return []
-        self._kernel = self._kernel or Netlink(NETLINK_NETFILTER)
         taken: dict[int, list[HostPort]] = {}
         for mapping in (
-            *hostports.list_host_ports(self._kernel),
+            *self._forwarded(),
             *(to_host_port(port) for reserved in self._held.values() for port in reserved),
         ):
             taken.setdefault(mapping.host_port, []).append(mapping)
@@ -175,7 +178,7 @@ class Reservations:
             for port, choice in requests:
                 numbers = (host_access.shift_port(number, lowest) for number in choice or [0] * TRIES)
                 selected, sockets = _first_free(port, numbers, taken, partial(self._reserve, owner))
-                if not _keeps_sockets(selected, len(held)):
+                if not self._keeps_sockets(selected, len(held)):
                     sockets.close()
                 held[selected] = sockets
                 taken.setdefault(selected.host_port, []).append(to_host_port(selected))
@@ -189,7 +192,7 @@ class Reservations:
         held = self._held[owner] = {port: ExitStack() for port in ports}
         for index, port in enumerate(held):
             with suppress(EngineError):
-                if _keeps_sockets(port, index):
+                if self._keeps_sockets(port, index):
                     held[port] = self._reserve(owner, port)[1]
 
     def holder(self, port: Port) -> str:
@@ -206,12 +209,23 @@ class Reservations:
         for sockets in self._held.pop(owner, {}).values():
             sockets.close()
 
+    def _forwarded(self) -> Iterable[HostPort]:
+        """Return the ports that the kernel translates for any node of this host."""
+        self._kernel = self._kernel or Netlink(NETLINK_NETFILTER)
+        return hostports.list_host_ports(self._kernel)
+
+    def _keeps_sockets(self, port: Port, index: int) -> bool:
+        return index < SOCKETS_MAX or port.host_ip == IPV6_LOOPBACK
+
+    def _open_ipv4(self, owner: str, port: Port, sockets: ExitStack) -> int:
+        return _bind(port, sockets)
+
     def _reserve(self, owner: str, port: Port) -> tuple[Port, ExitStack]:
         """Bind sockets to a host port, letting the kernel pick the port if ``host_port`` is 0. Raises EngineError."""
         with ExitStack() as sockets:
             if port.host_ip != IPV6_LOOPBACK and not (port.protocol == "sctp" and port.host_port):
                 with _bind_errors(port):
-                    port = replace(port, host_port=_bind(port, sockets))
+                    port = replace(port, host_port=self._open_ipv4(owner, port, sockets))
             if port.host_ip in ("", IPV6_LOOPBACK) and port.protocol != "sctp":
                 # If the host has no IPv6, only a request for ::1 itself fails.
                 tolerated = () if port.host_ip else (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
@@ -219,23 +233,17 @@ class Reservations:
                     port = replace(port, host_port=self._relay(owner, port, sockets))
             return port, sockets.pop_all()
 
-    def _relay(self, owner: str, port: Port, sockets: ExitStack) -> int:
-        """Relay a port of ``::1`` until ``sockets`` closes, and return its number. Raises OSError."""
-        side = Side()
-        endpoint = (IPV6_LOOPBACK, port.host_port)
+    def _relay(self, owner: str, port: Port, sockets: ExitStack, address: str = IPV6_LOOPBACK) -> int:
+        """Relay a port of ``address`` until ``sockets`` closes, and return its number. Raises OSError."""
         relay = Relay(
-            side,
+            Side(),
             to_host_port(port).protocol,
-            endpoint,
-            lambda *_: Hop(side, (self._address_of(owner), port.container_port)),
+            (address, port.host_port),
+            lambda *_: self._hop_to(owner, port.container_port),
             resets=False,
         )
         sockets.callback(relay.close)
         return relay.endpoint[1]
-
-
-def _keeps_sockets(port: Port, index: int) -> bool:
-    return index < SOCKETS_MAX or port.host_ip == IPV6_LOOPBACK
 
 
 def _first_free(

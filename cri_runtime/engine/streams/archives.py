@@ -94,10 +94,9 @@ def _record(root: int, requested: dict[Rel, tuple[Owner, int]]) -> None:
         ):
             is_in_volume = owner_records.is_volume(fd_path(parent)) and procfs.mount_id(parent) == procfs.mount_id(fd)
             if is_in_volume or procfs.mount_id(fd) == root_mount:
-                st = os.fstat(fd)
-                owner_records.write(fd_path(fd), st, owner)
-                if stat.S_ISREG(st.st_mode) and mode & _SET_IDS:  # it has lost these bits with its owner
+                if stat.S_ISREG(os.fstat(fd).st_mode) and mode & _SET_IDS:  # it has lost these bits with its owner
                     Path(fd_path(fd)).chmod(mode)
+                owner_records.record_owner(rel[-1], owner, parent)
 
 
 def _decompressed(archive: BinaryIO) -> Iterator[bytes]:

@@ -24,7 +24,8 @@ from knarr.cri_runtime.engine.streams.archives import pack_path, unpack_archive
 from knarr.cri_runtime.engine.volumes import Volumes
 from knarr.cri_runtime.id_emulation.old_records import prepare_export
 from knarr.cri_runtime.images.layers.changes import changes_in
-from knarr.cri_runtime.pod.rootfs import Bind, mount_root
+from knarr.cri_runtime.pod.isolation import ISOLATION
+from knarr.cri_runtime.pod.mounted_root import Bind
 from knarr.formats.rfc3339 import docker_time
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held, openat2
@@ -55,11 +56,14 @@ class Files:
         self._volumes = volumes
 
     @asynccontextmanager
-    async def root_of(self, container: Container, durable: bool = False) -> AsyncIterator[int]:
+    async def root_of(
+        self, container: Container, path: str, has_contents: bool = False, durable: bool = False
+    ) -> AsyncIterator[int]:
         """Yield a file descriptor for the container's root directory, with its volumes mounted.
 
-        A stopped container cannot be started or removed while its root is open. If ``durable`` is true, changes to a
-        stopped container are synced to disk afterwards.
+        The caller may use only ``path``, and what is below it if ``has_contents``. If ``durable`` is true, the caller
+        may add files, and those of a stopped container are synced to disk afterwards. A stopped container cannot be
+        started or removed while its root is open.
         """
         async with AsyncExitStack() as stack:
             self._volumes.announce(container, "mount")
@@ -79,12 +83,14 @@ class Files:
                     if durable:
                         layer = Path((await self._runtime.layout(container.cri_id)).upper_dir)
                         stack.push_async_callback(in_thread, partial(sync_tree, layer, time.time_ns()))
-                    root = await self._mount_root(container, stack)
+                    root = await self._mount_root(container, stack, clean_path(path), has_contents, durable)
                 else:
                     await locked.aclose()
             yield root
 
-    async def _mount_root(self, container: Container, stack: AsyncExitStack) -> int:
+    async def _mount_root(
+        self, container: Container, stack: AsyncExitStack, path: str, has_contents: bool, is_writing: bool
+    ) -> int:
         layout = await self._runtime.layout(container.cri_id)
         binds: list[Bind] = []
         for mount in container.mounts:
@@ -95,7 +101,11 @@ class Files:
                 source = resolve_subpath(Path(volume), mount.subpath)
             if mount.kind != "tmpfs" and source.exists():
                 binds.append((str(source), mount.target, mount.readonly))
-        return await _open_tree(stack, mount_root(layout, binds, writable=not container.host["ReadonlyRootfs"]))
+        is_readonly = container.host["ReadonlyRootfs"]
+        if is_writing and not ISOLATION.shows_running_root:  # the tree cannot tell, because it is a copy
+            _require_writable(path, is_readonly, binds)
+        writable = is_writing and not (is_readonly and ISOLATION.shows_running_root)
+        return await _open_tree(stack, ISOLATION.open_root(layout, binds, path, has_contents, writable))
 
     async def put(self, container: Container, path: str, archive: BinaryIO, as_user: bool, replace: bool) -> None:
         """Extract a tar archive into the container's directory ``path``. Raises EngineError, OSError.
@@ -103,7 +113,7 @@ class Files:
         If ``as_user`` is true, the container's user owns the files. ``replace`` allows a file to replace a directory,
         and the reverse.
         """
-        async with self.root_of(container, durable=True) as root:
+        async with self.root_of(container, path, durable=True) as root:
             stat_of(container, root, path)
             try:
                 with Held(openat2(root, clean_path(path), O_PATH | os.O_DIRECTORY)) as directory:
@@ -139,7 +149,8 @@ class Files:
         """Yield a read-only file descriptor for the container's root, without mounts. Raises CallFailed, OSError."""
         async with AsyncExitStack() as stack:
             async with container.lock:
-                root = await _open_tree(stack, mount_root(await self._runtime.layout(container.cri_id)))
+                layout = await self._runtime.layout(container.cri_id)
+                root = await _open_tree(stack, ISOLATION.open_root(layout, (), "/", True, False))
             yield root
 
     async def changes(self, container: Container) -> list[Change]:
@@ -150,6 +161,12 @@ class Files:
                 changes_in, layout.upper_dir, layout.lower_dirs, runtime_paths(layout, container)
             )
         return [{"Path": path, "Kind": KINDS.index(kind)} for kind, path in changes]
+
+
+def _require_writable(path: str, is_root_readonly: bool, binds: list[Bind]) -> None:
+    covering = [bind for bind in binds if f"{path}/".startswith(f"{bind[1].rstrip('/')}/")]
+    if max(covering, key=lambda bind: len(bind[1]))[2] if covering else is_root_readonly:
+        raise BadRequest(f"{'mounted volume' if covering else 'container rootfs'} is marked read-only")
 
 
 async def _open_tree(stack: AsyncExitStack, tree: AbstractContextManager[int]) -> int:

@@ -102,6 +102,8 @@ def parse_io(text: str) -> dict[str, list[BlkioEntry]]:
 
 def _networks(pid: int) -> dict[str, NetworkStats]:
     try:
+        if procfs.namespace(pid, "net") == procfs.namespace("self", "net"):
+            return {}  # without a network namespace, the counters are those of the host
         devices = procfs.network_devices(pid)
     except OSError:
         return {}

@@ -7,7 +7,7 @@ import stat
 from knarr.cri_runtime.id_emulation import memory, paths
 from knarr.cri_runtime.id_emulation.files import File
 from knarr.cri_runtime.id_emulation.model.credentials import Credentials, require
-from knarr.cri_runtime.id_emulation.threads import Thread
+from knarr.cri_runtime.id_emulation.paths import Caller
 from knarr.linux.constants import AT_EMPTY_PATH
 
 AT_SYMLINK_NOFOLLOW = 0x100
@@ -15,18 +15,18 @@ DESCRIPTOR = 1 << 64
 """Takes the place of a path's address in a call that names its file by a descriptor, such as fchmod(2)."""
 
 
-def file_at(thread: Thread, dirfd: int, address: int, flags: int = 0, who: Credentials | None = None) -> File:
+def file_at(thread: Caller, dirfd: int, address: int, flags: int = 0, who: Credentials | None = None) -> File:
     """Return the file that a call such as fstatat(2) names."""
     if address == DESCRIPTOR:
         require(dirfd & paths.INT != paths.CWD, errno.EBADF)
     elif address or not flags & AT_EMPTY_PATH:
         path = memory.read_string(thread.tid, address)
         if path or not flags & AT_EMPTY_PATH:
-            return paths.find(thread, dirfd, path, not flags & AT_SYMLINK_NOFOLLOW, who)
-    return File(paths.open_descriptor(thread, dirfd), thread, who or thread.credentials)
+            return thread.find(dirfd, path, not flags & AT_SYMLINK_NOFOLLOW, who)
+    return thread.descriptor(dirfd, who)
 
 
-def opened_file_at(thread: Thread, dirfd: int, address: int, flags: int) -> File:
+def opened_file_at(thread: Caller, dirfd: int, address: int, flags: int) -> File:
     """Like :func:`file_at`, for the calls that refuse a descriptor which was opened with O_PATH."""
     file = file_at(thread, dirfd, address, flags)
     if address == DESCRIPTOR:  # the mode of the link shows for what the file is open
@@ -34,9 +34,9 @@ def opened_file_at(thread: Thread, dirfd: int, address: int, flags: int) -> File
     return file
 
 
-def place_at(thread: Thread, dirfd: int, address: int) -> paths.Place:
+def place_at(thread: Caller, dirfd: int, address: int) -> paths.Place:
     """Return the directory entry that a call such as unlinkat(2) names."""
-    return paths.locate(thread, dirfd, memory.read_string(thread.tid, address))
+    return thread.locate(dirfd, memory.read_string(thread.tid, address))
 
 
 class Changing:
@@ -52,4 +52,4 @@ class Changing:
 
     def __exit__(self, _: object, err: BaseException | None, __: object) -> None:
         if isinstance(err, PermissionError):
-            require(not os.fstatvfs(self._file.fd).f_flag & os.ST_RDONLY, errno.EROFS)
+            require(not self._file.is_readonly, errno.EROFS)

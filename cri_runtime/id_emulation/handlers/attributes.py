@@ -12,8 +12,7 @@ from knarr.cri_runtime.id_emulation.handlers.arguments import AT_SYMLINK_NOFOLLO
 from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.id_emulation.model.permissions import READ
-from knarr.cri_runtime.id_emulation.paths import INT
-from knarr.cri_runtime.id_emulation.threads import Thread
+from knarr.cri_runtime.id_emulation.paths import INT, Caller
 from knarr.linux import owner_records
 from knarr.linux.constants import AT_EMPTY_PATH
 
@@ -23,34 +22,37 @@ TIMESPECS, TIMEVALS, SECONDS = ("=4q", 1), ("=4q", 1000), ("=2q", 0)
 TIMESPECS_32, TIMEVALS_32, SECONDS_32 = ("=4i", 1), ("=4i", 1000), ("=2i", 0)
 _FLAGS = AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH
 _USES_ALL_XATTRS = permissions.DAC_OVERRIDE | permissions.FOWNER | permissions.SETFCAP
+_SHOWN_NAMES = {owner_records.CAPABILITIES: "security.capability"}
 _HIDDEN = owner_records.PREFIX.encode()
 
 
-def fchmodat(thread: Thread, dirfd: int, path: int, mode: int, flags: int, *_: int) -> int | None:
+def fchmodat(thread: Caller, dirfd: int, path: int, mode: int, flags: int, *_: int) -> int | None:
     require(not flags & INT & ~_FLAGS, errno.EINVAL)
     file = opened_file_at(thread, dirfd, path, flags)
     if stat.S_ISLNK(file.mode) or not file.keeps_owner:
         return None
     with Changing(file):
         mode = permissions.new_mode(thread.credentials, file, mode & 0o7777)
-    os.chmod(file.path, mode)
+    file.writable().set_mode(mode)
     _note_change(file)
     return 0
 
 
-def fchownat(thread: Thread, dirfd: int, path: int, uid: int, gid: int, flags: int, *_: int) -> int:
+def fchownat(thread: Caller, dirfd: int, path: int, uid: int, gid: int, flags: int, *_: int) -> int:
     require(not flags & INT & ~_FLAGS, errno.EINVAL)
     file = opened_file_at(thread, dirfd, path, flags)
     if not file.keeps_owner:  # it already belongs to whoever uses it
         return 0
     with Changing(file):
         owner, mode = permissions.new_owner(thread.credentials, file, uid & INT, gid & INT)
+    file = file.writable()
     # This copies the file to the writable layer and removes its capabilities, as any chown does.
     os.chown(file.path, -1, -1)
+    file.drop_capabilities()
     if owner != file.record.owner or file.record.is_open:
         file.set_owner(owner)
     if file.mode & stat.S_ISGID and not stat.S_ISDIR(file.mode):
-        os.chmod(file.path, mode)
+        file.set_mode(mode)
     _note_change(file)
     return 0
 
@@ -60,9 +62,9 @@ def _note_change(file: File) -> None:
         paths.forget_directories()
 
 
-def set_times(thread: Thread, dirfd: int, path: int, address: int, flags: int, layout: tuple[str, int]) -> int | None:
+def set_times(thread: Caller, dirfd: int, path: int, address: int, flags: int, layout: tuple[str, int]) -> int | None:
     """Handle utimensat(2) and its predecessors."""
-    times = _read_times(thread, address, *layout) if address else [(0, UTIME_NOW)] * 2
+    times = read_times(thread, address, *layout) if address else [(0, UTIME_NOW)] * 2
     fractions = {fraction for _, fraction in times}
     is_valid = all(0 <= fraction < 10**9 for fraction in fractions - {UTIME_NOW, UTIME_OMIT})
     if fractions == {UTIME_OMIT} or not is_valid or flags & INT & ~_FLAGS:
@@ -75,18 +77,19 @@ def set_times(thread: Thread, dirfd: int, path: int, address: int, flags: int, l
         return None
     seconds, fraction = times[1]
     modified = {UTIME_NOW: time.time_ns(), UTIME_OMIT: file.st.st_mtime_ns}.get(fraction, seconds * 10**9 + fraction)
-    os.utime(file.path, ns=(file.st.st_atime_ns, modified))  # the access time holds the owner
+    os.utime(file.writable().path, ns=(file.st.st_atime_ns, modified))  # the access time holds the owner
     return 0
 
 
-def _read_times(thread: Thread, address: int, layout: str, unit_ns: int) -> list[tuple[int, int]]:
+def read_times(thread: Caller, address: int, layout: str, unit_ns: int) -> list[tuple[int, int]]:
+    """Return the access time and the modification time in a call, each as seconds and nanoseconds."""
     numbers = struct.unpack(layout, memory.read(thread.tid, address, struct.calcsize(layout)))
     if not unit_ns:
         return [(seconds, 0) for seconds in numbers]
     return [(numbers[0], numbers[1] * unit_ns), (numbers[2], numbers[3] * unit_ns)]
 
 
-def use_xattr(thread: Thread, dirfd: int, path: int, flags: int, address: int, wanted: int) -> None:
+def use_xattr(thread: Caller, dirfd: int, path: int, flags: int, address: int, wanted: int) -> None:
     """Handle a call that reads, sets or removes an extended attribute."""
     name = memory.read_string(thread.tid, address)
     require(not name.startswith(_HIDDEN), errno.ENODATA if wanted == READ else errno.EPERM)
@@ -100,9 +103,9 @@ def use_xattr(thread: Thread, dirfd: int, path: int, flags: int, address: int, w
     return _note_change(file)  # an ACL sets the mode
 
 
-def list_xattrs(thread: Thread, dirfd: int, path: int, flags: int, address: int, size: int) -> int:
+def list_xattrs(thread: Caller, dirfd: int, path: int, flags: int, address: int, size: int) -> int:
     file = opened_file_at(thread, dirfd, path, flags)
-    names = [os.fsencode(name) for name in os.listxattr(file.path)]
+    names = [os.fsencode(_SHOWN_NAMES.get(name, name)) for name in os.listxattr(file.path)]
     text = b"".join(name + b"\0" for name in names if not name.startswith(_HIDDEN))
     if size and text:
         require(len(text) <= size, errno.ERANGE)

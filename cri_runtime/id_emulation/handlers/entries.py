@@ -15,8 +15,7 @@ from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.id_emulation.model.permissions import DAC_OVERRIDE, EXECUTE, FOWNER, WRITE
 from knarr.cri_runtime.id_emulation.mounts import RECORDED
-from knarr.cri_runtime.id_emulation.paths import Place
-from knarr.cri_runtime.id_emulation.threads import Thread
+from knarr.cri_runtime.id_emulation.paths import Caller, Place
 from knarr.linux.constants import AT_EMPTY_PATH, O_PATH
 from knarr.linux.owner_records import ROOT, Owner
 from knarr.linux.paths import Held
@@ -28,7 +27,7 @@ _CHANGES_ALL = DAC_OVERRIDE | FOWNER
 _DOTS = (b".", b"..")
 
 
-def plan_creation(thread: Thread, directory: File, mode: int) -> tuple[Owner, int] | None:
+def plan_creation(thread: Caller, directory: File, mode: int) -> tuple[Owner, int] | None:
     """Check that a thread may create a file, and return its owner and mode, or None if it needs no record."""
     with Changing(directory):
         owner, mode = permissions.new_file(thread.credentials, directory, mode)
@@ -39,7 +38,7 @@ def plan_creation(thread: Thread, directory: File, mode: int) -> tuple[Owner, in
     return owner, mode
 
 
-def create(thread: Thread, place: Place, mode: int, make: Callable[[int], object]) -> int | None:
+def create(thread: Caller, place: Place, mode: int, make: Callable[[int], object]) -> int | None:
     """Create a file that is not opened. ``make`` does that with the mode that it gets."""
     require(place.file is None, errno.EEXIST)
     require(stat.S_ISDIR(mode) or not place.has_slash, errno.ENOENT)
@@ -56,13 +55,13 @@ def create(thread: Thread, place: Place, mode: int, make: Callable[[int], object
     return 0
 
 
-def mkdirat(thread: Thread, dirfd: int, path: int, mode: int, *_: int) -> int | None:
+def mkdirat(thread: Caller, dirfd: int, path: int, mode: int, *_: int) -> int | None:
     place = place_at(thread, dirfd, path)
     mode = stat.S_IFDIR | mode & 0o1777
     return create(thread, place, mode, lambda mode: os.mkdir(place.name, mode, dir_fd=place.directory.fd))
 
 
-def mknodat(thread: Thread, dirfd: int, path: int, mode: int, device: int, *_: int) -> int | None:
+def mknodat(thread: Caller, dirfd: int, path: int, mode: int, device: int, *_: int) -> int | None:
     place = place_at(thread, dirfd, path)
     kind = stat.S_IFMT(mode & 0xFFFF)
     if kind not in (0, stat.S_IFREG, stat.S_IFIFO, stat.S_IFSOCK):  # the kernel refuses devices in a user namespace
@@ -72,14 +71,14 @@ def mknodat(thread: Thread, dirfd: int, path: int, mode: int, device: int, *_: i
     return create(thread, place, mode & 0xFFFF, lambda mode: os.mknod(place.name, mode, dir_fd=place.directory.fd))
 
 
-def symlinkat(thread: Thread, target: int, dirfd: int, path: int, *_: int) -> int | None:
+def symlinkat(thread: Caller, target: int, dirfd: int, path: int, *_: int) -> int | None:
     text = memory.read_string(thread.tid, target)
     require(text, errno.ENOENT)
     place = place_at(thread, dirfd, path)
     return create(thread, place, stat.S_IFLNK, lambda _: os.symlink(text, place.name, dir_fd=place.directory.fd))
 
 
-def linkat(thread: Thread, old_dirfd: int, old: int, dirfd: int, path: int, flags: int, *_: int) -> None:
+def linkat(thread: Caller, old_dirfd: int, old: int, dirfd: int, path: int, flags: int, *_: int) -> None:
     who = thread.credentials
     if who.effective & _CHANGES_ALL == _CHANGES_ALL:
         return
@@ -93,7 +92,7 @@ def linkat(thread: Thread, old_dirfd: int, old: int, dirfd: int, path: int, flag
             permissions.check_access(who, place.directory, WRITE | EXECUTE)
 
 
-def unlinkat(thread: Thread, dirfd: int, path: int, flags: int, *_: int) -> None:
+def unlinkat(thread: Caller, dirfd: int, path: int, flags: int, *_: int) -> None:
     who = thread.credentials
     if who.effective & _CHANGES_ALL != _CHANGES_ALL:
         place = place_at(thread, dirfd, path)
@@ -104,7 +103,7 @@ def unlinkat(thread: Thread, dirfd: int, path: int, flags: int, *_: int) -> None
         paths.forget_directories()
 
 
-def renameat(thread: Thread, old_dirfd: int, old_path: int, dirfd: int, path: int, flags: int, *_: int) -> None:
+def renameat(thread: Caller, old_dirfd: int, old_path: int, dirfd: int, path: int, flags: int, *_: int) -> None:
     who = thread.credentials
     if who.effective & _CHANGES_ALL == _CHANGES_ALL:
         return paths.forget_directories()

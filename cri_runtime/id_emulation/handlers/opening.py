@@ -16,10 +16,10 @@ from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import Program, require
 from knarr.cri_runtime.id_emulation.model.permissions import DAC_OVERRIDE, EXECUTE, FOWNER, READ, WRITE
 from knarr.cri_runtime.id_emulation.mounts import PROC
-from knarr.cri_runtime.id_emulation.paths import INT, Place
-from knarr.cri_runtime.id_emulation.threads import Thread
+from knarr.cri_runtime.id_emulation.paths import INT, Caller, Place
 from knarr.linux import procfs
 from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT
+from knarr.linux.owner_records import CAPABILITIES
 from knarr.linux.paths import Held, openat2
 
 O_NOATIME, _O_TMPFILE = 0o1000000, 0o20000000
@@ -31,18 +31,18 @@ _OPEN_HOW = struct.Struct("=3Q")
 _SET_IDS = stat.S_ISUID | stat.S_ISGID
 
 
-def openat(thread: Thread, dirfd: int, address: int, flags: int, mode: int, *_: int) -> NewDescriptor | None:
+def openat(thread: Caller, dirfd: int, address: int, flags: int, mode: int, *_: int) -> NewDescriptor | None:
     return _open(thread, dirfd, memory.read_string(thread.tid, address), flags & INT, mode)
 
 
-def open_restricted(thread: Thread, dirfd: int, address: int, how: int, *_: int) -> NewDescriptor | None:
+def open_restricted(thread: Caller, dirfd: int, address: int, how: int, *_: int) -> NewDescriptor | None:
     """Handle openat2(2)."""
     flags, mode, resolve = _OPEN_HOW.unpack(memory.read(thread.tid, how, _OPEN_HOW.size))
     require(flags <= INT and mode <= (0o7777 if flags & (os.O_CREAT | _O_TMPFILE) else 0), errno.EINVAL)
     path = memory.read_string(thread.tid, address)
     if not resolve:
         return _open(thread, dirfd, path, flags, mode)
-    start = File(paths.open_descriptor(thread, dirfd), thread, thread.credentials)
+    start = thread.descriptor(dirfd)
     if flags & (os.O_CREAT | _O_TMPFILE):
         # The emulator may create the file, so the kernel must judge the restrictions first.
         with suppress(FileNotFoundError):
@@ -51,7 +51,7 @@ def open_restricted(thread: Thread, dirfd: int, address: int, how: int, *_: int)
 
 
 def _open(
-    thread: Thread, dirfd: int, path: bytes, flags: int, mode: int, root: File | None = None
+    thread: Caller, dirfd: int, path: bytes, flags: int, mode: int, root: File | None = None
 ) -> NewDescriptor | None:
     who = thread.credentials
     may_create = flags & (os.O_CREAT | _O_TMPFILE) and not flags & O_PATH
@@ -61,7 +61,7 @@ def _open(
     follows = not flags & os.O_NOFOLLOW
     if may_create and flags & os.O_CREAT:
         require(not flags & os.O_DIRECTORY, errno.EINVAL)
-        place = paths.locate(thread, dirfd, path, follows and not flags & os.O_EXCL, root=root)
+        place = thread.locate(dirfd, path, follows and not flags & os.O_EXCL, root=root)
         require(not place.has_slash, errno.EISDIR)
         if place.file is None:
             try:
@@ -73,21 +73,22 @@ def _open(
             return None
         permissions.check_reopening(who, place.directory, file, paths.PROTECTIONS)
     elif root:
-        file = paths.locate(thread, dirfd, path, follows, root=root).existing()
+        file = thread.locate(dirfd, path, follows, root=root).existing()
     else:
-        file = paths.find(thread, dirfd, path, follows)
+        file = thread.find(dirfd, path, follows)
     if flags & O_PATH:
         return None
     if flags & _O_TMPFILE:
         require(stat.S_ISDIR(file.mode), errno.ENOTDIR)
         return _create(thread, Place(file, b".", None, False), flags, mode)
-    _check_opening(file, flags)
+    check_opening(file, flags)
     if is_status and file.kind == PROC and not flags & _ACCESS_MODE:
         return processes.open_status(file, bool(flags & os.O_CLOEXEC))
     return None
 
 
-def _check_opening(file: File, flags: int) -> None:
+def check_opening(file: File, flags: int) -> None:
+    """Check that a thread may open an existing file with these flags."""
     wanted = _WANTED[flags & _ACCESS_MODE] | (WRITE if flags & os.O_TRUNC else 0)
     is_directory = stat.S_ISDIR(file.mode)
     if stat.S_ISLNK(file.mode) or (wanted & WRITE if is_directory else flags & os.O_DIRECTORY):
@@ -100,7 +101,7 @@ def _check_opening(file: File, flags: int) -> None:
     require(not flags & O_NOATIME or permissions.acts_as_owner(file.who, file))
 
 
-def _create(thread: Thread, place: Place, flags: int, mode: int) -> NewDescriptor | None:
+def _create(thread: Caller, place: Place, flags: int, mode: int) -> NewDescriptor | None:
     if (plan := plan_creation(thread, place.directory, mode & 0o7777)) is None:
         return None
     owner, mode = plan
@@ -116,12 +117,12 @@ def _create(thread: Thread, place: Place, flags: int, mode: int) -> NewDescripto
     return NewDescriptor(os.dup(fd), bool(flags & os.O_CLOEXEC))
 
 
-def may_wait(thread: Thread, dirfd: int, address: int, flags: int, *_: int) -> bool:
+def may_wait(thread: Caller, dirfd: int, address: int, flags: int, *_: int) -> bool:
     """Return whether openat(2) may wait in the kernel, for the other end of a pipe."""
     return not flags & os.O_NONBLOCK and stat.S_ISFIFO(file_at(thread, dirfd, address).mode)
 
 
-def execveat(thread: Thread, dirfd: int, path: int, flags: int) -> None:
+def execveat(thread: Caller, dirfd: int, path: int, flags: int) -> None:
     who = thread.credentials
     thread.is_set_up = True
     thread.after_exec = None
@@ -132,14 +133,15 @@ def execveat(thread: Thread, dirfd: int, path: int, flags: int) -> None:
     if not thread.is_traced:
         thread.table.adopt_relatives(thread)
         thread.image = procfs.read(thread.tid, "auxv")
-    thread.after_exec = who.execute(_privileges_of(file))
+    thread.after_exec = who.execute(privileges_of(file))
 
 
-def _privileges_of(file: File) -> Program:
+def privileges_of(file: File) -> Program:
+    """Return the privileges that executing a file grants."""
     capabilities = b""
-    if "security.capability" in file.xattrs():
-        capabilities = os.getxattr(file.path, "security.capability")
-    if not (capabilities or file.mode & _SET_IDS) or file.st.st_uid or os.fstatvfs(file.fd).f_flag & os.ST_NOSUID:
+    if CAPABILITIES in file.xattrs():
+        capabilities = os.getxattr(file.path, CAPABILITIES)
+    if not (capabilities or file.mode & _SET_IDS) or not file.keeps_owner or os.fstatvfs(file.fd).f_flag & os.ST_NOSUID:
         return Program()
     with Held(os.open(file.path, os.O_RDONLY)) as opened:
         is_script = os.read(opened, 2) == b"#!"

@@ -39,7 +39,7 @@ def signal_one(thread: Thread, target: int, number: int, *_: int) -> None:
     """Handle a call that sends a signal to one process or thread."""
     if not thread.credentials.effective & permissions.KILL and signed(target) > 0:
         other = thread.table.with_inner_id(thread, signed(target))
-        require(other is None or _may_signal(thread, other, number & INT))
+        require(other is None or may_signal_thread(thread, other, number & INT))
 
 
 def signal_pidfd(thread: Thread, pidfd: int, number: int, *_: int) -> None:
@@ -54,7 +54,7 @@ def kill(thread: Thread, target: int, number: int, *_: int) -> int | None:
         signal_one(thread, target, number)
         return None
     receivers = _receivers(thread, target)
-    allowed = [other for other in receivers if _may_signal(thread, other, number)]
+    allowed = [other for other in receivers if may_signal_thread(thread, other, number)]
     if len(allowed) == len(receivers):
         return None
     require(allowed or target == -1)
@@ -85,7 +85,8 @@ def _inner_group(thread: Thread) -> int:
     return int(procfs.status(thread.tid)["NSpgid"].split()[-1])
 
 
-def _may_signal(thread: Thread, other: Thread, number: int) -> bool:
+def may_signal_thread(thread: Thread, other: Thread, number: int) -> bool:
+    """Return whether one thread may send a signal to another."""
     if permissions.may_signal(thread.credentials, other.credentials) or thread.identity.pid == other.identity.pid:
         return True
     return number == signal.SIGCONT and procfs.Stat(thread.tid).session == procfs.Stat(other.tid).session
@@ -139,8 +140,13 @@ def open_status(file: File, closes_on_exec: bool) -> NewDescriptor | None:
     shown = _status_lines(process.credentials)
     with open(file.path, "rb", buffering=0) as original:
         lines = [shown.get(line.partition(b":")[0], line) for line in original.read().split(b"\n")]
-    with Held(compat.memfd_create("status")) as copy:
-        os.write(copy, b"\n".join(lines))
+    return open_text(b"\n".join(lines), closes_on_exec)
+
+
+def open_text(text: bytes, closes_on_exec: bool) -> NewDescriptor:
+    """Return a read-only file with this content."""
+    with Held(compat.memfd_create("text")) as copy:
+        os.write(copy, text)
         return NewDescriptor(os.open(str(copy), os.O_RDONLY), closes_on_exec)
 
 

@@ -12,9 +12,8 @@ from knarr.cri_runtime.id_emulation import memory, paths
 from knarr.cri_runtime.id_emulation.handlers import entries
 from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import mask_of, require
-from knarr.cri_runtime.id_emulation.paths import CWD, INT
+from knarr.cri_runtime.id_emulation.paths import CWD, INT, Caller
 from knarr.cri_runtime.id_emulation.peers import CLIENT, SERVER
-from knarr.cri_runtime.id_emulation.threads import Thread
 from knarr.linux import compat, procfs
 from knarr.linux.constants import AF_PACKET, O_PATH, SO_PEERCRED
 from knarr.linux.libc import syscall
@@ -29,12 +28,12 @@ _PEER = struct.Struct("=iII")
 _INTERNET = (socket.AF_INET, socket.AF_INET6)
 
 
-def open_raw(thread: Thread, family: int, *_: int) -> None:
+def open_raw(thread: Caller, family: int, *_: int) -> None:
     """Handle socket(2) for a raw or a packet socket."""
     require(family & INT not in (*_INTERNET, AF_PACKET) or thread.credentials.effective & NET_RAW)
 
 
-def _read_address(thread: Thread, address: int, size: int) -> tuple[int, bytes]:
+def _read_address(thread: Caller, address: int, size: int) -> tuple[int, bytes]:
     """Return the family and the bytes of a socket address. The family is 0 if the kernel will refuse the address."""
     if not _FAMILY.size < size & INT <= _ADDRESS_BYTES_MAX:
         return 0, b""
@@ -47,19 +46,19 @@ def _path_in(address: bytes) -> bytes:
     return address[_FAMILY.size :].partition(b"\0")[0]
 
 
-def _duplicate(thread: Thread, fd: int) -> Held:
+def _duplicate(thread: Caller, fd: int) -> Held:
     with Held(compat.pidfd_open(thread.identity.pid)) as process:
         return Held(syscall("pidfd_getfd", process, fd & INT, 0))
 
 
-def bind(thread: Thread, fd: int, address: int, size: int, *_: int) -> int | None:
+def bind(thread: Caller, fd: int, address: int, size: int, *_: int) -> int | None:
     family, data = _read_address(thread, address, size)
     if family in _INTERNET and len(data) >= _PORT.size and not thread.credentials.effective & NET_BIND_SERVICE:
         (port,) = _PORT.unpack_from(data)
         require(not port or port >= int(procfs.read("", "sys/net/ipv4/ip_unprivileged_port_start")), errno.EACCES)
     if family != socket.AF_UNIX or not (path := _path_in(data)):
         return None
-    place = paths.locate(thread, CWD, path)
+    place = thread.locate(CWD, path)
     require(place.file is None, errno.EADDRINUSE)
 
     def make(_: int) -> None:
@@ -75,7 +74,7 @@ def bind(thread: Thread, fd: int, address: int, size: int, *_: int) -> int | Non
 
 
 @contextmanager
-def _directories_of(thread: Thread) -> Iterator[None]:
+def _directories_of(thread: Caller) -> Iterator[None]:
     """Use the thread's root and working directory for the duration of the block."""
     with (
         Held(os.open("/", O_PATH)) as own_root,
@@ -96,28 +95,28 @@ def _enter(root: int, directory: int) -> None:
     os.fchdir(directory)
 
 
-def connect(thread: Thread, _fd: int, address: int, size: int, *_: int) -> None:
+def connect(thread: Caller, _fd: int, address: int, size: int, *_: int) -> None:
     family, data = _read_address(thread, address, size)
     if family == socket.AF_UNIX:
         thread.table.peers.publish(thread.identity, CLIENT, thread.credentials)
         if (path := _path_in(data)) and not thread.credentials.effective & permissions.DAC_OVERRIDE:
-            permissions.check_access(thread.credentials, paths.find(thread, CWD, path), permissions.WRITE)
+            permissions.check_access(thread.credentials, thread.find(CWD, path), permissions.WRITE)
 
 
-def may_wait(thread: Thread, fd: int, *_: int) -> bool:
+def may_wait(thread: Caller, fd: int, *_: int) -> bool:
     """Return whether connect(2) may wait in the kernel."""
     return not int(procfs.status(thread.tid, f"fdinfo/{fd & INT}")["flags"], 8) & os.O_NONBLOCK
 
 
-def listen(thread: Thread, *_: int) -> None:
+def listen(thread: Caller, *_: int) -> None:
     thread.table.peers.publish(thread.identity, SERVER, thread.credentials)
 
 
-def socketpair(thread: Thread, *_: int) -> None:
+def socketpair(thread: Caller, *_: int) -> None:
     thread.table.peers.publish(thread.identity, CLIENT, thread.credentials)
 
 
-def describe_peer(thread: Thread, fd: int, _level: int, option: int, address: int, size: int, *_: int) -> int | None:
+def describe_peer(thread: Caller, fd: int, _level: int, option: int, address: int, size: int, *_: int) -> int | None:
     """Handle getsockopt(2) for SO_PEERCRED and SO_PEERGROUPS."""
     require(option & INT == SO_PEERCRED, errno.ENOPROTOOPT)  # programs then look up the user's groups
     with _duplicate(thread, fd) as copy, socket.socket(fileno=os.dup(copy)) as sock:

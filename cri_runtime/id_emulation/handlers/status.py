@@ -13,8 +13,7 @@ from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import mask_of, require
 from knarr.cri_runtime.id_emulation.model.permissions import EXECUTE, SEARCHES_ALL, WRITE
 from knarr.cri_runtime.id_emulation.mounts import PROC
-from knarr.cri_runtime.id_emulation.paths import INT
-from knarr.cri_runtime.id_emulation.threads import Thread
+from knarr.cri_runtime.id_emulation.paths import INT, Caller
 from knarr.cri_runtime.linux.ptrace import MACHINE
 from knarr.linux.constants import AT_EMPTY_PATH
 from knarr.linux.libc import check, prepared_syscall
@@ -25,9 +24,10 @@ _SYS_CHROOT = mask_of("SYS_CHROOT")
 
 _OWNER = struct.Struct("=II")
 _TIME_BYTES = 16
-_STAT = (144, 28, 72, 88) if MACHINE == "x86_64" else (128, 24, 72, 88)
-"""The size of ``struct stat``, and the offsets of its owner, its access time and its modification time."""
-_STATX = (256, 20, 64, 112)
+_STAT = (144, 28, 24, 72, 88) if MACHINE == "x86_64" else (128, 24, 16, 72, 88)
+"""The size of ``struct stat``, and the offsets of its owner, its mode, its access time and its modification time."""
+_STATX = (256, 20, 28, 64, 112)
+_MODE, _IDENTITY, _STATX_INODE, _STATX_DEVICE = map(struct.Struct, ("=H", "=QQ", "=Q", "=II"))
 _STAT64 = struct.Struct("<Q4x5IQ4xqIQ6IQ" if MACHINE == "x86_64" else "<Q4x5IQ8xqI4xQ6IQ")
 """``struct stat64`` of this machine's 32-bit programs."""
 
@@ -36,49 +36,58 @@ _buffer = ctypes.create_string_buffer(256)
 _bytes = memoryview(_buffer).cast("B")
 
 
-def fstatat(thread: Thread, dirfd: int, path: int, result: int, flags: int, *_: int) -> int:
+def fstatat(thread: Caller, dirfd: int, path: int, result: int, flags: int, *_: int) -> int:
     require(not flags & INT & ~_STAT_FLAGS, errno.EINVAL)
     file = file_at(thread, dirfd, path, flags)
     check(_fstat(file.fd, _buffer), "fstat")
+    if identity := file.identity:
+        _IDENTITY.pack_into(_buffer, 0, *identity)
     return _report(thread, file, result, *_STAT)
 
 
-def extended_stat(thread: Thread, dirfd: int, path: int, flags: int, mask: int, result: int, *_: int) -> int:
+def extended_stat(thread: Caller, dirfd: int, path: int, flags: int, mask: int, result: int, *_: int) -> int:
     require(not flags & INT & ~_STAT_FLAGS, errno.EINVAL)
     file = file_at(thread, dirfd, path, flags)
     check(statx(file.fd, b"", AT_EMPTY_PATH | flags & AT_STATX_SYNC_TYPE, mask & INT, _buffer), "statx")
+    if identity := file.identity:
+        _STATX_INODE.pack_into(_buffer, 32, identity[1])
+        _STATX_DEVICE.pack_into(_buffer, 136, os.major(identity[0]), os.minor(identity[0]))
     return _report(thread, file, result, *_STATX)
 
 
-def _report(thread: Thread, file: File, address: int, size: int, owner: int, accessed: int, modified: int) -> int:
+def _report(
+    thread: Caller, file: File, address: int, size: int, owner: int, mode: int, accessed: int, modified: int
+) -> int:
     record = file.record
     _OWNER.pack_into(_buffer, owner, *record.owner)
+    if record.mode is not None:
+        _MODE.pack_into(_buffer, mode, file.mode)
     if record.is_in_time:
         _bytes[accessed : accessed + _TIME_BYTES] = _bytes[modified : modified + _TIME_BYTES]
     memory.write(thread.tid, address, _bytes[:size])
     return 0
 
 
-def fstatat64(thread: Thread, dirfd: int, path: int, result: int, flags: int, *_: int) -> int:
+def fstatat64(thread: Caller, dirfd: int, path: int, result: int, flags: int, *_: int) -> int:
     file = file_at(thread, dirfd, path, flags)
     st = file.st
     times_ns = st.st_mtime_ns if file.record.is_in_time else st.st_atime_ns, st.st_mtime_ns, st.st_ctime_ns
     times = [part & INT for time_ns in times_ns for part in divmod(time_ns, 10**9)]
-    identity = st.st_dev, st.st_ino & INT, st.st_mode, st.st_nlink, *file.record.owner, st.st_rdev
+    identity = st.st_dev, st.st_ino & INT, file.mode, st.st_nlink, *file.record.owner, st.st_rdev
     memory.write(
         thread.tid, result, _STAT64.pack(*identity, st.st_size, st.st_blksize, st.st_blocks, *times, st.st_ino)
     )
     return 0
 
 
-def faccessat(thread: Thread, dirfd: int, path: int, wanted: int, flags: int, *_: int) -> None:
+def faccessat(thread: Caller, dirfd: int, path: int, wanted: int, flags: int, *_: int) -> None:
     who = thread.credentials if flags & AT_EACCESS else thread.credentials.for_access()
     if not who.effective & permissions.DAC_OVERRIDE and wanted & INT <= 0o7:
         file = file_at(thread, dirfd, path, flags, who)
         permissions.check_access(who, file, wanted & INT)
 
 
-def look_up(thread: Thread, dirfd: int, path: int, flags: int = 0) -> None:
+def look_up(thread: Caller, dirfd: int, path: int, flags: int = 0) -> None:
     """Handle a call that needs no permission for the file itself, such as readlink(2)."""
     if not thread.credentials.effective & SEARCHES_ALL:
         file = file_at(thread, dirfd, path, flags)
@@ -87,27 +96,27 @@ def look_up(thread: Thread, dirfd: int, path: int, flags: int = 0) -> None:
             require(is_own or permissions.may_inspect(thread.credentials, process.credentials), errno.EACCES)
 
 
-def add_watch(thread: Thread, dirfd: int, path: int, flags: int) -> None:
+def add_watch(thread: Caller, dirfd: int, path: int, flags: int) -> None:
     """Handle inotify_add_watch(2)."""
     if not thread.credentials.effective & SEARCHES_ALL:
         permissions.check_access(thread.credentials, file_at(thread, dirfd, path, flags), permissions.READ)
 
 
-def chdir(thread: Thread, dirfd: int, path: int) -> None:
+def chdir(thread: Caller, dirfd: int, path: int) -> None:
     if not thread.credentials.effective & SEARCHES_ALL:
         directory = file_at(thread, dirfd, path)
         require(stat.S_ISDIR(directory.mode), errno.ENOTDIR)
         permissions.check_access(thread.credentials, directory, EXECUTE)
 
 
-def chroot(thread: Thread, dirfd: int, path: int) -> None:
+def chroot(thread: Caller, dirfd: int, path: int) -> None:
     chdir(thread, dirfd, path)
     if not thread.credentials.effective & _SYS_CHROOT:
         require(stat.S_ISDIR(file_at(thread, dirfd, path).mode), errno.ENOTDIR)
         raise OSError(errno.EPERM, os.strerror(errno.EPERM))
 
 
-def truncate(thread: Thread, dirfd: int, path: int) -> None:
+def truncate(thread: Caller, dirfd: int, path: int) -> None:
     if not thread.credentials.effective & permissions.DAC_OVERRIDE:
         file = file_at(thread, dirfd, path)
         if stat.S_ISREG(file.mode):

@@ -70,7 +70,7 @@ def may_access(who: Credentials, file: "Inode", wanted: int) -> bool:
             return True
     uid, gid = file.owner
     shift = 6 if uid == who.uids[FILE_SYSTEM] else 3 if who.is_in_group(gid) else 0
-    return mode >> shift & wanted == wanted
+    return file.mode >> shift & wanted == wanted  # reading the owner may have corrected the mode
 
 
 def check_access(who: Credentials, file: "Inode", wanted: int) -> None:

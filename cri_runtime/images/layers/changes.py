@@ -5,7 +5,8 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from pathlib import Path
 
-from knarr.cri_runtime.images.layers.stack import Stack, hides_lower, is_whiteout, open_layers
+from knarr.cri_runtime.images.layers.stack import Stack, hides_lower, open_layers
+from knarr.linux.layer_marks import is_whiteout
 from knarr.trees.tree import Rel, Tree
 from knarr.trees.walk import walk
 

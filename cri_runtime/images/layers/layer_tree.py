@@ -7,6 +7,7 @@ from functools import cached_property
 from pathlib import Path
 
 from knarr.cri_runtime.id_emulation.image_owners import SUFFIX, Owners, read_owners
+from knarr.linux.privileges import PRIVILEGES
 from knarr.storage.files import replace_file
 from knarr.trees.tree import Rel, Tree
 
@@ -33,7 +34,9 @@ class LayerTree(Tree):
     def lstat_in(self, parent: int, rel: Rel) -> os.stat_result:
         st = super().lstat_in(parent, rel)
         if not self.owners or (recorded := self.owners.get("/".join(rel))) is None:
-            return st
+            if not PRIVILEGES.uses_ptrace:
+                return st
+            recorded = [*PRIVILEGES.from_disk(st.st_uid, st.st_gid), stat.S_IMODE(st.st_mode)]
         uid, gid, mode = recorded
         fields = (stat.S_IFMT(st.st_mode) | mode, st.st_ino, st.st_dev, st.st_nlink, uid, gid, *st[stat.ST_SIZE :])
         return os.stat_result(fields, {"st_atime_ns": 0, "st_mtime_ns": st.st_mtime_ns, "st_rdev": st.st_rdev})

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer_tree import LayerTree
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.layer_marks import has_opaque_mark, is_whiteout
 from knarr.trees.entry import BadArchive
 from knarr.trees.keep import Keep, is_portable_xattr
 from knarr.trees.read import read_xattrs
@@ -18,18 +18,8 @@ from knarr.trees.tree import NOT_THERE, OPEN_DIRECTORY, Rel, Tree, resolve
 from knarr.trees.walk import walk
 
 LAYER_KEEPS = Keep(needs_owners=True, xattrs=is_portable_xattr, special_files=True)
-OPAQUE_XATTR = f"{'user.overlay.' if os.geteuid() else PRIVILEGES.overlay_marks}opaque"
-"""The xattr that marks a directory as opaque, so that it hides the same directory in lower layers.
-
-A non-root process always uses the prefix ``user.``, because it can read only the layers of a rootless cluster.
-"""
 DEPTH_MAX = 256
 """The maximum directory depth. It is far more than images need, but low enough for recursive functions."""
-
-
-def is_whiteout(st: os.stat_result) -> bool:
-    """Whether the file is a whiteout, which overlayfs shows as a deleted file: a character device 0/0."""
-    return stat.S_ISCHR(st.st_mode) and st.st_rdev == 0
 
 
 def check_depth(rel: Rel) -> None:
@@ -153,11 +143,3 @@ def hides_lower(tree: Tree, rel: Rel) -> bool:
     finally:
         os.close(fd)
     return False
-
-
-def has_opaque_mark(directory: int | str) -> bool:
-    """Whether a directory hides the content of the same directory in the trees below."""
-    try:
-        return os.getxattr(directory, OPAQUE_XATTR) == b"y"
-    except OSError:
-        return False

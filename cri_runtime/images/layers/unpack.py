@@ -20,9 +20,10 @@ from knarr.cri_runtime.id_emulation.image_owners import Owners
 from knarr.cri_runtime.id_emulation.old_records import ORIGIN_XATTR
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer_tree import write_owners
-from knarr.cri_runtime.images.layers.stack import LAYER_KEEPS, Stack, StackEntry, check_depth, is_whiteout, open_layers
+from knarr.cri_runtime.images.layers.stack import LAYER_KEEPS, Stack, StackEntry, check_depth, open_layers
 from knarr.cri_runtime.images.layers.whiteouts import WHITEOUT_PREFIX, Whiteouts, make_opaque
 from knarr.linux import owner_records
+from knarr.linux.layer_marks import is_whiteout
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, FILE, BadArchive, Entry
@@ -132,6 +133,12 @@ def _within_limits(layer: ChunkReader | Iterable[Entry], limits: Limits) -> Iter
         yield entry
 
 
+def _mode_on_disk(entry: Entry) -> int:
+    if not PRIVILEGES.uses_ptrace or entry.type not in (FILE, DIRECTORY, tarfile.LNKTYPE):
+        return entry.mode
+    return stat.S_IMODE(owner_records.usable_mode(entry.mode | (stat.S_IFDIR if entry.type == DIRECTORY else 0)))
+
+
 class _LayerUnpacker(ParallelUnpacker):
     """Unpacks a tar archive as a new layer on top of a stack of layers."""
 
@@ -177,8 +184,10 @@ class _LayerUnpacker(ParallelUnpacker):
             entry.type = FILE
         check_owner(entry.name, entry.uid, entry.gid)
         owner = PRIVILEGES.owner(entry.uid, entry.gid)
-        if owner != (entry.uid, entry.gid):
+        mode = _mode_on_disk(entry)
+        if owner != (entry.uid, entry.gid) or mode != entry.mode:
             self.owners["/".join(rel)] = [entry.uid, entry.gid, entry.mode]
+            entry.mode = mode
             if PRIVILEGES.has_one_id:  # all users are the same, so a setuid bit grants nothing, and RUN should see it
                 entry.uid, entry.gid = owner
             else:
@@ -202,6 +211,7 @@ class _LayerUnpacker(ParallelUnpacker):
         check_depth(rel)
         check_owner(entry.name, entry.uid, entry.gid)
         entry.give_to(*PRIVILEGES.owner(entry.uid, entry.gid))  # the root directory has not been through _confine
+        entry.mode = _mode_on_disk(entry)
         super()._update_directory(entry, rel)
 
     def _finish(self) -> None:
@@ -253,7 +263,7 @@ class _LayerUnpacker(ParallelUnpacker):
         else:
             above = os.fstat(self._tree.cached_fd(rel[:-1]))
             gid = above.st_gid if above.st_mode & stat.S_ISGID else os.getegid()
-            super()._add(Entry("/".join(rel), DIRECTORY, 0o755, os.geteuid(), gid), rel)
+            super()._add(Entry("/".join(rel), DIRECTORY, 0o755, *PRIVILEGES.from_disk(os.geteuid(), gid)), rel)
         if self._implied_ns:
             self._times.keep(rel, self._implied_ns)
 

@@ -5,13 +5,13 @@ These become a character device 0/0 and the opaque attribute, but only where a l
 Otherwise, overlayfs would list the whiteout in a directory that it does not merge.
 """
 
-import os
 import stat
 from collections.abc import Callable
 from functools import cache
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.stack import OPAQUE_XATTR, Stack, hides_lower
+from knarr.cri_runtime.images.layers.stack import Stack, hides_lower
+from knarr.linux.layer_marks import make_whiteout, mark_opaque
 from knarr.trees.tree import Rel, Tree
 
 WHITEOUT_PREFIX = ".wh."
@@ -67,7 +67,7 @@ class Whiteouts:
             return
         present = self._tree.lstat(rel)
         if present is None:
-            os.mknod(rel[-1], stat.S_IFCHR, os.makedev(0, 0), dir_fd=self._tree.cached_fd(rel[:-1]))
+            make_whiteout(rel[-1], self._tree.cached_fd(rel[:-1]))
             self.inodes += 1
         elif stat.S_ISDIR(present.st_mode):
             make_opaque(self._tree, rel)
@@ -75,4 +75,4 @@ class Whiteouts:
 
 def make_opaque(tree: Tree, rel: Rel) -> None:
     """Let a directory hide the contents of the same directory in the layers below."""
-    os.setxattr(tree.cached_fd(rel), OPAQUE_XATTR, b"y")
+    mark_opaque(tree.cached_fd(rel))

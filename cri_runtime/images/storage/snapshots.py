@@ -77,10 +77,14 @@ class Snapshot:
     """Whether the owners that could not be set were recorded, which older releases did not do."""
     matches_go: bool = False
     """Whether the layer's tar headers are known to have been read as Go reads them."""
+    uses_ptrace: bool = False
+    """Whether a node without namespaces has unpacked the layer, with other whiteouts and modes than overlayfs needs."""
 
     @property
     def has_wrong_owners(self) -> bool:
         """Whether the layer lost its file owners, and unpacking it again would now set or record them."""
+        if self.uses_ptrace != PRIVILEGES.uses_ptrace:
+            return True
         return self.lacks_owners and not (PRIVILEGES.has_one_id and self.records_owners)
 
 
@@ -349,6 +353,7 @@ class Snapshots:
             PRIVILEGES.has_one_id,
             records_owners=True,
             matches_go=True,
+            uses_ptrace=PRIVILEGES.uses_ptrace,
         )
         target = self.path(chain_id)
         sync_counted_tree(scratch, usage.inodes, usage.size_bytes)

@@ -81,7 +81,7 @@ async def assign(
     """
     process_user = [(user.uid, user.gid)] if user.uid else []
     if not PRIVILEGES.is_confined:
-        return Mapping()
+        return Mapping(warnings=await _adopt_volumes(runtime, config, user, lower))
     if PRIVILEGES.has_one_id:  # every user is the host user
         is_requested = config.annotations.get(KEEP_ID, NO_KEEP_ID) != NO_KEEP_ID
         return Mapping(named_users=process_user if is_requested else ())
@@ -113,6 +113,19 @@ async def assign(
     bind_ids = own.requested or own.bind_ids or UNMAPPED
     named_users = [] if ids == UNMAPPED else [*process_user, ids]
     return Mapping(ids, bind_ids[0], named_users, warnings)
+
+
+async def _adopt_volumes(
+    runtime: RuntimeState, config: cri.ContainerConfig, user: User, lower: Sequence[Path]
+) -> list[str]:
+    """Give real owners to the volumes that root's node wrote while it had no namespaces. Return any warnings."""
+    warnings = []
+    for volume in _sharing_of(config).volumes:
+        async with runtime.volume_mapping(volume.path):
+            record = (await _inspect(runtime, volume)).record
+            if record and record.lacks_owners:
+                warnings += await in_thread(adoption.adopt_volume, volume, (user.uid, user.gid), lower, UNMAPPED)
+    return warnings
 
 
 def with_volume_group(user: User, ids: Ids, config: cri.ContainerConfig, pod: cri.PodSandboxConfig) -> User:

@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from knarr.cri_runtime.images.layers.stack import OPAQUE_XATTR, Stack
+from knarr.cri_runtime.images.layers.stack import Stack
+from knarr.linux.layer_marks import OPAQUE_XATTR
 from knarr.trees.entry import BadArchive
 from knarr.trees.tree import Tree, resolve, split
 

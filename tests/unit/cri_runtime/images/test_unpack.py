@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
-from knarr.cri_runtime.images.layers.stack import OPAQUE_XATTR
 from knarr.cri_runtime.images.layers.unpack import Limits
+from knarr.linux.layer_marks import OPAQUE_XATTR
 from knarr.linux.privileges import PRIVILEGES
 
 pytestmark = pytest.mark.root

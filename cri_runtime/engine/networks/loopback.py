@@ -1,0 +1,190 @@
+"""Networks and published ports on a node without namespaces, whose containers listen on the host's loopback interface.
+
+``cri_runtime/ptrace_isolation/addresses.py`` has the scheme. Each class here replaces the steps of its base class that
+need devices or nftables.
+"""
+
+import random
+import socket
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, nullcontext, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from knarr.concurrency.tasks import TaskSet, in_thread
+from knarr.cri_runtime.engine.errors import Unsupported
+from knarr.cri_runtime.engine.model.docker_types import Endpoint
+from knarr.cri_runtime.engine.model.record import Port
+from knarr.cri_runtime.engine.networks import dns, endpoints, ports
+from knarr.cri_runtime.engine.networks.bridges import Bridge, Bridges
+from knarr.cri_runtime.engine.networks.definition import HOST, ICC, MASQUERADE, Network
+from knarr.cri_runtime.engine.networks.member import Member
+from knarr.cri_runtime.linux.links import Prefix
+from knarr.cri_runtime.network.hostports import HostPort
+from knarr.cri_runtime.network.relay import Hop, Side
+from knarr.cri_runtime.ptrace_isolation import addresses
+from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
+from knarr.cri_runtime.ptrace_isolation.loopback_network import LoopbackNetwork
+from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Router, vouch
+from knarr.dns.server import bind_sockets
+from knarr.dns.upstream import PORT
+from knarr.linux import host_access, procfs
+from knarr.linux.directories import remove_tree
+
+_CAP_NET_BIND_SERVICE = 10
+
+
+def _refuse(features: Mapping[str, object]) -> None:
+    """Raise Unsupported for the first feature whose value is true."""
+    if feature := next(filter(features.get, features), None):
+        raise Unsupported(NEEDS_NAMESPACES.format(feature))
+
+
+class LoopbackBridges(Bridges):
+    """Keeps a :class:`LoopbackNetwork` in place of each bridge."""
+
+    def __init__(self, state: Path, cluster: list[str], tasks: TaskSet) -> None:
+        super().__init__(state, cluster, tasks)
+        self._table = state / addresses.TABLE
+        self._directory = self._table.with_name("user-defined")
+
+    def check(self, endpoint: Endpoint) -> None:
+        """Raise Unsupported for the settings of a network device."""
+        features = {
+            "a MAC address": endpoint["MacAddress"],
+            "a link-local address": endpoint["IPAMConfig"] and endpoint["IPAMConfig"]["LinkLocalIPs"],
+            "a sysctl of an interface": endpoints.sysctls(endpoint),
+            "an interface name": endpoints.IFNAME in (endpoint["DriverOpts"] or {}),
+        }
+        _refuse(features)
+
+    def lock(self) -> nullcontext[None]:
+        """Lock nothing, because the subnets of different engines may overlap."""
+        return nullcontext()
+
+    def has_bridge(self, network: Network) -> bool:
+        """Whether an engine has set up the network since the node started."""
+        return (self._directory / network.bridge).exists()
+
+    def place(self, network: Network, others: Iterable[Network], outside: Iterable[Prefix]) -> None:
+        """Allocate a network's subnet, unless the network needs namespaces. Raises EngineError."""
+        features = {
+            "a network with IPv6": 6 in (*network.automatic, *(subnet.version for subnet in network.subnets)),
+            f"{ICC}=false": not network.kernel.has_icc,
+            f"{MASQUERADE}=false": not (network.kernel.masquerades or network.is_internal),
+        }
+        _refuse(features)
+        super().place(network, others, outside)
+
+    async def set_up(self, network: Network) -> Bridge:
+        """Create or adopt a network's records. Raises NetworkError."""
+        subnet = network.kernel.subnets[0]
+        bridge = LoopbackNetwork(self._directory / network.bridge, self._table, subnet, network.is_internal)
+        await bridge.setup()
+        self._active[network.id] = bridge
+        return bridge
+
+    async def remove(self, name: str, id: str = "") -> None:
+        """Remove the records of a network that has no members. Raises OSError."""
+        self._active.pop(id, None)
+        await in_thread(remove_tree, self._directory / name)
+
+
+class LoopbackMember(Member):
+    """A container without devices and routes. Its tracer reads the addresses that the networks have written."""
+
+    @property
+    def host_address(self) -> str:
+        """Localhost for a container on the host's network, since the host does not have the gateway's address."""
+        return LOCALHOST if HOST in self.container.endpoints else ""
+
+    @property
+    def _table(self) -> str:
+        return f"{self._runtime.config['state']}/{addresses.TABLE}"
+
+    def hop_to(self, port: int) -> Hop:
+        """Return the way to one of the container's ports. Raises OSError."""
+        if not (self.netns and self.gateway):
+            raise ConnectionRefusedError
+        server = addresses.endpoint(addresses.read_site(self.netns), port)
+        return Hop(_VouchingSide(self._table, server), server)
+
+    async def serve_names(self, netns: Path, view: Callable[[], dns.View]) -> None:
+        """Start the embedded DNS server, and tell the tracer about it. Raises OSError."""
+        router = Router(str(netns), self._table)
+        (netns / addresses.HAS_DNS).touch()
+        sockets = bind_sockets(*addresses.endpoint(router.site, PORT, addresses.DNS))
+        stack = AsyncExitStack()
+        # The address of the cluster's DNS server could belong to a cluster that runs this node.
+        serving = dns.serving(
+            partial(_RoutedUpstream, router), lambda: replace(view(), cluster_dns="", localhost_dns=""), sockets
+        )
+        await stack.enter_async_context(serving)
+        self.dns = stack
+
+    async def add_iptables_rules(self, netns: Path) -> None:
+        """Do nothing, because the container has no packet filter."""
+
+    async def publish(self, ports: Sequence[Port]) -> None:
+        """Do nothing, because :class:`RelayedPorts` carries all traffic."""
+
+    async def _delete_device(self, owner: str) -> None:
+        pass
+
+    def _route(self, netns: Path, replaces: bool = True) -> None:
+        pass
+
+
+class _RoutedUpstream(dns.ContainerUpstream):
+    """Reaches the servers of ``--dns`` as the container would, so they may be other containers."""
+
+    def __init__(self, router: Router, servers: Sequence[str]) -> None:
+        super().__init__(servers)
+        self._router = router
+
+    def locate(self, server: str, kind: int) -> tuple[str, int]:
+        return self._router.route(server, PORT, kind) or (server, PORT)
+
+
+@dataclass(frozen=True)
+class _VouchingSide(Side):
+    """Opens sockets whose TCP connections to ``server`` the container's tracer admits."""
+
+    table: str
+    server: addresses.Endpoint
+
+    def open(self, protocol: int, address: str = "") -> socket.socket:
+        with ExitStack() as on_error:
+            sock = on_error.enter_context(super().open(protocol, address))
+            if protocol == socket.IPPROTO_TCP:
+                # A closed connection blocks its source for a minute, so a single address would run out of ports.
+                sock.bind((f"127.0.255.{random.randrange(1, 255)}", 0))
+                vouch(self.table, sock.getsockname(), self.server)
+            on_error.pop_all()
+        return sock
+
+
+class RelayedPorts(ports.Reservations):
+    """Publishes every port with a relay."""
+
+    def lowest_port(self) -> int:
+        """Return the lowest port that this process may bind."""
+        if int(procfs.status("self")["CapEff"], 16) >> _CAP_NET_BIND_SERVICE & 1:
+            return 0
+        with suppress(OSError):
+            return int(host_access.LOWEST_PORT.read_text())
+        return 1024
+
+    def _forwarded(self) -> Iterable[HostPort]:
+        return ()
+
+    def _keeps_sockets(self, port: Port, index: int) -> bool:
+        return True
+
+    def _reserve(self, owner: str, port: Port) -> tuple[Port, ExitStack]:
+        _refuse({"an SCTP port": port.protocol == "sctp"})
+        return super()._reserve(owner, port)
+
+    def _open_ipv4(self, owner: str, port: Port, sockets: ExitStack) -> int:
+        return self._relay(owner, port, sockets, port.host_ip or ports.ANYWHERE)

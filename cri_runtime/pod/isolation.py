@@ -1,0 +1,120 @@
+"""What the daemon and the engine do differently on a node with namespaces and on one that uses ptrace.
+
+:data:`ISOLATION` is the implementation for this node. The pods' side is in ``shim`` and in ``ptrace_isolation``.
+"""
+
+import os
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Protocol
+
+from knarr.cri_runtime.id_emulation import filters as id_filters
+from knarr.cri_runtime.linux.process import bounding_set
+from knarr.cri_runtime.pod.mounted_root import Bind, mount_root
+from knarr.cri_runtime.shim.spec import Mount
+from knarr.linux.constants import CAPABILITIES, MNT_DETACH
+from knarr.linux.directories import remove_tree
+from knarr.linux.mount import mount, umount2
+from knarr.linux.overlay import mount_overlay
+from knarr.linux.privileges import PRIVILEGES
+from knarr.protos.knarr.pods_pb2 import ContainerLayout
+
+_RUNTIME = Path(__file__).parent.parent
+
+
+class Isolation(Protocol):
+    """How a node keeps its containers apart. The methods block, and raise OSError."""
+
+    zygote: Path
+    """The directory of the program that forks the pods' supervisors."""
+    shows_running_root: bool
+    """Whether /proc/PID/root leads to a running container's files."""
+
+    def capabilities(self) -> int:
+        """Return the capabilities of a privileged container, as a bit mask."""
+
+    def seccomp_filter(self) -> bytes:
+        """Return the filter that passes a container's calls to its emulator or its tracer."""
+
+    def open_root(
+        self, layout: ContainerLayout, binds: Sequence[Bind], path: str, has_contents: bool, writable: bool
+    ) -> AbstractContextManager[int]:
+        """Open the root of a container's files. Only ``path`` is needed, and what is below it if ``has_contents``."""
+
+    def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
+        """Make a directory an empty temporary file system. ``options`` must have the mode."""
+
+    def unmount(self, path: str) -> None:
+        """Remove the node's own view of a temporary file system. A container that has it keeps it."""
+
+    def mount_layers(self, row: Mount, layers: Sequence[str], writable: Path, inside: str) -> None:
+        """Make a mount show the path ``inside`` of some layers. Its source is an empty directory so far.
+
+        Changes are stored below ``writable``.
+        """
+
+
+class _Namespaces:
+    zygote = _RUNTIME / "shim"
+    shows_running_root = True
+
+    def capabilities(self) -> int:
+        return bounding_set()
+
+    def seccomp_filter(self) -> bytes:
+        return id_filters.program(os.uname().machine)
+
+    def open_root(
+        self, layout: ContainerLayout, binds: Sequence[Bind], path: str, has_contents: bool, writable: bool
+    ) -> AbstractContextManager[int]:
+        return mount_root(layout, binds, writable)
+
+    def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
+        mount("tmpfs", path, "tmpfs", flags, ",".join(f"{name}={value}" for name, value in options.items()))
+
+    def unmount(self, path: str) -> None:
+        umount2(path, MNT_DETACH)
+
+    def mount_layers(self, row: Mount, layers: Sequence[str], writable: Path, inside: str) -> None:
+        remove_tree(work := writable / "work")  # the kernel refuses the work directory of an earlier volatile overlay
+        work.mkdir()
+        mount_overlay(layers, str(writable / "upper"), str(work), row["source"])
+        row["source"] = str(Path(row["source"], inside))
+        row["shows"] = [*layers]
+
+
+class _Ptrace:
+    """Its modules are imported late, because few nodes need them."""
+
+    zygote = _RUNTIME / "ptrace_isolation"
+    shows_running_root = False
+
+    def capabilities(self) -> int:
+        return (1 << len(CAPABILITIES)) - 1  # they are emulated, so the node's own do not limit them
+
+    def seccomp_filter(self) -> bytes:
+        from knarr.cri_runtime.ptrace_isolation import filters
+
+        return filters.program(os.uname().machine)
+
+    def open_root(
+        self, layout: ContainerLayout, binds: Sequence[Bind], path: str, has_contents: bool, writable: bool
+    ) -> AbstractContextManager[int]:
+        from knarr.cri_runtime.ptrace_isolation.staging import stage
+
+        return stage(layout, binds, path, has_contents, writable)
+
+    def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
+        remove_tree(Path(path))
+        Path(path).mkdir()
+        Path(path).chmod(int(options["mode"], 8))
+
+    def unmount(self, path: str) -> None:
+        pass
+
+    def mount_layers(self, row: Mount, layers: Sequence[str], writable: Path, inside: str) -> None:
+        row.update({"source": str(writable / "upper"), "lower": [*layers], "sub_path": inside})
+
+
+ISOLATION: Isolation = _Ptrace() if PRIVILEGES.uses_ptrace else _Namespaces()

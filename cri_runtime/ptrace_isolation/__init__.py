@@ -1,0 +1,1 @@
+"""Runs containers without namespaces, by tracing their system calls. See README.md."""

@@ -1,0 +1,117 @@
+"""Builds the files that a container sees from its spec: the image, /proc, /sys, /dev and the volumes."""
+
+import os
+import re
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from knarr.cri_runtime.id_emulation.mounts import PROC, SHARED
+from knarr.cri_runtime.ptrace_isolation.union import Mount, Union
+from knarr.cri_runtime.shim.rootfs import LINKS, NODES, find_device
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from knarr.cri_runtime.shim.failures import Steps
+    from knarr.cri_runtime.shim.spec import Mount as Row
+    from knarr.cri_runtime.shim.spec import Spec
+
+
+def _real(path: str) -> bytes:
+    return os.fsencode(os.path.realpath(path))
+
+
+def build(spec: "Spec", terminal: str, step: "Steps") -> Union:
+    """Create the container's mount points and its /dev, and return its files. ``terminal`` may be empty."""
+    root = Mount(b"", _real(spec["upper"]), tuple(map(_real, spec["lower"])))
+    union = Union(root)
+    rows = sorted(spec["mounts"], key=lambda row: row["target"].rstrip("/").count("/"))
+    kinds = spec["emulation"]["mounts"]
+    mounts = [*_system_mounts(spec, terminal), *(_mount_of(row, kinds[row["target"]]) for row in rows)]
+    for mount in mounts:
+        step(f"bind {os.fsdecode(mount.upper or mount.lowers[0])} on {os.fsdecode(mount.target)}")
+        union.mount(mount)
+    if spec.get("mtab"):
+        with suppress(OSError):  # the image or an earlier start may have created it
+            etc = union.resolve(b"/etc", creates=stat.S_IFDIR)
+            if union.child(etc, b"mtab") is None:
+                os.symlink(b"/proc/mounts", union.prepare_entry(etc, b"mtab"))
+    step("make the working directory", spec["process"]["cwd"])
+    if not spec["process"].get("stays_out"):
+        union.resolve(os.fsencode(spec["process"]["cwd"]), creates=stat.S_IFDIR)
+    root.is_readonly = spec["readonly_rootfs"]
+    return union
+
+
+def _system_mounts(spec: "Spec", terminal: str) -> list[Mount]:
+    dev = _real(f"{spec['work']}/dev")
+    with suppress(FileExistsError):
+        os.mkdir(dev, 0o755)
+        for name, target in LINKS:
+            if name != "ptmx":  # the host's pts/ptmx may be unusable
+                os.symlink(target, dev + b"/" + name.encode())
+    devices = {name: f"/dev/{name}" for name in (*(node[0] for node in NODES), "ptmx", "pts")} | {"console": terminal}
+    for name, kind, major, minor, *_ in spec["devices"]:
+        devices[name] = find_device(name, kind, os.makedev(major, minor))
+    return [
+        Mount(b"/proc", b"/proc", kind=PROC),
+        *([Mount(b"/sys", b"/sys", kind=SHARED, is_readonly=True)] if os.path.isdir("/sys") else []),
+        *_limit_mounts(spec),
+        Mount(b"/dev", dev),
+        *(
+            Mount(os.fsencode(f"/dev/{name}"), _real(path), kind=SHARED)
+            for name, path in devices.items()
+            if os.path.exists(path)
+        ),
+        Mount(b"/dev/shm", _real(spec["shm"]), kind=spec["emulation"]["mounts"]["/dev/shm"]),
+    ]
+
+
+def _limit_mounts(spec: "Spec") -> Iterator[Mount]:
+    """Cover the host's cgroup files with those that show the container's limits.
+
+    A container without limits keeps the host's files, so that its programs find the limits of a surrounding container.
+    """
+    for files in spec["cgroup"].get("limit_files", ()):
+        source, target = files["source"], files["target"]
+        limits = [Path(source, name).read_text().split()[0] for name in ("memory.max", "cpu.max")]
+        if os.path.isdir(target) and limits != ["max", "max"]:
+            existing = [name for name in files["names"] if os.path.exists(f"{target}/{name}")]
+            for name in existing if existing[:1] == files["names"][:1] else ["."]:
+                yield Mount(os.fsencode(f"{target}/{name}"), _real(f"{source}/{name}"), kind=SHARED, is_readonly=True)
+
+
+def _mount_of(row: "Row", kind: str) -> Mount:
+    target = os.fsencode(row["target"])
+    if "lower" not in row:
+        return Mount(target, _real(row["source"]), kind=kind, is_readonly=bool(row["readonly"]))
+    layers = Union(Mount(b"", b"" if row["readonly"] else _real(row["source"]), tuple(map(_real, row["lower"]))))
+    top = layers.resolve(os.fsencode(row["sub_path"]))
+    return Mount(target, b"" if row["readonly"] else layers.writable(top).upper, top.lowers)
+
+
+def mount_table(union: Union, has_ids: bool) -> bytes:
+    """Return the content of /proc/PID/mountinfo, or of /proc/PID/mounts unless ``has_ids``."""
+    lines = []
+    for number, (path, mount) in enumerate(union.mounts.items(), start=1):
+        target = (path or b"/").replace(b"\\", b"\\134").replace(b" ", b"\\040")
+        kind = b"proc" if mount.kind == PROC else b"overlay" if mount.lowers else b"none"
+        access = b"ro" if mount.is_readonly else b"rw"
+        if has_ids:
+            lines.append(b"%d 1 0:0 / %s %s - %s %s %s\n" % (number, target, access, kind, kind, access))
+        else:
+            lines.append(b"%s %s %s %s 0 0\n" % (kind, target, kind, access))
+    with open("/proc/self/mountinfo" if has_ids else "/proc/self/mounts", "rb") as own:
+        cgroups = b"".join(line for line in own if b" /sys/fs/cgroup" in line)
+    return b"".join(lines) + (re.sub(rb" /\S* (?=/sys/)", b" / ", cgroups) if _shows_limits(union) else cgroups)
+
+
+def cgroup_table(union: Union) -> bytes:
+    """Return the content of /proc/PID/cgroup, which leads programs to the files with their limits."""
+    table = Path("/proc/self/cgroup").read_bytes()
+    return re.sub(rb":/.*", b":/", table) if _shows_limits(union) else table
+
+
+def _shows_limits(union: Union) -> bool:
+    return any(path.startswith(b"/sys/fs/cgroup") for path in union.mounts)

@@ -1,0 +1,49 @@
+"""A second fence around a pod's supervisor, its tracer and its container. Source: landlock(7).
+
+If the tracer has a bug, the kernel still refuses to open the host's other files, and from Linux 6.12 also to signal
+the host's other processes. Landlock does not restrict chmod(2) or stat(2), so the tracer enforces everything itself.
+"""
+
+import os
+import stat
+import struct
+from collections.abc import Iterable
+from contextlib import suppress
+
+from knarr.cri_runtime.linux.process import prctl
+from knarr.linux.constants import O_PATH, PR_SET_NO_NEW_PRIVS
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held
+
+_EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIRECTORY, _TRUNCATE = 1, 2, 4, 8, 1 << 14
+_READING = _EXECUTE | _READ_FILE | _READ_DIRECTORY
+_FOR_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE
+_FIRST_USABLE = 2
+"""The first version of Landlock that can allow renaming a file to another directory. It came with Linux 5.19."""
+_WITH_TRUNCATE, _WITH_SCOPES = 3, 6
+_SCOPE_SIGNAL = 2
+_PATH_BENEATH = 1
+
+
+def version() -> int:
+    """Return the kernel's version of Landlock, or 0 if it has none that is usable."""
+    with suppress(OSError):
+        found = syscall("landlock_create_ruleset", None, 0, 1)
+        return found if found >= _FIRST_USABLE else 0
+    return 0
+
+
+def restrict(readable: Iterable[str | bytes], writable: Iterable[str | bytes]) -> None:
+    """Confine this process and its future children to these files and directories, if possible. Raises OSError."""
+    prctl(PR_SET_NO_NEW_PRIVS, 1)
+    if not (found := version()):
+        return
+    handled = _TRUNCATE - 1 | (_TRUNCATE if found >= _WITH_TRUNCATE else 0)
+    settings = struct.pack("=3Q", handled, 0, _SCOPE_SIGNAL if found >= _WITH_SCOPES else 0)
+    with Held(syscall("landlock_create_ruleset", settings, len(settings), 0)) as rules:
+        for paths, access in ((readable, _READING), (writable, handled)):
+            for path in paths:
+                with suppress(FileNotFoundError), Held(os.open(path, O_PATH)) as fd:
+                    allowed = access if stat.S_ISDIR(os.fstat(fd).st_mode) else access & _FOR_FILES
+                    syscall("landlock_add_rule", rules, _PATH_BENEATH, struct.pack("=Qi", allowed, fd), 0)
+        syscall("landlock_restrict_self", rules, 0)

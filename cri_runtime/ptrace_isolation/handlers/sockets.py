@@ -1,0 +1,377 @@
+"""The calls that pass the addresses of sockets. ``../network.py`` translates the addresses."""
+
+import errno
+import os
+import socket
+import stat
+import struct
+from collections.abc import Generator
+from contextlib import ExitStack, suppress
+
+from knarr.cri_runtime.id_emulation import memory
+from knarr.cri_runtime.id_emulation.model import permissions
+from knarr.cri_runtime.id_emulation.model.credentials import require
+from knarr.cri_runtime.id_emulation.paths import CWD, INT
+from knarr.cri_runtime.id_emulation.peers import CLIENT, SERVER
+from knarr.cri_runtime.ptrace_isolation import addresses
+from knarr.cri_runtime.ptrace_isolation.addresses import Endpoint
+from knarr.cri_runtime.ptrace_isolation.handlers.entries import Creation
+from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, LOCALHOST_6, WILDCARDS, Socket
+from knarr.cri_runtime.ptrace_isolation.scratch import Steps
+from knarr.cri_runtime.ptrace_isolation.tracee import Tracee
+from knarr.linux.constants import O_PATH, SO_PEERCRED
+from knarr.linux.paths import Held
+
+_ADDRESS_BYTES = 128
+_UNIX, _INET, _INET6 = (struct.pack("=H", family) for family in (socket.AF_UNIX, socket.AF_INET, socket.AF_INET6))
+_MAPPED = bytes(10) + b"\xff\xff"
+_LENGTH = struct.Struct("=i")
+_NAME = struct.Struct("=QI")
+"""The start of ``struct msghdr``, which is the address of a socket address and its length."""
+_MESSAGE_BYTES = 56
+_PEER = struct.Struct("=iII")
+_BIND_TRIES = 20
+_SENDERS_MAX = 1024
+_MSG_WAITFORONE = 0x10000
+
+
+def _parse(data: bytes) -> Endpoint | None:
+    """Return the IP address and the port in a socket address. A mapped IPv4 address is returned as such."""
+    port = int.from_bytes(data[2:4])
+    if data.startswith(_INET) and len(data) >= 16:
+        return socket.inet_ntoa(data[4:8]), port
+    if data.startswith(_INET6) and len(data) >= 24:
+        is_mapped = data.startswith(_MAPPED, 8)
+        return socket.inet_ntoa(data[20:24]) if is_mapped else socket.inet_ntop(socket.AF_INET6, data[8:24]), port
+    return None
+
+
+def _pack(like: bytes, ip: str, port: int) -> bytes:
+    """Return a socket address with the family of the address ``like``."""
+    if like.startswith(_INET):
+        return _INET + port.to_bytes(2) + socket.inet_aton(LOCALHOST if ip == LOCALHOST_6 else ip) + bytes(8)
+    packed = socket.inet_pton(socket.AF_INET6, ip) if ":" in ip else _MAPPED + socket.inet_aton(ip)
+    return _INET6 + port.to_bytes(2) + bytes(4) + packed + bytes(4)
+
+
+def _read(thread: Tracee, address: int, size: int) -> bytes:
+    require(size & INT <= _ADDRESS_BYTES, errno.EINVAL)
+    return memory.read(thread.tid, address, size & INT)
+
+
+def _known(thread: Tracee, fd: int) -> Socket:
+    try:
+        st = os.stat(f"/proc/{thread.tid}/fd/{fd & INT}")
+    except FileNotFoundError:
+        raise OSError(errno.EBADF, "no such descriptor") from None
+    require(stat.S_ISSOCK(st.st_mode), errno.ENOTSOCK)
+    return thread.mounts.network.socket_of(st.st_ino)
+
+
+def _option(thread: Tracee, fd: int, option: int) -> Steps:
+    """Return the value of an integer option of a socket."""
+    value, length = thread.scratch.put(bytes(_LENGTH.size)), thread.scratch.put(_LENGTH.pack(_LENGTH.size))
+    result = yield "getsockopt", fd, socket.SOL_SOCKET, option, value, length
+    require(result == 0, -result)
+    return int(_LENGTH.unpack(memory.read(thread.tid, value, _LENGTH.size))[0])
+
+
+def _type_of(thread: Tracee, fd: int, known: Socket) -> Steps:
+    """Return a socket's type, such as SOCK_STREAM."""
+    known.type = known.type or (yield from _option(thread, fd, socket.SO_TYPE))
+    return known.type
+
+
+def _call(thread: Tracee, name: str, fd: int, data: bytes) -> Steps:
+    return (yield name, fd, thread.scratch.put(data), len(data))
+
+
+def _report(thread: Tracee, data: bytes, address: int, size: int) -> None:
+    """Write a socket address to a buffer whose length is at the address ``size``."""
+    (room,) = _LENGTH.unpack(memory.read(thread.tid, size, _LENGTH.size))
+    require(room >= 0, errno.EINVAL)
+    memory.write(thread.tid, address, data[:room])
+    memory.write(thread.tid, size, _LENGTH.pack(len(data)))
+
+
+def _shown(thread: Tracee, data: bytes) -> bytes:
+    network = thread.mounts.network
+    endpoint = None if network.is_host else _parse(data)
+    return _pack(data, *network.shown(*endpoint)) if endpoint and endpoint[0].startswith("127.") else data
+
+
+# --- Unix sockets
+
+
+def _short_address(stack: ExitStack, host: bytes) -> bytes:
+    """Return an address for a host path, which may be longer than the 108 bytes of an address."""
+    directory, _, name = host.rpartition(b"/")
+    if len(host) < 108:
+        return _UNIX + host + b"\0"
+    fd = stack.enter_context(Held(os.open(directory, O_PATH)))
+    return _UNIX + b"/proc/%d/fd/%d/%s\0" % (os.getpid(), fd, name)
+
+
+def _abstract(thread: Tracee, data: bytes) -> bytes:
+    """Return the host's form of an abstract address. Each pod has its own such addresses."""
+    site = thread.mounts.network.site
+    return _UNIX + b"\0%d" % site + data[3:] if site and len(data) > 2 else data
+
+
+def _destination(
+    thread: Tracee, fd: int, stack: ExitStack, data: bytes
+) -> Generator[tuple[str | int, ...], int, bytes]:
+    """Return the host's form of an address to which the thread connects or sends."""
+    if data.startswith(_UNIX):
+        if not (path := data[2:].partition(b"\0")[0]):
+            return _abstract(thread, data)
+        file = thread.find(CWD, path)
+        permissions.check_access(thread.credentials, file, permissions.WRITE)
+        return _short_address(stack, file.node.host)
+    network = thread.mounts.network
+    endpoint = None if network.is_host else _parse(data)
+    if endpoint is None:
+        return data
+    known = _known(thread, fd)
+    if sender := known.senders.get(_pack(data, *endpoint)):
+        return sender  # a sender may appear as the gateway, which an internal network cannot reach
+    on_host = network.route(*endpoint, (yield from _type_of(thread, fd, known)))
+    return _pack(data, *on_host) if on_host else data
+
+
+def _bind_unix(thread: Tracee, fd: int, data: bytes) -> Steps:
+    if not (path := data[2:].partition(b"\0")[0]):
+        return (yield from _call(thread, "bind", fd, _abstract(thread, data)))
+    place = thread.locate(CWD, path)
+    require(place.file is None, errno.EADDRINUSE)
+    creation = Creation(thread, place, stat.S_IFSOCK | 0o777)
+    with ExitStack() as stack:
+        result = yield from _call(thread, "bind", fd, _short_address(stack, creation.host))
+    return result or creation.run(lambda host, mode: os.chmod(host, stat.S_IMODE(mode)))
+
+
+# --- servers
+
+
+def bind(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps:
+    known = _known(thread, fd)
+    data = _read(thread, address, size)
+    if data.startswith(_UNIX):
+        if (result := (yield from _bind_unix(thread, fd, data))) == 0 and len(data) > 2:
+            known.local = data[:2] + data[2:].partition(b"\0")[0] + b"\0" if data[2] else data
+        return result
+    endpoint = _parse(data)
+    kind = yield from _type_of(thread, fd, known)
+    # A client's UDP socket stays as it is, because it could not reach other hosts from a loopback address.
+    is_client = kind == socket.SOCK_DGRAM and endpoint and endpoint[0] in WILDCARDS and not endpoint[1]
+    if endpoint is None or is_client or thread.mounts.network.is_host:
+        return (yield "bind", fd, address, size)
+    network, (ip, port) = thread.mounts.network, endpoint
+    if kind == socket.SOCK_STREAM and ip in WILDCARDS and not port and not known.local:
+        known.local, known.is_bind_deferred = _pack(data, ip, network.ephemeral_port()), True
+        return 0
+    if kind == socket.SOCK_STREAM:
+        network.require_free(ip, port, network.scope_of(ip, known.is_v6_only))
+    return (yield from _bind(thread, fd, known, data, ip, port))
+
+
+def _bind(thread: Tracee, fd: int, known: Socket, like: bytes, ip: str, requested_port: int) -> Steps:
+    network = thread.mounts.network
+    scope = network.scope_of(ip, known.is_v6_only)
+    for _ in range(_BIND_TRIES):
+        port = requested_port or network.ephemeral_port()
+        on_host = addresses.endpoint(network.site, port, scope)
+        result = yield from _call(thread, "bind", fd, _pack(like, *on_host))
+        if requested_port or result != -errno.EADDRINUSE:
+            break
+    if result == 0:
+        network.note_server(ip, port, scope, (yield from _type_of(thread, fd, known)))
+        known.local = _pack(like, ip, port)
+        known.on_host, known.is_bind_deferred = on_host, False
+    return result
+
+
+def listen(thread: Tracee, fd: int, backlog: int, *_: int) -> Steps:
+    known = _known(thread, fd)
+    thread.table.peers.publish(thread.identity, SERVER, thread.credentials)
+    is_unbound = not (known.on_host or thread.mounts.network.is_host)
+    family = (yield from _option(thread, fd, socket.SO_DOMAIN)) if is_unbound else 0
+    if family in (socket.AF_INET, socket.AF_INET6):  # the kernel would bind it to all of the host's addresses
+        like, ip = (_INET6, "::") if family == socket.AF_INET6 else (_INET, "0.0.0.0")
+        if result := (yield from _bind(thread, fd, known, like, *(_parse(known.local) or (ip, 0)))):
+            return result
+    return (yield "listen", fd, backlog)
+
+
+def accept(thread: Tracee, fd: int, address: int, size: int, flags: int, *_: int) -> Steps:
+    network = thread.mounts.network
+    listener = _known(thread, fd)
+    buffer = thread.scratch.put(bytes(_ADDRESS_BYTES))
+    while True:
+        length = thread.scratch.put(_LENGTH.pack(_ADDRESS_BYTES))
+        if (result := (yield "accept4", fd, buffer, length, flags)) < 0:
+            return result
+        data = memory.read(thread.tid, buffer, _LENGTH.unpack(memory.read(thread.tid, length, _LENGTH.size))[0])
+        client = _parse(data)
+        if not (client and listener.on_host) or network.admits(client, listener.on_host):
+            break
+        yield "close", result  # the host's loopback is shared with other accounts
+    accepted = _known(thread, result)
+    accepted.local = listener.local
+    if client and listener.on_host and (local := _parse(listener.local)):
+        peer = network.shown(*client)
+        accepted.peer = _pack(data, *peer)
+        accepted.local = _pack(data, network.own_address(peer[0]), local[1])
+    if address:
+        _report(thread, accepted.peer or _shown(thread, data), address, size)
+    return result
+
+
+def set_v6_only(thread: Tracee, fd: int, _level: int, _option: int, address: int, *_: int) -> int | None:
+    """Handle IPV6_V6ONLY. The socket must stay able to use IPv4, since it gets an IPv4 address of the host."""
+    if thread.mounts.network.is_host:
+        return None
+    _known(thread, fd).is_v6_only = any(memory.read(thread.tid, address, _LENGTH.size))
+    return 0
+
+
+# --- clients
+
+
+def connect(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps:
+    known = _known(thread, fd)
+    data = _read(thread, address, size)
+    if data.startswith(_UNIX):
+        thread.table.peers.publish(thread.identity, CLIENT, thread.credentials)
+    with ExitStack() as stack:
+        translated = yield from _destination(thread, fd, stack, data)
+        wanted, on_host = _parse(data), _parse(translated)
+        if wanted and on_host and translated != data:
+            known.peer = _pack(data, LOCALHOST if wanted[0] in WILDCARDS else wanted[0], wanted[1])
+            if (known.is_bind_deferred or not known.local) and known.type == socket.SOCK_STREAM:
+                yield from _bind_source(thread, fd, known, data, wanted[0], on_host)
+        else:
+            known.peer = data if data.startswith(_UNIX) else b""
+        return (yield from _call(thread, "connect", fd, translated))
+
+
+def _bind_source(thread: Tracee, fd: int, known: Socket, like: bytes, ip: str, destination: Endpoint) -> Steps:
+    """Give a connection a source from which its server can tell the container, and whether it is the same one."""
+    network = thread.mounts.network
+    for _ in range(_BIND_TRIES):
+        source = network.source_for(ip, destination)
+        result = yield from _call(thread, "bind", fd, _pack(like, *source))
+        if result != -errno.EADDRINUSE:
+            break
+    if result == 0:
+        known.is_bind_deferred = False
+        known.local = _pack(like, network.own_address(ip), int.from_bytes(socket.inet_aton(source[0])[2:]))
+    return result
+
+
+def report_name(thread: Tracee, call: str, fd: int, address: int, size: int) -> Steps:
+    """Handle getsockname(2) or getpeername(2)."""
+    known = _known(thread, fd)
+    buffer = thread.scratch.put(bytes(_ADDRESS_BYTES))
+    length = thread.scratch.put(_LENGTH.pack(_ADDRESS_BYTES))
+    if (result := (yield call, fd, buffer, length)) == 0:
+        data = memory.read(thread.tid, buffer, _LENGTH.unpack(memory.read(thread.tid, length, _LENGTH.size))[0])
+        if call == "getpeername":
+            data = known.peer or _shown(thread, data)
+        elif known.local and not (known.is_bind_deferred and any(data[2:4])):  # else connect has bound it
+            data = known.local
+        elif (local := _parse(data)) and not thread.mounts.network.is_host:
+            # The kernel has chosen a source on the host, but programs tell that address to other containers.
+            peer = _parse(known.peer)
+            if peer or not (":" in local[0] or local[0] in WILDCARDS):
+                data = _pack(data, thread.mounts.network.own_address((peer or local)[0]), local[1])
+        _report(thread, data, address, size)
+    return result
+
+
+def describe_peer(thread: Tracee, fd: int, level: int, option: int, address: int, size: int, *_: int) -> Steps:
+    """Handle getsockopt(2) for SO_PEERCRED and SO_PEERGROUPS."""
+    require(option & INT == SO_PEERCRED, errno.ENOPROTOOPT)  # programs then look up the user's groups
+    role = SERVER if _known(thread, fd).peer else CLIENT
+    result = yield "getsockopt", fd, level, option, address, size
+    if result == 0 and _LENGTH.unpack(memory.read(thread.tid, size, _LENGTH.size))[0] == _PEER.size:
+        pid, uid, _gid = _PEER.unpack(memory.read(thread.tid, address, _PEER.size))
+        if pid and uid == os.geteuid():
+            peer = thread.table.peers.look_up(pid, role, thread.identity) or (0, 0, 0)
+            memory.write(thread.tid, address, _PEER.pack(*peer))
+    return result
+
+
+# --- datagrams
+
+
+def sendto(thread: Tracee, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
+    with ExitStack() as stack:
+        data = yield from _destination(thread, fd, stack, _read(thread, address, size))
+        return (yield "sendto", fd, buffer, length, flags, thread.scratch.put(data), len(data))
+
+
+def sendmsg(thread: Tracee, fd: int, message: int, flags: int, *_: int) -> Steps | None:
+    header = memory.read(thread.tid, message, _MESSAGE_BYTES)
+    return _send(thread, fd, header, flags) if all(_NAME.unpack_from(header)) else None
+
+
+def _send(thread: Tracee, fd: int, header: bytes, flags: int) -> Steps:
+    with ExitStack() as stack:
+        if all(name := _NAME.unpack_from(header)):
+            data = yield from _destination(thread, fd, stack, _read(thread, *name))
+            header = _NAME.pack(thread.scratch.put(data), len(data)) + header[_NAME.size :]
+        return (yield "sendmsg", fd, thread.scratch.put(header), flags)
+
+
+def sendmmsg(thread: Tracee, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
+    """Send only the first message, which callers must expect."""
+    if not count & INT:
+        return 0
+    result = yield from _send(thread, fd, memory.read(thread.tid, messages, _MESSAGE_BYTES), flags)
+    return _count_one(thread, messages, result)
+
+
+def _count_one(thread: Tracee, messages: int, result: int) -> int:
+    if result >= 0:
+        memory.write(thread.tid, messages + _MESSAGE_BYTES, _LENGTH.pack(result))
+    return 1 if result >= 0 else result
+
+
+def recvfrom(thread: Tracee, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
+    (room,) = _LENGTH.unpack(memory.read(thread.tid, size, _LENGTH.size))
+    if (result := (yield "recvfrom", fd, buffer, length, flags, address, size)) >= 0:
+        _correct_sender(thread, fd, address, min(room, *_LENGTH.unpack(memory.read(thread.tid, size, _LENGTH.size))))
+    return result
+
+
+def recvmsg(thread: Tracee, fd: int, message: int, flags: int, *_: int) -> Steps | None:
+    return _receive(thread, fd, message, flags) if any(memory.read(thread.tid, message, 8)) else None
+
+
+def _receive(thread: Tracee, fd: int, message: int, flags: int) -> Steps:
+    address, room = _NAME.unpack(memory.read(thread.tid, message, _NAME.size))
+    if (result := (yield "recvmsg", fd, message, flags)) >= 0 and address:
+        _correct_sender(thread, fd, address, min(room, _NAME.unpack(memory.read(thread.tid, message, _NAME.size))[1]))
+    return result
+
+
+def recvmmsg(thread: Tracee, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
+    """Receive only one message."""
+    if not count & INT:
+        return 0
+    return _count_one(thread, messages, (yield from _receive(thread, fd, messages, flags & ~_MSG_WAITFORONE)))
+
+
+def _correct_sender(thread: Tracee, fd: int, address: int, size: int) -> None:
+    with suppress(OSError):  # the data has been received, so the call must not fail
+        data = memory.read(thread.tid, address, size)
+        if _parse(data):
+            known = _known(thread, fd)
+            shown = known.peer or _shown(thread, data)
+            if shown != data and not known.peer:
+                known.senders.pop(shown, None)
+                known.senders[shown] = data
+                if len(known.senders) > _SENDERS_MAX:
+                    del known.senders[next(iter(known.senders))]
+            memory.write(thread.tid, address, shown[:size])

@@ -1,0 +1,108 @@
+"""Loads a dynamically linked program of the image. Source: elf(5), getauxval(3).
+
+The kernel would look for the program's interpreter, such as /lib/ld-linux.so, on the host. So the thread executes the
+image's interpreter instead, with the program's own arguments. Before the first instruction runs, the tracer maps the
+program and corrects the auxiliary vector. The interpreter then finds everything as if the kernel had loaded both.
+"""
+
+import errno
+import os
+import struct
+
+from knarr.cri_runtime.id_emulation import memory
+from knarr.cri_runtime.id_emulation.model.credentials import require
+from knarr.cri_runtime.linux.ptrace import IS_X86
+from knarr.cri_runtime.ptrace_isolation.scratch import REGION_BYTES, Scratch, Steps
+from knarr.linux.constants import AT_FDCWD, PR_SET_NAME
+
+AT_PHDR, AT_PHNUM, AT_BASE, AT_ENTRY, AT_EXECFN = 3, 5, 7, 9, 31
+_HEADER = struct.Struct("<4sB11xHH4xQQ16xH")
+_SEGMENT = struct.Struct("<IIQQ8xQQ8x")
+_MAGIC, _CLASS_64, _MACHINE, _RELOCATABLE = b"\x7fELF", 2, 62 if IS_X86 else 183, 3
+_LOAD, _INTERPRETER, _HEADERS = 1, 3, 6
+_PROT_READ, _PROT_WRITE, _PROT_EXEC = 1, 2, 4
+_PRIVATE, _FIXED, _ANONYMOUS, _NO_RESERVE = 0x2, 0x10, 0x20, 0x4000
+_PAGE_BYTES = os.sysconf("SC_PAGESIZE")
+
+
+class Elf:
+    """The headers of an executable file."""
+
+    def __init__(self, host: bytes, fd: int) -> None:
+        """Read the open file at the host path ``host``. Raises OSError, with ENOEXEC if this node cannot run it."""
+        self.host = host
+        magic, width, kind, machine, self.entry, self.headers_offset, count = _HEADER.unpack(
+            os.pread(fd, _HEADER.size, 0).ljust(_HEADER.size, b"\0")
+        )
+        table = os.pread(fd, count * _SEGMENT.size, self.headers_offset) if magic == _MAGIC else b""
+        require(
+            (width, machine) == (_CLASS_64, _MACHINE) and table and len(table) == count * _SEGMENT.size, errno.ENOEXEC
+        )
+        self.is_relocatable = kind == _RELOCATABLE
+        self.segments: list[tuple[int, ...]] = [*_SEGMENT.iter_unpack(table)]
+        """The type, flags, file offset, address, size in the file and size in memory of each segment."""
+        names = (os.pread(fd, min(row[4], 4096), row[2]) for row in self.segments if row[0] == _INTERPRETER)
+        self.interpreter = next(names, b"").partition(b"\0")[0]
+
+
+class Image:
+    """What a thread executes. ``name`` is the path in its call, and ``path`` is the program's own."""
+
+    def __init__(self, name: bytes, path: bytes, program: Elf, interpreter: Elf | None) -> None:
+        self.name = name
+        self.path = path
+        self.program = program
+        self.interpreter = interpreter
+
+
+def _checked(result: int) -> int:
+    if -4096 < result < 0:
+        raise OSError(-result, os.strerror(-result))
+    return result
+
+
+def load(tid: int, scratch: Scratch, image: Image, entry: int, vector: dict[int, int]) -> Steps:
+    """Finish an exec in a thread that is about to start at ``entry``. Add the new auxiliary values to ``vector``."""
+    flags = _PRIVATE | _ANONYMOUS | _NO_RESERVE
+    scratch.address = _checked((yield "mmap", 0, REGION_BYTES, _PROT_READ | _PROT_WRITE, flags, -1, 0))
+    memory.write(tid, scratch.address, image.name + b"\0")
+    vector[AT_EXECFN] = scratch.address
+    yield "prctl", PR_SET_NAME, scratch.address + image.name.rfind(b"/") + 1
+    if image.interpreter is None:
+        return 0
+    program = image.program
+    loads = [row for row in program.segments if row[0] == _LOAD]
+    require(loads, errno.ENOEXEC)
+    base = 0
+    if program.is_relocatable:
+        start = loads[0][3] & -_PAGE_BYTES
+        size = max(address + memory_bytes for _, _, _, address, _, memory_bytes in loads) - start
+        base = _checked((yield "mmap", 0, size, 0, flags, -1, 0)) - start
+    fd = _checked((yield "openat", AT_FDCWD, scratch.put(program.host), os.O_RDONLY | os.O_CLOEXEC))
+    for _, *segment in loads:
+        yield from _map_segment(tid, fd, base, *segment)
+    yield "close", fd
+    addresses = (row[3] for row in program.segments if row[0] == _HEADERS)
+    vector[AT_PHDR] = base + next(addresses, loads[0][3] - loads[0][2] + program.headers_offset)
+    vector[AT_PHNUM] = len(program.segments)
+    vector[AT_ENTRY] = base + program.entry
+    vector[AT_BASE] = entry - image.interpreter.entry
+    return 0
+
+
+def _map_segment(tid: int, fd: int, base: int, *segment: int) -> Steps:
+    flags, offset, address, file_bytes, memory_bytes = segment
+    protection = (_PROT_READ if flags & 4 else 0) | flags & _PROT_WRITE | (_PROT_EXEC if flags & 1 else 0)
+    address += base
+    start = address & -_PAGE_BYTES
+    file_end = address + file_bytes
+    zeros = file_end + _PAGE_BYTES - 1 & -_PAGE_BYTES if file_bytes else start
+    if file_bytes:
+        _checked((yield "mmap", start, file_end - start, protection, _PRIVATE | _FIXED, fd, offset - (address - start)))
+        if memory_bytes > file_bytes and protection & _PROT_WRITE:
+            memory.write(tid, file_end, bytes(zeros - file_end))
+    if address + memory_bytes > zeros:
+        _checked(
+            (yield "mmap", zeros, address + memory_bytes - zeros, protection, _PRIVATE | _FIXED | _ANONYMOUS, -1, 0)
+        )
+    return 0

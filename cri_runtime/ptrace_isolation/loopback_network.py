@@ -1,0 +1,161 @@
+"""The pod network, or a user-defined network, of a node without namespaces. ``addresses.py`` has the scheme.
+
+Such a network consists only of the files that the tracers read. An address is allocated before anything else is
+written and is released last, so after a crash :meth:`LoopbackNetwork.reconcile` finds everything by its allocation.
+"""
+
+import fcntl
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from ipaddress import IPv4Address, IPv6Address
+from pathlib import Path
+
+from knarr.cri_runtime.linux.links import mac_of
+from knarr.cri_runtime.network.bridge import POOLS
+from knarr.cri_runtime.network.errors import NetworkError
+from knarr.cri_runtime.network.ipam import AddressPool
+from knarr.cri_runtime.network.types import Attachment, PodIdentity, PortMapping, Subnet
+from knarr.cri_runtime.ptrace_isolation import addresses
+from knarr.linux.directories import remove_tree
+from knarr.linux.paths import Held
+from knarr.storage.files import replace_file
+
+
+class LoopbackNetwork:
+    """Implements ``Network``, and the part of ``BridgeNetwork`` that the engine uses. Methods raise NetworkError.
+
+    ``directory`` has this network's records, and ``table`` is the node's table of addresses.
+    """
+
+    is_pod_independent = True
+
+    def __init__(self, directory: Path, table: Path, subnet: str | Subnet, is_internal: bool = False) -> None:
+        self._directory = directory
+        self._table = table
+        self._is_internal = is_internal
+        self._pool = AddressPool(directory / POOLS[0], subnet)
+        self._gateway = str(self._pool.gateway.ip)
+        self._members = directory / "members"  # has a link to the netns of each owner
+
+    async def assign(self, pod_cidr: str) -> None:
+        """Do nothing, because this network's subnet is fixed."""
+
+    async def setup(self) -> None:
+        """Load the stored allocations."""
+        with _network_errors():
+            self._pool.load()
+            self._members.mkdir(exist_ok=True)
+            self._table.mkdir(0o700, parents=True, exist_ok=True)
+
+    async def attach(
+        self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
+    ) -> Attachment:
+        """Give a pod an address."""
+        await self.publish(sandbox_id, port_mappings)
+        return await self.join(sandbox_id, netns, lineage=pod.lineage)
+
+    async def join(
+        self,
+        owner: str,
+        netns: Path,
+        requested: Sequence[IPv4Address | IPv6Address] = (),
+        interface: str = "",
+        *,
+        lineage: str = "",
+    ) -> Attachment:
+        """Give a pod the requested address, or any free one. There is no device, so ``interface`` is not used."""
+        with _network_errors():
+            allocated = self._pool.allocate(owner, next(iter(requested), None), lineage)
+            own = addresses.Address(str(allocated.ip), allocated.network.prefixlen, self._gateway, self._is_internal)
+            try:
+                _link(self._members / owner, str(netns))
+                for name, target in addresses.table_entries(addresses.read_site(netns), own).items():
+                    _link(self._table / name, target)
+                self._write_address(netns, [own])
+            except OSError:
+                await self.detach(owner)
+                raise
+        return Attachment([own.ip], "lo", mac_of(allocated.ip).hex(":"))
+
+    def _write_address(self, netns: Path, own: list[addresses.Address]) -> None:
+        """Replace a pod's address on this network. The runtime and the engine both edit the file, so they lock it."""
+        with Held(os.open(netns, os.O_RDONLY | os.O_DIRECTORY)) as directory:
+            fcntl.flock(directory, fcntl.LOCK_EX)
+            others = [address for address in addresses.read_addresses(netns) if address.gateway != self._gateway]
+            replace_file(netns / addresses.ADDRESSES, addresses.format_addresses(others + own))
+
+    async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
+        """Refuse the host ports of pods. The engine relays the ports of its containers itself."""
+        if any(mapping.host_port for mapping in port_mappings):
+            raise NetworkError(addresses.NEEDS_NAMESPACES.format("a pod's host port"))
+
+    async def make_private(self, sandbox_id: str) -> None:
+        """Do nothing, because other hosts cannot reach the loopback interface."""
+
+    async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
+        """Take a pod's address away. This is idempotent, and works if the pod's directory is gone."""
+        with _network_errors():
+            with suppress(FileNotFoundError):
+                self._write_address((self._members / sandbox_id).readlink(), [])
+            for ip in self.addresses_of(sandbox_id):
+                site = addresses.site_of(str(self._table), ip)
+                own = addresses.Address(ip, self._pool.network.prefixlen, self._gateway)
+                for name, target in reversed(addresses.table_entries(site, own).items()):
+                    # If the pod's supervisor has died, a newer pod may have the same site.
+                    if addresses.read_link(f"{self._table}/{name}") == target:
+                        (self._table / name).unlink()
+            (self._members / sandbox_id).unlink(missing_ok=True)
+            self._pool.release(sandbox_id)
+
+    async def reconcile(self, live: set[str]) -> None:
+        """Free the addresses of the owners that are not in ``live``."""
+        for owner in set(self._pool.owners().values()) - live:
+            await self.detach(owner)
+
+    def addresses_of(self, owner: str) -> list[str]:
+        """Return the IP addresses of ``owner``."""
+        return [str(address)] if (address := self._pool.address_of(owner)) else []
+
+    def ready(self) -> tuple[bool, str, str]:
+        """Return the status, reason and message of CRI's NetworkReady condition."""
+        return True, "", ""
+
+    async def keep(self) -> None:
+        """Return at once, because no other program changes this network."""
+
+    async def teardown(self) -> None:
+        """Remove the records of this network."""
+        await self.reconcile(set())
+        with _network_errors():
+            remove_tree(self._directory)
+
+    async def aclose(self) -> None:
+        """Do nothing, because this object holds no descriptors."""
+
+
+class PodNetwork(LoopbackNetwork):
+    """The node's pod network. Its directory contains the table and the user-defined networks too."""
+
+    def __init__(self, state: Path, pod_cidr: str) -> None:
+        table = state / addresses.TABLE
+        super().__init__(table.parent, table, pod_cidr)
+
+    async def setup(self) -> None:
+        """Load the allocations, and let the gateway's address lead to the host from the other networks too."""
+        await super().setup()
+        with _network_errors():
+            _link(self._table / addresses.HOST, self._gateway)
+
+
+def _link(path: Path, target: str) -> None:
+    path.unlink(missing_ok=True)
+    path.symlink_to(target)
+
+
+@contextmanager
+def _network_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as err:
+        raise NetworkError(f"cannot update the records of a network: {err}") from err

@@ -1,0 +1,235 @@
+"""Translates between the addresses that a container uses and those on the host. ``addresses.py`` has the scheme."""
+
+import errno
+import os
+import socket
+import struct
+import time
+from contextlib import suppress
+
+from knarr.cri_runtime.id_emulation.model.credentials import require
+from knarr.cri_runtime.ptrace_isolation import addresses
+from knarr.cri_runtime.ptrace_isolation.addresses import ANY, CLIENTS, DNS, IPV6, LOOPBACK, Endpoint
+from knarr.linux.constants import AF_NETLINK
+from knarr.linux.paths import Held
+
+LOCALHOST, LOCALHOST_6, DNS_ADDRESS = "127.0.0.1", "::1", "127.0.0.11"
+WILDCARDS = ("0.0.0.0", "::")
+_EPHEMERAL = range(32768, 61000)
+_FROM_NETWORK, _FROM_LOCALHOST, _FROM_LOCALHOST_6 = 0, 1, 3
+"""The remainder of a client's scope after a division by four."""
+_SOCKETS_MAX = 20_000
+
+_CONNECTION = struct.Struct("=4sH4sHI")
+"""An entry of the file ``connections``: the source, the destination and the time of a connection from a container."""
+_CONNECTION_SLOTS = 1 << 17
+_CONNECTION_S = 30
+_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20
+_DIAG_REQUEST = struct.Struct("=IHHIIBBxxI2s2s16s16sIQ")
+_DIAG_ANSWER = struct.Struct("=4xH10x64xII")
+
+
+class Socket:
+    """What the container has asked for with one socket."""
+
+    __slots__ = ("is_bind_deferred", "is_v6_only", "local", "on_host", "peer", "senders", "type")
+
+    def __init__(self) -> None:
+        self.local = self.peer = b""
+        """Its own address and that of its peer, as the container must see them, if they are known."""
+        self.on_host: Endpoint | None = None
+        self.type = 0
+        """SOCK_STREAM or SOCK_DGRAM, or 0 if it is not known yet."""
+        self.is_v6_only = False
+        self.is_bind_deferred = False
+        """Whether it has asked for any port. It may still become a client of another host, which loopback cannot."""
+        self.senders: dict[bytes, bytes] = {}
+        """The host's addresses of the latest senders of datagrams, by the addresses that the container has seen."""
+
+
+class Router:
+    """Finds the servers that a pod can reach. ``netns`` is its directory, or "" if it uses the host's network."""
+
+    def __init__(self, netns: str, table: str) -> None:
+        self.is_host = not netns
+        self._netns = netns
+        self._table = table
+        self.site = addresses.read_site(netns) if netns else 0
+
+    def route(self, ip: str, port: int, kind: int) -> Endpoint | None:
+        """Return where the host has an address that the container names, or None if that is the same address.
+
+        ``kind`` is the type of the socket.
+        """
+        if ip == DNS_ADDRESS and port == 53 and os.path.exists(f"{self._netns}/{addresses.HAS_DNS}"):
+            return addresses.endpoint(self.site, port, DNS)
+        if ip.startswith("127.") and ip != LOCALHOST and port == 53:
+            return None  # the host's resolver, such as 127.0.0.53
+        if _is_local(ip):
+            version, scope = (6, IPV6) if ":" in ip else (4, ANY)
+            scope = int(addresses.read_link(self._scope_link(version, port, kind)) or scope)
+            return addresses.endpoint(self.site, port, scope)
+        own = addresses.read_addresses(self._netns)
+        for address in own if ":" not in ip else ():
+            if ip == address.gateway and not address.is_internal:
+                return LOCALHOST, port
+            if address.is_neighbor(ip):
+                site = addresses.site_of(self._table, ip)
+                require(site, errno.EHOSTUNREACH)
+                return addresses.endpoint(site, port)
+        require(not all(address.is_internal for address in own), errno.ENETUNREACH)
+        if ip == addresses.read_link(f"{self._table}/{addresses.HOST}"):
+            return LOCALHOST, port
+        require(not addresses.site_of(self._table, ip), errno.EHOSTUNREACH)  # it is on another network
+        return None
+
+    def _scope_link(self, version: int, port: int, kind: int) -> str:
+        """Return the path of the link whose target is the scope of the server on a port of localhost."""
+        return f"{self._netns}/v{version}-{kind:d}-{port}"
+
+
+class Network(Router):
+    """The network of one pod, with the state of its sockets. Methods raise OSError."""
+
+    def __init__(self, netns: str, table: str) -> None:
+        super().__init__(netns, table)
+        self._sockets: dict[int, Socket] = {}
+        self._idle_servers: dict[int, Socket] = {}
+        self._counter = int.from_bytes(os.urandom(3))
+        self._connections = _open_connections(table)
+
+    def socket_of(self, inode: int) -> Socket:
+        """Return what is known about a socket. Closing is not observed, so the least recently used are forgotten."""
+        known = self._sockets.pop(inode, None) or self._idle_servers.pop(inode, None) or Socket()
+        if len(self._sockets) > _SOCKETS_MAX:
+            oldest = next(iter(self._sockets))
+            if (idle := self._sockets.pop(oldest)).on_host:  # a flood of clients must not displace a server
+                self._idle_servers[oldest] = idle
+        if len(self._idle_servers) > _SOCKETS_MAX:
+            del self._idle_servers[next(iter(self._idle_servers))]
+        self._sockets[inode] = known
+        return known
+
+    # --- servers
+
+    def ephemeral_port(self) -> int:
+        """Return a port of the container that is probably free."""
+        self._counter += 1
+        return _EPHEMERAL[self._counter % len(_EPHEMERAL)]
+
+    def scope_of(self, ip: str, is_v6_only: bool) -> int:
+        """Return the scope of a socket that the container binds to ``ip``."""
+        if ip == LOCALHOST_6 or (ip == "::" and is_v6_only):
+            return IPV6
+        require(":" not in ip or ip == "::", errno.EADDRNOTAVAIL)
+        return LOOPBACK if ip.startswith("127.") else ANY
+
+    def note_server(self, ip: str, port: int, scope: int, kind: int) -> None:
+        """Let later connections to localhost find a socket that has been bound."""
+        for version in _localhost_versions(ip, scope):
+            link = self._scope_link(version, port, kind)
+            with suppress(FileNotFoundError):
+                os.unlink(link)
+            os.symlink(str(scope), link)
+
+    def require_free(self, ip: str, port: int, scope: int) -> None:
+        """Refuse a TCP port if a server of another scope has it on localhost. The kernel sees no such conflict."""
+        for version in _localhost_versions(ip, scope):
+            if (
+                other := int(addresses.read_link(self._scope_link(version, port, socket.SOCK_STREAM)) or scope)
+            ) != scope:
+                with socket.socket() as probe:
+                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    probe.bind(addresses.endpoint(self.site, port, other))
+
+    def admits(self, client: Endpoint, server: Endpoint) -> bool:
+        """Return whether a TCP connection comes from a container of this node, or from a program of the same user."""
+        pair = socket.inet_aton(client[0]), client[1], socket.inet_aton(server[0]), server[1]
+        entry = os.pread(self._connections, _CONNECTION.size, _slot_of(client)).ljust(_CONNECTION.size, b"\0")
+        *known, started_s = _CONNECTION.unpack(entry)
+        if tuple(known) == pair and time.monotonic() - started_s < _CONNECTION_S:
+            os.pwrite(self._connections, bytes(_CONNECTION.size), _slot_of(client))  # anyone could reuse the source
+            return True
+        with suppress(OSError):  # gVisor has no sock_diag
+            return _owner_of(client, server) in (0, os.geteuid())
+        return False
+
+    # --- clients
+
+    def source_for(self, ip: str, destination: Endpoint) -> Endpoint:
+        """Choose the source of a TCP connection to the container's address ``ip``, and vouch for that connection."""
+        origin = _FROM_NETWORK if not _is_local(ip) else _FROM_LOCALHOST_6 if ":" in ip else _FROM_LOCALHOST
+        port = self.ephemeral_port()
+        # A closed connection blocks its source for a minute, so each round through the ports has another scope.
+        scope = CLIENTS[self._counter // len(_EPHEMERAL) * 4 % len(CLIENTS)] + origin
+        source = addresses.endpoint(self.site, port, scope)
+        _record(self._connections, source, destination)
+        return source
+
+    # --- what the container sees
+
+    def shown(self, ip: str, port: int) -> Endpoint:
+        """Return an address on the host as the container must see it. Only the container itself is ever localhost."""
+        if not ip.startswith("127."):
+            return ip, port
+        _, scope, high, low = socket.inet_aton(ip)
+        inner_port = high << 8 | low
+        if scope and port == self.site and not (scope in CLIENTS and scope % 4 == _FROM_NETWORK):
+            is_v6 = scope == IPV6 or (scope in CLIENTS and scope % 4 == _FROM_LOCALHOST_6)
+            return DNS_ADDRESS if scope == DNS else LOCALHOST_6 if is_v6 else LOCALHOST, inner_port
+        if port == 53 and ip != LOCALHOST:
+            return ip, port
+        own = addresses.read_addresses(self._netns)
+        for address in own if scope else ():
+            if neighbor := addresses.ip_of(self._table, port, address.gateway):
+                return neighbor, inner_port
+        gateways = [address.gateway for address in sorted(own, key=lambda address: address.is_internal)]
+        return gateways[0] if gateways else "192.0.2.1", port
+
+    def own_address(self, peer: str) -> str:
+        """Return the container's address on the way to ``peer``."""
+        if _is_local(peer):
+            return peer if peer not in WILDCARDS else LOCALHOST
+        own = addresses.read_addresses(self._netns)
+        near = [address for address in own if ":" not in peer and address.is_neighbor(peer)]
+        return (near or own)[0].ip if own else LOCALHOST
+
+
+def vouch(table: str, source: Endpoint, destination: Endpoint) -> None:
+    """Let a container accept a TCP connection that this process is about to make. Raises OSError."""
+    with Held(_open_connections(table)) as connections:
+        _record(connections, source, destination)
+
+
+def _open_connections(table: str) -> int:
+    return os.open(f"{table}/connections", os.O_RDWR | os.O_CREAT, 0o600)
+
+
+def _record(connections: int, source: Endpoint, destination: Endpoint) -> None:
+    pair = socket.inet_aton(source[0]), source[1], socket.inet_aton(destination[0]), destination[1]
+    os.pwrite(connections, _CONNECTION.pack(*pair, int(time.monotonic())), _slot_of(source))
+
+
+def _localhost_versions(ip: str, scope: int) -> list[int]:
+    """Return the IP versions in which localhost reaches a socket that is bound to ``ip``."""
+    return [6] if scope == IPV6 else [4, 6] if ip == "::" else [4] if ip in WILDCARDS or scope != ANY else []
+
+
+def _is_local(ip: str) -> bool:
+    return ip.startswith("127.") or ip == LOCALHOST_6 or ip in WILDCARDS
+
+
+def _slot_of(source: Endpoint) -> int:
+    return (int.from_bytes(socket.inet_aton(source[0])) + source[1] * 7919) % _CONNECTION_SLOTS * _CONNECTION.size
+
+
+def _owner_of(client: Endpoint, server: Endpoint) -> int | None:
+    """Return the user that has the client's socket open, or None if none has. See sock_diag(7)."""
+    ports = client[1].to_bytes(2), server[1].to_bytes(2)
+    ips = socket.inet_aton(client[0]), socket.inet_aton(server[0])
+    header = _DIAG_REQUEST.size, _SOCK_DIAG_BY_FAMILY, 1, 0, 0
+    request = _DIAG_REQUEST.pack(*header, socket.AF_INET, socket.IPPROTO_TCP, 2**32 - 1, *ports, *ips, 0, 2**64 - 1)
+    with socket.socket(AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(request)
+        kind, uid, inode = _DIAG_ANSWER.unpack_from(kernel.recv(1024).ljust(_DIAG_ANSWER.size, b"\0"))
+    return uid if kind == _SOCK_DIAG_BY_FAMILY and inode else None

@@ -1,0 +1,220 @@
+"""A pod's supervisor and its containers, on a node without namespaces. ``../shim`` has everything that is the same."""
+
+import errno
+import os
+import socket
+from contextlib import ExitStack, suppress
+
+from knarr.cri_runtime.id_emulation.emulator import Emulator
+from knarr.cri_runtime.linux import process as this
+from knarr.cri_runtime.linux.calls import REPORT_FD
+from knarr.cri_runtime.ptrace_isolation import addresses, container_files, fence, server
+from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
+from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Network
+from knarr.cri_runtime.ptrace_isolation.server import TracerProcess
+from knarr.cri_runtime.ptrace_isolation.union import Union
+from knarr.cri_runtime.shim import init, messages, reaper, spawn
+from knarr.cri_runtime.shim.container import Container
+from knarr.cri_runtime.shim.failures import ENTER_CWD, Failure, Steps
+from knarr.cri_runtime.shim.loop import Loop
+from knarr.cri_runtime.shim.pod_setup import make_shm, name_of
+from knarr.cri_runtime.shim.supervisor import NETNS, SHARED, SHM, SPARE, Supervisor
+from knarr.linux import compat, procfs
+from knarr.linux import constants as linux
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from knarr.cri_runtime.shim.lease import Lease
+    from knarr.cri_runtime.shim.messages import Message
+    from knarr.cri_runtime.shim.spawn import HostNamespaces, SharedPidNamespace
+    from knarr.cri_runtime.shim.spec import Spec
+
+_KEPT_CAPABILITIES = 0b1010
+"""DAC_OVERRIDE and FOWNER. If knarr runs as root, they let a container use bind mounts that belong to other users."""
+_SITE_TRIES = 100
+
+
+class TracedSupervisor(Supervisor):
+    """Holds a port of the host in place of a network namespace, and plain directories in place of mounts."""
+
+    netns = hostname = ""
+    is_fenced = False
+
+    @classmethod
+    def prepare_zygote(cls) -> None:
+        cls._host_namespaces = spawn.HostNamespaces()
+
+    def make_namespaces(self, kind: "Message", step: Steps) -> None:
+        this.set_name(SPARE)
+        this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
+        kept = int(procfs.status("self")["CapPrm"], 16) & _KEPT_CAPABILITIES
+        this.set_capabilities(kept, kept, 0)
+        if kind["userns"] or kind["pid"] == "pod":
+            raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format("a pod with its own users or with shared processes"))
+        self._listen_to_signals()
+
+    def take(self, pod: "Message", step: Steps) -> None:
+        self._state = pod["state"]
+        step("set up the pod's network")
+        if pod.get("join"):
+            self.netns = os.path.realpath(pod["join"])
+            os.symlink(self.netns, f"{self._state}/{NETNS}")
+        elif pod["network"] == "pod":
+            self.netns = f"{self._state}/{NETNS}"
+            os.mkdir(self.netns)
+            self._site = _reserve_site()
+            with open(f"{self.netns}/{addresses.SITE}", "wb") as file:
+                file.write(b"%d" % self._site[0].getsockname()[1])
+        os.mkdir(f"{self._state}/{SHARED}")
+        make_shm(f"{self._state}/{SHARED}/{SHM}", None)
+        self._precreated = pod.get("ahead", False)
+        if not self._precreated:
+            self._apply_settings(pod, step)
+
+    def _apply_settings(self, pod: "Message", step: Steps) -> None:
+        this.set_name(name_of(pod["id"]))
+        self.hostname = pod["hostname"]
+        if pod["sysctls"]:
+            raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format(f"the sysctl {next(iter(pod['sysctls']))}"))
+
+    def _new_container(self, directory: str, lease: "Lease | None") -> Container:
+        container = _TracedContainer(self._loop, directory, self)
+        if container.spec["pid"] != "container" or lease:
+            raise Failure("begin", errno.ENOTSUP, "", NEEDS_NAMESPACES.format("sharing the processes of a container"))
+        return container
+
+    def fence_in(self, spec: "Spec", union: Union) -> None:
+        """Restrict the pod to the files of its first container. Raises OSError."""
+        if self.is_fenced:
+            return
+        mounts = union.mounts.values()
+        readable = [host for mount in mounts for host in (mount.upper, *mount.lowers) if host]
+        own = os.path.dirname(spec["upper"]), os.path.dirname(spec["log_path"]), self._state, self.netns
+        node = spec["emulation"]["peers"], _table_of(spec)
+        fence.restrict(
+            readable, [*(mount.upper for mount in mounts if not mount.is_readonly), *filter(None, own), *node]
+        )
+        self.is_fenced = True
+
+
+def _table_of(spec: "Spec") -> str:
+    return f"{os.path.dirname(spec['emulation']['peers'])}/{addresses.TABLE}"
+
+
+def _reserve_site() -> tuple[socket.socket, socket.socket]:
+    """Bind a port of 127.0.0.1 that is free for both TCP and UDP. Raises OSError."""
+    for _ in range(_SITE_TRIES):
+        with ExitStack() as stack, suppress(OSError):
+            stream, datagrams = (stack.enter_context(socket.socket(type=kind)) for kind in (1, 2))
+            stream.bind(("0.0.0.0", 0))  # this finds a port that no address uses
+            port = stream.getsockname()[1]
+            stream.close()
+            stream = stack.enter_context(socket.socket())
+            stream.bind((LOCALHOST, port))
+            datagrams.bind((LOCALHOST, port))
+            stack.pop_all()
+            return stream, datagrams
+    raise OSError(errno.EADDRINUSE, "the host has no free port on 127.0.0.1")
+
+
+class _TracedContainer(Container):
+    def __init__(self, loop: Loop, directory: str, pod: TracedSupervisor) -> None:
+        super().__init__(loop, directory)
+        self._pod = pod
+        self._tracer: TracerProcess | None = None
+
+    def prepare(
+        self, host_namespaces: "HostNamespaces", user_namespace: int, others: "SharedPidNamespace", emulator: Emulator
+    ) -> None:
+        spec, pod, step = self.spec, self._pod, Steps()
+        process = spawn.InitProcess()
+        streams: list[int] = []
+        fds = init.InitDescriptors(streams, process.child_socket.fileno())
+        try:
+            step("make the streams")
+            if spec["tty"]:
+                process.terminal, slave = self.open_terminal()
+                streams += [slave] * 3
+            else:
+                spawn.make_pipes(process, streams, spec["stdin"])
+            os.umask(0)
+            union = container_files.build(spec, os.ttyname(streams[0]) if spec["tty"] else "", step)
+            step("restrict the pod with Landlock")
+            os.makedirs(_table_of(spec), 0o700, exist_ok=True)
+            os.close(os.open(spec["emulation"]["peers"], os.O_CREAT, 0o600))
+            pod.fence_in(spec, union)
+            step("start the tracer")
+            self._tracer = TracerProcess(spec, union, lambda: Network(pod.netns, _table_of(spec)), pod.hostname)
+            fds.keeper = reaper.executable(spec["process"]) if spec["init"] else -1
+            step("begin")
+            process.pid = self._fork(spec, fds)
+            process.pidfd = compat.pidfd_open(process.pid)
+            process.child_socket.close()
+            process.wait_for_mounts()
+        except BaseException as err:
+            process.discard()
+            self._close_watchdog()
+            raise step.failure(err) from err
+        finally:
+            os.umask(0o022)
+            for fd in {*streams, fds.keeper} - {-1}:
+                os.close(fd)
+        self._prepared = process
+        self.pid, self.pidfd = process.pid, process.pidfd
+
+    def _close_watchdog(self) -> None:
+        """End the tracer, which takes the place of the watchdog."""
+        if self._tracer:
+            self._tracer.socket.close()
+
+    def spawn(self, process: "Message", streams: tuple[int, ...], tty: bool) -> tuple[int, socket.socket]:
+        supervisor_end, child_end = spawn.status_socket()
+        with child_end:
+            fds = init.InitDescriptors(streams, child_end.fileno())
+            fds.container = self.pidfd
+            return self._fork(spawn.read_spec(self.directory, process, tty), fds), supervisor_end
+
+    def open_terminal(self) -> tuple[int, int]:
+        with Held(os.open("/dev/ptmx", linux.O_PATH)) as multiplexer:
+            return spawn.open_terminal(multiplexer)
+
+    def _fork(self, spec: "Spec", fds: init.InitDescriptors) -> int:
+        assert self._tracer is not None
+        tracer_pid = self._tracer.pid
+        fds.emulator = self._tracer.socket.fileno()
+        if (pid := os.fork()) == 0:
+            init.main(spec, fds, lambda spec, fds, step: _set_up(spec, fds, step, tracer_pid))
+        return pid
+
+
+def _set_up(spec: "Spec", fds: init.InitDescriptors, step: Steps, tracer_pid: int) -> None:
+    """Turn this process into a container's first process or an exec, like ``init.run``."""
+    process = spec["process"]
+    is_exec = fds.container >= 0
+    init.detach_from_supervisor(fds)
+    this.close_all_but([fds.keeper, fds.emulator], above=REPORT_FD)
+    this.prctl(linux.PR_SET_DUMPABLE, 1)  # the tracer has no privilege with which it could read this process otherwise
+    warnings = init.set_oom_score(spec["oom_score_adj"])
+    step("set resource limits")
+    for name, soft, hard in process["rlimits"]:
+        init.set_limit(name, soft, hard)
+    if is_exec:
+        init.continue_as_child(is_exec)
+    if spec["tty"]:
+        step("take the terminal")
+        syscall("ioctl", 0, linux.TIOCSCTTY, 0)
+    step("join the tracer")
+    server.join(spec, fds.emulator, tracer_pid)
+    for program in filter(None, (spec["emulation"]["filter"], process["seccomp"])):
+        this.install_filter(bytes.fromhex(program))
+    step(ENTER_CWD, process["cwd"])
+    if is_exec and not process.get("stays_out"):
+        os.makedirs(process["cwd"], exist_ok=True)
+    os.chdir(process["cwd"])
+    if not is_exec:
+        os.write(REPORT_FD, messages.encode({"seq": 0, "warnings": warnings}))
+        step("wait for the start")
+        init.wait()
+    init.execute(process, fds, step)

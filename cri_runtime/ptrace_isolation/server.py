@@ -1,0 +1,110 @@
+"""The process that traces a container, and the request with which a new process joins the container.
+
+The pod's supervisor forks the tracer. If the tracer exits or dies, the kernel kills all processes of the container.
+"""
+
+import json
+import os
+import select
+import signal
+import socket
+import sys
+from contextlib import suppress
+
+from knarr.cri_runtime.id_emulation import emulator
+from knarr.cri_runtime.id_emulation.peers import Peers
+from knarr.cri_runtime.id_emulation.threads import Threads
+from knarr.cri_runtime.id_emulation.tracer import ORPHAN_TIMEOUT_S
+from knarr.cri_runtime.linux import process as this
+from knarr.cri_runtime.linux.container_pids import TRACER_NAME
+from knarr.cri_runtime.ptrace_isolation.handlers.processes import remove_ipc_objects
+from knarr.cri_runtime.ptrace_isolation.network import Network
+from knarr.cri_runtime.ptrace_isolation.scratch import REGION_BYTES, Scratch
+from knarr.cri_runtime.ptrace_isolation.tracee import Container, Tracee
+from knarr.cri_runtime.ptrace_isolation.tracer import Tracer
+from knarr.cri_runtime.ptrace_isolation.union import Union
+from knarr.linux.constants import O_PATH, PR_SET_DUMPABLE, SO_PASSCRED
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from knarr.cri_runtime.shim.spec import Spec
+
+PR_SET_PTRACER = 0x59616D61
+_FORBIDDEN = "this host forbids ptrace(2), which containers need where namespaces are denied; run 'ctl doctor'"
+
+
+class TracerProcess:
+    """The supervisor's handle of a container's tracer."""
+
+    def __init__(self, spec: "Spec", union: Union, network: "Callable[[], Network]", hostname: str) -> None:
+        """Start the process. Raises OSError."""
+        self.socket, other_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with other_end:
+            other_end.setsockopt(socket.SOL_SOCKET, SO_PASSCRED, 1)
+            self.pid = os.fork()
+            if self.pid == 0:
+                try:
+                    emulator.detach(TRACER_NAME, other_end)
+                    # container_pids.py finds the container through this descriptor.
+                    os.dup2(os.open(os.path.dirname(spec["upper"]), O_PATH), 0)
+                    _serve(other_end, Container(union, network(), hostname), Peers(spec["emulation"]["peers"]))
+                except BaseException:
+                    sys.excepthook(*sys.exc_info())
+                finally:
+                    os._exit(0)
+
+
+def join(spec: "Spec", sock: int, tracer_pid: int) -> None:
+    """Make this process a part of the container. From then on, its paths are the container's. Raises OSError."""
+    with suppress(OSError):  # the kernel may lack Yama
+        this.prctl(PR_SET_PTRACER, tracer_pid)
+    scratch = syscall("mmap", 0, REGION_BYTES, 3, 0x4022, -1, 0)  # readable, writable, private and anonymous
+    message = json.dumps({**emulator.describe_user(spec["process"]), "scratch": scratch}).encode()
+    answer, answering = os.pipe()
+    with Held(answer), socket.socket(fileno=sock) as connection:
+        with Held(answering):
+            socket.send_fds(connection, [message], [answering])
+        if not os.read(answer, 1):
+            raise PermissionError(_FORBIDDEN)
+
+
+def _serve(sock: socket.socket, container: Container, peers: Peers) -> None:
+    this.prctl(PR_SET_DUMPABLE, 1)  # the container opens some files through this process's descriptors
+    os.umask(0)
+    threads = Threads(peers)
+    tracer = Tracer(threads, container)
+    children = emulator.watch_children()
+    poll = select.poll()
+    for fd in (children, sock.fileno()):
+        poll.register(fd, select.POLLIN)
+    try:
+        while not tracer.has_ended:
+            for fd, _ in poll.poll(ORPHAN_TIMEOUT_S * 1000 if tracer.has_newborn else None):
+                if fd == children:
+                    os.read(children, 4096)
+                elif not _accept(sock, container, threads, tracer):
+                    return
+            tracer.handle_events()
+    finally:
+        for tid in threads.traced:
+            with suppress(ProcessLookupError):
+                os.kill(tid, signal.SIGKILL)
+        remove_ipc_objects(container.ipc_objects)
+
+
+def _accept(sock: socket.socket, container: Container, threads: Threads, tracer: Tracer) -> bool:
+    """Receive a message of :func:`join`. Return False if the supervisor has given the container up."""
+    if (request := emulator.receive(sock)) is None:
+        return False
+    pid, fd, fields = request
+    thread = Tracee(pid, emulator.credentials_of(fields), container, threads)
+    thread.scratch = Scratch(pid, fields["scratch"])
+    with Held(fd), suppress(OSError):  # the process reports that it got no answer
+        tracer.attach(thread)
+        container.main_pid = container.main_pid or pid
+        os.write(fd, b"+")
+    return True

@@ -1,0 +1,156 @@
+"""Shows a part of a container's files as a real directory, for ``docker cp``, ``export`` and new volumes.
+
+Nothing can be mounted, so the files are linked or copied to a temporary tree. If the caller may change that tree, its
+new files are moved into the container afterwards. The functions block, and raise OSError.
+"""
+
+import errno
+import os
+import stat
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from knarr.cri_runtime.id_emulation.model.credentials import require
+from knarr.cri_runtime.id_emulation.mounts import SHARED, VOLUME
+from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union, copy_file
+from knarr.linux import owner_records
+from knarr.linux.constants import O_PATH
+from knarr.linux.directories import remove_tree
+from knarr.linux.paths import Held
+from knarr.protos.knarr.pods_pb2 import ContainerLayout
+
+
+@contextmanager
+def stage(
+    layout: ContainerLayout, binds: Sequence[tuple[str, str, bool]], path: str, has_contents: bool, writable: bool
+) -> Iterator[int]:
+    """Yield the root of a tree that has the way to ``path``, and with ``has_contents`` everything below it."""
+    union = Union(Mount(b"", os.fsencode(layout.upper_dir), tuple(map(os.fsencode, layout.lower_dirs))))
+    for source, target, is_readonly in sorted(binds, key=lambda bind: bind[1].count("/")):
+        kind = VOLUME if owner_records.is_volume(source) else SHARED
+        union.mount(Mount(os.fsencode(target), os.fsencode(source), kind=kind, is_readonly=is_readonly))
+    scratch = Path(tempfile.mkdtemp(prefix="view-", dir=Path(layout.upper_dir).parent))
+    try:
+        tree = _Tree(union, os.fsencode(scratch / "root"))
+        top = tree.add_way(os.fsencode(path))
+        if top and has_contents:
+            tree.add_contents(union.resolve(os.fsencode(path), follows=path.endswith(("/", "/."))))
+        tree.finish()
+        with Held(os.open(tree.top, O_PATH)) as root:
+            yield root
+        if top and writable:
+            _merge(union, tree.top + top.path, top, tree.staged)
+    finally:
+        remove_tree(scratch)
+
+
+class _Tree:
+    def __init__(self, union: Union, top: bytes) -> None:
+        self._union = union
+        self.top = top
+        self.staged: dict[bytes, Node] = {}
+        """The files that the tree has, by their host paths in it."""
+        self._add(union.top(union.mounts[b""]))
+
+    def add_way(self, path: bytes) -> Node | None:
+        """Add the directories and links that lead to a file, and return that file if it exists."""
+        seen: list[Node] = []
+        try:
+            return self._union.resolve(path, seen=seen)
+        except OSError:  # the caller finds the same error in the tree
+            return None
+        finally:
+            for node in seen:
+                self._add(node, has_data=False)
+
+    def add_contents(self, top: Node) -> None:
+        """Add a file's data, or everything below a directory."""
+        if stat.S_ISREG(top.st.st_mode):
+            os.unlink(self.top + top.path)
+            del self.staged[self.top + top.path]
+        pending = [top]
+        while pending:
+            self._add(node := pending.pop())
+            if stat.S_ISDIR(node.st.st_mode):
+                pending += filter(None, (self._union.child(node, name) for name in self._union.entries(node)))
+
+    def _add(self, node: Node, has_data: bool = True) -> None:
+        host = self.top + node.path
+        kind = stat.S_IFMT(node.st.st_mode)
+        if self.staged.setdefault(host, node) is not node or kind in (stat.S_IFSOCK, stat.S_IFCHR, stat.S_IFBLK):
+            return
+        if kind == stat.S_IFREG and not has_data:  # only its status matters
+            os.mknod(host, 0o600)
+            os.truncate(host, node.st.st_size)
+            return
+        if kind == stat.S_IFREG and node.mount.lowers:  # the user's own files must not get another link
+            with suppress(OSError):  # the image may be on another file system
+                return os.link(node.host, host)
+        with suppress(FileNotFoundError):  # the container has just removed it
+            copy_file(node.host, host, node.st)
+            if kind == stat.S_IFDIR:
+                os.chmod(host, 0o700)
+        return
+
+    def finish(self) -> None:
+        """Set the modes and times that adding files has changed."""
+        for host, node in reversed(self.staged.items()):
+            is_plain = stat.S_IFMT(node.st.st_mode) in (stat.S_IFDIR, stat.S_IFREG) and os.path.lexists(host)
+            if is_plain and not os.path.samestat(os.lstat(host), node.st):
+                os.utime(host, ns=(node.st.st_atime_ns, node.st.st_mtime_ns))
+                os.chmod(host, stat.S_IMODE(node.st.st_mode))
+
+
+def _merge(union: Union, source: bytes, directory: Node, staged: dict[bytes, Node]) -> None:
+    """Move the entries of the host's directory ``source`` into a directory of the container."""
+    for name in os.listdir(source):
+        host = source + b"/" + name
+        st = os.lstat(host)
+        old = union.child(directory, name)
+        if stat.S_ISDIR(st.st_mode):
+            if old and stat.S_ISLNK(old.st.st_mode) and not owner_records.recorded_owner(os.fsdecode(host)):
+                old = union.resolve(old.path, creates=stat.S_IFDIR)  # the archive only has files below this name
+            _merge_directory(union, host, directory, name, old, staged)
+        elif not (host in staged and stat.S_ISLNK(st.st_mode) and old and os.readlink(host) == os.readlink(old.host)):
+            _replace_file(union, host, directory, name, old)
+
+
+def _merge_directory(
+    union: Union, host: bytes, parent: Node, name: bytes, old: Node | None, staged: dict[bytes, Node]
+) -> None:
+    st = os.lstat(host)
+    record = owner_records.read(os.fsdecode(host), st)
+    if old and not stat.S_ISDIR(old.st.st_mode):
+        union.remove(parent, name, old)
+        old = None
+    if old is None:
+        union.prepare_entry(parent, name)
+        union.make_directory(parent, name, 0o755)
+    directory = old or union.resolve(parent.path + b"/" + name)
+    _merge(union, host, directory, staged)
+    if record:  # otherwise the archive has no entry for it
+        target = os.fsdecode(union.writable(directory).upper)
+        has_records = directory.mount.has_records
+        os.chmod(target, stat.S_IMODE(st.st_mode if has_records else record.mode_of(st.st_mode)))
+        os.utime(target, ns=(st.st_atime_ns, st.st_mtime_ns))
+        if has_records:
+            owner_records.write(target, st, record.owner, mode=record.mode)
+
+
+def _replace_file(union: Union, host: bytes, parent: Node, name: bytes, old: Node | None) -> None:
+    require(not (old and stat.S_ISDIR(old.st.st_mode)), errno.EISDIR)
+    require(not (old and old.path in union.mounts), errno.EBUSY)
+    if not parent.mount.has_records:
+        with Held(os.open(host, O_PATH | os.O_NOFOLLOW)) as fd:
+            owner_records.remove(owner_records.fd_path(fd), os.fstat(fd))
+    target = union.prepare_entry(parent, name)
+    try:
+        os.rename(host, target)
+    except OSError as err:
+        if err.errno != errno.EXDEV:
+            raise
+        with suppress(FileNotFoundError):
+            os.unlink(target)
+        copy_file(host, target, os.lstat(host))

@@ -1,0 +1,179 @@
+"""Stops a container's threads at their system calls, and runs the handlers."""
+
+import errno
+import os
+import signal
+import sys
+from contextlib import suppress
+
+from knarr.cri_runtime.id_emulation import signals
+from knarr.cri_runtime.id_emulation import tracer as shared
+from knarr.cri_runtime.id_emulation.threads import Thread, Threads
+from knarr.cri_runtime.linux import ptrace
+from knarr.cri_runtime.linux.syscalls32 import numbers_of
+from knarr.cri_runtime.ptrace_isolation import calls, loader
+from knarr.cri_runtime.ptrace_isolation.scratch import Steps
+from knarr.cri_runtime.ptrace_isolation.tracee import Container, Tracee
+from knarr.linux import procfs
+
+_NUMBERS = numbers_of(ptrace.MACHINE)
+_HANDLERS = {_NUMBERS[name]: handler for name, handler in calls.HANDLERS.items() if name in _NUMBERS}
+_FAULTS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGTRAP, signal.SIGSYS)
+
+
+class _Operation:
+    """A handler that makes a thread execute calls, with the registers that the thread gets back afterwards."""
+
+    __slots__ = ("instruction", "is_inside", "mask", "registers", "steps")
+
+    def __init__(self, steps: Steps, registers: ptrace.Registers) -> None:
+        self.steps = steps
+        self.registers = registers
+        self.is_inside = True
+        """Whether the thread's next stop is at the end of a call, instead of at the start."""
+        self.mask: int | None = None
+        """The thread's signal mask. Between two calls, no handler of the program may run."""
+        self.instruction: int | None = None
+        """After an exec, the code that an instruction for system calls has replaced."""
+
+
+class Tracer(shared.Tracer):
+    """The tracer of one container."""
+
+    def __init__(self, threads: Threads, container: Container) -> None:
+        super().__init__(threads)
+        self._signals = signals.Signals(calls_can_wait=False)
+        self._container = container
+        self._operations: dict[int, _Operation] = {}
+        self._executing: set[int] = set()
+        """The threads that have a new program, and whose next stop is the end of their execve(2)."""
+        self.has_ended = False
+        """Whether the container's first process has exited."""
+
+    def attach(self, thread: Thread) -> None:
+        """Start tracing the first process of the container or of an exec. Raises OSError."""
+        ptrace.request(ptrace.SEIZE, thread.tid, shared.OPTIONS | ptrace.O_TRACESECCOMP)
+        self._threads.traced[thread.tid] = thread
+
+    def _on_status(self, tid: int, status: int) -> None:
+        super()._on_status(tid, status)
+        if tid == self._container.main_pid and not os.WIFSTOPPED(status):
+            self.has_ended = True
+
+    def _forget(self, tid: int) -> Thread | None:
+        self._operations.pop(tid, None)
+        self._executing.discard(tid)
+        thread = super()._forget(tid)
+        if isinstance(thread, Tracee):
+            thread.scratch.release()
+            for key in [key for key in self._container.listings if key[0] == tid]:
+                del self._container.listings[key]
+        return thread
+
+    def _on_stop(self, tid: int, number: int, event: int) -> None:
+        thread = self._follow_exec(tid) if event == ptrace.EVENT_EXEC else self._threads.traced[tid]
+        assert isinstance(thread, Tracee)
+        pending_signal = 0
+        if event == ptrace.EVENT_SECCOMP:
+            if tid not in self._operations:
+                self._on_call(thread)
+        elif number == ptrace.SYSCALL_STOP:
+            self._on_step(thread)
+        elif event == ptrace.EVENT_EXEC:
+            self._operations.pop(tid, None)
+            thread.scratch.release()
+            self._executing.add(tid)
+        elif event in ptrace.EVENTS_OF_CHILDREN:
+            self._add_child(thread, child := ptrace.event_message(tid))
+            if event == ptrace.EVENT_CLONE and (sibling := thread.relative(child)):
+                sibling.directories = thread.directories
+        elif not event:
+            pending_signal = self._signals.deliver(thread, 0 if self._is_ignored_by_main(thread, number) else number)
+        elif number in shared.STOP_SIGNALS:
+            return ptrace.request(ptrace.LISTEN, tid)
+        is_stepping = tid in self._operations or tid in self._executing
+        return ptrace.request(ptrace.SYSCALL if is_stepping else ptrace.CONT, tid, pending_signal)
+
+    def _is_ignored_by_main(self, thread: Tracee, number: int) -> bool:
+        """Return whether process 1 of a PID namespace would ignore a signal, because it has no handler."""
+        if (
+            number in (*_FAULTS, signal.SIGSTOP)
+            or not thread.program
+            or thread.identity.pid != self._container.main_pid
+        ):
+            return False
+        return not signals.has_signal(procfs.status(thread.tid)["SigCgt"], number)
+
+    def _on_call(self, thread: Tracee) -> None:
+        registers = ptrace.Registers(thread.tid)
+        try:
+            # The program's own seccomp filter may also ask for a tracer.
+            result = _HANDLERS[registers.number](thread, *registers.args) if registers.number in _HANDLERS else None
+            if result is None:
+                return None
+            if not isinstance(result, int):
+                name, *args = next(result)
+                self._operations[thread.tid] = _Operation(result, registers)
+                return registers.replace_call(_NUMBERS[name], args)  # type: ignore[index, arg-type]
+        except StopIteration as stop:
+            result = stop.value
+        except OSError as err:
+            result = -(err.errno or errno.EIO)
+        except Exception:  # a bug must not let the call reach the host
+            sys.excepthook(*sys.exc_info())
+            result = -errno.EIO
+        thread.scratch.release()
+        return registers.skip_call(result)
+
+    def _on_step(self, thread: Tracee) -> None:
+        tid = thread.tid
+        if tid in self._executing:
+            self._executing.remove(tid)
+            registers = ptrace.Registers(tid)
+            operation = self._operations[tid] = _Operation(_load(thread, registers.counter), registers)
+            operation.instruction = registers.plant_instruction()
+            return self._advance(thread, operation, None)
+        operation = self._operations[tid]
+        if operation.is_inside:
+            return self._advance(thread, operation, ptrace.Registers(tid).result)
+        operation.is_inside = True
+        if operation.mask is not None and operation.instruction is None:
+            ptrace.swap_signal_mask(tid, operation.mask)
+            operation.mask = None
+        return None
+
+    def _advance(self, thread: Tracee, operation: _Operation, result: int | None) -> None:
+        """Pass the result of a call to the handler, and set up its next call or finish the operation."""
+        tid = thread.tid
+        is_loading = operation.instruction is not None
+        try:
+            name, *args = next(operation.steps) if result is None else operation.steps.send(result)
+        except StopIteration as stop:
+            result = stop.value
+        except OSError as err:
+            result = -(err.errno or errno.EIO)
+            if is_loading:  # the former program is gone, so the kernel would kill the process too
+                with suppress(ProcessLookupError):
+                    os.kill(tid, signal.SIGKILL)
+        else:
+            operation.is_inside = False
+            if operation.mask is None:
+                operation.mask = ptrace.swap_signal_mask(tid, ptrace.ALL_SIGNALS)
+            return operation.registers.make_call(_NUMBERS[name], args, is_loading)  # type: ignore[index, arg-type]
+        del self._operations[tid]
+        thread.scratch.release()
+        if operation.instruction is not None:
+            operation.registers.poke(operation.instruction)
+        if operation.mask is not None:
+            ptrace.swap_signal_mask(tid, operation.mask)
+        return operation.registers.set_result(result or 0)
+
+
+def _load(thread: Tracee, entry: int) -> Steps:
+    image = thread.next_image
+    assert image is not None
+    thread.program = image.path
+    vector = shared.finish_exec(thread)
+    yield from loader.load(thread.tid, thread.scratch, image, entry, vector)
+    shared.set_auxiliary_values(thread.tid, vector)
+    return 0

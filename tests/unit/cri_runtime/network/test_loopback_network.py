@@ -1,0 +1,57 @@
+"""The records of a network without namespaces, and whom a container's tracer admits."""
+
+import errno
+import os
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from knarr.cri_runtime.network.types import PodIdentity
+from knarr.cri_runtime.ptrace_isolation import addresses, network
+from knarr.cri_runtime.ptrace_isolation.loopback_network import PodNetwork
+
+
+async def attach(state: Path, name: str, site: int) -> str:
+    """Attach a pod as a newly started runtime would, and return its address."""
+    (state / name).mkdir()
+    (state / name / addresses.SITE).write_text(str(site))
+    pods = PodNetwork(state, "10.244.0.0/24")
+    await pods.setup()
+    return (await pods.attach(name, state / name, PodIdentity("", name, name))).ips[0]
+
+
+@pytest.fixture
+def traced(tmp_path: Path) -> Iterator[network.Network]:
+    (tmp_path / addresses.SITE).write_text("40000")
+    instance = network.Network(str(tmp_path), str(tmp_path))
+    yield instance
+    os.close(instance._connections)
+
+
+async def test_a_dead_pod_loses_its_address_but_not_the_pod_that_has_its_site_now(tmp_path: Path) -> None:
+    dead, alive = await attach(tmp_path, "dead", 40000), await attach(tmp_path, "alive", 40000)
+    pods = PodNetwork(tmp_path, "10.244.0.0/24")
+    await pods.setup()
+    await pods.reconcile({"alive"})
+    table = str(tmp_path / addresses.TABLE)
+    assert addresses.read_addresses(tmp_path / "dead") == []
+    assert addresses.ip_of(table, 40000, "10.244.0.1") == alive
+    with pytest.raises(OSError, check=lambda err: err.errno == errno.EHOSTUNREACH):
+        network.Router(str(tmp_path / "alive"), table).route(dead, 80, socket.SOCK_STREAM)
+
+
+def test_vouching_admits_one_connection_to_one_server(traced: network.Network, tmp_path: Path) -> None:
+    client, server = ("127.0.255.1", 50000), addresses.endpoint(40000, 80)
+    network.vouch(str(tmp_path), client, server)
+    assert not traced.admits(client, addresses.endpoint(40000, 81))
+    assert traced.admits(client, server)
+    assert not traced.admits(client, server)
+
+
+def test_an_idle_server_is_remembered_after_many_other_sockets(traced: network.Network) -> None:
+    traced.socket_of(1).on_host = server = addresses.endpoint(40000, 80)
+    for inode in range(2, 50_000):
+        traced.socket_of(inode)
+    assert traced.socket_of(1).on_host == server
