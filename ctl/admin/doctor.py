@@ -55,12 +55,15 @@ def check_host(cluster: "LocalCluster", starts_node: bool) -> None:
     """
     from knarr.ctl.local.doctor import report
     from knarr.ctl.local.doctor.checks import AT_STARTUP, examine, is_obstacle
+    from knarr.ctl.local.host.rootless.isolation import alternative
     from knarr.ctl.local.state.errors import LocalClusterError
 
     results = examine(AT_STARTUP, cluster.layout, cluster.settings)
     obstacles = list(filter(is_obstacle, results))
     if obstacles and starts_node and not cluster.settings.runtime:
-        raise LocalClusterError(f"{report.obstacles(obstacles)}\nTo start the cluster anyway, set KNARR_CHECK_HOST=no.")
+        lines = [report.obstacles(obstacles), "To start the cluster anyway, set KNARR_CHECK_HOST=no."]
+        lines += [alternative()] if any(result.check == "place-rights" for result in obstacles) else []
+        raise LocalClusterError("\n".join(lines))
     cli.echo(report.warnings(results), nl=False, err=True)
 
 

@@ -40,7 +40,7 @@ def env(
         _start_engine(context.layout)
     context.note_other_state_dir()
     variables = {"DOCKER_HOST": f"unix://{context.layout.engine_socket}"}
-    if rootless_user():
+    if rootless_user() or os.access(context.layout.ptrace, os.F_OK):
         variables |= LOOPBACK_VARIABLES
     cleared = [name for name in DOCKER_OVERRIDES if name in os.environ]
     if not docker:
@@ -63,7 +63,7 @@ def _client_warnings(context: Context) -> Iterator[str]:
         yield f"{problem}: move the state directory"
     if problem := docker_problem(layout):
         yield f"{problem}: move the state directory"
-    elif not settings.has_node:
+    elif not settings.has_node and not os.access(layout.ptrace, os.F_OK):
         yield "nothing listens at DOCKER_HOST, because this cluster cannot run containers"
     elif _is_runtime_stopped(layout):
         with flags_repeated(context):
@@ -121,7 +121,9 @@ def _cluster_variables(layout: Layout) -> dict[str, str]:
         "KNARR_CERT": str(tls.cert),
         "KNARR_KEY": str(tls.key),
         "KNARR_PROTOS": str(Path(protos.__path__[0]).resolve().parent),
-        "KNARR_REGISTRY": "" if settings.cluster_name and not settings.has_registry else settings.address("registry"),
+        "KNARR_REGISTRY": ""
+        if settings.is_founding_host and not settings.has_registry
+        else settings.address("registry"),
     }
     if settings.rest:
         variables["KUBECONFIG"] = str(layout.kubeconfig)

@@ -1,21 +1,24 @@
 """The program that systemd and the supervisor run: ``python -m knarr.ctl.admin.service ACTION DIR``.
 
 systemd passes the pid of the unit's main process, the supervisor, in MAINPID. A user's unit has no such process.
-The action ``runtime`` starts the node runtime alone, and ``docker`` serves Docker's socket for systemd.
+The action ``runtime`` starts the node runtime alone, ``api`` adds a control plane but no node, and ``docker`` serves
+Docker's socket for systemd.
 """
 
 import asyncio
 import os
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 from knarr.containers.stop_plan import TIMEOUT_S
 from knarr.ctl.admin.certificate_renewal import renew_certificates
-from knarr.ctl.admin.down import bring_down
+from knarr.ctl.admin.down import bring_down, finish_interrupted_stop
 from knarr.ctl.admin.up import bring_up
 from knarr.ctl.lib.errors import report
 from knarr.ctl.local.host import docker_socket, http_api, supervisor_client
 from knarr.ctl.local.host.processes import identify
+from knarr.ctl.local.host.rootless.isolation import Need
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.host.runtime import ACTION, ensure_runtime
 from knarr.ctl.local.host.systemd import IS_USER_UNIT, read_environment
@@ -48,6 +51,14 @@ def start(layout: Layout) -> None:
             settings = resolve_settings(layout, **choice.choose(layout, {}))
             bring_up(LocalCluster(layout, http_api.decide(LocalCluster(layout, settings), None)[0]), print)
             unfinished.settle(layout.state_dir, unfinished.UP)
+
+
+def start_api(layout: Layout) -> None:
+    """Start a cluster without a node, in which ``ctl dev`` keeps its records on a host that denies namespaces."""
+    with exclusive(layout):
+        finish_interrupted_stop(layout, print)
+        settings = replace(resolve_settings(layout, **choice.choose(layout, {})), has_node=False)
+        bring_up(LocalCluster(layout, http_api.decide(LocalCluster(layout, settings), None)[0]), lambda line: None)
 
 
 def stop(layout: Layout) -> None:
@@ -90,9 +101,10 @@ def main() -> None:
     try:
         if action == "docker":
             return asyncio.run(docker_socket.serve_socket(Layout(Path(state_dir))))
-        with inside(layout := Layout(Path(state_dir)), ACTION):
+        need = {"start": Need.PODS, "runtime": Need.CONTAINERS, "api": Need.CONTAINERS}.get(action, Need.NOTHING)
+        with inside(layout := Layout(Path(state_dir)), ACTION, need=need):
             actions = {"start": start, "stop": stop, "shutdown": shutdown, "follow": follow, "renew": renew}
-            (ensure_runtime if action == "runtime" else actions[action])(layout)
+            {**actions, "runtime": ensure_runtime, "api": start_api}[action](layout)
     except BaseException as err:  # top level: every failure becomes one line and an exit code
         sys.exit(report(err))
 

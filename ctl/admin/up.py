@@ -46,6 +46,7 @@ from knarr.ctl.local.host.processes import find
 from knarr.ctl.local.host.proxy_settings import changed_proxy_warning
 from knarr.ctl.local.host.relocation import check_move
 from knarr.ctl.local.host.restart import find_outdated, restart_components
+from knarr.ctl.local.host.rootless import isolation
 from knarr.ctl.local.host.rootless.namespaces import as_root, print_limitations
 from knarr.ctl.local.host.stored_commands import update_stored_commands
 from knarr.ctl.local.membership import kubeadm, members, registry_hosting
@@ -235,6 +236,7 @@ def _print_summary(cluster: LocalCluster, duration_s: float) -> None:
     if not cluster.settings.has_node:
         ready = "the API is ready"
         cli.echo(f"warning: the cluster has no node ('ctl up --hollow 1' simulates one): {NO_CONTAINERS}", err=True)
+        cli.echo(f"note: {isolation.alternative()}", err=True)
     if not shows_details():
         return
     cli.inform(f"up in {duration_s:.1f} s; {ready}")

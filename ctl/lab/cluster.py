@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Sequence
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
@@ -115,7 +116,9 @@ class Cluster:
             self.port_offset = 0 if self._lab else free_offset(self.layout, OFFSETS)
             self.up()
         except BaseException:
-            self.close()
+            # 'ctl down' refuses a directory that has only images, and that error must not hide the cause.
+            with nullcontext() if self._lab or self.layout.settings.exists() else suppress(CtlError):
+                self.close()
             raise
         return self
 

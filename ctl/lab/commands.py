@@ -21,6 +21,7 @@ from knarr.ctl.lib.console.hangup import survive_hangup
 from knarr.ctl.lib.console.spinner import spinner
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.printing.table import render
+from knarr.ctl.local.host.rootless.isolation import Need
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot
@@ -39,7 +40,7 @@ def with_lab(command: Callable[..., None]) -> Callable[..., None]:
             raise NotRoot("ctl lab")
         for warning in unfinished.warnings(lab.directory):
             cli.echo(warning, err=True)
-        with inside(own, "ctl lab", is_used=lambda: lab.exists):
+        with inside(own, "ctl lab", is_used=lambda: lab.exists, need=Need.PODS):
             command(lab, **values)
 
     return call

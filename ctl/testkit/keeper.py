@@ -35,7 +35,7 @@ from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.layout import Layout
-from knarr.ctl.local.state.own_disk import check_own_disk
+from knarr.ctl.local.state.own_disk import check_own_disk, is_on_overlayfs
 from knarr.ctl.testkit.remedies import ctl_command, shell_command
 from knarr.installation import installed, portable
 from knarr.linux.compat import spawn_session
@@ -74,7 +74,9 @@ class Keeper:
     def temporary(cls, key: str = "", owner: int = 0) -> Self:
         """Create a handle for a temporary directory named after ``key``, or for a random one if ``key`` is empty."""
         name = PREFIX + (key or os.urandom(6).hex())
-        return cls(Path(plain_temp_dir(), name), owner or os.getpid())
+        parents = [Path(plain_temp_dir()), *(Path(path) for path in ("/tmp", "/var/tmp") if os.access(path, os.W_OK))]
+        suitable = (path for path in parents if not is_on_overlayfs(path))
+        return cls(next(suitable, parents[0]) / name, owner or os.getpid())
 
     def start(self, options: Options, images: Path) -> None:
         """Start the cluster if needed, with the images from the state directory ``images``, and wait.
@@ -230,6 +232,19 @@ def main(directory: Path, arguments: Mapping[str, Any]) -> None:
     shutil.rmtree(directory)
 
 
+def _avoid_overlayfs(stack: ExitStack, state_dir: Path) -> None:
+    """If the state directory would be on overlayfs and this process may mount, keep it in memory instead."""
+    if not is_on_overlayfs(state_dir):
+        return
+    from knarr.linux.mount import mount
+    from knarr.linux.unmounting import unmount
+
+    create_state_dir(state_dir)
+    with suppress(PermissionError):  # containers then use ptrace, which needs no mounts
+        mount("knarr-test", str(state_dir), "tmpfs", 0, f"mode={state_dir.stat().st_mode & 0o777:o}")
+        stack.callback(unmount, state_dir)
+
+
 def _serve_docker(stack: ExitStack, directory: Path, images: Path) -> None:
     """Serve Docker's API on standard input, until ``stack`` is closed."""
     from knarr.ctl.testkit.on_demand import OnDemandEngine
@@ -238,6 +253,7 @@ def _serve_docker(stack: ExitStack, directory: Path, images: Path) -> None:
         with (directory / WARNINGS).open("a") as file:
             print(text, file=file)
 
+    _avoid_overlayfs(stack, directory / STATE)
     stack.callback(OnDemandEngine(socket.socket(fileno=0), Layout(directory / STATE), images, warn).close)
 
 
@@ -256,6 +272,7 @@ def _start(stack: ExitStack, directory: Path, options: Options, images: Path, is
         verify_snapshot(Path(options.snapshot), read_metadata(Path(options.snapshot)), images)
     (directory / CHECKED).touch()
     if options.containers:
+        _avoid_overlayfs(stack, layout.state_dir)
         stack.enter_context(_with_containers(layout, options, images, warnings.append))
     else:
         stack.enter_context(control_plane(layout, options, is_stopped, warnings.append))

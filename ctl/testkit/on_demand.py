@@ -80,6 +80,7 @@ def start_runtime(layout: Layout, images: Path) -> None:
     This enters the runtime's namespaces, so it runs in a process of its own.
     """
     from knarr.containers import exit_records
+    from knarr.ctl.local.host.rootless import isolation
     from knarr.ctl.local.host.rootless.namespaces import inside
     from knarr.ctl.local.host.runtime import ACTION, ensure_runtime
     from knarr.ctl.local.state.directory import create_state_dir
@@ -93,8 +94,10 @@ def start_runtime(layout: Layout, images: Path) -> None:
         layout.logs.mkdir(mode=0o700, exist_ok=True)
         add_user_images(images, [layout.state_dir], print)
     (layout.state_dir / exit_records.DIRECTORY).mkdir(mode=0o700)
-    with inside(layout, ACTION):
+    with inside(layout, ACTION, need=isolation.Need.CONTAINERS):
         ensure_runtime(layout)
+    if isolation.was_ptrace(layout):  # the keeper shows only this process's standard output
+        print(isolation.announcement())
 
 
 def _relay(client: socket.socket, path: str) -> None:

@@ -25,6 +25,7 @@ from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_offset import free_offset, free_port
 from knarr.ctl.local.host.ports import PORT_OFFSETS
+from knarr.ctl.local.host.rootless.isolation import Need
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state import named_clusters, reservations, topology
 from knarr.ctl.local.state.addresses import own_address
@@ -85,7 +86,11 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
             output.info(differences.warning(plan.breaking, is_rootless=bool(rootless_user())))
         settings = _place(name, layout, plan, docker_socket)
         _describe_network(LocalCluster(layout, settings), output)
-        with docker_cli.creating_network(output.warn), inside(layout, "ctl kind create cluster"), exclusive(layout):
+        with (
+            docker_cli.creating_network(output.warn),
+            inside(layout, "ctl kind create cluster", need=Need.PODS),
+            exclusive(layout),
+        ):
             if layout.settings.exists():  # 'ctl up' does not reserve the name
                 raise already_exists
             try:

@@ -38,9 +38,11 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
         log = layout.log("engine").open("ab")
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
+    from knarr.ctl.local.host.rootless.isolation import environment  # late, because an engine usually responds
+
     with log:
         argv = python_command(arguments(endpoint, layout.state_dir))
-        child = start_daemon(argv, log)
+        child = start_daemon(argv, log, env=environment(layout) if endpoint == layout.runtime_endpoint else None)
     deadline = time.monotonic() + TIMEOUT_S
     while not _responds(path):
         if child.poll() is not None or time.monotonic() > deadline:

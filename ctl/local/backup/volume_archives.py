@@ -15,6 +15,7 @@ from pathlib import Path
 
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Damaged
+from knarr.ctl.local.host.rootless import isolation
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux import owner_records
 from knarr.storage.files import make_directory
@@ -37,11 +38,12 @@ _KEEP = Keep(xattrs=lambda name: is_portable_xattr(name) or name.startswith(_PER
 
 def transfer(verb: str, layout: Layout, files: Mapping[Path, Path]) -> list[str]:
     """Pack or unpack volumes, and return any warnings. ``files`` maps directories to archives. Raises CtlError."""
-    if os.geteuid() == 0 or not files:
+    if (os.geteuid() == 0 and not isolation.was_ptrace(layout)) or not files:
         return _transfer(verb, files)
     pairs = json.dumps({str(directory): str(file) for directory, file in files.items()})
     argv = [sys.executable, "-P", "-m", __name__, verb, str(layout.state_dir)]
-    result = subprocess.run(argv, input=pairs, capture_output=True, text=True, check=False)
+    env = isolation.environment(layout)
+    result = subprocess.run(argv, input=pairs, env=env, capture_output=True, text=True, check=False)
     if result.returncode:
         raise CtlError(result.stderr.strip())
     return result.stdout.splitlines()

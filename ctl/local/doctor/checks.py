@@ -26,7 +26,7 @@ def examine(checks: Iterable[Check], layout: "Layout", settings: "Settings | Non
 
 
 def find_obstacles(layout: "Layout") -> list[Result]:
-    """Return the reasons why this user cannot run containers in ``layout``. The list is empty if none is known."""
+    """Return the reasons why this user cannot run pods in ``layout``. The list is empty if none is known."""
     results = examine((check for check in CHECKS if check.name in ESSENTIAL), layout)
     return list(filter(is_obstacle, results))
 
@@ -66,6 +66,7 @@ def _if_restricted(check: Check) -> Check:
 CHECKS = (
     _check("place-kind", "host_platform.kind", is_quick=True),
     _check("place-rights", "host_platform.privileges"),
+    _check("place-isolation", "host_platform.isolation"),
     _check("place-ids", "host_platform.ids"),
     _check("place-apparmor", "host_platform.apparmor"),
     _check("place-selinux", "host_platform.selinux", is_quick=True),

@@ -58,7 +58,7 @@ def upper_layer(facts: Facts) -> Iterator[Finding]:
         or disk.filesystem in UNSUPPORTED_FILESYSTEMS
         or disk.filesystem.startswith("fuse")
     ):
-        message = f"{disk.path} is on {disk.filesystem}, which overlayfs cannot write to: containers do not start"
+        message = f"{disk.path} is on {disk.filesystem}, which overlayfs cannot write to: pods do not start"
         volume = f"start the container with a volume: -v knarr:{facts.layout.state_dir}"
         yield error(message, volume if CONTAINER in facts.places else _other_disk_remedy())
     elif not disk.has_xattrs:

@@ -6,6 +6,7 @@ from knarr.ctl.local.doctor.facts import Facts, container_check
 from knarr.ctl.local.doctor.facts.host_platform import CHROOT, CONTAINER, USER_NAMESPACE
 from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
 from knarr.ctl.local.host.rootless import id_mapping, restrictions
+from knarr.ctl.local.host.rootless.isolation import NOT_A_SANDBOX, PTRACE, SETTING
 from knarr.linux.host_profiles import SOURCES, unload_command
 
 CONTAINER_REMEDY = (
@@ -38,7 +39,7 @@ def privileges(facts: Facts) -> Iterator[Finding]:
         yield ok("namespaces, mounts and networks can be created")
         return
     step, reason = facts.refusal
-    message = f"containers cannot start because knarr is not permitted to {step} ({reason})"
+    message = f"pods cannot start because knarr is not permitted to {step} ({reason})"
     if (
         facts.user
         and facts.blocking_sysctls
@@ -60,8 +61,25 @@ def privileges(facts: Facts) -> Iterator[Finding]:
         yield error(
             message, "run ctl as yourself, outside of this user namespace: it creates the namespaces that it needs"
         )
+    elif facts.user and step == container_check.SYSTEM:
+        yield error(message, "run ctl outside of the sandbox that covers parts of /proc or /sys")
     else:
         yield error(message, "run ctl outside of the sandbox, such as a restricted systemd unit, that refuses this")
+
+
+def isolation(facts: Facts) -> Iterator[Finding]:
+    """Report how containers are isolated, and check that the host allows ptrace(2) if they need it."""
+    if not facts.uses_ptrace:
+        if facts.refusal is None:
+            yield ok("containers are isolated with namespaces")
+        else:
+            remedy = f"set {SETTING}={PTRACE}, but that isolation {NOT_A_SANDBOX}"
+            yield note("containers could run without namespaces, although pods could not", remedy)
+    elif facts.ptrace_refusal:
+        remedy = "allow ptrace in the sandbox's seccomp profile, and set kernel.yama.ptrace_scope to 0 or 1"
+        yield error(f"containers cannot start because this host forbids ptrace ({facts.ptrace_refusal})", remedy)
+    else:
+        yield note(f"containers are isolated with ptrace, which {NOT_A_SANDBOX} and runs no pods")
 
 
 def _chroot_remedy(facts: Facts) -> str:

@@ -75,8 +75,8 @@ def warnings(results: Sequence[Result]) -> str:
 
 
 def obstacles(results: Sequence[Result]) -> str:
-    """Explain why this host cannot run containers, with the fix under each cause."""
-    lines = ["this host cannot run containers:"]
+    """Explain why this host cannot run pods, with the fix under each cause."""
+    lines = ["this host cannot run pods:"]
     for _, finding in results:
         lines.append(f"  - {finding.text}")
         if finding.remedy:

@@ -15,6 +15,7 @@ from pathlib import Path
 from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
 from knarr.cri_runtime.linux import links
 from knarr.ctl.local.host.ports import network_owner
+from knarr.ctl.local.host.rootless import isolation
 from knarr.ctl.local.state.addresses import KernelRoute, kernel_routes
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.components import POD_LOGS, runtime
@@ -103,6 +104,8 @@ def _hierarchies() -> list[Path]:
 def leftovers(cluster: LocalCluster) -> Iterator[str]:
     """Yield a description of each mount, cgroup, route and bridge that the cluster has left behind."""
     yield from (f"mount {point}" for point in leftover_mounts(cluster))
+    if isolation.is_active():  # whatever else the kernel has belongs to another cluster
+        return
     all_nodes = nodes(cluster.settings)
     yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(cluster.layout)))
     if network_owner(runtime(cluster, all_nodes[0])):

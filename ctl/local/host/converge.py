@@ -11,6 +11,7 @@ from knarr.ctl.local.host import docker_socket, health, processes, supervisor_cl
 from knarr.ctl.local.host.ports import check_available
 from knarr.ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
 from knarr.ctl.local.host.relocation import check_move, relocate
+from knarr.ctl.local.host.rootless import isolation
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.component_pods import write_component_records
 from knarr.ctl.local.state.components import BORROWED_PORT_FILE, Component, audit_policy_file, components
@@ -57,6 +58,7 @@ def prepare(cluster: LocalCluster) -> None:
             _prepare_node(files)
         layout.stopping.unlink(missing_ok=True)  # what starts now is not part of an earlier stop
         write_settings(layout, settings)
+        isolation.record(layout)
         relocate(layout)
         reserve(settings.bridge, layout.settings)
         write_registries(cluster)

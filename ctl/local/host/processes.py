@@ -114,7 +114,10 @@ def environment() -> dict[str, str]:
 
     Proxy settings and PYTHONPATH are kept.
     """
-    return {key: value for key, value in os.environ.items() if not key.startswith("KNARR_")} | ENVIRONMENT
+    from knarr.linux.privileges import PTRACE_VARIABLE  # late, because reading a pid file does not need it
+
+    kept = {key: value for key, value in os.environ.items() if key == PTRACE_VARIABLE or not key.startswith("KNARR_")}
+    return kept | ENVIRONMENT
 
 
 class Running(Protocol):

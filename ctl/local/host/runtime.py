@@ -12,6 +12,7 @@ from knarr.ctl.local.host import processes, supervisor_client
 from knarr.ctl.local.host.converge import check_paths, converge, prepare
 from knarr.ctl.local.host.health import is_healthy
 from knarr.ctl.local.host.ports import check_network
+from knarr.ctl.local.host.rootless import isolation
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state import components
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -32,16 +33,16 @@ def ensure_runtime(layout: Layout) -> str:
     if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):
         return layout.runtime_endpoint
     check_paths(cluster)  # before creating anything
-    if os.geteuid() != 0:
+    if os.geteuid() != 0 and not isolation.is_active():
         return _start_in_namespaces(layout)
-    with inside(layout, ACTION), exclusive(layout):
+    with inside(layout, ACTION, need=isolation.Need.CONTAINERS), exclusive(layout):
         start_runtime(layout)
     cli.echo(f"started the node runtime of {layout.state_dir} ('ctl down' stops it)", err=True)
     return layout.runtime_endpoint
 
 
 def start_runtime(layout: Layout) -> None:
-    """Start the runtime. The caller must be root, and must lock the state directory. Raises LocalClusterError."""
+    """Start the runtime. The caller must be in ``inside``, and must hold the lock. Raises LocalClusterError."""
     settings = resolve_settings(layout)
     cluster = LocalCluster(layout, settings)
     runtime = _runtime(cluster)

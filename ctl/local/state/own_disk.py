@@ -1,9 +1,21 @@
-"""Refuses to create a state directory on a file system that is shared with another machine."""
+"""Recognizes the file systems that cannot hold a state directory with the files of containers."""
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from knarr.ctl.local.state.errors import LocalClusterError
+
+
+def is_on_overlayfs(path: Path) -> bool:
+    """Return whether a directory is, or would be created, on overlayfs, which cannot hold another one's layers."""
+    from knarr.linux import procfs
+
+    resolved = path.resolve()
+    with suppress(OSError):  # this is not Linux
+        mounts = [mount for mount in reversed(procfs.mounts()) if resolved.is_relative_to(mount.target)]
+        return bool(mounts) and max(mounts, key=lambda mount: len(mount.target)).filesystem == "overlay"
+    return False
 
 
 def check_own_disk(state_dir: Path, setting: str) -> None:

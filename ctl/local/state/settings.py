@@ -8,6 +8,7 @@ from dataclasses import MISSING, dataclass, fields, replace
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
+from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.ctl.local.state import ranges as address_ranges
@@ -374,7 +375,12 @@ class Settings:
 
     @property
     def has_registry(self) -> bool:
-        """Whether this host runs the local image registry. A ``ctl kind`` cluster runs it only as a mirror."""
+        """Whether this host runs the local image registry. A ``ctl kind`` cluster runs it only as a mirror.
+
+        Without root or a node, it would listen on the host's own network, where other accounts could pull from it.
+        """
+        if not self.has_node and rootless_user():
+            return False
         return self.is_founding_host and (not self.cluster_name or bool(self.mirror))
 
     @property

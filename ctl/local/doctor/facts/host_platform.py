@@ -3,7 +3,6 @@
 import errno
 import json
 import os
-import re
 import subprocess
 import sys
 from contextlib import closing, suppress
@@ -13,10 +12,9 @@ from typing import Any
 
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.doctor.errors import FactUnavailable
-from knarr.ctl.local.doctor.facts.kernel import PROC, Kernel
+from knarr.ctl.local.doctor.facts.kernel import Kernel
 from knarr.ctl.local.host.port_forwarder import start as outside
-from knarr.ctl.local.host.rootless import cgroup, id_mapping, restrictions
-from knarr.ctl.local.state.userns_launcher import launcher
+from knarr.ctl.local.host.rootless import cgroup, id_mapping, isolation, restrictions, sandbox
 from knarr.linux import host_profiles, procfs
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.privileges import PRIVILEGES
@@ -27,8 +25,6 @@ CHROOT = "a chroot"
 USER_NAMESPACE = "a user namespace"
 WSL = "WSL"
 PI = "a Raspberry Pi"
-ROOTLESS_OVERLAY = (5, 11)
-"""The first version of Linux that can mount overlayfs in a user namespace."""
 
 
 class Platform(Kernel):
@@ -39,52 +35,42 @@ class Platform(Kernel):
         """The special environments that this process runs in, such as a chroot, a container or WSL, innermost first."""
         is_in = {
             USER_NAMESPACE: PRIVILEGES.is_confined and not rootless_user(),
-            CHROOT: self._is_chroot(),
-            CONTAINER: self._is_container(),
+            CHROOT: sandbox.is_chroot(),
+            CONTAINER: sandbox.is_container(),
             WSL: "microsoft" in self.release.lower(),
             PI: "Raspberry Pi" in _text(Path("/sys/firmware/devicetree/base/model")),
         }
         return [place for place in is_in if is_in[place]]
 
-    def _is_container(self) -> bool:
-        """Whether systemd reports a container, or an engine has mounted /etc/hosts.
-
-        /.dockerenv is not reliable: it also ends up in the disk images of virtual machines.
-        """
-        by_systemd = _text(Path("/run/systemd/container")).strip() not in ("", "wsl")
-        return by_systemd or any(mount.target == "/etc/hosts" for mount in self.mounts)
-
-    def _is_chroot(self) -> bool:
-        """Return whether this process runs in a chroot, by comparing its root mount with the mounts of PID 1."""
-        own, first = (
-            {mount.id: mount.target for mount in procfs.parse_mounts(_text(PROC / pid / "mountinfo"))}
-            for pid in ("self", "1")
-        )
-        return not any(target == "/" and first.get(mount, "/") == "/" for mount, target in own.items())
-
     @cached_property
     def may_be_restricted(self) -> bool:
         """Whether something may deny a step of a container's start, even to a process with all capabilities."""
-        version = tuple(map(int, re.findall(r"\d+", self.release)[:2]))
-        has_seccomp_filter = procfs.status("self").get("Seccomp", "0") != "0"
-        has_apparmor_profile = "(enforce)" in _text(PROC / "self/attr/current")
-        has_masked_proc = any(mount.target == "/proc/sys" for mount in self.mounts)
-        limits = [_text(file).strip() for file in (PROC / "sys/user").glob("max_*_namespaces")]
-        is_sandboxed = has_seccomp_filter or has_apparmor_profile or has_masked_proc or "0" in limits
-        return is_sandboxed or version < ROOTLESS_OVERLAY or CHROOT in self.places or USER_NAMESPACE in self.places
+        return sandbox.may_be_restricted()
 
     @cached_property
     def refusal(self) -> tuple[str, str] | None:
         """The failed step and its error from a trial container start, or None if the trial succeeds."""
         if os.geteuid() and not self.user:
             raise PermissionError(errno.EPERM, "the cluster belongs to root")
-        argv = [*launcher(), sys.executable, "-P", "-m", "knarr.ctl.local.doctor.facts.container_check"]
-        result = subprocess.run(argv, capture_output=True, text=True, check=False)
-        if result.returncode:
-            last_line = "".join(f": {line}" for line in result.stderr.strip().splitlines()[-1:])
-            raise FactUnavailable(f"the container test exited with code {result.returncode}{last_line}")
-        step, _, reason = result.stdout.strip().partition("\n")
-        return (step, reason) if step else None
+        try:
+            return sandbox.try_namespaces()
+        except ChildProcessError as err:
+            raise FactUnavailable(str(err)) from err
+
+    @cached_property
+    def uses_ptrace(self) -> bool:
+        """Whether the node isolates its containers with ptrace, or would if it started. Raises LocalClusterError."""
+        return isolation.uses_ptrace(self.layout, isolation.Need.CONTAINERS)
+
+    @cached_property
+    def ptrace_refusal(self) -> str:
+        """The error with which this host refuses ptrace(2), or an empty string."""
+        return sandbox.ptrace_refusal()
+
+    @cached_property
+    def lacks_pidfd(self) -> bool:
+        """Whether this is a gVisor sandbox in which knarr cannot run."""
+        return sandbox.lacks_pidfd()
 
     @cached_property
     def blocking_sysctls(self) -> list[str]:

@@ -36,6 +36,7 @@ class Program:
         if os.geteuid() == 0:  # this may be a machine of a rootless lab, which has no record of the lab's namespaces
             return rootless_user()
         is_roots = os.access(self.layout.settings, os.F_OK) and not os.access(self.layout.rootless, os.F_OK)
+        is_roots = is_roots and not os.access(self.layout.ptrace, os.W_OK)
         return 0 if is_roots else rootless_user()
 
     @cached_property

@@ -56,7 +56,8 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes, stop_unit, systemd
 from knarr.ctl.local.host.port_forwarder import start as outside
 from knarr.ctl.local.host.processes import Process
-from knarr.ctl.local.host.rootless import cgroup, id_mapping, restrictions
+from knarr.ctl.local.host.rootless import cgroup, id_mapping, isolation, restrictions, sandbox
+from knarr.ctl.local.host.rootless.isolation import Need
 from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.directory import make_private
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
@@ -128,7 +129,7 @@ def as_root(command_name: str, begins: bool = False) -> Callable[[Callable[..., 
             _wait_for_purge(context.layout)
             if not begins and not (context.layout.settings.exists() or context.layout.rootless.exists()):
                 return command(context, *arguments, **values)
-            with inside(context.layout, command_name):
+            with inside(context.layout, command_name, need=Need.PODS if begins else Need.NOTHING):
                 return command(context, *arguments, **values)
 
         return run
@@ -145,21 +146,31 @@ def _wait_for_purge(layout: Layout) -> None:
 
 
 @contextmanager
-def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None = None) -> Iterator[None]:
+def inside(
+    layout: Layout, command_name: str, is_used: Callable[[], bool] | None = None, need: Need = Need.NOTHING
+) -> Iterator[None]:
     """Run the block as root. Without real root, enter the cluster's user namespace and its other namespaces.
 
     The process must be single-threaded, and stays in the namespaces afterwards. The namespaces are kept after the block
     if ``is_used()`` is true, or by default if the cluster is up. Raises LocalClusterError.
+
+    A node that uses ptrace has no namespaces, so the block then keeps the user's own privileges.
     """
-    if os.geteuid() == 0:
-        if not rootless_user() and layout.rootless.exists():
+    _check_owner(layout, command_name)
+    if not read_record(layout).holder.alive() and isolation.uses_ptrace(layout, need):
+        if read_record(layout).ranges:
             raise LocalClusterError(
-                f"the cluster in {layout.state_dir} runs without root: use it as its user, without sudo"
+                f"files in {layout.state_dir} belong to subordinate IDs, which containers cannot use without "
+                "namespaces: choose another directory with --state-dir, or run 'ctl doctor' to get namespaces back"
             )
+        with isolation.acting_with_ptrace():
+            yield
+        with suppress(OSError):  # the command may have removed the directory
+            make_private(layout)
+        return
+    if os.geteuid() == 0:
         yield
         return
-    if layout.settings.exists() and layout.settings.stat().st_uid != os.geteuid():
-        raise NotRoot(command_name)
     read_location(layout).check_was_stopped()
     make_room(layout.runtime_root)
     is_needed = is_used or (lambda: layout.settings.exists() and (layout.run.exists() or record.has_sockets()))
@@ -195,6 +206,7 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
                 if record is not before:
                     os.fsync(file)  # the record tells with which IDs the cluster's data was written
                 os.write(confirmation, b"+")
+            layout.ptrace.unlink(missing_ok=True)
             fcntl.flock(directory, fcntl.LOCK_UN)
             yield
             with suppress(OSError):  # the command may have removed the directory
@@ -206,6 +218,17 @@ def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None
                 _destroy_namespaces(namespace)
                 if is_at(file, layout.rootless):
                     _clean_up(layout, is_new or is_used is not None)
+
+
+def _check_owner(layout: Layout, command_name: str) -> None:
+    """Raise LocalClusterError if the cluster belongs to another account."""
+    if os.geteuid():
+        if layout.settings.exists() and layout.settings.stat().st_uid != os.geteuid():
+            raise NotRoot(command_name)
+    elif not rootless_user() and (layout.rootless.exists() or (layout.ptrace.exists() and layout.ptrace.stat().st_uid)):
+        raise LocalClusterError(
+            f"the cluster in {layout.state_dir} runs without root: use it as its user, without sudo"
+        )
 
 
 def _is_alone(file: int) -> bool:
@@ -232,7 +255,7 @@ def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
     if record.has_cgroup and not record.has_stop_unit:
         record = replace(record, has_stop_unit=stop_unit.start(layout, cgroup.scope_of(record.pid).name))
     try:
-        if is_fresh and before.pid:
+        if is_fresh and (before.pid or isolation.was_ptrace(layout)):
             _adapt_to_ids(layout, before, record)
         layout.logs.mkdir(mode=0o700, exist_ok=True)
         make_private(layout)
@@ -335,7 +358,8 @@ def _userns_error(cause: OSError) -> LocalClusterError:
     sysctls = restrictions.blocking_sysctls()
     remedy = restrictions.remedy(sysctls[0]) if sysctls else "'ctl doctor' shows how to fix this"
     return LocalClusterError(
-        f"this host does not allow the user namespaces that a rootless cluster needs ({cause.strerror}): {remedy}"
+        f"{isolation.alternative()}\nThis host does not allow the user namespaces that a rootless cluster needs "
+        f"({cause.strerror}): {remedy}"
     )
 
 
@@ -343,6 +367,7 @@ def _join(record: Record, is_fresh: bool) -> None:
     """Join the cluster's namespaces, and initialize them if they are new. Raises LocalClusterError."""
     user = os.geteuid()
     home = Path.home()
+    masked = sandbox.masked_paths() if is_fresh else []
     if record.has_cgroup:
         cgroup.join(record.pid, os.getpid())
     try:
@@ -352,6 +377,11 @@ def _join(record: Record, is_fresh: bool) -> None:
         if is_fresh:
             _set_up_namespaces(record.has_cgroup)
     except OSError as err:
+        if masked and os.geteuid() == 0:  # the user namespace itself works
+            raise LocalClusterError(
+                f"{isolation.alternative()}\nThe kernel does not let a user namespace mount its own /proc and /sys, "
+                f"because this host covers {masked[0]} ({err.strerror}): 'ctl doctor' shows how to fix this"
+            ) from err
         raise _userns_error(err) from err
     with suppress(PermissionError):
         os.chdir(cwd)  # setns(2) goes to the root directory

@@ -1,0 +1,155 @@
+"""Chooses whether a node isolates its containers with namespaces or with ptrace(2).
+
+The choice is made when a stopped node starts. A node without namespaces has the file ``Layout.ptrace``, so that later
+commands treat it in the same way, and its processes have ``PTRACE_VARIABLE`` in their environment.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from enum import Enum, auto
+from pathlib import Path
+
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.lib.parsing import cli
+from knarr.ctl.local.host import processes
+from knarr.ctl.local.host.rootless import sandbox
+from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.own_disk import is_on_overlayfs
+from knarr.linux.privileges import PTRACE_VARIABLE, may_isolate
+from knarr.storage.files import replace_file
+
+SETTING = "KNARR_ISOLATION"
+NAMESPACES, PTRACE = "namespaces", "ptrace"
+NOT_A_SANDBOX = "does not contain hostile images"
+WITHOUT_PODS = "'ctl container', 'ctl compose', 'ctl image' and 'pytest --knarr-docker'"
+
+
+class Need(Enum):
+    """What a command requires of the node's isolation."""
+
+    NOTHING = auto()
+    """The command starts no new node, so it uses the isolation that the node had last."""
+    CONTAINERS = auto()
+    PODS = auto()
+
+
+def requested() -> str:
+    """Return the isolation that the user has forced, or an empty string. Raises LocalClusterError."""
+    value = os.environ.get(SETTING, "")
+    if value not in ("", NAMESPACES, PTRACE):
+        raise LocalClusterError(f"{SETTING} is {value!r}: set it to {NAMESPACES} or {PTRACE}, or unset it")
+    return value
+
+
+def is_active() -> bool:
+    """Return whether this process is acting for a node without namespaces."""
+    return bool(os.environ.get(PTRACE_VARIABLE))
+
+
+def uses_ptrace(layout: Layout, need: Need) -> bool:
+    """Return whether a command must treat the node as one without namespaces. Raises LocalClusterError."""
+    if os.geteuid() == 0 and rootless_user():  # this process is already in a rootless cluster's namespaces
+        return False
+    if need is Need.NOTHING:
+        return is_active() or was_ptrace(layout)
+    forced = requested()
+    if sandbox.lacks_pidfd():
+        raise LocalClusterError(f"{sandbox.GVISOR_PROBLEM}: {sandbox.GVISOR_REMEDY}")
+    is_running = _runs_with_ptrace(layout)
+    if need is Need.PODS and (os.geteuid() or may_isolate()):  # otherwise root gets a cluster without a node
+        if is_running or forced == PTRACE:
+            steps = ["run 'ctl down'"] * is_running + [f"unset {SETTING}"] * (forced == PTRACE)
+            raise LocalClusterError(
+                f"pods need namespaces, but this node isolates its containers with ptrace. {WITHOUT_PODS} work "
+                f"with it. If 'ctl doctor' finds that this host allows namespaces, {' and '.join(steps)} first"
+            )
+        return False
+    if is_running or is_active():
+        return True
+    if any(processes.read_pid_file(file) for file in layout.run.glob("*.pid")):
+        return False
+    return forced == PTRACE if forced else _is_only_choice(layout)
+
+
+def was_ptrace(layout: Layout) -> bool:
+    """Return whether the node had no namespaces when it last started."""
+    return os.access(layout.ptrace, os.F_OK)
+
+
+def _runs_with_ptrace(layout: Layout) -> bool:
+    """Return whether the node was started without namespaces, and neither it nor its host has stopped since then."""
+    with suppress(OSError):
+        return layout.ptrace.read_text() == _host_run() and layout.run.exists()
+    return False
+
+
+def _host_run() -> str:
+    """Return a text that changes when the host reboots, or when the container around knarr restarts."""
+    with suppress(OSError):
+        return f"{Path('/proc/sys/kernel/random/boot_id').read_text().strip()} {processes.identify(1)}\n"
+    return "\n"
+
+
+def _is_only_choice(layout: Layout) -> bool:
+    """Return whether namespaces cannot work, and ptrace may replace them although the user has not asked."""
+    if (os.geteuid() == 0 and not may_isolate()) or is_on_overlayfs(layout.state_dir):
+        return may_choose_ptrace()
+    if os.environ.get("KNARR_CHECK_HOST") == "no" or not sandbox.may_be_restricted():
+        return False
+    try:
+        return may_choose_ptrace() and sandbox.try_namespaces() is not None
+    except ChildProcessError:  # the real start will show whether they work
+        return False
+
+
+def may_choose_ptrace() -> bool:
+    """Return whether something other than the tracer also protects the host's files from a container."""
+    from knarr.cri_runtime.ptrace_isolation import fence
+
+    return bool(fence.version()) or sandbox.is_container() or sandbox.has_seccomp_filter()
+
+
+def alternative() -> str:
+    """Return the sentences that tell what works on a host that denies namespaces, and how to get it."""
+    if may_choose_ptrace() and os.environ.get(SETTING) != NAMESPACES:
+        return f"Pods need namespaces, but {WITHOUT_PODS} work without them."
+    return (
+        f"Pods need namespaces. With {SETTING}={PTRACE}, {WITHOUT_PODS} work without them, but that isolation "
+        f"{NOT_A_SANDBOX}."
+    )
+
+
+@contextmanager
+def acting_with_ptrace() -> Iterator[None]:
+    """Mark the processes that the block starts as those of a node without namespaces."""
+    was_active = is_active()
+    os.environ[PTRACE_VARIABLE] = "1"
+    try:
+        yield
+    finally:
+        if not was_active:
+            del os.environ[PTRACE_VARIABLE]
+
+
+def environment(layout: Layout) -> dict[str, str]:
+    """Return the environment for a helper process that reads or writes the node's layers or volumes."""
+    return {**os.environ, **({PTRACE_VARIABLE: "1"} if was_ptrace(layout) else {})}
+
+
+def record(layout: Layout) -> None:
+    """Record the isolation of a node that is starting, and announce a change to ptrace. Raises OSError."""
+    if not is_active():
+        layout.ptrace.unlink(missing_ok=True)
+        return
+    if not was_ptrace(layout):
+        cli.echo(f"note: {announcement()}", err=True)
+    replace_file(layout.ptrace, _host_run(), 0o644)
+    layout.rootless.unlink(missing_ok=True)
+
+
+def announcement() -> str:
+    """Return the message that tells the user about the isolation with ptrace."""
+    reason = f"{SETTING} is {PTRACE}" if os.environ.get(SETTING) == PTRACE else "they cannot have namespaces here"
+    return f"knarr isolates containers with ptrace, because {reason}. This isolation {NOT_A_SANDBOX}."

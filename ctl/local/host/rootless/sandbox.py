@@ -1,0 +1,110 @@
+"""Finds out whether knarr itself runs in a container or sandbox, and whether it may create namespaces there."""
+
+import errno
+import os
+import re
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from knarr.ctl.lib.defaults import rootless_user
+from knarr.ctl.local.host.rootless import restrictions
+from knarr.ctl.local.state.userns_launcher import launcher
+from knarr.linux import compat, procfs
+from knarr.linux.privileges import PRIVILEGES
+
+ROOTLESS_OVERLAY = (5, 11)
+"""The first version of Linux that can mount overlayfs in a user namespace."""
+GVISOR_VERSION = "#1 SMP Sun Jan 10 15:06:54 PST 2016"
+"""The build date that gVisor reports in uname(2)."""
+GVISOR_PROBLEM = "knarr cannot run in this gVisor sandbox, which lacks the system call pidfd_open"
+GVISOR_REMEDY = "start the container with another runtime, such as runc"
+_EMPTY_MOUNT_POINTS = ("/proc/sys/fs/binfmt_misc", "/proc/fs/nfsd", "/sys/fs/", "/sys/kernel/", "/sys/firmware/efi/")
+"""Where an ordinary host mounts file systems below /proc and /sys. Mounts in other places hide the kernel's files."""
+
+
+def is_container() -> bool:
+    """Return whether systemd reports a container, or an engine has mounted /etc/hosts.
+
+    /.dockerenv is not reliable: it also ends up in the disk images of virtual machines.
+    """
+    by_systemd = _text("/run/systemd/container").strip() not in ("", "wsl")
+    return by_systemd or any(mount.target == "/etc/hosts" for mount in procfs.mounts())
+
+
+def is_chroot() -> bool:
+    """Return whether this process runs in a chroot, by comparing its root mount with the mounts of PID 1."""
+    own, first = (
+        {mount.id: mount.target for mount in procfs.parse_mounts(_text(f"/proc/{pid}/mountinfo"))}
+        for pid in ("self", "1")
+    )
+    return not any(target == "/" and first.get(mount, "/") == "/" for mount, target in own.items())
+
+
+def has_seccomp_filter() -> bool:
+    """Return whether a sandbox filters the system calls of this process."""
+    return procfs.status("self").get("Seccomp", "0") != "0"
+
+
+def masked_paths() -> list[str]:
+    """Return the covered parts of /proc and /sys. If there are any, a user namespace may not mount its own copies."""
+    targets = (mount.target for mount in procfs.mounts())
+    return [
+        path for path in targets if path.startswith(("/proc/", "/sys/")) and not path.startswith(_EMPTY_MOUNT_POINTS)
+    ]
+
+
+def may_be_restricted() -> bool:
+    """Return whether something may deny a step of a container's start. This is quick, unlike trying the steps."""
+    version = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
+    limits = [_text(file).strip() for file in Path("/proc/sys/user").glob("max_*_namespaces")]
+    is_unprivileged = bool(os.geteuid())
+    return (
+        has_seccomp_filter()
+        or "(enforce)" in _text("/proc/self/attr/current")
+        or "0" in limits
+        or version < ROOTLESS_OVERLAY
+        or is_chroot()
+        or (PRIVILEGES.is_confined and not rootless_user())
+        or any(is_unprivileged or path == "/proc/sys" for path in masked_paths())
+        or (is_unprivileged and bool(restrictions.blocking_sysctls()))
+    )
+
+
+def try_namespaces() -> tuple[str, str] | None:
+    """Try the steps of a container's start, and return the one that fails with its error. Raises ChildProcessError."""
+    argv = [*launcher(), sys.executable, "-P", "-m", "knarr.ctl.local.doctor.facts.container_check"]
+    result = subprocess.run(argv, capture_output=True, text=True, check=False)
+    if result.returncode:
+        last_line = "".join(f": {line}" for line in result.stderr.strip().splitlines()[-1:])
+        raise ChildProcessError(f"the container test exited with code {result.returncode}{last_line}")
+    step, _, reason = result.stdout.strip().partition("\n")
+    return (step, reason) if step else None
+
+
+def ptrace_refusal() -> str:
+    """Return the error with which this host refuses ptrace(2), or an empty string if a process may be traced."""
+    trace_me = (
+        "import ctypes; raise SystemExit(ctypes.CDLL(None, use_errno=True).ptrace(0, 0, 0, 0) and ctypes.get_errno())"
+    )
+    code = subprocess.call([sys.executable, "-I", "-S", "-c", trace_me])
+    if code < 0:
+        return f"the process was killed by signal {-code}"
+    return os.strerror(code) if code else ""
+
+
+def lacks_pidfd() -> bool:
+    """Return whether this is a gVisor sandbox without pidfd_open(2), with which knarr tracks every process."""
+    try:
+        if os.uname().version == GVISOR_VERSION:
+            os.close(compat.pidfd_open(os.getpid()))
+    except OSError as err:
+        return err.errno == errno.ENOSYS
+    return False
+
+
+def _text(path: str | Path) -> str:
+    with suppress(OSError):
+        return Path(path).read_text(errors="replace")
+    return ""
