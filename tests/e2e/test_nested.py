@@ -133,13 +133,13 @@ def test_a_user_follows_the_readme_in_a_container_without_privileges(host: Host)
         assert host.sh(who).startswith("999\n")
 
 
-def test_a_plain_container_has_images_and_a_control_plane_and_explains_why_nothing_runs(host: Host) -> None:
+def test_a_plain_container_runs_containers_and_a_control_plane_and_explains_why_no_pod_runs(host: Host) -> None:
     with host.container() as printed:
         until(lambda: "the cluster has no node" in printed + host.ctl("container", "logs", "inner"))
         assert "--privileged" in host.problems()["place-rights"]
-        script = README.replace("from-host python3", "from-host sleep")  # nothing runs, so a small base is enough
+        script = README.replace("from-host python3", "from-host sleep")  # no pod runs, so a small base is enough
         assert "Pending" in host.sh(f"{script}ctl wait --for=jsonpath={{.status.replicas}}=1 rc/kubia; ctl get pods")
-        assert "CAP_SYS_ADMIN" in host.sh("! ctl container run --rm kubia:v1")
-        assert "CAP_SYS_ADMIN" in host.sh("! printf 'FROM kubia:v1\\nRUN true' | ctl image build -")
+        host.sh("ctl container run --rm python:host sleep 0")
+        host.sh("""printf 'FROM python:host\\nRUN ["sleep", "0"]' | ctl image build -""")
         host.sh("ctl up --hollow 1; ctl wait --for=create node/hollow-1; ctl status")
         assert "could not" not in host.sh("ctl down")

@@ -1,4 +1,4 @@
-"""``ctl demo`` and ``ctl up`` on hosts that cannot run containers. ``tests/fresh.py`` tries whole hosts."""
+"""``ctl demo`` and ``ctl up`` on hosts that cannot run pods. ``tests/fresh.py`` tries whole hosts."""
 
 import os
 import re
@@ -12,7 +12,9 @@ import pytest
 pytestmark = [pytest.mark.root, pytest.mark.needs("ip"), pytest.mark.timeout(300)]
 
 WITHOUT_CAPABILITIES = ("setpriv", "--bounding-set=-sys_admin,-net_admin")
+WITHOUT_ISOLATION = ("env", "KNARR_ISOLATION=namespaces", *WITHOUT_CAPABILITIES)
 NEW_HOST = ("unshare", "--net", "--mount", "--pid", "--kill-child", "--mount-proc")
+IN_CONTAINER = "mkdir /run/systemd; echo docker >/run/systemd/container"
 OTHER_CLUSTER = {"KUBECONFIG": "/nonexistent", "KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "1"}
 
 
@@ -27,8 +29,62 @@ def ctl(prefix, state_dir, *words):
     return subprocess.run(command, env=os.environ | OTHER_CLUSTER, capture_output=True, text=True)
 
 
+def new_host(setup):
+    return [*NEW_HOST, "sh", "-ec", f'mount -t tmpfs none /run; ip link set lo up; {setup}; "$@"', "sh"]
+
+
+def test_the_demo_runs_containers_where_namespaces_are_denied(state_dir):
+    result = ctl([*new_host(IN_CONTAINER), *WITHOUT_CAPABILITIES], state_dir, "demo")
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert result.stdout.count("does not contain hostile images") == 1 and "You've hit two" in result.stdout
+    assert result.stdout.endswith("with containers but without pods.\n") and not state_dir.exists()
+
+
+def test_dev_runs_a_compose_project_where_namespaces_are_denied(state_dir):
+    project = state_dir.with_name("app")
+    project.mkdir()
+    (project / "compose.yaml").write_text("services: {app: {image: 'sleep:host', command: [sleep, '300']}}")
+    script = f"""
+        ctl() {{ {sys.executable} -m knarr.ctl --state-dir {state_dir} "$@"; }}
+        unset {" ".join(OTHER_CLUSTER)}; cd {project}; ctl image from-host sleep --tag sleep:host
+        ctl dev >log 2>&1 &
+        until grep 'is ready' log || ! kill -0 $!; do sleep 0.2; done
+        cat log; ctl container ls
+    """
+    command = [*new_host(IN_CONTAINER), *WITHOUT_CAPABILITIES, "sh", "-ec", script]
+    result = subprocess.run(command, capture_output=True, text=True)
+    assert "because pods need namespaces" in result.stdout and " Up " in result.stdout, result.stdout + result.stderr
+
+
+def test_the_files_of_a_volume_keep_their_owners_when_root_gets_namespaces(state_dir):
+    script = f"""
+        ctl() {{ {sys.executable} -m knarr.ctl --state-dir {state_dir} "$@"; }}
+        run() {{ ctl container run --rm --pull=never -v data:/data tools:host "$@"; }}
+        export KNARR_ISOLATION=ptrace
+        ctl image from-host install stat --tag tools:host; run install -o 999 -g 998 /dev/null /data/file; ctl down
+        unset KNARR_ISOLATION
+        run stat -c owner=%u:%g /data/file; ctl down --purge
+    """
+    result = subprocess.run([*new_host("true"), "sh", "-ec", script], capture_output=True, text=True)
+    assert result.returncode == 0 and "owner=999:998" in result.stdout, result.stdout + result.stderr
+
+
+@pytest.mark.parametrize(("prefix", "isolation"), [((), "namespaces"), (WITHOUT_CAPABILITIES, "ptrace")])
+def test_a_test_run_works_if_every_temporary_directory_is_on_overlayfs(state_dir, prefix, isolation):
+    overlays = (
+        "mkdir /run/l /run/u /run/w; mount -t overlay -o lowerdir=/run/l,upperdir=/run/u,workdir=/run/w x /var/tmp; "
+        f"mount --bind /var/tmp /tmp; export TMPDIR=/tmp; cd /; {IN_CONTAINER}"
+    )
+    script = (
+        "ctl image from-host sleep --tag sleep:host; ctl container run --rm --pull=never sleep:host sleep 0; "
+        "ctl container system info --format '{{json .DriverStatus}}'"
+    ).replace("ctl ", f"{sys.executable} -m knarr.ctl ")
+    result = ctl([*new_host(overlays), *prefix], state_dir, "test-cluster", "--docker-only", "--", "sh", "-ec", script)
+    assert result.returncode == 0 and f'"{isolation}"' in result.stdout, result.stderr
+
+
 def test_the_demo_falls_back_to_simulated_nodes_and_says_so(state_dir):
-    result = ctl(WITHOUT_CAPABILITIES, state_dir, "demo")
+    result = ctl(WITHOUT_ISOLATION, state_dir, "demo")
     assert result.returncode == 0, result.stdout + result.stderr
     first, cause, remedy, *others, last = result.stdout.splitlines()
     assert first.startswith("No container will run") and last.startswith("No container ran. All 6 steps passed")
@@ -37,7 +93,7 @@ def test_the_demo_falls_back_to_simulated_nodes_and_says_so(state_dir):
 
 
 def test_the_demo_fails_if_containers_are_required(state_dir):
-    result = ctl(WITHOUT_CAPABILITIES, state_dir, "demo", "--containers")
+    result = ctl(WITHOUT_ISOLATION, state_dir, "demo", "--containers")
     assert (result.returncode, result.stdout) == (1, "") and "not permitted to create namespaces" in result.stderr
 
 
@@ -50,7 +106,7 @@ def test_the_demo_fails_if_containers_are_required(state_dir):
     ],
 )
 def test_up_fails_before_it_starts_anything_and_a_purge_still_works(state_dir, restriction, cause):
-    host = [*NEW_HOST, "sh", "-ec", f'mount -t tmpfs none /run; ip link set lo up; {restriction}; exec "$@"', "sh"]
+    host = new_host(restriction)
     result = ctl(host, state_dir, "up")
     assert (result.returncode, result.stdout) == (1, "") and cause in result.stderr
     assert ctl(host, state_dir, "down", "--purge").returncode == 0 and not state_dir.exists()

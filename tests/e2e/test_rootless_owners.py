@@ -1,5 +1,6 @@
 """With a single ID, files get the owners that the kernel gives them for a user with subordinate IDs.
 
+That applies to both isolations.
 The programs are the host's, so this complements the generated builds, which use BusyBox.
 """
 
@@ -88,6 +89,12 @@ RUN = ("container", "run", "--network=none")
 class Host(Computer):
     """A host whose user has a cluster, and the image ``base``."""
 
+    uses_ptrace = False
+
+    @property
+    def as_user(self) -> list[str]:
+        return [*super().as_user, *(["KNARR_ISOLATION=ptrace"] if self.uses_ptrace else [])]
+
     def build(self, steps: str, *flags: str) -> str:
         """Build the image ``result`` on ``base``, and return the output."""
         command = ("ctl", "image", "build", "--network=none", "--tag=result", *flags, "-")
@@ -116,10 +123,12 @@ def step(*argv: str) -> str:
 
 
 @contextmanager
-def cluster(has_ids: bool):
+def cluster(has_ids: bool, uses_ptrace: bool = False):
     with Host(has_ids=has_ids) as host:
+        host.uses_ptrace = uses_ptrace
         try:
-            host.ctl("up")
+            if not uses_ptrace:
+                host.ctl("up")
             host.ctl("image", "from-host", *PROGRAMS.split(), "--tag=tools")
             host.run("ctl", "image", "build", "--network=none", "--tag=base", "-", input=BASE)
             yield host
@@ -133,10 +142,15 @@ def many():
         yield host
 
 
-@pytest.fixture(scope="module")
-def one():
-    with cluster(has_ids=False) as host:
+@pytest.fixture(scope="module", params=["namespaces", "ptrace"])
+def one(request):
+    with cluster(has_ids=False, uses_ptrace=request.param == "ptrace") as host:
         yield host
+
+
+def needs_namespaces(host: Host) -> None:
+    if host.uses_ptrace:
+        pytest.skip("does not apply: pods, debuggers and 32-bit programs need namespaces")
 
 
 @pytest.mark.parametrize("name", CHANGES)
@@ -234,6 +248,8 @@ def test_frequent_signals_make_no_call_fail(one):
 
 @pytest.mark.parametrize("program", [DEBUGGER, "import ctypes; ctypes.string_at(0)"], ids=["debug", "crash"])
 def test_tracing_does_not_show(many, one, program):
+    if program == DEBUGGER:
+        needs_namespaces(one)
     expected, actual = (
         host.run("ctl", *RUN, "--rm", "base", "python3", "-c", program, check=False) for host in (many, one)
     )
@@ -275,6 +291,7 @@ def test_two_containers_see_each_others_users_through_a_socket_in_a_volume(many,
 
 
 def test_a_debug_container_sees_the_owners_of_its_targets_files(one):
+    needs_namespaces(one)
     idle = ("--command", "--", "python3", "-c", "import signal; signal.pause()")
     one.ctl("run", "target", "--image=base", "--image-pull-policy=Never", "--restart=Never", *idle)
     one.ctl("wait", "pod/target", "--for=condition=Ready", "--timeout=120s")
@@ -287,6 +304,7 @@ def test_a_debug_container_sees_the_owners_of_its_targets_files(one):
 @pytest.mark.needs("cc")
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="does not apply: the program is for x86")
 def test_a_32_bit_program_has_users_too(many, one):
+    needs_namespaces(one)
     results = []
     for host in (many, one):
         compiler = ["cc", "-m32", "-static", "-nostdlib", "-fno-pic", "-fno-stack-protector", "-xc", "-"]
@@ -299,6 +317,7 @@ def test_a_32_bit_program_has_users_too(many, one):
 
 
 def test_the_volumes_of_a_pod_have_their_owners_and_modes(many, one):
+    needs_namespaces(one)
     volumes = {
         "disk": {"emptyDir": {}},
         "memory": {"emptyDir": {"medium": "Memory"}},

@@ -20,8 +20,12 @@ from support.leftovers import pooled_sandboxes
 from support.waiting import TIMEOUT_FACTOR, until
 
 from knarr.linux import compat
+from knarr.linux.privileges import PTRACE_VARIABLE
 
 IMAGE = "busybox"
+USES_PTRACE = os.environ.get("KNARR_TEST_ISOLATION") == "ptrace"
+"""Whether the nodes run without namespaces, as root with the file capabilities of a default Docker container."""
+WITHOUT_NAMESPACES = ("setpriv", "--bounding-set=-all,+chown,+dac_override,+fowner", "env", f"{PTRACE_VARIABLE}=1")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -51,6 +55,7 @@ class Node:
         self._number = reservations.NetworkNumber()
         self.command = [
             *(("nsenter", f"--net={netns}") if netns else prefix),
+            *(WITHOUT_NAMESPACES if USES_PTRACE else ()),
             *(sys.executable, "-m", "knarr.cri_runtime", f"--root={self.base}/root", f"--state={self.base}/run"),
             *(f"--listen={self.endpoint}", f"--engine-dir={self.state_dir}", f"--bridge=ke{secrets.token_hex(3)}"),
             *(f"--pod-cidr=10.242.{self._number.value}.0/24", f"--cdi-spec-dirs={self.base}/cdi", *flags),

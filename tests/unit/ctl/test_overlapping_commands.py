@@ -32,7 +32,7 @@ def layout(tmp_path, monkeypatch):
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
     monkeypatch.setattr(systemd, "UNITS", tmp_path / "units")
     for module in (namespaces, members):
-        monkeypatch.setattr(module, "inside", lambda *_: nullcontext())
+        monkeypatch.setattr(module, "inside", lambda *_, **__: nullcontext())
     for module in (down, join, leave, service):
         monkeypatch.setattr(module, "bring_down", lambda layout, *_, **__: bool(read_settings(layout)))
     layout = Layout(tmp_path / "state")

@@ -26,7 +26,7 @@ def layout(tmp_path, monkeypatch):
     """The steps that enter namespaces or change the host's network are left to the end-to-end tests."""
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
     monkeypatch.setattr(systemd, "UNITS", tmp_path / "units")
-    monkeypatch.setattr(namespaces, "inside", lambda *_: nullcontext())
+    monkeypatch.setattr(namespaces, "inside", lambda *_, **__: nullcontext())
     monkeypatch.setattr(down, "bring_down", lambda *_, **__: True)
     return Layout(tmp_path / "state")
 

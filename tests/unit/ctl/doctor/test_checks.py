@@ -70,6 +70,7 @@ NO_MEMORY = Cgroups("v2", frozenset({"cpu", "pids"}))
 UNLIMITED = {"user": 7, "has_cgroup": False}
 APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
 REFUSED = {"user": 7, "refusal": (container_check.USER, "Operation not permitted")}
+NO_CALL = {"system_call_failure": "pidfd_open: no"}
 PYTHONS = [Path("/home/ann/venv/bin/python"), Path("/usr/bin/python3")]
 SELINUX = {"enforces_selinux": True, "interpreter_paths": PYTHONS, "starts_at_boot": False}
 MYSQL = HostProfile("mysqld", "/usr/{,s}bin/mysqld", "/etc/apparmor.d/usr.sbin.mysqld")
@@ -346,7 +347,12 @@ def disk_with(**changes: Any) -> Any:
         (other_tools.cni, {"cni_files": ["10-calico.conflist"]}, NOTE, "10-calico.conflist", "--cni-conf-dir"),
         (environment.python, {"python": (3, 14, 1)}, OK, "3.14.1", ""),
         (environment.system_calls, {"system_call_failure": ""}, OK, "pidfd_open", ""),
-        (environment.system_calls, {"system_call_failure": "memfd_create: no"}, ERROR, "memfd_create: no", "ctypes"),
+        (environment.system_calls, NO_CALL | {"lacks_pidfd": False}, ERROR, "pidfd_open: no", "ctypes"),
+        (environment.system_calls, NO_CALL | {"lacks_pidfd": True}, ERROR, "gVisor", "runc"),
+        (host_platform.isolation, {"uses_ptrace": False, "refusal": None}, OK, "with namespaces", ""),
+        (host_platform.isolation, REFUSED | {"uses_ptrace": False}, NOTE, "without", "KNARR_ISOLATION=ptrace"),
+        (host_platform.isolation, {"uses_ptrace": True, "ptrace_refusal": ""}, NOTE, "hostile images", ""),
+        (host_platform.isolation, {"uses_ptrace": True, "ptrace_refusal": "no"}, ERROR, "forbids ptrace", "seccomp"),
         (environment.python, {"python": (3, 15, 0)}, NOTE, "newer", ""),
         (environment.python, {"python": (3, 10, 0)}, ERROR, "older than 3.11", "environment"),
         (environment.dependencies, {"requirements": {"protobuf>=6.31": "6.31"}}, OK, "1 required", ""),

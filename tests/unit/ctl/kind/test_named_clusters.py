@@ -154,7 +154,7 @@ def commands(parent, monkeypatch):
 
     monkeypatch.setattr(lifecycle, "run_command", record)
     monkeypatch.setattr(lifecycle, "_place", lambda name, *_: replace(PLAIN, cluster_name=name))
-    monkeypatch.setattr(lifecycle, "inside", lambda *_: nullcontext())
+    monkeypatch.setattr(lifecycle, "inside", lambda *_, **__: nullcontext())
     return names
 
 
@@ -236,7 +236,7 @@ def test_a_name_of_the_greatest_length_keeps_its_directory_and_an_empty_one_has_
 
 @pytest.mark.parametrize("rival", ["has the name", "has finished", "finishes meanwhile"])
 def test_a_creation_never_purges_the_cluster_of_a_concurrent_one(commands, parent, monkeypatch, capsys, rival):
-    def finish(*_):
+    def finish(*_, **__):
         (parent / "kind").mkdir(parents=True, exist_ok=True)
         write_settings(Layout(parent / "kind"), PLAIN)
         return nullcontext()
@@ -289,7 +289,7 @@ def test_a_creation_carries_out_its_plan_and_prints_each_warning_once(
     [
         (AddressTaken("apiserver", ":80", "nginx"), "taken by nginx: .*apiServerPort"),
         (AddressTaken("proxy", ":80"), "taken: .*extraPortMappings"),
-        (None, "containers"),
+        (None, "cannot create namespaces"),
     ],
 )
 def test_a_start_fails_without_its_ports_or_without_a_node(tmp_path, monkeypatch, error, message):

@@ -1,0 +1,153 @@
+"""A container without namespaces reaches nothing of its user's host, and sees what overlayfs would show it."""
+
+import os
+import random
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+from support.rootless_host import USER, Computer
+from support.waiting import until
+
+from knarr.cri_runtime.linux.container_pids import TRACER_NAME
+from knarr.linux import procfs
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(300), pytest.mark.needs("busybox")]
+
+RUN = ("container", "run", "--pull=never", "--network=none")
+LAYERS = """FROM box
+RUN mkdir -p /w/a/b /w/c /w/d && cd /w && for f in f a/f a/b/f c/f d/g; do echo $f >$f; done && ln -s a/b link
+RUN cd /w && rm -r c a/f && mkdir c && echo new >c/g && echo more >>f && chmod 555 d && chmod 0 d/g
+"""
+NAMES = ("f", "g", "a", "a/f", "a/b", "a/b/f", "c", "c/f", "c/g", "d", "d/g", "link", "link/f", "link/../g")
+COMMANDS = (
+    *("rm {}", "rm -r {}", "rmdir {}", "mkdir {}", "echo x >>{}", "echo y >{}", "chmod 40 {}", "chown -h 5 {}"),
+    *("mv -T {} {}", "ln -sn {} {}", "cp -a {} {}", "cat {}", "ls {}", "(cd {} && pwd -P)"),
+)
+LISTING = "find . | sort | xargs stat -c '%N %F %a %u'; find . -type f | sort | xargs -r cat"
+CALLS = """
+import ctypes, errno, os, resource, sys
+outsider = int(sys.argv[1])
+libc = ctypes.CDLL(None, use_errno=True)
+def raw(number):
+    libc.syscall(number, 0, 0, 0, 0)
+    raise OSError(ctypes.get_errno(), "")
+for attempt in (
+    lambda: os.kill(outsider, 15), lambda: os.killpg(outsider, 15), lambda: os.kill(os.getppid(), 15),
+    lambda: os.setpriority(os.PRIO_PROCESS, outsider, 5), lambda: os.sched_setaffinity(outsider, [0]),
+    lambda: resource.prlimit(outsider, resource.RLIMIT_CORE), lambda: open(f"/proc/{outsider}/environ"),
+    lambda: raw(437), lambda: raw(425),  # openat2, and io_uring_setup, which the default profile denies
+):
+    try:
+        attempt()
+    except OSError as err:
+        print(errno.errorcode[err.errno])
+"""
+
+
+class Host(Computer):
+    """A host whose user has a single ID, and a runtime with the given isolation."""
+
+    def __init__(self, isolation: str) -> None:
+        super().__init__(has_ids=False)
+        self._isolation = isolation
+
+    @property
+    def as_user(self) -> list[str]:
+        return [*super().as_user, f"KNARR_ISOLATION={self._isolation}"]
+
+    def sh(self, script: str, *flags: str, image: str = "box") -> str:
+        return self.ctl(*RUN, "--rm", *flags, image, "sh", "-c", f"exec 2>/dev/null; {script}; true")
+
+    def own_file(self, name: str) -> Path:
+        (path := self.home / name).parent.mkdir(exist_ok=True)
+        path.write_text("private\n")
+        for owned in (path, path.parent):
+            os.chown(owned, USER, USER)
+        return path
+
+
+def started(isolation: str):
+    with Host(isolation) as host:
+        try:
+            host.ctl("image", "from-host", "busybox", "python3", "--tag=box")
+            host.run("ctl", "image", "build", "--network=none", "--tag=layers", "-", input=LAYERS)
+            yield host
+        finally:
+            host.ctl("down", "--purge")
+
+
+@pytest.fixture(scope="module")
+def host():
+    yield from started("ptrace")
+
+
+@pytest.fixture(scope="module")
+def overlay():
+    yield from started("namespaces")
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_random_changes_give_what_overlayfs_gives_and_leave_the_image_alone(host, overlay, seed):
+    generator = random.Random(seed)
+    commands = [generator.choice(COMMANDS).format(*generator.sample(NAMES, 2)) for _ in range(40)]
+    script = "cd /w; " + "".join(f"{command}; echo $?; " for command in commands) + LISTING
+    before = overlay.sh(f"cd /w; {LISTING}", image="layers")
+    assert host.sh(script, image="layers") == overlay.sh(script, image="layers")
+    assert host.sh(f"cd /w; {LISTING}", image="layers") == before
+
+
+def test_no_path_leads_to_the_hosts_files(host):
+    secret = host.own_file("secret")
+    shared = host.own_file("shared/file").parent
+    ways = (secret, f"/../..{secret}", "/mnt/../secret", "/mnt/up/secret", "/out", f"/proc/self/root{secret}")
+    ways += (f"/proc/1/root{secret}", "/proc/self/cwd/../secret", "/dev/fd/3/../secret")
+    script = f"cd /mnt; exec 3</mnt; ln -s .. up; ln -s {secret} /out; cat file"
+    script += "".join(f"; cat {way}; chmod 666 {way}; stat -L {way}" for way in ways)
+    before = secret.stat()
+    assert host.sh(script, f"--volume={shared}:/mnt") == "private\n"
+    assert secret.stat().st_ctime_ns == before.st_ctime_ns
+
+
+def test_a_read_only_mount_stays_unchanged(host):
+    file = host.own_file("protected/file")
+    before = file.stat().st_ctime_ns, file.parent.stat().st_ctime_ns
+    changes = ("echo >>file", "chmod 600 file", "chown 5 file", "touch file", "rm file", "mv file other", "mkdir new")
+    changes += ("ln file /link", "truncate -s0 file", "echo >/proc/self/fd/3", "chmod 600 /proc/self/fd/3")
+    script = "cd /mnt; exec 3<file" + "".join(f"; {change} && echo '{change}'" for change in changes)
+    assert host.sh(f"{script}; cat file", f"--volume={file.parent}:/mnt:ro") == "private\n"
+    assert (file.stat().st_ctime_ns, file.parent.stat().st_ctime_ns) == before
+
+
+def test_other_processes_and_unknown_calls_are_out_of_reach(host):
+    with subprocess.Popen([*host.as_user, "cat"], stdin=subprocess.PIPE, process_group=0) as outsider:
+        until(lambda: procfs.name(outsider.pid) == "cat")
+        errors = host.ctl(*RUN, "--rm", "box", "python3", "-c", CALLS, str(outsider.pid)).split()
+        assert errors == [*["ESRCH"] * 6, "ENOENT", "ENOSYS", "EPERM"]
+        assert outsider.poll() is None
+    assert host.sh("set -- /proc/[0-9]*; echo $#") == "1\n"
+
+
+def test_a_program_finds_its_limits_where_it_finds_them_with_namespaces(host, overlay):
+    files = "memory.max memory/memory.limit_in_bytes cpu.max cpu/cpu.cfs_quota_us"
+    script = f"cut -d: -f3 /proc/self/cgroup | sort -u; cd /sys/fs/cgroup; cat {files}"
+    seen = host.sh(script, "--memory=256m", "--cpus=0.5")
+    assert seen == overlay.sh(script, "--memory=256m", "--cpus=0.5")
+    assert seen.startswith(f"/\n{256 << 20}\n50000")
+
+
+def test_a_mount_fails_with_an_error_that_names_the_isolation(host):
+    result = host.run("ctl", *RUN, "--rm", "--privileged", "box", "mount", "-t", "tmpfs", "new", "/tmp", check=False)
+    assert result.returncode and "isolates containers with ptrace" in result.stderr
+
+
+def test_the_processes_of_a_container_die_with_its_tracer(host):
+    name = host.ctl(*RUN, "-d", "box", "sh", "-c", "setsid sleep 600 & echo $!; wait").strip()
+    pid = int(until(lambda: host.ctl("container", "logs", name)))
+    tracer = int(procfs.status(pid)["TracerPid"])
+    assert procfs.name(tracer) == TRACER_NAME
+    os.kill(tracer, signal.SIGKILL)
+    assert host.ctl("container", "wait", name) == "137\n"
+    until(lambda: not Path(f"/proc/{pid}").exists())
+    host.ctl("container", "rm", name)

@@ -1,0 +1,345 @@
+"""Networks and published ports of a node without namespaces, as seen by its containers, its user and other accounts."""
+
+import io
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import docker
+import pytest
+from docker.models.containers import Container
+from docker.types import IPAMConfig, IPAMPool
+from support.rootless_host import ADDRESS, FAR, Computer
+from support.waiting import until
+
+from knarr.cri_runtime.ptrace_isolation import addresses
+from knarr.linux.privileges import PTRACE_VARIABLE
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.xdist_group("ptrace networks"),
+    pytest.mark.timeout(300),
+    pytest.mark.needs("busybox"),
+    pytest.mark.filterwarnings("ignore:unclosed <socket.socket:ResourceWarning"),
+]
+
+PYTHON = str(Path(sys.executable).with_name("python"))
+GATEWAY = "10.244.0.1"
+SERVER = """
+import select, socket, sys
+name, *endpoints = sys.argv[1:]
+sockets = []
+for kind, ip, port in map(str.split, endpoints):
+    sock = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET, 2 if kind == "udp" else 1)
+    if ":" in ip:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, kind == "tcp6")
+    sock.bind((ip, int(port)))
+    if kind != "udp":
+        sock.listen()
+    sockets.append(sock)
+print("ready", flush=True)
+while True:
+    for sock in select.select(sockets, [], [])[0]:
+        if sock.type == 2:
+            client = sock.recvfrom(9)[1]
+            sock.sendto(f"{name} {client[0]}".encode(), client)
+        else:
+            connection, client = sock.accept()
+            connection.sendall(f"{name} {client[0]}".encode())
+            connection.close()
+"""
+"""Listens on each ``KIND IP PORT``, and tells each client its own name and the client's address."""
+CLIENT = """
+import errno, socket, sys
+for kind, host, port in map(str.split, sys.argv[1:]):
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, 2 if kind == "udp" else 1) as sock:
+            sock.settimeout(60)
+            if kind == "bound":
+                sock.bind(("", 0))
+            sock.connect((host, int(port)))
+            if kind == "udp":
+                sock.send(b"?")
+            print(sock.recv(99).decode() or "closed")
+    except OSError as err:
+        print(errno.errorcode.get(err.errno, "unknown"))
+"""
+"""Prints the answer of each ``KIND HOST PORT``, or the error."""
+NAME_SERVER = f"""
+from dnslib.server import DNSLogger, DNSServer
+from dnslib.zoneresolver import ZoneResolver
+server = DNSServer(ZoneResolver("far.test. 60 A {FAR}"), "127.0.0.53", 53, logger=DNSLogger("-request,-reply"))
+print("ready", flush=True)
+server.start()
+"""
+COMPOSE = """
+services:
+  db:
+    image: box
+    command: [nc, -ll, -p, "5432", -e, echo, rows]
+    healthcheck: {test: [CMD, nc, 127.0.0.1, "5432"], interval: 0.2s, retries: 300}
+    networks: [back]
+  app:
+    image: box
+    command: [sh, -c, "nc db 5432 >/answer && exec sleep 999"]
+    depends_on: {db: {condition: service_healthy}}
+    networks: [front, back]
+networks: {front: {}, back: {internal: true}}
+"""
+
+
+class Node:
+    """A runtime of an ordinary user, and the image ``box``. Its processes end with ``stack``."""
+
+    def __init__(self, computer: Computer, stack: ExitStack) -> None:
+        self.computer, self._stack, home = computer, stack, computer.home
+        self.state, self.host, self.log = home / "run", f"unix://{home}/x/run/docker.sock", home / "log"
+        endpoint = f"unix://{home}/x/run/cri.sock"
+        self._command = [*computer.as_user, f"{PTRACE_VARIABLE}=1", PYTHON, "-m", "knarr.cri_runtime"]
+        self._command += [
+            f"--root={home}/root",
+            f"--state={self.state}",
+            f"--listen={endpoint}",
+            f"--engine-dir={home}/x",
+        ]
+        self._start()
+        stack.callback(self._tear_down)
+        self.from_host = f"--runtime-endpoint={endpoint}", f"--state-dir={home}/x", "image", "from-host"
+        computer.ctl(*self.from_host, "busybox", PYTHON, "--tag=box")
+        self.client = docker.DockerClient(self.host, version="auto", timeout=120)
+        stack.callback(self.client.close)
+
+    def _start(self) -> None:
+        with self.log.open("wb") as log:
+            self._process = subprocess.Popen(self._command, stderr=log, cwd="/")
+        until(lambda: "daemon serving" in self.log.read_text() or self._process.poll())
+        assert self._process.poll() is None, self.log.read_text()
+
+    def _tear_down(self) -> None:
+        self._process.terminate()
+        self._process.wait()
+        subprocess.run([*self._command, "--teardown"], check=True, cwd="/")
+        assert not (self.state / "network").exists()
+
+    def crash(self) -> None:
+        """Kill the runtime and its engine, and start the runtime again."""
+        children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()
+        [engine] = [pid for pid in children if b"cri_runtime.engine" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+        os.kill(int(engine), signal.SIGKILL)
+        self._process.kill()
+        self._process.wait()
+        self.client.close()
+        self._start()
+
+    def outside(self, pid: int, *words: str) -> None:
+        """Start a Python server in the network namespace of ``pid``."""
+        command = ["nsenter", "-t", str(pid), "-n", PYTHON, "-c", *words]
+        process = self._stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
+        self._stack.callback(process.kill)
+        assert process.stdout.readline() == b"ready\n"
+
+    def serve(self, name: str, *endpoints: str, **options: object) -> Container:
+        """Start a container with the test server."""
+        command = ["python", "-Sc", SERVER, name, *endpoints]
+        container = self.client.containers.run("box", command, name=name, detach=True, **options)
+        assert until(container.logs) == b"ready\n"
+        container.reload()
+        return container
+
+    def ask(self, *endpoints: str, uid: int = 0, pid: int = 0) -> list[str]:
+        """Run the test client on the host as the node's user or as ``uid``, or in the network namespace of ``pid``."""
+        other = ["nsenter", "-t", str(pid), "-n"] if pid else ["nsenter", "-t", str(self.computer.pid), "-n", "-m"]
+        other += ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"]
+        command = [*(other if uid or pid else self.computer.as_user), PYTHON, "-Sc", CLIENT, *endpoints]
+        return subprocess.check_output(command, text=True).splitlines()
+
+
+def execute(container: Container, *command: str) -> str:
+    result = container.exec_run(command)
+    assert result.exit_code == 0, result.output
+    return result.output.decode()
+
+
+def ask(container: Container, *endpoints: str) -> list[str]:
+    return execute(container, "python", "-Sc", CLIENT, *endpoints).splitlines()
+
+
+def ip_of(container: Container, network: str = "bridge") -> str:
+    container.reload()
+    return container.attrs["NetworkSettings"]["Networks"][network]["IPAddress"]
+
+
+@pytest.fixture(scope="module")
+def shared_node() -> Iterator[Node]:
+    with Computer() as computer, ExitStack() as stack:
+        node = Node(computer, stack)
+        node.outside(computer.pid, NAME_SERVER)
+        node.outside(computer.pid, SERVER, "host", "tcp 127.0.0.1 5000")
+        node.outside(computer.world, SERVER, "far", f"tcp {FAR} 80")
+        yield node
+
+
+@pytest.fixture
+def node(shared_node: Node) -> Iterator[Node]:
+    yield shared_node
+    for container in shared_node.client.containers.list(all=True):
+        container.remove(force=True)
+    shared_node.client.networks.prune()
+    assert not list(shared_node.state.glob("network/user-defined/*"))
+    assert not list((shared_node.state / addresses.TABLE).glob("172.*"))
+    assert "Traceback" not in shared_node.log.read_text()
+
+
+def test_two_containers_have_the_same_ports_and_only_their_own_localhost(node: Node) -> None:
+    endpoints = "tcp 0.0.0.0 5000", "udp 0.0.0.0 5000", "tcp 127.0.0.1 6000"
+    one = node.serve("one", *endpoints, ports={"5000/tcp": 7001, "5000/udp": 7001, "6000/tcp": 7003})
+    two = node.serve("two", *endpoints, ports={"5000/tcp": ("127.0.0.1", 7002)})
+    published = "tcp 127.0.0.1 7001", "udp 127.0.0.1 7001", "tcp ::1 7001", f"udp {ADDRESS} 7001"
+    assert node.ask(*published) == [f"one {GATEWAY}"] * 4
+    assert node.ask("tcp 127.0.0.1 7002", "tcp 127.0.0.1 7003") == [f"two {GATEWAY}", "closed"]
+    from_afar = node.ask(f"tcp {ADDRESS} 7001", f"tcp {ADDRESS} 7002", pid=node.computer.world)
+    assert from_afar == [f"one {GATEWAY}", "ECONNREFUSED"]
+    assert ask(one, "tcp localhost 5000", "tcp localhost 6000") == ["one 127.0.0.1"] * 2
+    other = ip_of(two)
+    answers = ask(one, f"tcp {other} 5000", f"bound {other} 5000", f"tcp {other} 6000", f"udp {other} 5000")
+    assert answers == [f"two {ip_of(one)}", f"two {ip_of(one)}", "ECONNREFUSED", f"two {GATEWAY}"]
+    taken = one.exec_run(["python", "-Sc", SERVER, "again", "tcp 127.0.0.1 5000", "tcp bad input"])
+    assert b"Address already in use" in taken.output
+
+
+def test_another_account_reaches_only_the_published_port(node: Node) -> None:
+    server = node.serve("server", "tcp 0.0.0.0 80", "tcp 0.0.0.0 81", ports={"80/tcp": 7001})
+    ip, port = addresses.endpoint(addresses.read_site(server.attrs["NetworkSettings"]["SandboxKey"]), 81)
+    assert node.ask("tcp 127.0.0.1 7001", f"tcp {ip} {port}", uid=54329) == [f"server {GATEWAY}", "closed"]
+    assert node.ask(f"tcp {ip} {port}") == [f"server {GATEWAY}"]
+
+
+def test_ipv6_sockets(node: Node) -> None:
+    endpoints = "tcp :: 80", "tcp6 :: 81", "tcp 0.0.0.0 82", "tcp6 :: 82", "tcp ::1 83"
+    server = node.serve("it", *endpoints, ports={f"{port}/tcp": 7000 + port for port in range(80, 84)})
+    from_host = node.ask(*(f"tcp 127.0.0.1 {port}" for port in range(7080, 7084)))
+    assert from_host == [f"it ::ffff:{GATEWAY}", "closed", f"it {GATEWAY}", "closed"]
+    assert ask(server, *(f"tcp ::1 {port}" for port in range(80, 84))) == ["it ::1"] * 4
+    with_ipv4 = ask(server, *(f"tcp 127.0.0.1 {port}" for port in range(80, 84)))
+    assert with_ipv4 == ["it ::ffff:127.0.0.1", "ECONNREFUSED", "it 127.0.0.1", "ECONNREFUSED"]
+
+
+def test_networks_are_separate_until_a_container_is_connected(node: Node) -> None:
+    node.client.networks.create("front")
+    back = node.client.networks.create("back", internal=True, ipam=IPAMConfig(pool_configs=[IPAMPool("172.30.0.0/24")]))
+    db = node.serve("db", "tcp 0.0.0.0 80", "udp 0.0.0.0 80", network="back")
+    app = node.serve("app", "tcp 0.0.0.0 80", network="front")
+    assert ask(app, "tcp db 80", f"tcp {ip_of(db, 'back')} 80") == ["unknown", "EHOSTUNREACH"]
+    back.connect(app, ipv4_address="172.30.0.77", aliases=["web"])
+    assert ask(app, "tcp db 80", "udp db 80") == ["db 172.30.0.77", "db 172.30.0.1"]
+    assert ask(db, "tcp web 80") == [f"app {ip_of(db, 'back')}"]
+    outside = f"tcp {FAR} 80", "tcp far.test 80", "tcp 172.30.0.1 5000", f"tcp {GATEWAY} 5000"
+    assert ask(db, *outside) == ["ENETUNREACH", "unknown", "EHOSTUNREACH", "ENETUNREACH"]
+    back.disconnect(app)
+    assert ask(db, "tcp 172.30.0.77 80") == ["EHOSTUNREACH"]
+    assert ask(app, f"tcp {ip_of(db, 'back')} 80") == ["EHOSTUNREACH"]
+
+
+@pytest.mark.parametrize("network", ["bridge", "custom", "host"])
+def test_a_container_reaches_the_host_and_other_hosts_by_name(node: Node, network: str) -> None:
+    node.client.networks.create("custom")
+    client = node.serve("client", network=network, extra_hosts={"mine": "host-gateway"})
+    answers = ask(client, "tcp host.docker.internal 5000", "tcp mine 5000", "tcp far.test 80", f"bound {FAR} 80")
+    assert [answer[:9] for answer in answers[:2]] == ["host 127."] * 2
+    assert answers[2:] == [f"far {ADDRESS}"] * 2
+    own = f"import socket; s = socket.socket(type=2); s.connect(('{FAR}', 9)); print(s.getsockname()[0])"
+    assert execute(client, "python", "-Sc", own).strip() == (ip_of(client, network) or ADDRESS)
+
+
+def test_a_container_shares_the_network_of_another(node: Node) -> None:
+    node.client.networks.create("net")
+    donor = node.serve("donor", "tcp 127.0.0.1 81", network="net", ports={"80/tcp": 7001})
+    guest = node.serve("guest", "tcp 0.0.0.0 80", network_mode="container:donor")
+    assert node.ask("tcp 127.0.0.1 7001") == ["guest 172.18.0.1"]
+    assert ask(guest, "tcp localhost 81", "tcp donor 80") == ["donor 127.0.0.1", "guest 172.18.0.2"]
+    guest.remove(force=True)
+    assert ask(donor, "tcp localhost 81", "tcp donor 80") == ["donor 127.0.0.1", "ECONNREFUSED"]
+
+
+def test_a_container_without_a_network_reaches_only_itself(node: Node) -> None:
+    alone = node.serve("it", "tcp 0.0.0.0 80", "udp 127.0.0.1 80", network="none")
+    answers = ask(alone, "tcp localhost 80", "udp localhost 80", f"tcp {FAR} 80", f"tcp {GATEWAY} 5000")
+    assert answers == ["it 127.0.0.1", "it 192.0.2.1", "ENETUNREACH", "ENETUNREACH"]
+
+
+def test_a_container_can_be_the_name_server_of_another(node: Node) -> None:
+    node.client.networks.create("net")
+    # It answers a query with the query itself, followed by one record for the name in the question.
+    script = f"""
+import socket
+sock = socket.socket(type=2)
+sock.bind(("", 53))
+print("ready", flush=True)
+while True:
+    query, client = sock.recvfrom(512)
+    record = bytes.fromhex("c00c000100010000003c0004") + socket.inet_aton("{FAR}")
+    sock.sendto(query[:2] + bytes.fromhex("81800001000100000000") + query[12:] + record, client)
+"""
+    server = node.client.containers.run("box", ["python", "-Sc", script], detach=True, network="net")
+    assert until(server.logs) == b"ready\n"
+    assert ask(node.serve("client", network="net", dns=[ip_of(server, "net")]), "tcp any.test 80") == [f"far {ADDRESS}"]
+
+
+def test_a_build_step_reaches_other_hosts_by_name(node: Node) -> None:
+    image, _ = node.client.images.build(fileobj=io.BytesIO(b"FROM box\nRUN nc far.test 80 >/answer\n"))
+    assert node.client.containers.run(image, "cat /answer") == f"far {ADDRESS}".encode()
+
+
+def test_ports_and_names_survive_a_crash(node: Node) -> None:
+    node.client.networks.create("net")
+    server = node.serve("server", "tcp 0.0.0.0 80", network="net", ports={"80/tcp": 80})
+    assert server.ports["80/tcp"][0]["HostPort"] == "20080"
+    node.crash()
+    until(lambda: node.ask("tcp 127.0.0.1 20080") == ["server 172.18.0.1"])
+    assert ask(server, "tcp server 80") == ["server 172.18.0.2"]
+    assert ask(node.serve("client", network="net"), "tcp server 80") == ["server 172.18.0.3"]
+
+
+def test_what_needs_namespaces_names_the_isolation(node: Node) -> None:
+    client = node.client
+    for attempt in (
+        lambda: client.networks.create("six", enable_ipv6=True),
+        lambda: client.networks.create("apart", options={"com.docker.network.bridge.enable_icc": "false"}),
+        lambda: client.containers.run("box", "true", mac_address="02:00:00:00:00:01"),
+        lambda: client.containers.run("box", "true", ports={"80/sctp": 7001}),
+    ):
+        with pytest.raises(docker.errors.APIError, match="isolates containers with ptrace"):
+            attempt()
+
+
+@pytest.mark.long
+@pytest.mark.needs("redis-server")
+def test_redis_in_protected_mode_trusts_only_its_own_container(node: Node) -> None:
+    node.computer.ctl(*node.from_host, "redis-server", "redis-cli", "--tag=redis")
+    command = ["redis-server", "--protected-mode", "yes", "--save", ""]
+    redis = node.client.containers.run("redis", command, detach=True, ports={"6379/tcp": 7001})
+    until(lambda: b"Ready to accept" in redis.logs())
+    assert [execute(redis, "redis-cli", "-h", host, "ping") for host in ("127.0.0.1", "::1")] == ["PONG\n"] * 2
+    assert node.ask("tcp 127.0.0.1 7001")[0].startswith("-DENIED")
+    assert ask(node.serve("other"), f"tcp {ip_of(redis)} 6379")[0].startswith("-DENIED")
+
+
+def test_docker_compose(node: Node, tmp_path: Path) -> None:
+    program = shutil.which("docker-compose", path=os.environ.get("KNARR_TEST_PLUGINS"))
+    if program is None:
+        pytest.skip("not installed: docker-compose")
+    (tmp_path / "compose.yaml").write_text(COMPOSE)
+
+    def compose(*words: str) -> str:
+        command = [program, "-p", "shop", *words]
+        return subprocess.check_output(command, cwd=tmp_path, env={**os.environ, "DOCKER_HOST": node.host}, text=True)
+
+    compose("up", "--wait", "--pull=never")
+    until(lambda: compose("exec", "-T", "app", "sh", "-c", "cat /answer; true") == "rows\n")
+    compose("down", "-t", "0")
+    assert not node.client.networks.list(names=["shop"])
