@@ -47,15 +47,7 @@ for attempt in (
 
 
 class Host(Computer):
-    """A host whose user has a single ID, and a runtime with the given isolation."""
-
-    def __init__(self, isolation: str) -> None:
-        super().__init__(has_ids=False)
-        self._isolation = isolation
-
-    @property
-    def as_user(self) -> list[str]:
-        return [*super().as_user, f"KNARR_ISOLATION={self._isolation}"]
+    """A host whose user has a runtime, and the images ``box`` and ``layers``."""
 
     def sh(self, script: str, *flags: str, image: str = "box") -> str:
         return self.ctl(*RUN, "--rm", *flags, image, "sh", "-c", f"exec 2>/dev/null; {script}; true")
@@ -69,7 +61,7 @@ class Host(Computer):
 
 
 def started(isolation: str):
-    with Host(isolation) as host:
+    with Host(has_ids=False, isolation=isolation) as host:
         try:
             host.ctl("image", "from-host", "busybox", "python3", "--tag=box")
             host.run("ctl", "image", "build", "--network=none", "--tag=layers", "-", input=LAYERS)

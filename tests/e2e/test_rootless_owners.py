@@ -89,12 +89,6 @@ RUN = ("container", "run", "--network=none")
 class Host(Computer):
     """A host whose user has a cluster, and the image ``base``."""
 
-    uses_ptrace = False
-
-    @property
-    def as_user(self) -> list[str]:
-        return [*super().as_user, *(["KNARR_ISOLATION=ptrace"] if self.uses_ptrace else [])]
-
     def build(self, steps: str, *flags: str) -> str:
         """Build the image ``result`` on ``base``, and return the output."""
         command = ("ctl", "image", "build", "--network=none", "--tag=result", *flags, "-")
@@ -123,11 +117,10 @@ def step(*argv: str) -> str:
 
 
 @contextmanager
-def cluster(has_ids: bool, uses_ptrace: bool = False):
-    with Host(has_ids=has_ids) as host:
-        host.uses_ptrace = uses_ptrace
+def cluster(has_ids: bool, isolation: str = ""):
+    with Host(has_ids=has_ids, isolation=isolation) as host:
         try:
-            if not uses_ptrace:
+            if isolation != "ptrace":
                 host.ctl("up")
             host.ctl("image", "from-host", *PROGRAMS.split(), "--tag=tools")
             host.run("ctl", "image", "build", "--network=none", "--tag=base", "-", input=BASE)
@@ -144,12 +137,12 @@ def many():
 
 @pytest.fixture(scope="module", params=["namespaces", "ptrace"])
 def one(request):
-    with cluster(has_ids=False, uses_ptrace=request.param == "ptrace") as host:
+    with cluster(has_ids=False, isolation=request.param) as host:
         yield host
 
 
 def needs_namespaces(host: Host) -> None:
-    if host.uses_ptrace:
+    if host.isolation == "ptrace":
         pytest.skip("does not apply: pods, debuggers and 32-bit programs need namespaces")
 
 

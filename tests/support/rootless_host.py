@@ -22,7 +22,8 @@ PROJECT = Path(__file__).parents[2]
 class Computer:
     """``programs``: which of pasta and slirp4netns are available. ``has_ids``: whether /etc/subuid grants IDs."""
 
-    def __init__(self, programs: tuple[str, ...] = (), has_ids: bool = True) -> None:
+    def __init__(self, programs: tuple[str, ...] = (), has_ids: bool = True, isolation: str = "") -> None:
+        self.isolation = isolation
         self._programs = programs
         self._has_ids = has_ids
         self._stack = ExitStack()
@@ -94,7 +95,10 @@ class Computer:
         """The command prefix that runs a program as the user."""
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         ids = ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
-        return ["nsenter", "-t", str(self.pid), "-n", "-m", *ids, "env", "-i", f"HOME={self.home}", f"PATH={path}"]
+        variables = [f"HOME={self.home}", f"PATH={path}"]
+        if self.isolation:
+            variables.append(f"KNARR_ISOLATION={self.isolation}")
+        return ["nsenter", "-t", str(self.pid), "-n", "-m", *ids, "env", "-i", *variables]
 
     def run(self, *command: str, check: bool = True, **more: Any) -> "subprocess.CompletedProcess[str]":
         """Run a command as the user."""
