@@ -11,6 +11,7 @@ from knarr.cri_runtime.build.meter import Count, counted
 from knarr.cri_runtime.images.content.cleanup import clear
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.unpack import Limits, unpack
+from knarr.linux import owner_records
 from knarr.linux.directories import remove_tree
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import DIRECTORY, BadArchive, Entry
@@ -90,7 +91,8 @@ class _Editor:
                 self._times_ns[rel] = max(entry.mtime_ns, 0)
                 if self._is_directory(rel):
                     with self._tree.directory(rel) as fd:
-                        for name in read_xattrs(fd, is_user_xattr):  # unpacking only adds attributes
+                        # Unpacking only adds attributes, including the record of a mode.
+                        for name in read_xattrs(fd, lambda name: is_user_xattr(name) or name == owner_records.XATTR):
                             os.removexattr(fd, name)
             yield entry
 

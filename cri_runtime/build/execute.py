@@ -28,6 +28,7 @@ from knarr.cri_runtime.images.client.remote import Session
 from knarr.cri_runtime.images.content.cleanup import remove_in_background
 from knarr.cri_runtime.images.errors import ImageNotFound, InvalidManifest, RegistryError
 from knarr.cri_runtime.images.layers.layer import decompressed_chunks
+from knarr.cri_runtime.images.layers.layer_tree import RecordedTree
 from knarr.cri_runtime.images.layers.stack import Stack
 from knarr.cri_runtime.images.oci.manifest import OCI_INDEX, Descriptor, ImageConfig, Index, Platform, dump
 from knarr.cri_runtime.images.oci.reference import Reference, normalize
@@ -130,7 +131,7 @@ class Builder:
         """Open the request's cached build context, or unpack its tar file into a temporary directory."""
         context = self.contexts.open(request.cached_context) if request.cached_context else request.context
         if isinstance(context, CachedContext):
-            with closing(context), Tree(context.files) as tree:
+            with closing(context), RecordedTree(context.files) as tree:
                 yield tree, context
             return
         scratch = self._store.blobs.scratch()
@@ -139,7 +140,7 @@ class Builder:
                 partial(_unpack_context, context, scratch),
                 lambda done_bytes: report("", "working", "unpacking the context", current_bytes=done_bytes),
             )
-            with Tree(scratch) as tree:
+            with RecordedTree(scratch) as tree:
                 yield tree, None
         except BaseException:
             await in_thread(remove_tree, scratch)

@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import Protocol
 
 from knarr.cri_runtime.id_emulation import filters as id_filters
+from knarr.cri_runtime.id_emulation.model.credentials import ALL_CAPABILITIES
 from knarr.cri_runtime.linux.process import bounding_set
 from knarr.cri_runtime.pod.mounted_root import Bind, mount_root
 from knarr.cri_runtime.shim.spec import Mount
-from knarr.linux.constants import CAPABILITIES, MNT_DETACH
+from knarr.linux.constants import MNT_DETACH
 from knarr.linux.directories import remove_tree
 from knarr.linux.mount import mount, umount2
 from knarr.linux.overlay import mount_overlay
@@ -91,7 +92,7 @@ class _Ptrace:
     shows_running_root = False
 
     def capabilities(self) -> int:
-        return (1 << len(CAPABILITIES)) - 1  # they are emulated, so the node's own do not limit them
+        return ALL_CAPABILITIES  # they are emulated, so the node's own do not limit them
 
     def seccomp_filter(self) -> bytes:
         from knarr.cri_runtime.ptrace_isolation import filters

@@ -205,7 +205,7 @@ class LayerFile(File):
             owner_records.write(self.path, self.st, record.owner, record.is_open, None if on_disk == mode else mode)
 
     def drop_capabilities(self) -> None:
-        if stat.S_ISREG(self.mode) and self.mode & 0o111:
+        if stat.S_ISREG(self.mode):
             with suppress(OSError):  # it has none
                 os.removexattr(self.path, owner_records.CAPABILITIES)
 

@@ -93,12 +93,16 @@ def parse(text: bytes) -> Record | None:
         return None
 
 
+def text_of(owner: Owner, mode: int | None) -> bytes:
+    """Return the value of the attribute. ``mode`` is None if the mode on disk is the true one."""
+    return b"%d:%d" % owner + (b"" if mode is None else b":%o" % (mode & 0o777))
+
+
 def write(file: str, st: os.stat_result, owner: Owner, is_open: bool = False, mode: int | None = None) -> None:
     """Replace the record of a file whose status is ``st``. Raises OSError."""
     if _may_have_xattrs(st):
-        text = b"%d:%d" % owner + (b"" if mode is None else b":%o" % (mode & 0o777))
         try:
-            return os.setxattr(file, XATTR, text + (_OPEN_MARK if is_open else b""))
+            return os.setxattr(file, XATTR, text_of(owner, mode) + (_OPEN_MARK if is_open else b""))
         except OSError as err:
             if err.errno != errno.ENOTSUP:
                 raise

@@ -12,5 +12,5 @@ def export(lower: list[Path]) -> Iterator[bytes]:
     """Merge the layer directories ``lower`` (topmost first) and yield a reproducible tar stream. Raises OSError."""
     reader = Reader(LAYER_KEEPS)
     with open_layers(lower) as stack:
-        files = (reader.read(rel[-1], "/".join(rel), found.st, parent) for rel, found, parent in stack.walk())
+        files = (found.read(reader, rel, parent) for rel, found, parent in stack.walk())
         yield from pack(entry for file in files for entry in file)

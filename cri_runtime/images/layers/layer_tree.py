@@ -7,6 +7,7 @@ from functools import cached_property
 from pathlib import Path
 
 from knarr.cri_runtime.id_emulation.image_owners import SUFFIX, Owners, read_owners
+from knarr.linux.owner_records import record_of
 from knarr.linux.privileges import PRIVILEGES
 from knarr.storage.files import replace_file
 from knarr.trees.tree import Rel, Tree
@@ -37,6 +38,20 @@ class LayerTree(Tree):
             if not PRIVILEGES.uses_ptrace:
                 return st
             recorded = [*PRIVILEGES.from_disk(st.st_uid, st.st_gid), stat.S_IMODE(st.st_mode)]
-        uid, gid, mode = recorded
-        fields = (stat.S_IFMT(st.st_mode) | mode, st.st_ino, st.st_dev, st.st_nlink, uid, gid, *st[stat.ST_SIZE :])
-        return os.stat_result(fields, {"st_atime_ns": 0, "st_mtime_ns": st.st_mtime_ns, "st_rdev": st.st_rdev})
+        return _changed(st, *recorded)
+
+
+class RecordedTree(Tree):
+    """An unpacked build context. On a node without namespaces, the true mode of a read-only file is in its record."""
+
+    def lstat_in(self, parent: int, rel: Rel) -> os.stat_result:
+        st = super().lstat_in(parent, rel)
+        if PRIVILEGES.uses_ptrace and not st.st_mode & 0o077 and (record := record_of(rel[-1], parent)):
+            return _changed(st, st.st_uid, st.st_gid, stat.S_IMODE(record.mode_of(st.st_mode)))
+        return st
+
+
+def _changed(st: os.stat_result, uid: int, gid: int, mode: int) -> os.stat_result:
+    fields = (stat.S_IFMT(st.st_mode) | mode, st.st_ino, st.st_dev, st.st_nlink, uid, gid, *st[stat.ST_SIZE :])
+    times = {"st_atime_ns": 0, "st_mtime_ns": st.st_mtime_ns, "st_ctime_ns": st.st_ctime_ns}
+    return os.stat_result(fields, {**times, "st_rdev": st.st_rdev})

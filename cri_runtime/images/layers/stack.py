@@ -11,9 +11,9 @@ from typing import NamedTuple
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer_tree import LayerTree
 from knarr.linux.layer_marks import has_opaque_mark, is_whiteout
-from knarr.trees.entry import BadArchive
+from knarr.trees.entry import BadArchive, Entry
 from knarr.trees.keep import Keep, is_portable_xattr
-from knarr.trees.read import read_xattrs
+from knarr.trees.read import Reader, read_xattrs
 from knarr.trees.tree import NOT_THERE, OPEN_DIRECTORY, Rel, Tree, resolve
 from knarr.trees.walk import walk
 
@@ -49,6 +49,12 @@ class StackEntry(NamedTuple):
     @property
     def is_link(self) -> bool:
         return stat.S_ISLNK(self.st.st_mode)
+
+    def read(self, reader: Reader, rel: Rel, parent: int) -> Iterator[Entry]:
+        """Yield this file's entry, with the owner that it has in the image. ``parent`` is its open directory."""
+        for entry in reader.read(rel[-1], "/".join(rel), self.st, parent):
+            entry.uid, entry.gid = self.st.st_uid, self.st.st_gid
+            yield entry
 
     def xattrs(self, rel: Rel) -> dict[str, bytes]:
         """Read the extended attributes of this directory, whose path is ``rel``."""

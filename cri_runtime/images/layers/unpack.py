@@ -98,6 +98,7 @@ def unpack(
         donor_tree = opened.enter_context(Tree(donor)) if donor else None
         unpacker = _LayerUnpacker(tree, Whiteouts(tree, open_lower), whiteouts, below, implied_ns, donor_tree)
         unpacker.may_start_helper = may_start_helper
+        unpacker.keeps_modes_in_files = not records_owners
         try:
             unpacker.unpack(_within_limits(layer, limits or Limits()), scratch=target.parent)
         except BadArchive as err:
@@ -158,6 +159,8 @@ class _LayerUnpacker(ParallelUnpacker):
         self.size_bytes = 0
         self.inodes = 0
         self.has_replaced = False
+        self.keeps_modes_in_files = False
+        """Whether a file whose mode on disk has to differ gets a record, which ``RecordedTree`` reads."""
 
     def _add(self, entry: Entry, rel: Rel) -> None:
         if self._is_layer and rel[-1].startswith(WHITEOUT_PREFIX):
@@ -185,6 +188,8 @@ class _LayerUnpacker(ParallelUnpacker):
         check_owner(entry.name, entry.uid, entry.gid)
         owner = PRIVILEGES.owner(entry.uid, entry.gid)
         mode = _mode_on_disk(entry)
+        if mode != entry.mode and self.keeps_modes_in_files:
+            entry.xattrs = {**entry.xattrs, owner_records.XATTR: owner_records.text_of(owner, entry.mode)}
         if owner != (entry.uid, entry.gid) or mode != entry.mode:
             self.owners["/".join(rel)] = [entry.uid, entry.gid, entry.mode]
             entry.mode = mode
@@ -284,6 +289,6 @@ class _LayerUnpacker(ParallelUnpacker):
     def _copy_up(self, lower: StackEntry, rel: Rel) -> None:
         """Copy a lower layer's file, or a directory without its contents, into this layer."""
         with lower.tree.directory(rel[:-1]) as parent:
-            for entry in Reader(LAYER_KEEPS).read(rel[-1], "/".join(rel), lower.st, parent):
+            for entry in lower.read(Reader(LAYER_KEEPS), rel, parent):
                 self._confine(entry, rel)
                 super()._add(entry, rel)

@@ -64,7 +64,8 @@ def truncate(thread: Tracee, path: int, length: int, *_: int) -> Steps:
     status.truncate(thread, CWD, path)
     file = layer_file(file_at(thread, CWD, path))
     require(stat.S_ISREG(file.mode), errno.EISDIR if stat.S_ISDIR(file.mode) else errno.EINVAL)
-    return (yield "truncate", thread.scratch.put(_changeable(file).node.host), length)
+    (file := _changeable(file)).drop_capabilities()
+    return (yield "truncate", thread.scratch.put(file.node.host), length)
 
 
 def fchmodat(thread: Tracee, dirfd: int, path: int, mode: int, flags: int, *_: int) -> int:

@@ -55,6 +55,7 @@ def openat(thread: Tracee, dirfd: int, address: int, flags: int, mode: int, *_: 
         if flags & _WRITING and stat.S_ISREG(file.mode) and not flags & os.O_DIRECTORY:
             require(file.kind != PROC or file.process(), errno.EROFS)
             file = file.writable()
+            file.drop_capabilities()  # the kernel would do so at the first write, which the tracer does not see
         elif file.kind == PROC and (copy := _substitute(file)):
             return (yield from _reopen(thread, copy.fd, flags))
     flags &= ~(0 if stat.S_ISLNK(file.mode) else os.O_NOFOLLOW) & ~os.O_CREAT

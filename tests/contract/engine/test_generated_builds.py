@@ -2,6 +2,7 @@
 
 The images are read by containerd and by a second dockerd, which uses overlay2. KNARR_TEST_BUILDS=SEED:COUNT selects
 other cases than the sample, and SEED:COUNT:with_one_id delivers all images from that one of ``ACCOUNTS``.
+The account ``with_ptrace`` has no namespaces, and otherwise delivers only ``PTRACE_CASES``.
 """
 
 import itertools
@@ -57,6 +58,9 @@ LOST_SNAPSHOT = "failed to prepare extraction snapshot"
 """dockerd's error when it has lost a cached layer. It says nothing about the Dockerfile, so the case is repeated."""
 ACCOUNTS = ("as_root", "with_subordinate_ids", "with_one_id")
 """The fixtures that run our engine."""
+PTRACE_CASES = {5: "tar", 8: "push", 17: "oci"}
+"""Generated builds with exported owners, a read-only file in the context, and a changed program with capabilities."""
+DELIVERIES_IN_CI = 1 + len(PTRACE_CASES) + len(ROUTES) * len(ACCOUNTS)
 TREES_PER_IMAGE = 10
 """Trees share an image, because starting containers takes most of the time."""
 RUN_STEPS = 4
@@ -78,6 +82,8 @@ def dockerfiles(seed, count):
 def deliveries(seed, count):
     if not SEED:
         yield case_of("rare-layers", RARE_LAYERS), "save", "with_one_id"
+        for number, route in PTRACE_CASES.items():
+            yield generate_layers(f"layers-7-{number}"), route, "with_ptrace"
     accounts = [ACCOUNT] if ACCOUNT else ACCOUNTS
     combinations = itertools.cycle(itertools.product(ROUTES, accounts))
     for number, (route, account) in enumerate(itertools.islice(combinations, count)):
@@ -167,10 +173,15 @@ def with_one_id(prepared):
     yield from without_root(prepared, has_ids=False)
 
 
-def without_root(prepared, has_ids):
-    with Computer(has_ids=has_ids) as computer, ExitStack() as stack:
+@pytest.fixture(scope="module")
+def with_ptrace(prepared):
+    yield from without_root(prepared, has_ids=False, isolation="ptrace")
+
+
+def without_root(prepared, has_ids, isolation=""):
+    with Computer(has_ids=has_ids, isolation=isolation) as computer, ExitStack() as stack:
         stack.callback(computer.run, "ctl", "down", "--purge", check=False)
-        computer.ctl("up")
+        computer.ctl(*(("image", "from-host", "true", "--tag=first") if isolation else ("up",)))  # starts the engine
         host = computer.run("sh", "-c", 'eval "$(ctl env)"; printf %s "${DOCKER_HOST:?}"').stdout
         yield stack.enter_context(prepared(host, computer.pid))
 
@@ -193,7 +204,7 @@ def test_both_engines_build_the_same_image(as_root, buildkit, case):
         assert not found, f"{pformat(found, width=200)}\n{details}"
 
 
-@pytest.mark.parametrize(("case", "route", "account"), sample(deliveries, 1 + len(ROUTES) * len(ACCOUNTS)), ids=name_of)
+@pytest.mark.parametrize(("case", "route", "account"), sample(deliveries, DELIVERIES_IN_CI), ids=name_of)
 def test_other_programs_see_the_same_files_as_in_the_image_of_buildkit(request, buildkit, case, route, account):
     runners = request.getfixturevalue(account), buildkit
     with ThreadPoolExecutor() as pool:
