@@ -110,7 +110,8 @@ class File:
 
     def set_owner(self, owner: Owner) -> None:
         """Record the file's owner."""
-        owner_records.write(self.path, self.st, owner, mode=self._record.mode if self._record else None)
+        self._record = owner_records.Record(owner, mode=self._record.mode if self._record else None)
+        owner_records.write(self.path, self.st, owner, mode=self._record.mode)
 
     def set_mode(self, mode: int) -> None:
         """Change the file's permission bits."""

@@ -37,7 +37,8 @@ CHANGES = {
         chown -h 5:6 link pipe; chown 7 link; chown --reference=home/a c; chown 0:0 home/b; chgrp 8 home/link tool
         chown -hR 9 home/db; python3 -c 'import os; os.fchown(os.open("d", 0), 10, 11)'
         python3 -c 'import os; os.chown("c", 12, -1, dir_fd=os.open("/w/home/db", 0))'
-        chown 13:14 /proc/self/fd/3 3<e; cd home/db; chown 15:16 ../../open""",
+        chown 13:14 /proc/self/fd/3 3<e; touch f; chmod 6555 f; chown 17:18 f
+        cd home/db; chown 15:16 ../../open""",
     "renames and links": """touch a; ln -s a link; mkfifo pipe; chown -h 1:2 a link pipe; echo >>a; ln a hard; mkdir new
         mv a link pipe new; mv new renamed; mv home/a home/link .; echo more >>a; ln home/b b; mv home/db db
         python3 -c 'import os; os.rename("tool", "open/tool"); os.link("/etc/passwd", "passwd")'""",
