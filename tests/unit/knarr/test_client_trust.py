@@ -19,6 +19,7 @@ from grpc_health.v1.health_pb2 import DESCRIPTOR, HealthCheckRequest
 from grpc_health.v1.health_pb2_grpc import HealthStub
 from support.certificate_chains import Chain
 from support.reservations import free_port
+from support.waiting import until_async
 
 from knarr.control.apiserver.rest.connections import serving
 from knarr.control.client.http.async_transport import AsyncTransport
@@ -185,6 +186,8 @@ async def test_a_client_switches_to_its_renewed_certificate_without_a_failed_cal
     site.install(old, old.bundle)
     async with AsyncExitStack() as stack:
         await site.serve("shared port", stack)
+        # A refused client connects again, and asyncio cannot close a connection during its handshake.
+        stack.push_async_callback(until_async, lambda: "_accept_connection" not in repr(asyncio.all_tasks()))
         call = await open_client(kind, site, stack)
         await call()
         site.install(renewed, renewed.bundle)
