@@ -2,6 +2,7 @@
 
 Each test file is a job, because its tests may build on each other, and so is each campaign. A job leaves its log and
 its JUnit report in a directory that is named after the sources and the seed. A later run skips the jobs that passed.
+It keeps the files of each failed attempt, and lists them, so that a race cannot pass unnoticed by repetition.
 """
 
 import argparse
@@ -58,7 +59,23 @@ class Job:
             return "NOT RUN"
         return "passed" if self.file("status").read_text() == "0" else "FAILED"
 
+    def failed_attempts(self) -> list[Path]:
+        """The logs of the earlier attempts that had a failure."""
+        return sorted(self.directory.glob(f"{self.file('').name}attempt-*.log"))
+
+    def _keep_failed_attempt(self) -> None:
+        """Rename the files of the last attempt if it had a failure, even if it was stopped before its end."""
+        results = Results()
+        if self.file("xml").exists():
+            results.add(self.file("xml"))
+        if self.outcome == "FAILED" or results.failed:
+            number = len(self.failed_attempts()) + 1
+            for suffix in ("log", "xml", "retries"):
+                with suppress(FileNotFoundError):  # pytest has crashed before it wrote a report
+                    self.file(suffix).rename(self.file(f"attempt-{number}.{suffix}"))
+
     def start(self, seed: int) -> subprocess.Popen:
+        self._keep_failed_attempt()
         self.file("status").unlink(missing_ok=True)
         self.file("xml").unlink(missing_ok=True)
         # With -rP, the log also has the output of passed tests, in which the comparisons print their figures.
@@ -167,6 +184,8 @@ def report(jobs: list[Job]) -> int:
             retried += job.file("retries").read_text().splitlines()
     failed = summarize(results, is_strict=True)
     print(f"{len(retried)} retries of {len(set(retried))} cases", *sorted(set(retried)), sep="\n  ")
+    attempts = [f"FAILED EARLIER: {job.name}, see {log}" for job in jobs for log in job.failed_attempts()]
+    print(f"{len(attempts)} earlier attempts failed", *attempts, sep="\n  ")
     remaining = [job for job in jobs if job.outcome != "passed"]
     for job in remaining:
         print(f"{job.outcome}: {job.name}" + (f", see {job.file('log')}" if job.outcome == "FAILED" else ""))
@@ -174,6 +193,8 @@ def report(jobs: list[Job]) -> int:
         print("The release check has not passed. Run the same command again to continue with these jobs.")
     elif failed:
         print(f"The release check has not passed. Remove the cause of these skips, and delete {jobs[0].directory}.")
+    elif attempts:
+        print("The release check has passed, but only by repetition. Find the cause of each earlier failure.")
     else:
         print("The release check has passed.")
     return int(bool(remaining or failed))

@@ -85,6 +85,8 @@ def test_a_run_continues_with_the_jobs_that_have_not_passed(check):
     status, output = check("--seed=7")
     assert status == 0 and "The seed 7 chose 2 of 2 long tests.\n2 passed, 0 failed" in output
     assert "1 of 2 jobs had passed in earlier runs" in output
+    log = output.partition("FAILED EARLIER: tests/test_flaky.py, see ")[2].partition("\n")[0]
+    assert "FileNotFoundError" in Path(log).read_text() and "only by repetition" in output
     Path("pytest.ini").write_text("[pytest]\nmarkers = long: changed")
     status, output = check("--seed=7", "--minutes=0")
     assert status == 1 and output.count("NOT RUN") == 2
