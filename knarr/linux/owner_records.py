@@ -86,11 +86,11 @@ def read(file: str, st: os.stat_result) -> Record | None:
 
 def parse(text: bytes) -> Record | None:
     """Return the record in the value of the attribute, or None if it names no owner."""
-    try:
-        uid, gid, *mode = text.removesuffix(_OPEN_MARK).split(b":")
-        return Record((int(uid), int(gid)), text.endswith(_OPEN_MARK), mode=int(mode[0], 8) & 0o777 if mode else None)
-    except ValueError:
+    uid, _, rest = text.removesuffix(_OPEN_MARK).partition(b":")
+    gid, _, mode = rest.partition(b":")
+    if not (uid.isdigit() and gid.isdigit()) or mode.strip(b"01234567"):
         return None
+    return Record((int(uid), int(gid)), text.endswith(_OPEN_MARK), mode=int(mode, 8) & 0o777 if mode else None)
 
 
 def text_of(owner: Owner, mode: int | None) -> bytes:

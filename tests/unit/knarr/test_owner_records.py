@@ -60,7 +60,7 @@ def test_chown_changes_only_the_given_ids_and_a_record_can_be_removed(tmp_path, 
     assert recorded_owner(path) is None
 
 
-@pytest.mark.parametrize("text", [b"", b"*", b"5", b"5:", b"-1:0", b"5:6:7"])
+@pytest.mark.parametrize("text", [b"", b"*", b"5", b"5:", b"-1:0", b"5:6:8", b"5:6:7:1"])
 def test_a_damaged_record_names_no_owner(text):
     assert owner_records.parse(text) is None
 
