@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 from support.recording_engine import serve_node
 
-from knarr.cri_runtime.pod import rootfs
+from knarr.cri_runtime.pod import isolation, rootfs
 from knarr.linux.paths import Held
 from knarr.trees.unpack import Unpacker
 
@@ -25,7 +25,7 @@ async def node(tmp_path, monkeypatch):
     (image / "data/sub").mkdir(parents=True)
     for name, text in FILES.items():
         (image / "data" / name).write_text(text)
-    monkeypatch.setattr(rootfs, "mount_root", lambda layout: Held(os.open(image, os.O_RDONLY)))
+    monkeypatch.setattr(isolation, "mount_root", lambda *_: Held(os.open(image, os.O_RDONLY)))
     async with serve_node(tmp_path) as node:
         node.engine.runtime.layout = AsyncMock()
         node.add("web", named=["data"])

@@ -26,9 +26,10 @@ FIRST, OTHER = 1 << 30, 1 << 31
 
 @pytest.fixture
 def supervisor() -> Iterator[Supervisor]:
-    namespaces = HostNamespaces()
-    yield Supervisor(namespaces, -1)
-    namespaces.close()
+    supervisor = Supervisor()
+    supervisor._host_namespaces = HostNamespaces()
+    yield supervisor
+    supervisor._host_namespaces.close()
 
 
 def test_attaching_to_a_container_that_has_just_exited_leaks_no_descriptor(supervisor: Supervisor) -> None:

@@ -639,5 +639,6 @@ def test_the_cluster_starts_quietly_only_in_a_terminal(monkeypatch, is_terminal,
     started = Mock(return_value=SimpleNamespace(returncode=0))
     monkeypatch.setattr(cluster.subprocess, "run", started)
     monkeypatch.setattr(cluster.os, "isatty", lambda _: is_terminal)
+    monkeypatch.setattr("knarr.ctl.local.host.rootless.isolation.uses_ptrace", lambda *_: False)
     cluster.start_cluster(Mock(), is_verbose)
     assert ("--quiet" in started.call_args.args[0]) == is_quiet
