@@ -19,7 +19,7 @@ from knarr.cri_runtime.ptrace_isolation.handlers.entries import Creation
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, LOCALHOST_6, WILDCARDS, Socket
 from knarr.cri_runtime.ptrace_isolation.scratch import Steps
 from knarr.cri_runtime.ptrace_isolation.tracee import Tracee
-from knarr.linux.constants import O_PATH, SO_PEERCRED
+from knarr.linux.constants import O_PATH, SO_DOMAIN, SO_PEERCRED
 from knarr.linux.paths import Held
 
 _ADDRESS_BYTES = 128
@@ -195,7 +195,7 @@ def listen(thread: Tracee, fd: int, backlog: int, *_: int) -> Steps:
     known = _known(thread, fd)
     thread.table.peers.publish(thread.identity, SERVER, thread.credentials)
     is_unbound = not (known.on_host or thread.mounts.network.is_host)
-    family = (yield from _option(thread, fd, socket.SO_DOMAIN)) if is_unbound else 0
+    family = (yield from _option(thread, fd, SO_DOMAIN)) if is_unbound else 0
     if family in (socket.AF_INET, socket.AF_INET6):  # the kernel would bind it to all of the host's addresses
         like, ip = (_INET6, "::") if family == socket.AF_INET6 else (_INET, "0.0.0.0")
         if result := (yield from _bind(thread, fd, known, like, *(_parse(known.local) or (ip, 0)))):

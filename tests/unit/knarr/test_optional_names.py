@@ -22,7 +22,7 @@ POSIX = {
         EACCES EADDRINUSE EADDRNOTAVAIL EAFNOSUPPORT EAGAIN EBADF EBUSY ECONNREFUSED ECONNRESET EDQUOT EEXIST EFBIG
         EHOSTUNREACH EINPROGRESS EINTR EINVAL EIO EISDIR ELOOP EMFILE ENAMETOOLONG ENETDOWN ENETUNREACH ENFILE ENOBUFS
         ENODEV ENOENT ENOMEM ENOSPC ENOSYS ENOTDIR ENOTEMPTY ENOTSUP ENOTTY ENXIO EOPNOTSUPP EPERM EPIPE EPROTO ERANGE
-        EFAULT ENODATA ENOPROTOOPT EOVERFLOW EROFS ESRCH ETIMEDOUT EXDEV""",
+        EFAULT ENODATA ENOPROTOOPT EOVERFLOW EROFS ESRCH ETIMEDOUT EXDEV E2BIG ENOEXEC ENOTSOCK EPROTONOSUPPORT""",
     "fcntl": "F_DUPFD_CLOEXEC F_WRLCK fcntl ioctl lockf",
     "os": """
         F_OK R_OK W_OK X_OK O_APPEND O_CLOEXEC O_CREAT O_DIRECTORY O_EXCL O_NOCTTY O_NOFOLLOW O_NONBLOCK O_RDONLY O_RDWR
@@ -33,21 +33,21 @@ POSIX = {
         getcwd getegid geteuid getgid getgroups getpgid getpgrp getpid getppid getpriority getsid getuid isatty kill
         killpg lchown link lseek lstat mkdir mknod open pipe pipe2 posix_fallocate posix_spawn pread pwrite read
         readlink rename rmdir sched_getparam sched_getscheduler setegid seteuid setresgid setresuid setsid stat statvfs
-        strerror symlink sync sysconf tcgetpgrp truncate umask uname unlink utime wait waitid waitpid write""",
+        strerror symlink sync sysconf tcgetpgrp truncate ttyname umask uname unlink utime wait waitid waitpid write""",
     "resource": "RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY RUSAGE_SELF getrlimit getrusage setrlimit",
     "select": "POLLHUP POLLIN poll select",
     "signal": """
         ITIMER_PROF ITIMER_VIRTUAL SIGCHLD SIGCONT SIGHUP SIGINT SIGKILL SIGPIPE SIGPROF SIGQUIT SIGRTMAX SIGRTMIN
         SIGSTOP SIGTERM SIGTSTP SIGTTIN SIGTTOU SIGURG SIGUSR1 SIGUSR2 SIGVTALRM SIGWINCH SIGXFSZ SIG_BLOCK SIG_DFL
         SIG_IGN SIG_SETMASK SIG_UNBLOCK pause pthread_kill pthread_sigmask setitimer signal
-        SIGALRM SIGBUS SIGFPE SIGILL SIGSEGV SIGTRAP alarm""",
+        SIGALRM SIGBUS SIGFPE SIGILL SIGSEGV SIGSYS SIGTRAP alarm""",
     "socket": """
         AF_INET AF_INET6 AF_UNIX AF_UNSPEC AI_NUMERICHOST AI_PASSIVE CMSG_LEN CMSG_SPACE IPPROTO_IP IPPROTO_IPV6
         IPPROTO_TCP IPPROTO_UDP IPV6_V6ONLY MSG_CMSG_CLOEXEC MSG_NOSIGNAL MSG_PEEK SCM_RIGHTS SHUT_RD SHUT_WR
         SOCK_CLOEXEC SOCK_DGRAM SOCK_NONBLOCK SOCK_RAW SOCK_SEQPACKET SOCK_STREAM SOL_SOCKET SOMAXCONN SO_ERROR
-        SO_ACCEPTCONN SO_KEEPALIVE SO_LINGER SO_RCVBUF SO_RCVTIMEO
+        SO_ACCEPTCONN SO_KEEPALIVE SO_LINGER SO_RCVBUF SO_RCVTIMEO SO_TYPE
         SO_REUSEADDR TCP_NODELAY getaddrinfo gethostname htons if_indextoname
-        if_nameindex if_nametoindex inet_ntoa socket socketpair""",
+        if_nameindex if_nametoindex inet_ntoa inet_ntop inet_pton socket socketpair""",
 }
 EVERY_LINUX = {
     "fcntl": "LOCK_EX LOCK_NB LOCK_SH LOCK_UN flock",
