@@ -57,7 +57,7 @@ class Record:
 def usable_mode(mode: int) -> int:
     """Return the mode on disk with which an unprivileged node can use a file or directory of the given mode.
 
-    A changed mode grants nothing to others, so that whoever checks their permissions must read the record.
+    A changed mode grants nothing to others, so that a check of their permissions must read the record.
     """
     needed = 0o700 if stat.S_ISDIR(mode) or mode & 0o111 else 0o600
     is_usable = mode & needed == needed or stat.S_IFMT(mode) not in (0, stat.S_IFREG, stat.S_IFDIR)

@@ -41,7 +41,7 @@ def fchmodat(thread: Caller, dirfd: int, path: int, mode: int, flags: int, *_: i
 def fchownat(thread: Caller, dirfd: int, path: int, uid: int, gid: int, flags: int, *_: int) -> int:
     require(not flags & INT & ~_FLAGS, errno.EINVAL)
     file = opened_file_at(thread, dirfd, path, flags)
-    if not file.keeps_owner:  # it already belongs to whoever uses it
+    if not file.keeps_owner:  # it already belongs to the caller
         return 0
     with Changing(file):
         owner, mode = permissions.new_owner(thread.credentials, file, uid & INT, gid & INT)
