@@ -26,12 +26,19 @@ TABLE = "network/table"
 """The path of the table in the runtime's state directory."""
 HOST = "host"
 """The link in the table whose target is the pod network's gateway, which leads to the host from every network."""
+PASSWORD = "password"
+"""The link in the table whose target is the password that ``accounts.py`` describes."""
 NEEDS_NAMESPACES = "{} needs namespaces, but this node isolates containers with ptrace"
 
 
 def endpoint(site: int, port: int, scope: int = ANY) -> Endpoint:
     """Return where a container's port is on the host."""
     return f"127.{scope}.{port >> 8}.{port & 0xFF}", site
+
+
+def scope_of(on_host: Endpoint) -> int:
+    """Return the scope of an address on the host, or 0 if it is no container's."""
+    return int(on_host[0].split(".")[1]) if on_host[0].startswith("127.") else 0
 
 
 def read_site(netns: "str | os.PathLike[str]") -> int:

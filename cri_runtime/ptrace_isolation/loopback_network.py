@@ -16,7 +16,7 @@ from knarr.cri_runtime.network.bridge import POOLS
 from knarr.cri_runtime.network.errors import NetworkError
 from knarr.cri_runtime.network.ipam import AddressPool
 from knarr.cri_runtime.network.types import Attachment, PodIdentity, PortMapping, Subnet
-from knarr.cri_runtime.ptrace_isolation import addresses
+from knarr.cri_runtime.ptrace_isolation import accounts, addresses
 from knarr.linux.directories import remove_tree
 from knarr.linux.paths import Held
 from knarr.storage.files import replace_file
@@ -146,6 +146,8 @@ class PodNetwork(LoopbackNetwork):
         await super().setup()
         with _network_errors():
             _link(self._table / addresses.HOST, self._gateway)
+            with suppress(FileExistsError):  # running containers keep their password
+                (self._table / addresses.PASSWORD).symlink_to(os.urandom(accounts.PASSWORD_BYTES).hex())
 
 
 def _link(path: Path, target: str) -> None:

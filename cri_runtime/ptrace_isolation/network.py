@@ -8,9 +8,8 @@ import time
 from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation.model.credentials import require
-from knarr.cri_runtime.ptrace_isolation import addresses
+from knarr.cri_runtime.ptrace_isolation import accounts, addresses
 from knarr.cri_runtime.ptrace_isolation.addresses import ANY, CLIENTS, DNS, IPV6, LOOPBACK, Endpoint
-from knarr.linux.constants import AF_NETLINK
 from knarr.linux.paths import Held
 
 LOCALHOST, LOCALHOST_6, DNS_ADDRESS = "127.0.0.1", "::1", "127.0.0.11"
@@ -24,15 +23,12 @@ _CONNECTION = struct.Struct("=4sH4sHI")
 """An entry of the file ``connections``: the source, the destination and the time of a connection from a container."""
 _CONNECTION_SLOTS = 1 << 17
 _CONNECTION_S = 30
-_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20
-_DIAG_REQUEST = struct.Struct("=IHHIIBBxxI2s2s16s16sIQ")
-_DIAG_ANSWER = struct.Struct("=4xH10x64xII")
 
 
 class Socket:
     """What the container has asked for with one socket."""
 
-    __slots__ = ("is_bind_deferred", "is_v6_only", "local", "on_host", "peer", "senders", "type")
+    __slots__ = ("hosts", "is_bind_deferred", "is_v6_only", "local", "on_host", "options", "peer", "senders", "type")
 
     def __init__(self) -> None:
         self.local = self.peer = b""
@@ -45,6 +41,10 @@ class Socket:
         """Whether it has asked for any port. It may still become a client of another host, which loopback cannot."""
         self.senders: dict[bytes, bytes] = {}
         """The host's addresses of the latest senders of datagrams, by the addresses that the container has seen."""
+        self.hosts: list[Endpoint] = []
+        """The host's programs to which a bound UDP socket has sent most recently, and which may therefore reply."""
+        self.options: bytes | None = None
+        """The value that the tracer has given to IP_OPTIONS."""
 
 
 class Router:
@@ -55,6 +55,7 @@ class Router:
         self._netns = netns
         self._table = table
         self.site = addresses.read_site(netns) if netns else 0
+        self.password = accounts.read_password(table)
 
     def route(self, ip: str, port: int, kind: int) -> Endpoint | None:
         """Return where the host has an address that the container names, or None if that is the same address.
@@ -144,15 +145,7 @@ class Network(Router):
 
     def admits(self, client: Endpoint, server: Endpoint) -> bool:
         """Return whether a TCP connection comes from a container of this node, or from a program of the same user."""
-        pair = socket.inet_aton(client[0]), client[1], socket.inet_aton(server[0]), server[1]
-        entry = os.pread(self._connections, _CONNECTION.size, _slot_of(client)).ljust(_CONNECTION.size, b"\0")
-        *known, started_s = _CONNECTION.unpack(entry)
-        if tuple(known) == pair and time.monotonic() - started_s < _CONNECTION_S:
-            os.pwrite(self._connections, bytes(_CONNECTION.size), _slot_of(client))  # anyone could reuse the source
-            return True
-        with suppress(OSError):  # gVisor has no sock_diag
-            return _owner_of(client, server) in (0, os.geteuid())
-        return False
+        return _admits(self._connections, client, server)
 
     # --- clients
 
@@ -201,6 +194,22 @@ def vouch(table: str, source: Endpoint, destination: Endpoint) -> None:
         _record(connections, source, destination)
 
 
+def admits(table: str, client: Endpoint, server: Endpoint) -> bool:
+    """Do what :meth:`Network.admits` does, for a server of this process. Raises OSError."""
+    with Held(_open_connections(table)) as connections:
+        return _admits(connections, client, server)
+
+
+def _admits(connections: int, client: Endpoint, server: Endpoint) -> bool:
+    pair = socket.inet_aton(client[0]), client[1], socket.inet_aton(server[0]), server[1]
+    entry = os.pread(connections, _CONNECTION.size, _slot_of(client)).ljust(_CONNECTION.size, b"\0")
+    *known, started_s = _CONNECTION.unpack(entry)
+    if tuple(known) == pair and time.monotonic() - started_s < _CONNECTION_S:
+        os.pwrite(connections, bytes(_CONNECTION.size), _slot_of(client))  # anyone could reuse the source
+        return True
+    return accounts.is_own_client(client, server)
+
+
 def _open_connections(table: str) -> int:
     return os.open(f"{table}/connections", os.O_RDWR | os.O_CREAT, 0o600)
 
@@ -221,15 +230,3 @@ def _is_local(ip: str) -> bool:
 
 def _slot_of(source: Endpoint) -> int:
     return (int.from_bytes(socket.inet_aton(source[0])) + source[1] * 7919) % _CONNECTION_SLOTS * _CONNECTION.size
-
-
-def _owner_of(client: Endpoint, server: Endpoint) -> int | None:
-    """Return the user that has the client's socket open, or None if none has. See sock_diag(7)."""
-    ports = client[1].to_bytes(2), server[1].to_bytes(2)
-    ips = socket.inet_aton(client[0]), socket.inet_aton(server[0])
-    header = _DIAG_REQUEST.size, _SOCK_DIAG_BY_FAMILY, 1, 0, 0
-    request = _DIAG_REQUEST.pack(*header, socket.AF_INET, socket.IPPROTO_TCP, 2**32 - 1, *ports, *ips, 0, 2**64 - 1)
-    with socket.socket(AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
-        kernel.send(request)
-        kind, uid, inode = _DIAG_ANSWER.unpack_from(kernel.recv(1024).ljust(_DIAG_ANSWER.size, b"\0"))
-    return uid if kind == _SOCK_DIAG_BY_FAMILY and inode else None

@@ -5,7 +5,7 @@ import random
 import socket
 import struct
 from bisect import bisect_right
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, closing
 from dataclasses import dataclass
 from functools import partial
@@ -29,6 +29,9 @@ ALIASES_MAX = 10
 """The maximum number of local aliases that one lookup follows, in case they form a cycle."""
 PENDING_MAX = 1000
 """The maximum number of queries that may wait for upstream servers. Further queries are refused."""
+
+AdmitFunc = Callable[[tuple[str, int]], bool]
+"""Decides whether to serve the TCP client at an address."""
 
 
 @dataclass(frozen=True)
@@ -200,9 +203,13 @@ class _UdpProtocol(asyncio.DatagramProtocol):
         self.transport.sendto(await self.resolver.resolve(data), addr)
 
 
-async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _serve_stream(
+    resolver: Resolver, admits: AdmitFunc | None, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
     """Serve the queries of one connection sequentially (RFC 7766)."""
     try:
+        if admits and not admits(writer.get_extra_info("peername") or ("0.0.0.0", 0)):
+            return
         while True:
             async with asyncio.timeout(IDLE_S):
                 (length,) = struct.unpack("!H", await reader.readexactly(2))
@@ -219,10 +226,14 @@ async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer
 
 
 @asynccontextmanager
-async def serving(resolver: Resolver, tcp: socket.socket, udp: socket.socket) -> AsyncIterator[None]:
+async def serving(
+    resolver: Resolver, tcp: socket.socket, udp: socket.socket, admits: AdmitFunc | None = None
+) -> AsyncIterator[None]:
     """Serve on two bound sockets for the duration of the block, and close them afterwards."""
     async with TaskSet() as tasks:
-        with closing(await asyncio.start_server(accept_into(tasks, partial(_serve_stream, resolver)), sock=tcp)):
+        with closing(
+            await asyncio.start_server(accept_into(tasks, partial(_serve_stream, resolver, admits)), sock=tcp)
+        ):
             loop = asyncio.get_running_loop()
             transport, _ = await loop.create_datagram_endpoint(lambda: _UdpProtocol(resolver, tasks), sock=udp)
             with closing(transport):

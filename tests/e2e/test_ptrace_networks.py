@@ -136,9 +136,18 @@ class Node:
         self.client.close()
         self._start()
 
-    def outside(self, pid: int, *words: str) -> None:
+    def outside(self, pid: int, *words: str, uid: int = 0) -> None:
         """Start a Python server in the network namespace of ``pid``."""
-        command = ["nsenter", "-t", str(pid), "-n", PYTHON, "-c", *words]
+        command = [
+            "nsenter",
+            "-t",
+            str(pid),
+            "-n",
+            *(("-m", f"-S{uid}", f"-G{uid}") if uid else ()),
+            PYTHON,
+            "-c",
+            *words,
+        ]
         process = self._stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
         self._stack.callback(process.kill)
         assert process.stdout.readline() == b"ready\n"
@@ -153,9 +162,13 @@ class Node:
 
     def ask(self, *endpoints: str, uid: int = 0, pid: int = 0) -> list[str]:
         """Run the test client on the host as the node's user or as ``uid``, or in the network namespace of ``pid``."""
+        return self.run(CLIENT, *endpoints, uid=uid, pid=pid)
+
+    def run(self, *words: str, uid: int = 0, pid: int = 0) -> list[str]:
+        """Run a Python script where :meth:`ask` would, and return the lines that it prints."""
         other = ["nsenter", "-t", str(pid), "-n"] if pid else ["nsenter", "-t", str(self.computer.pid), "-n", "-m"]
         other += ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups"]
-        command = [*(other if uid or pid else self.computer.as_user), PYTHON, "-Sc", CLIENT, *endpoints]
+        command = [*(other if uid or pid else self.computer.as_user), PYTHON, "-Sc", *words]
         return subprocess.check_output(command, text=True).splitlines()
 
 
@@ -179,7 +192,7 @@ def shared_node() -> Iterator[Node]:
     with Computer() as computer, ExitStack() as stack:
         node = Node(computer, stack)
         node.outside(computer.pid, NAME_SERVER)
-        node.outside(computer.pid, SERVER, "host", "tcp 127.0.0.1 5000")
+        node.outside(computer.pid, SERVER, "host", "tcp 127.0.0.1 5000", "udp 127.0.0.1 5000")
         node.outside(computer.world, SERVER, "far", f"tcp {FAR} 80")
         yield node
 
@@ -217,6 +230,67 @@ def test_another_account_reaches_only_the_published_port(node: Node) -> None:
     ip, port = addresses.endpoint(addresses.read_site(server.attrs["NetworkSettings"]["SandboxKey"]), 81)
     assert node.ask("tcp 127.0.0.1 7001", f"tcp {ip} {port}", uid=54329) == [f"server {GATEWAY}", "closed"]
     assert node.ask(f"tcp {ip} {port}") == [f"server {GATEWAY}"]
+
+
+def test_another_account_cannot_send_datagrams_or_queries(node: Node) -> None:
+    node.client.networks.create("net")
+    # Unlike recvfrom, read never stops in the tracer.
+    reader = """
+import os, socket
+sock = socket.socket(type=2)
+sock.bind(("", 81))
+print("ready", flush=True)
+while True:
+    print(os.read(sock.fileno(), 99).decode(), flush=True)
+"""
+    server = node.client.containers.run("box", ["python", "-Sc", reader], detach=True, network="net", name="it")
+    assert until(server.logs) == b"ready\n"
+    site = addresses.read_site(node.client.api.inspect_container("it")["NetworkSettings"]["SandboxKey"])
+    name_server = addresses.endpoint(site, 53, addresses.DNS)
+    send = "import socket; socket.socket(type=2).sendto({!r}, {})".format
+    node.run(send(b"stranger" * 9, addresses.endpoint(site, 81)), uid=54329)
+    execute(server, "python", "-Sc", send(b"own", ("localhost", 81)))
+    until(lambda: b"own" in server.logs())
+    assert server.logs() == b"ready\nown\n"
+
+    query = bytes.fromhex("000101000001000000000000") + b"\2it\0\0\1\0\1"
+    queries = """
+import socket
+for kind, query in (2, {0!r}), (1, len({0!r}).to_bytes(2) + {0!r}):
+    with socket.socket(type=kind) as sock:
+        sock.settimeout({2})
+        try:
+            sock.connect({1})
+            sock.send(query)
+            print(socket.inet_ntoa(sock.recv(99)[-4:]))
+        except OSError:  # also from inet_ntoa, after a close
+            print("nothing")
+""".format
+    assert execute(server, "python", "-Sc", queries(query, ("127.0.0.11", 53), 60)).split() == ["172.18.0.2"] * 2
+    assert node.run(queries(query, name_server, 0.5), uid=54329) == ["nothing"] * 2
+
+
+def test_a_port_that_another_account_has_taken_gets_no_traffic(node: Node) -> None:
+    late = node.serve("late", ports={"80/tcp": 7001})
+    ip, port = addresses.endpoint(addresses.read_site(late.attrs["NetworkSettings"]["SandboxKey"]), 80)
+    node.outside(node.computer.pid, SERVER, "stranger", f"tcp {ip} {port}", f"udp {ip} {port}", uid=54329)
+    assert node.ask("tcp 127.0.0.1 7001") == ["closed"]
+    endpoints = [f"{kind} {ip_of(late)} 80" for kind in ("tcp", "udp")]
+    assert ask(node.serve("client"), *endpoints) == ["ECONNREFUSED"] * 2
+
+
+def test_a_bound_udp_socket_gets_the_replies_of_containers_and_of_the_host(node: Node) -> None:
+    server = node.serve("server", "udp :: 80")
+    script = f"""
+import socket
+sock = socket.socket(type=2)
+sock.bind(("", 81))
+sock.settimeout(60)
+for address in [("{ip_of(server)}", 80), ("{GATEWAY}", 5000)] * 2:
+    sock.sendto(b"?", address)
+    print(sock.recv(99).split()[0].decode())
+"""
+    assert execute(node.serve("client"), "python", "-Sc", script).split() == ["server", "host"] * 2
 
 
 def test_ipv6_sockets(node: Node) -> None:

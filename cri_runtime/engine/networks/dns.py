@@ -170,10 +170,13 @@ class _Resolver(server.Resolver):
 
 
 def serving(
-    upstream: MakeUpstream, view: Callable[[], View], sockets: tuple[socket.socket, socket.socket]
+    upstream: MakeUpstream,
+    view: Callable[[], View],
+    sockets: tuple[socket.socket, socket.socket],
+    admits: server.AdmitFunc | None = None,
 ) -> AbstractAsyncContextManager[None]:
     """Answer one container's queries on a TCP and a UDP socket for the duration of the block."""
-    return server.serving(_Resolver(upstream, view), *sockets)
+    return server.serving(_Resolver(upstream, view), *sockets, admits)
 
 
 async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:

@@ -23,10 +23,10 @@ from knarr.cri_runtime.engine.networks.member import Member
 from knarr.cri_runtime.linux.links import Prefix
 from knarr.cri_runtime.network.hostports import HostPort
 from knarr.cri_runtime.network.relay import Hop, Side
-from knarr.cri_runtime.ptrace_isolation import addresses
+from knarr.cri_runtime.ptrace_isolation import accounts, addresses
 from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
 from knarr.cri_runtime.ptrace_isolation.loopback_network import LoopbackNetwork
-from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Router, vouch
+from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Router, admits, vouch
 from knarr.dns.server import bind_sockets
 from knarr.dns.upstream import PORT
 from knarr.linux import host_access, procfs
@@ -114,11 +114,16 @@ class LoopbackMember(Member):
         """Start the embedded DNS server, and tell the tracer about it. Raises OSError."""
         router = Router(str(netns), self._table)
         (netns / addresses.HAS_DNS).touch()
-        sockets = bind_sockets(*addresses.endpoint(router.site, PORT, addresses.DNS))
+        server = addresses.endpoint(router.site, PORT, addresses.DNS)
+        _, datagrams = sockets = bind_sockets(*server)
+        accounts.require_password(datagrams, router.password)
         stack = AsyncExitStack()
         # The address of the cluster's DNS server could belong to a cluster that runs this node.
         serving = dns.serving(
-            partial(_RoutedUpstream, router), lambda: replace(view(), cluster_dns="", localhost_dns=""), sockets
+            partial(_RoutedUpstream, router),
+            lambda: replace(view(), cluster_dns="", localhost_dns=""),
+            sockets,
+            partial(admits, self._table, server=server),
         )
         await stack.enter_async_context(serving)
         self.dns = stack
@@ -142,14 +147,26 @@ class _RoutedUpstream(dns.ContainerUpstream):
     def __init__(self, router: Router, servers: Sequence[str]) -> None:
         super().__init__(servers)
         self._router = router
+        self._is_container = False
 
     def locate(self, server: str, kind: int) -> tuple[str, int]:
-        return self._router.route(server, PORT, kind) or (server, PORT)
+        on_host = self._router.route(server, PORT, kind)
+        self._is_container = bool(on_host and addresses.scope_of(on_host))
+        if on_host and self._is_container and not accounts.may_reach(on_host, kind):
+            raise ConnectionRefusedError
+        return on_host or (server, PORT)
+
+    def open_socket(self, family: int, kind: int) -> socket.socket:
+        """Return a socket for the server that has just been located."""
+        sock = super().open_socket(family, kind)
+        if self._is_container and kind == socket.SOCK_DGRAM:
+            sock.setsockopt(socket.IPPROTO_IP, accounts.IP_OPTIONS, self._router.password)
+        return sock
 
 
 @dataclass(frozen=True)
 class _VouchingSide(Side):
-    """Opens sockets whose TCP connections to ``server`` the container's tracer admits."""
+    """Opens sockets whose traffic the container at ``server`` admits."""
 
     table: str
     server: addresses.Endpoint
@@ -157,10 +174,14 @@ class _VouchingSide(Side):
     def open(self, protocol: int, address: str = "") -> socket.socket:
         with ExitStack() as on_error:
             sock = on_error.enter_context(super().open(protocol, address))
+            if not accounts.may_reach(self.server, sock.type):
+                raise ConnectionRefusedError
             if protocol == socket.IPPROTO_TCP:
                 # A closed connection blocks its source for a minute, so a single address would run out of ports.
                 sock.bind((f"127.0.255.{random.randrange(1, 255)}", 0))
                 vouch(self.table, sock.getsockname(), self.server)
+            else:
+                sock.setsockopt(socket.IPPROTO_IP, accounts.IP_OPTIONS, accounts.read_password(self.table))
             on_error.pop_all()
         return sock
 

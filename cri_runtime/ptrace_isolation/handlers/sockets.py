@@ -13,7 +13,7 @@ from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.id_emulation.paths import CWD, INT
 from knarr.cri_runtime.id_emulation.peers import CLIENT, SERVER
-from knarr.cri_runtime.ptrace_isolation import addresses
+from knarr.cri_runtime.ptrace_isolation import accounts, addresses
 from knarr.cri_runtime.ptrace_isolation.addresses import Endpoint
 from knarr.cri_runtime.ptrace_isolation.handlers.entries import Creation
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, LOCALHOST_6, WILDCARDS, Socket
@@ -32,6 +32,7 @@ _MESSAGE_BYTES = 56
 _PEER = struct.Struct("=iII")
 _BIND_TRIES = 20
 _SENDERS_MAX = 1024
+_HOSTS_MAX = 32
 _MSG_WAITFORONE = 0x10000
 
 
@@ -74,6 +75,12 @@ def _option(thread: Tracee, fd: int, option: int) -> Steps:
     result = yield "getsockopt", fd, socket.SOL_SOCKET, option, value, length
     require(result == 0, -result)
     return int(_LENGTH.unpack(memory.read(thread.tid, value, _LENGTH.size))[0])
+
+
+def _set_option(thread: Tracee, fd: int, level: int, option: int, value: bytes) -> Steps:
+    result = yield "setsockopt", fd, level, option, thread.scratch.put(value), len(value)
+    require(result == 0, -result)
+    return 0
 
 
 def _type_of(thread: Tracee, fd: int, known: Socket) -> Steps:
@@ -133,10 +140,29 @@ def _destination(
     if endpoint is None:
         return data
     known = _known(thread, fd)
-    if sender := known.senders.get(_pack(data, *endpoint)):
-        return sender  # a sender may appear as the gateway, which an internal network cannot reach
-    on_host = network.route(*endpoint, (yield from _type_of(thread, fd, known)))
+    kind = yield from _type_of(thread, fd, known)
+    # A sender may appear as the gateway, which an internal network cannot reach.
+    on_host = _parse(known.senders.get(_pack(data, *endpoint), b"")) or network.route(*endpoint, kind)
+    scope = addresses.scope_of(on_host) if on_host else 0
+    if on_host and scope and not accounts.may_reach(on_host, kind):
+        require(kind == socket.SOCK_STREAM, errno.ECONNREFUSED)
+        return _pack(data, LOCALHOST, network.site)  # the supervisor holds this port, but does not listen on it
+    options = network.password if scope else b""
+    if kind == socket.SOCK_DGRAM and known.options != options:
+        yield from _set_option(thread, fd, socket.IPPROTO_IP, accounts.IP_OPTIONS, options)
+        known.options = options
+    host = on_host or endpoint
+    if kind == socket.SOCK_DGRAM and known.on_host and not scope and ":" not in host[0] and host not in known.hosts:
+        known.hosts = [host, *known.hosts][:_HOSTS_MAX]
+        yield from _require_password(thread, fd, known)
     return _pack(data, *on_host) if on_host else data
+
+
+def _require_password(thread: Tracee, fd: int, known: Socket) -> Steps:
+    """Make a UDP socket drop the datagrams of other accounts."""
+    program = accounts.socket_filter(thread.mounts.network.password, known.hosts)
+    value = accounts.describe_filter(program, thread.scratch.put(program))
+    return _set_option(thread, fd, socket.SOL_SOCKET, accounts.SO_ATTACH_FILTER, value)
 
 
 def _bind_unix(thread: Tracee, fd: int, data: bytes) -> Steps:
@@ -172,6 +198,8 @@ def bind(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps:
         return 0
     if kind == socket.SOCK_STREAM:
         network.require_free(ip, port, network.scope_of(ip, known.is_v6_only))
+    else:
+        yield from _require_password(thread, fd, known)
     return (yield from _bind(thread, fd, known, data, ip, port))
 
 

@@ -1,0 +1,109 @@
+"""Keeps the host's other accounts away from the ports of containers, although they share the loopback interface.
+
+For TCP, the kernel tells who owns the other end. A datagram's sender may be gone when it is read, so each datagram for
+a container carries the node's password in its IP header, and a socket filter drops those that lack it.
+"""
+
+import ctypes
+import functools
+import os
+import socket
+import struct
+from collections.abc import Sequence
+from contextlib import suppress
+
+from knarr.cri_runtime.ptrace_isolation import addresses
+from knarr.cri_runtime.ptrace_isolation.addresses import Endpoint
+from knarr.linux.constants import AF_NETLINK
+
+SO_ATTACH_FILTER, IP_OPTIONS = 26, 4
+PASSWORD_BYTES = 16
+_NOBODY = "0.0.0.0", 0
+_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20
+_DIAG_REQUEST = struct.Struct("=IHHIIBBxxI2s2s16s16sIQ")
+_DIAG_ANSWER = struct.Struct("=4xH10x64xII")
+
+_INSTRUCTION = struct.Struct("=HBBI")
+_LOAD_WORD, _LOAD_HALF, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x28, 0x15, 0x06
+_IP_HEADER = 2**32 - 0x100000
+"""The offset at which a socket filter finds the IP header. The UDP header is at 0."""
+_Comparison = tuple[int, int, int]
+"""The instruction that loads a field of a packet, the field's offset, and the value that it must have."""
+
+
+def is_own_client(client: Endpoint, server: Endpoint) -> bool:
+    """Return whether this user or root has the client's end of a TCP connection open."""
+    return _owner_of(socket.IPPROTO_TCP, client, server) in (0, os.geteuid())
+
+
+def may_reach(server: Endpoint, kind: int) -> bool:
+    """Return whether traffic for a container's port is safe from another account, which may have taken that port."""
+    if kind == socket.SOCK_DGRAM:  # a client may connect before its server has started
+        return _owner_of(socket.IPPROTO_UDP, _NOBODY, server) in (None, 0, os.geteuid())
+    return _owner_of(socket.IPPROTO_TCP, server, _NOBODY) in (0, os.geteuid()) or not _names_owners()
+
+
+@functools.cache
+def _names_owners() -> bool:
+    """Return whether the kernel has sock_diag(7), which gVisor lacks."""
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return _owner_of(socket.IPPROTO_TCP, probe.getsockname(), _NOBODY) is not None
+
+
+def _owner_of(protocol: int, first: Endpoint, second: Endpoint) -> int | None:
+    """Return the user that has a socket open, if the kernel finds one.
+
+    The socket's own address is ``first`` for TCP, but ``second`` for UDP.
+    """
+    ports = first[1].to_bytes(2), second[1].to_bytes(2)
+    ips = socket.inet_aton(first[0]), socket.inet_aton(second[0])
+    header = _DIAG_REQUEST.size, _SOCK_DIAG_BY_FAMILY, 1, 0, 0
+    request = _DIAG_REQUEST.pack(*header, socket.AF_INET, protocol, 2**32 - 1, *ports, *ips, 0, 2**64 - 1)
+    with suppress(OSError), socket.socket(AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(request)
+        kind, uid, inode = _DIAG_ANSWER.unpack_from(kernel.recv(1024).ljust(_DIAG_ANSWER.size, b"\0"))
+        return uid if kind == _SOCK_DIAG_BY_FAMILY and inode else None
+    return None
+
+
+def read_password(table: str) -> bytes:
+    """Return the value of IP_OPTIONS that makes a socket send the node's password.
+
+    It is a "record route" option without free space. Any user may send one, and the kernel leaves it unchanged.
+    """
+    password = bytes.fromhex(addresses.read_link(f"{table}/{addresses.PASSWORD}"))
+    return bytes((1, 7, 3 + PASSWORD_BYTES, 4 + PASSWORD_BYTES)) + password
+
+
+def socket_filter(password: bytes, peers: Sequence[Endpoint] = ()) -> bytes:
+    """Return a BPF program that accepts only packets with the password, and the replies of ``peers`` on the host."""
+    choices = [[(_LOAD_WORD, _IP_HEADER + 12, _word(ip)), (_LOAD_HALF, 0, port)] for ip, port in peers]
+    # This choice is the last, because reading beyond the end of a short packet drops it.
+    words = enumerate(struct.iter_unpack("!I", password))
+    choices.append([(_LOAD_WORD, _IP_HEADER + 20 + 4 * index, word) for index, (word,) in words])
+    return b"".join(map(_accept_if, choices)) + _INSTRUCTION.pack(_RETURN, 0, 0, 0)
+
+
+def _word(ip: str) -> int:
+    return int.from_bytes(socket.inet_aton(ip))
+
+
+def _accept_if(comparisons: list[_Comparison]) -> bytes:
+    code = _INSTRUCTION.pack(_RETURN, 0, 0, 2**32 - 1)
+    for load, offset, value in reversed(comparisons):
+        rest = len(code) // _INSTRUCTION.size
+        code = _INSTRUCTION.pack(load, 0, 0, offset) + _INSTRUCTION.pack(_JUMP_IF_EQUAL, 0, rest, value) + code
+    return code
+
+
+def describe_filter(program: bytes, address: int) -> bytes:
+    """Return the value of SO_ATTACH_FILTER for a program that is stored at ``address``."""
+    return struct.pack("@HP", len(program) // _INSTRUCTION.size, address)
+
+
+def require_password(sock: socket.socket, password: bytes) -> None:
+    """Make a UDP socket of this process require the password, and send it with its replies. Raises OSError."""
+    program = socket_filter(password)
+    buffer = ctypes.create_string_buffer(program)
+    sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, describe_filter(program, ctypes.addressof(buffer)))
+    sock.setsockopt(socket.IPPROTO_IP, IP_OPTIONS, password)
