@@ -142,7 +142,8 @@ def kubernetes_fields() -> Iterator[str]:
     """)
     yield paragraph(f"""
         knarr does not serve kinds that are alpha or beta in Kubernetes {KUBERNETES_MINOR}, except for the metrics
-        API. {_newer_release()} knarr rejects a TokenRequest that is bound to anything other than a Pod.
+        API. {_newer_release()} knarr rejects a TokenRequest that has attestations or is bound to anything other than
+        a Pod.
     """)
     yield "### Supported with a difference"
     yield "The following fields work, but not exactly as in Kubernetes. They cause no warning."

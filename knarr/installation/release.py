@@ -7,7 +7,7 @@ from pathlib import Path
 
 VERSION = "0.9.0"
 """The version of knarr. Each release increments the minor version, and docs/upgrading.md is ordered by it."""
-KUBERNETES_MINOR = "1.36"
+KUBERNETES_MINOR = "1.37"
 """The version of Kubernetes whose API knarr serves."""
 HOME = Path(__file__).resolve().parents[2]
 """The directory that contains the package ``knarr``."""

@@ -3,8 +3,11 @@
 ACCEPTED = {
     # Names are not part of the wire format. knarr names this field as JSON does.
     r"field \S+\.BoundObjectReference\.(uid: only|uID: is missing)",
-    # knarr's released API already has the prefix SIGNAL_, which Kubernetes adds in 1.37.
-    r"enum runtime\.v1\.Signal\.(SIGNAL_\w+: only|\w+: is missing)",
+    # Kubernetes 1.37 has removed these fields, but objects that an earlier knarr stored may contain them.
+    r"field \S+\.(NodeAllocatableResourceClaimStatus\.resources|Device\.nodeAllocatableResourceMappings): only",
+    r"message \S+\.NodeAllocatableResourceMapping: only",
+    # A kubelet sends mount options only to a runtime that reports this feature.
+    r"field runtime\.v1\.(Mount|RuntimeFeatures)\.mount_options: is missing",
     # The kubelet does not use these parts of what device drivers and plugins send.
     r"field \S+\.(Device\.share_id|Device\.topology|RegisterRequest\.options): is missing",
     # The Go type has a constant for the empty string, but validation rejects that value.

@@ -16,19 +16,35 @@ from knarr.control.api.formats import quantity
 from knarr.control.api.meta import ApiObject
 
 FEATURE_GATES = {
-    "ClusterTrustBundleProjection": "VolumeProjection.clusterTrustBundle",
+    "AtomicWriteVolumeUserFields": (
+        "ConfigMapVolumeSource.defaultUser DownwardAPIVolumeSource.defaultUser ProjectedVolumeSource.defaultUser "
+        "SecretVolumeSource.defaultUser ClusterTrustBundleProjection.user DownwardAPIVolumeFile.user KeyToPath.user "
+        "PodCertificateProjection.user ServiceAccountTokenProjection.user"
+    ),
+    "CSIVolumeHealth": "CSINodeStatus.storageHealth PersistentVolumeClaimStatus.healthStatus PodStatus.volumeHealth",
     "ContainerStopSignals": "Lifecycle.stopSignal",
     "CoordinatedLeaderElection": "LeaseSpec.strategy LeaseSpec.preferredHolder",
+    "DRADerivedAttributes": "DeviceSubRequest.derivedAttributes ExactDeviceRequest.derivedAttributes",
+    "DRADeviceCompatibilityGroups": "DeviceCounterConsumption.compatibilityGroups",
     "DRAListTypeAttributes": " ".join(f"DeviceAttribute.{name}" for name in ("ints", "bools", "strings", "versions")),
     "DRANodeAllocatableResources": (
-        "Device.nodeAllocatableResourceMappings PodStatus.nodeAllocatableResourceClaimStatuses"
+        "Device.nodeAllocatableResourceMappings Device.nodeAllocatableResources "
+        "PodStatus.nodeAllocatableResourceClaimStatuses"
     ),
+    "DRAOptionalNodeOperations": (
+        "DeviceRequestAllocationResult.skipNodeOperations ResourceSliceSpec.skipNodeOperations"
+    ),
+    "DRAPartitionableDevicesType": "ResourceSliceSpec.partitionTypeAttribute",
     "DynamicKubeletConfig": "NodeSpec.configSource NodeStatus.config",
+    "EmptyDirVolumeMode": "EmptyDirVolumeSource.mode",
+    "EvictionRequestAPI": "PodSpec.evictionResponders",
+    "GRPCContainerProbeTLS": "GRPCAction.mode",
     "GenericWorkload": "PodSpec.schedulingGroup",
+    "H2CContainerProbe": "HTTPGetAction.protocol",
     "ImageVolumeWithDigest": "VolumeMountStatus.volumeStatus",
-    "MaxUnavailableStatefulSet": "RollingUpdateStatefulSetStrategy.maxUnavailable",
-    "PodCertificateRequest": "VolumeProjection.podCertificate",
-    "VolumeLimitScaling": "CSIDriverSpec.preventPodSchedulingIfMissing",
+    "InPlacePodVerticalScalingSchedulerPreemption": "NodeSpec.podPreemptionPolicy",
+    "VolumeBindMountOptions": "VolumeMount.bindMountOptions",
+    "WorkloadWithJob": "JobSpec.scheduling",
     # This gate drops fields only for certain values. See _drop_data_sources.
     "CrossNamespaceVolumeDataSource": "",
 }

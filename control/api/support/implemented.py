@@ -433,6 +433,7 @@ List a field only if setting it changes what the cluster does. Validating, defau
 
 PASSIVE = """
 apiextensions.JSONSchemaProps: schema description title example externalDocs
+authentication.TokenRequestSpec: attestations
 authorization.ResourceAttributes: version labelSelector
 authorization.SubjectAccessReviewSpec: extra uid
 certificates.CertificateSigningRequestSpec: usages
@@ -440,7 +441,10 @@ coordination.LeaseSpec: acquireTime leaseTransitions
 core.CSIPersistentVolumeSource: controllerPublishSecretRef controllerExpandSecretRef
 core.Event: involvedObject reason message source firstTimestamp lastTimestamp count type eventTime series action related
 core.Event: reportingComponent reportingInstance
-core.NodeSpec: providerID configSource externalID
+core.NodeSpec: providerID configSource externalID podPreemptionPolicy
+core.EmptyDirVolumeSource: mode
+core.GRPCAction: mode
+core.HTTPGetAction: protocol
 core.ObjectFieldSelector: apiVersion
 core.ObjectReference: apiVersion resourceVersion fieldPath
 core.PodSchedulingGate: name
@@ -461,6 +465,7 @@ rbac.RoleRef: apiGroup
 rbac.Subject: apiGroup
 resource.DeviceConfiguration: opaque
 resource.DeviceTaint: timeAdded
+resource.ResourceSliceSpec: partitionTypeAttribute
 scheduling.PriorityClass: description
 storage.CSINodeDriver: nodeID topologyKeys
 storage.StorageClass: parameters mountOptions

@@ -52,6 +52,11 @@ LEGACY_VOLUMES = (
     *("gcePersistentDisk", "glusterfs", "iscsi", "photonPersistentDisk", "portworxVolume", "quobyte", "rbd"),
     *("scaleIO", "storageos", "vsphereVolume"),
 )
+FILE_OWNERS = (
+    "core.ConfigMapVolumeSource.defaultUser core.DownwardAPIVolumeSource.defaultUser core.DownwardAPIVolumeFile.user "
+    "core.ProjectedVolumeSource.defaultUser core.SecretVolumeSource.defaultUser core.KeyToPath.user "
+    "core.ServiceAccountTokenProjection.user"
+)
 MOUNT_OPTIONS = "volume.beta.kubernetes.io/mount-options"
 STORAGE_CLASS = "volume.beta.kubernetes.io/storage-class"
 MOUNTABLE_SECRETS = "kubernetes.io/enforce-mountable-secrets"
@@ -94,7 +99,21 @@ PODS = (
     Gap("core.PodSecurityContext.seLinuxChangePolicy", "volumes get no SELinux label"),
     Gap("core.Container.volumeDevices core.EphemeralContainerCommon.volumeDevices", "the container does not start"),
     Gap("core.LifecycleHandler.tcpSocket", "the hook does nothing; use exec, httpGet or sleep"),
-    Gap("core.PodSpec.schedulingGroup", "pods are scheduled individually instead of as a group"),
+    Gap(
+        "core.PodSpec.schedulingGroup batch.JobSpec.scheduling", "pods are scheduled individually instead of as a group"
+    ),
+    Gap("core.PodSpec.evictionResponders", "the pod is evicted without asking the responders"),
+    Gap("core.GRPCAction.mode", "the probe connects without TLS", "TLS", lambda probe: probe.mode != "Plaintext"),
+    Gap("core.HTTPGetAction.protocol", "the request uses HTTP/1.1", "HTTP2", lambda get: get.protocol != "HTTP1"),
+    Gap(FILE_OWNERS, "the owner of the files does not change; use fsGroup to let a container read them"),
+    Gap(
+        "core.EmptyDirVolumeSource.mode",
+        "the directory is writable by all of the pod's users; create a subdirectory with an init container",
+        "a mode other than 0777",
+        lambda volume: volume.mode != 0o777,
+        is_refused=True,
+    ),
+    Gap("core.VolumeMount.bindMountOptions", "the options would not be enforced; remove them", is_refused=True),
     Gap(" ".join(f"core.VolumeSource.{name}" for name in LEGACY_VOLUMES), f"{NO_START}; use a CSI driver"),
     Gap("core.VolumeSource.gitRepo", f"{NO_START}; clone into an emptyDir with an init container"),
     Gap("core.VolumeProjection.clusterTrustBundle core.VolumeProjection.podCertificate", NO_START),
@@ -227,7 +246,18 @@ DEVICES = (
         "one claim at a time gets the whole device",
     ),
     Gap("resource.Device.bindsToNode", "pods on other nodes may share the claim"),
-    Gap("resource.Device.nodeAllocatableResourceMappings", "the device does not count against the node's resources"),
+    Gap(
+        "resource.Device.nodeAllocatableResources resource.Device.nodeAllocatableResourceMappings",
+        "the device does not count against the node's resources",
+    ),
+    Gap(
+        "resource.DeviceCounterConsumption.compatibilityGroups", "devices of different groups may be allocated together"
+    ),
+    Gap(
+        "resource.ExactDeviceRequest.derivedAttributes resource.DeviceSubRequest.derivedAttributes",
+        "constraints see only the attributes that the driver publishes",
+    ),
+    Gap("resource.ResourceSliceSpec.skipNodeOperations", "the kubelet still calls the driver on the node"),
     Gap(
         "resource.DeviceTaint.effect",
         "it acts as NoSchedule, and no pod is evicted",

@@ -56,6 +56,9 @@ async def create_token(
     if not LIFETIME_S_MIN <= spec.expirationSeconds <= LIFETIME_S_MAX:
         message = f"Invalid value: {spec.expirationSeconds}: must be between {LIFETIME_S_MIN} and {LIFETIME_S_MAX}"
         raise errors.invalid(ACCOUNTS, name, [errors.Cause("FieldValueInvalid", message, "spec.expirationSeconds")])
+    if spec.attestations:
+        message = "Forbidden: knarr issues no tokens for admission webhooks; remove the attestations"
+        raise errors.invalid(ACCOUNTS, name, [errors.Cause("FieldValueForbidden", message, "spec.attestations")])
     if not spec.audiences:
         spec.audiences.extend(registry.signer.audiences)
     account = await registry.get(ACCOUNTS, namespace, name)

@@ -33,7 +33,7 @@ def findings(table: Path, ours: FileDescriptorSet, *changed: tables.Row) -> list
 def test_the_tables_belong_to_the_release() -> None:
     releases = {table.name: tables.read_header(table, "release") for table in GENERATED}
     releases["newer_release.py"] = newer_release.BASE
-    assert releases == dict.fromkeys(releases, KUBERNETES_MINOR), ADVICE
+    assert [name for name, label in releases.items() if label.split()[0] != KUBERNETES_MINOR] == [], ADVICE
 
 
 def test_knarr_differs_from_the_tables_exactly_where_that_is_accepted(ours: FileDescriptorSet) -> None:

@@ -7,7 +7,7 @@ released rpc of etcd and CRI must be declared. test_kubernetes_release.py checks
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
-from tools.kubernetes_release.compare import wrong_declarations
+from tools.kubernetes_release.compare import unaccepted, wrong_declarations
 from tools.kubernetes_release.tables import TABLES, Row, compile_own_protos, index, read_header, read_table, wire_rows
 
 NAMES = sorted(path.name for path in TABLES.glob("*.tsv"))
@@ -30,8 +30,6 @@ def rows(table: str, files: FileDescriptorSet) -> tuple[list[Row], list[Row]]:
 
 def with_our_name(row: Row) -> Row:
     """Rename what knarr names differently. Names are not part of the wire format."""
-    if row[1] == "runtime.v1.Signal":
-        return *row[:2], "SIGNAL_" + row[2].removeprefix("SIGNAL_"), *row[3:]
     return tuple("uid" if cell == "uID" else cell for cell in row)
 
 
@@ -44,7 +42,7 @@ def test_every_third_party_package_has_a_table(ours: FileDescriptorSet) -> None:
 def test_protos_agree_with_the_wire_facts(table: str, ours: FileDescriptorSet) -> None:
     facts, local = rows(table, ours)
     assert local, "none of the table's packages was found"
-    assert list(wrong_declarations(facts, local)) == []
+    assert unaccepted(wrong_declarations(facts, local)) == []
 
 
 def test_nri_and_ttrpc_agree_where_they_are_declared(ours: FileDescriptorSet) -> None:
