@@ -24,8 +24,8 @@ class Identity:
         """Read them from /proc. Raises OSError."""
         status = procfs.status(tid)
         self.pid = int(status["Tgid"])
-        self.inner_pid = int(status["NStgid"].split()[-1])
-        self.inner_tid = int(status["NSpid"].split()[-1])
+        self.inner_pid = int(status.get("NStgid", status["Tgid"]).split()[-1])  # gVisor lacks these two fields
+        self.inner_tid = int(status.get("NSpid", status["Pid"]).split()[-1])
         self.namespace = os.stat(f"/proc/{tid}/ns/pid").st_ino
         self.started_ticks = procfs.Stat(self.pid).started_ticks
 

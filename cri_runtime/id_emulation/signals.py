@@ -91,16 +91,20 @@ def _may_wait(thread: Thread, name: str, args: list[int]) -> bool:
     return False
 
 
-def has_signal(mask: str, number: int) -> bool:
-    """Return whether a mask in /proc/PID/status contains a signal."""
+def may_catch(status: dict[str, str], number: int) -> bool:
+    """Return whether a process with this /proc/PID/status has a handler for a signal. gVisor does not tell."""
+    return "SigCgt" not in status or _has_signal(status["SigCgt"], number)
+
+
+def _has_signal(mask: str, number: int) -> bool:
     return bool(int(mask, 16) >> (number - 1) & 1)
 
 
 def _is_ignored(thread: Thread, number: int) -> bool:
     status = procfs.status(thread.tid)
-    if number == signal.SIGSTOP or has_signal(status["SigCgt"], number):
+    if number == signal.SIGSTOP or may_catch(status, number):
         return False
-    return has_signal(status["SigIgn"], number) or number in _IGNORED_BY_DEFAULT or thread.identity.inner_pid == 1
+    return _has_signal(status["SigIgn"], number) or number in _IGNORED_BY_DEFAULT or thread.identity.inner_pid == 1
 
 
 def is_fatal_for_init(thread: Thread, number: int) -> bool:
@@ -110,4 +114,4 @@ def is_fatal_for_init(thread: Thread, number: int) -> bool:
     """
     if number not in _FAULTS or thread.identity.inner_pid != 1:
         return False
-    return not has_signal(procfs.status(thread.tid)["SigCgt"], number)
+    return not may_catch(procfs.status(thread.tid), number)

@@ -119,7 +119,7 @@ def leave_keyring() -> None:
 
 def close_all_but(keep: Iterable[int], above: int) -> None:
     """Close all descriptors with higher numbers than ``above``, except those in ``keep``. Raises OSError."""
-    for end in sorted({fd for fd in keep if fd > above} | {2**32}):
+    for end in sorted({fd for fd in keep if fd > above} | {2**31}):  # gVisor refuses larger numbers
         if above + 1 < end:
             syscall("close_range", above + 1, end - 1, 0)
         above = end

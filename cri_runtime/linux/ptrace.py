@@ -31,7 +31,7 @@ IS_X86 = MACHINE == "x86_64"
 ARCHITECTURE, ARCHITECTURE_32 = (0xC000003E, 0x40000003) if IS_X86 else (0xC00000B7, 0x40000028)
 """The AUDIT_ARCH values of the system calls of 64-bit programs and of 32-bit programs."""
 _NT_PRSTATUS, _NT_ARM_SYSTEM_CALL = 1, 0x404
-_REGISTER_COUNT, _NUMBER, _RESULT, _COUNTER = (27, 15, 10, 16) if IS_X86 else (34, 8, 0, 32)
+_REGISTER_COUNT, _NUMBER, _RESULT, _COUNTER, _STACK = (27, 15, 10, 16, 19) if IS_X86 else (34, 8, 0, 32, 31)
 _ARGUMENTS = (14, 13, 12, 7, 9, 8) if IS_X86 else (0, 1, 2, 3, 4, 5)
 _CALL_INSTRUCTION_BYTES = 2 if IS_X86 else 4
 _SVC_INSTRUCTION = 0xD4000001
@@ -65,6 +65,8 @@ def sender(tid: int) -> int:
 
 def stack_of(tid: int) -> tuple[int, int]:
     """Return a stopped thread's stack pointer, and the number of bytes in its pointers. Raises OSError."""
+    if (registers := Registers(tid)).is_64_bit:  # gVisor lacks the request below
+        return registers.stack, 8
     architecture, stack = _query(GET_SYSCALL_INFO, tid, "<4xI8xQ")
     return stack, 8 if architecture == ARCHITECTURE else 4
 
@@ -100,6 +102,11 @@ class Registers:
     def counter(self) -> int:
         """The program counter."""
         return int(self._values[_COUNTER])
+
+    @property
+    def stack(self) -> int:
+        """The stack pointer."""
+        return int(self._values[_STACK])
 
     @property
     def result(self) -> int:

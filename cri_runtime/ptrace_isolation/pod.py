@@ -200,8 +200,8 @@ def _set_up(spec: "Spec", fds: init.InitDescriptors, step: Steps, tracer_pid: in
     step("set resource limits")
     for name, soft, hard in process["rlimits"]:
         init.set_limit(name, soft, hard)
-    if is_exec:
-        init.continue_as_child(is_exec)
+    if is_exec:  # there is no PID namespace to join, so this process itself becomes the command
+        os.write(REPORT_FD, messages.BORN)
     if spec["tty"]:
         step("take the terminal")
         syscall("ioctl", 0, linux.TIOCSCTTY, 0)

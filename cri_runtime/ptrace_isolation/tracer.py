@@ -26,10 +26,10 @@ class _Operation:
 
     __slots__ = ("instruction", "is_inside", "mask", "registers", "steps")
 
-    def __init__(self, steps: Steps, registers: ptrace.Registers) -> None:
+    def __init__(self, steps: Steps, registers: ptrace.Registers, is_inside: bool = True) -> None:
         self.steps = steps
         self.registers = registers
-        self.is_inside = True
+        self.is_inside = is_inside
         """Whether the thread's next stop is at the end of a call, instead of at the start."""
         self.mask: int | None = None
         """The thread's signal mask. Between two calls, no handler of the program may run."""
@@ -47,6 +47,8 @@ class Tracer(shared.Tracer):
         self._operations: dict[int, _Operation] = {}
         self._executing: set[int] = set()
         """The threads that have a new program, and whose next stop is the end of their execve(2)."""
+        self._stops_at_entry: bool | None = None
+        """Whether a thread stops at the start of a call once more after its seccomp stop, as it does in gVisor."""
         self.has_ended = False
         """Whether the container's first process has exited."""
 
@@ -102,7 +104,7 @@ class Tracer(shared.Tracer):
             or thread.identity.pid != self._container.main_pid
         ):
             return False
-        return not signals.has_signal(procfs.status(thread.tid)["SigCgt"], number)
+        return not signals.may_catch(procfs.status(thread.tid), number)
 
     def _on_call(self, thread: Tracee) -> None:
         registers = ptrace.Registers(thread.tid)
@@ -113,7 +115,7 @@ class Tracer(shared.Tracer):
                 return None
             if not isinstance(result, int):
                 name, *args = next(result)
-                self._operations[thread.tid] = _Operation(result, registers)
+                self._operations[thread.tid] = _Operation(result, registers, not self._stops_at_entry)
                 return registers.replace_call(_NUMBERS[name], args)  # type: ignore[index, arg-type]
         except StopIteration as stop:
             result = stop.value
@@ -134,6 +136,10 @@ class Tracer(shared.Tracer):
             operation.instruction = registers.plant_instruction()
             return self._advance(thread, operation, None)
         operation = self._operations[tid]
+        if self._stops_at_entry is None:
+            # A call has this result before it runs. The container's first rewritten call, chdir(2), never ends with it.
+            self._stops_at_entry = ptrace.Registers(tid).result == -errno.ENOSYS
+            operation.is_inside = not self._stops_at_entry
         if operation.is_inside:
             return self._advance(thread, operation, ptrace.Registers(tid).result)
         operation.is_inside = True

@@ -43,7 +43,7 @@ class Exec:
     def kill(self, number: int) -> None:
         """Send a signal to the process. SIGKILL is also sent to the process group that it leads."""
         self._status_pipe.read_reports()
-        if self.pid == self._first:  # the process that replaces it is in its group until it has reported itself
+        if self._status_pipe.child_pid < 0:  # the process that replaces it is in its group until it has reported itself
             kill(self._first, os.killpg, number)
             self._status_pipe.read_reports()
         kill(self.pid, os.kill, number)
@@ -61,7 +61,9 @@ class Exec:
             self._status_pipe.finish()
         if pid != self.pid and (pid != self._first or _is_child(self.pid)):  # another process may have posed as it
             return False
-        if pid == self._first and code == 0:  # the process that replaced it was killed before it could report itself
+        # Without namespaces, the first process reports itself. gVisor shows a sender that has been reaped as 0.
+        is_replaced = pid == self._first and self._status_pipe.child_pid not in (0, pid)
+        if is_replaced and code == 0:  # the process that replaced it was killed before it could report itself
             code = 128 + signal.SIGKILL
         if self._status_pipe.error is None:
             self._send({"event": "exec_exited", "exec": self.name, "exit_code": code})

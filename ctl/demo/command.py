@@ -66,8 +66,6 @@ def demo(
 
 
 def _can_run_only_with_ptrace(layout: Layout) -> bool:
-    if sandbox.lacks_pidfd():
-        return False
     return isolation.uses_ptrace(layout, isolation.Need.CONTAINERS) and not sandbox.ptrace_refusal()
 
 

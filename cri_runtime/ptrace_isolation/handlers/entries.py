@@ -152,7 +152,9 @@ def _list(thread: Tracee, directory: LayerFile, fd: int, address: int, size: int
     """List a directory that the kernel cannot list. The descriptor's offset is the index of the next entry."""
     listings = thread.mounts.listings
     key = thread.identity.pid, fd
-    first = last = int(procfs.status(thread.tid, f"fdinfo/{fd}")["pos"])
+    position = procfs.status(thread.tid, f"fdinfo/{fd}").get("pos")  # gVisor does not show it
+    first = last = int(position) if position else (yield "lseek", fd, 0, os.SEEK_CUR)
+    require(first >= 0, -first)
     if not first or key not in listings:
         listings[key] = _encode(thread, directory.node)
     listing = listings[key]

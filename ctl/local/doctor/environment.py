@@ -5,7 +5,6 @@ from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.finding import Finding, error, note, ok
-from knarr.ctl.local.host.rootless.sandbox import GVISOR_PROBLEM, GVISOR_REMEDY
 
 TESTED = ((3, 11), (3, 14))
 """The oldest and the newest Python that knarr is tested with."""
@@ -26,9 +25,7 @@ def python(facts: Facts) -> Iterator[Finding]:
 
 def system_calls(facts: Facts) -> Iterator[Finding]:
     """Check that this Python can make the system calls that knarr needs."""
-    if (failure := facts.system_call_failure) and facts.lacks_pidfd:
-        yield error(GVISOR_PROBLEM, GVISOR_REMEDY)
-    elif failure:
+    if failure := facts.system_call_failure:
         remedy = "use a Python with the module ctypes, on Linux 5.3 or newer, without a seccomp filter against the call"
         yield error(f"Python cannot make a system call that knarr needs: {failure}", remedy)
     else:

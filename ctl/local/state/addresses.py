@@ -46,7 +46,9 @@ def interfaces() -> dict[IPv4Interface, str]:
     names = dict(socket.if_nameindex())
     addresses = {}
     for message in messages:
-        _, length, _, _, index = IFADDRMSG.unpack_from(message.payload)
+        family, length, _, _, index = IFADDRMSG.unpack_from(message.payload)
+        if family != socket.AF_INET:  # gVisor ignores the family in the request
+            continue
         address = IPv4Interface((parse_attrs(message.payload[IFADDRMSG.size :])[IFA_LOCAL], length))
         if index in names and not (address.is_loopback or address.is_link_local or names[index].startswith("knarr")):
             addresses[address] = names[index]
@@ -65,7 +67,9 @@ def kernel_routes() -> list[KernelRoute]:
         messages = kernel.request(dump)
     found = []
     for message in messages:
-        _, length, _, _, table, protocol, *_ = RTMSG.unpack_from(message.payload)
+        family, length, _, _, table, protocol, *_ = RTMSG.unpack_from(message.payload)
+        if family != socket.AF_INET:  # gVisor ignores the family in the request
+            continue
         destination = parse_attrs(message.payload[RTMSG.size :]).get(RTA_DST, 0)
         found.append(KernelRoute(IPv4Network((destination, length)), table, protocol, message.payload))
     return found

@@ -139,11 +139,13 @@ def test_files_of_subordinate_ids_are_not_given_to_a_node_that_cannot_use_them(h
         pass
 
 
-def test_gvisor_is_named(host, layout, monkeypatch):
-    monkeypatch.setattr(sandbox, "lacks_pidfd", lambda: True)
-    with pytest.raises(LocalClusterError, match="gVisor"):
-        uses_ptrace(layout, Need.CONTAINERS)
-    assert not uses_ptrace(layout, Need.NOTHING)
+@pytest.mark.parametrize("user", [0, 7])
+def test_gvisor_gets_ptrace_unasked_although_it_has_no_landlock_and_grants_namespaces(host, layout, monkeypatch, user):
+    host.user, host.landlock, host.refusal = user, 0, None
+    monkeypatch.setattr(isolation, "rootless_user", lambda: 0)
+    assert not uses_ptrace(layout, Need.CONTAINERS)
+    monkeypatch.setattr(sandbox, "is_gvisor", lambda: True)
+    assert uses_ptrace(layout, Need.CONTAINERS)
 
 
 def test_only_mounts_that_hide_the_kernels_files_count_as_masks(monkeypatch):

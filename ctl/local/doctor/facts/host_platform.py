@@ -68,11 +68,6 @@ class Platform(Kernel):
         return sandbox.ptrace_refusal()
 
     @cached_property
-    def lacks_pidfd(self) -> bool:
-        """Whether this is a gVisor sandbox in which knarr cannot run."""
-        return sandbox.lacks_pidfd()
-
-    @cached_property
     def blocking_sysctls(self) -> list[str]:
         """The names of the sysctls that currently block unprivileged user namespaces."""
         return restrictions.blocking_sysctls()

@@ -55,8 +55,6 @@ def uses_ptrace(layout: Layout, need: Need) -> bool:
     if need is Need.NOTHING:
         return is_active() or was_ptrace(layout)
     forced = requested()
-    if sandbox.lacks_pidfd():
-        raise LocalClusterError(f"{sandbox.GVISOR_PROBLEM}: {sandbox.GVISOR_REMEDY}")
     is_running = _runs_with_ptrace(layout)
     if need is Need.PODS and (os.geteuid() or may_isolate()):  # otherwise root gets a cluster without a node
         if is_running or forced == PTRACE:
@@ -94,7 +92,7 @@ def _host_run() -> str:
 
 def _is_only_choice(layout: Layout) -> bool:
     """Return whether namespaces cannot work, and ptrace may replace them although the user has not asked."""
-    if (os.geteuid() == 0 and not may_isolate()) or is_on_overlayfs(layout.state_dir):
+    if sandbox.is_gvisor() or (os.geteuid() == 0 and not may_isolate()) or is_on_overlayfs(layout.state_dir):
         return may_choose_ptrace()
     if os.environ.get("KNARR_CHECK_HOST") == "no" or not sandbox.may_be_restricted():
         return False
@@ -108,7 +106,7 @@ def may_choose_ptrace() -> bool:
     """Return whether something other than the tracer also protects the host's files from a container."""
     from knarr.cri_runtime.ptrace_isolation import fence
 
-    return bool(fence.version()) or sandbox.is_container() or sandbox.has_seccomp_filter()
+    return bool(fence.version()) or sandbox.is_container() or sandbox.has_seccomp_filter() or sandbox.is_gvisor()
 
 
 def alternative() -> str:

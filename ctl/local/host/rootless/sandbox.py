@@ -1,6 +1,5 @@
 """Finds out whether knarr itself runs in a container or sandbox, and whether it may create namespaces there."""
 
-import errno
 import os
 import re
 import subprocess
@@ -11,15 +10,13 @@ from pathlib import Path
 from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.host.rootless import restrictions
 from knarr.ctl.local.state.userns_launcher import launcher
-from knarr.linux import compat, procfs
+from knarr.linux import procfs
 from knarr.linux.privileges import PRIVILEGES
 
 ROOTLESS_OVERLAY = (5, 11)
 """The first version of Linux that can mount overlayfs in a user namespace."""
 GVISOR_VERSION = "#1 SMP Sun Jan 10 15:06:54 PST 2016"
 """The build date that gVisor reports in uname(2)."""
-GVISOR_PROBLEM = "knarr cannot run in this gVisor sandbox, which lacks the system call pidfd_open"
-GVISOR_REMEDY = "start the container with another runtime, such as runc"
 _EMPTY_MOUNT_POINTS = ("/proc/sys/fs/binfmt_misc", "/proc/fs/nfsd", "/sys/fs/", "/sys/kernel/", "/sys/firmware/efi/")
 """Where an ordinary host mounts file systems below /proc and /sys. Mounts in other places hide the kernel's files."""
 
@@ -94,14 +91,9 @@ def ptrace_refusal() -> str:
     return os.strerror(code) if code else ""
 
 
-def lacks_pidfd() -> bool:
-    """Return whether this is a gVisor sandbox without pidfd_open(2), with which knarr tracks every process."""
-    try:
-        if os.uname().version == GVISOR_VERSION:
-            os.close(compat.pidfd_open(os.getpid()))
-    except OSError as err:
-        return err.errno == errno.ENOSYS
-    return False
+def is_gvisor() -> bool:
+    """Return whether this is a gVisor sandbox. Its namespaces lack much of what knarr needs, even for root."""
+    return os.uname().version == GVISOR_VERSION
 
 
 def _text(path: str | Path) -> str:
