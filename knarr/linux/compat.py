@@ -7,6 +7,7 @@ so it loads ctypes only at the first call. All functions raise OSError.
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 
@@ -32,13 +33,27 @@ def _syscall(name: str, *args: object) -> int:
 
 
 def pidfd_open(pid: int) -> int:
-    """Return a file descriptor that refers to the process. See pidfd_open(2)."""
-    return _syscall("pidfd_open", pid, 0)
+    """Return a file descriptor that refers to the process. See pidfd_open(2), and ``polled_pidfd.py``."""
+    try:
+        return _syscall("pidfd_open", pid, 0)
+    except OSError as err:
+        if err.errno != errno.ENOSYS:
+            raise
+    from knarr.linux import polled_pidfd
+
+    return polled_pidfd.open_pipe(pid)
 
 
 def pidfd_send_signal(pidfd: int, number: int) -> None:
     """Send a signal to the process that ``pidfd`` refers to."""
-    _syscall("pidfd_send_signal", pidfd, number, None, 0)
+    try:
+        _syscall("pidfd_send_signal", pidfd, number, None, 0)
+    except OSError as err:
+        if err.errno != errno.ENOSYS:
+            raise
+        from knarr.linux import polled_pidfd
+
+        polled_pidfd.send_signal(pidfd, number)
 
 
 def memfd_create(name: str, flags: int = MFD_CLOEXEC) -> int:

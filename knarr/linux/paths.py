@@ -36,6 +36,12 @@ def openat2(dirfd: int, path: str, flags: int, mode: int = 0, resolve: int = _SA
             return syscall("openat2", dirfd, os.fsencode(path), ctypes.byref(how), ctypes.sizeof(how), subject=path)
         except BlockingIOError:  # EAGAIN: a rename raced with ".." (see openat2(2)); retry
             continue
+        except OSError as err:
+            if err.errno != errno.ENOSYS:
+                raise
+        from knarr.linux import path_walk
+
+        return path_walk.open_path(dirfd, path, flags, mode, resolve)
 
 
 def open_plain(path: str) -> int:

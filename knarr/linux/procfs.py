@@ -193,8 +193,8 @@ def parse_mounts(mountinfo: str) -> list[Mount]:
 
 
 def mount_id(fd: int) -> int:
-    """The ID of the mount that an open file is on."""
-    return int(status("self", f"fdinfo/{fd}")["mnt_id"])
+    """The ID of the mount that an open file is on. gVisor shows none, so there it is that of the file system."""
+    return int(status("self", f"fdinfo/{fd}").get("mnt_id") or os.fstat(fd).st_dev)
 
 
 def _unescape(text: str) -> str:
