@@ -165,6 +165,7 @@ FLAGS = (
     option("--config", "--kubeconfig", metavar="FILE", help="The config file, in the format of a kubeconfig."),
     option("--context", "context_name", metavar="NAME", help="The context of the config file to use."),
     option("--server", "-s", metavar="ADDR", help="The API server's host:port; default: taken from the context."),
+    option("--proxy-url", metavar="URL", help="The proxy for requests to the API server; default: from the context."),
     option("--namespace", "-n", metavar="NAME", help="The namespace to use; default: taken from the context."),
     option(
         "--state-dir",

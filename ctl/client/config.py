@@ -86,6 +86,8 @@ def target_of(context: "GlobalFlags") -> "Target":
         ) from err
     except (ValueError, OSError) as err:
         raise NoCluster(f"the config {path} cannot be used: {err}") from err
+    if context.proxy_url:
+        target = _through_proxy(context, target, context.proxy_url)
     server = context.server or target.server
     login = target.login
     name = context.act_as or target.act_as.name
@@ -96,6 +98,24 @@ def target_of(context: "GlobalFlags") -> "Target":
         login=replace(login, server=server.rstrip("/")) if login else None,
         act_as=target.act_as._replace(name=name, groups=groups),
     )
+
+
+def _through_proxy(context: "GlobalFlags", target: "Target", proxy: str) -> "Target":
+    """Return a target for the cluster's HTTP API, because gRPC connections cannot use a proxy. Raises NoCluster."""
+    from knarr.control.client.http.login import Login
+    from knarr.ctl.client.config_source import local_addresses
+
+    if target.login is not None:
+        return target._replace(login=replace(target.login, proxy=proxy))
+    url = context.server or target.http
+    if not url and target.server == (local := local_addresses(context)).grpc:
+        url = local.http
+    if not url.startswith(("http://", "https://")):
+        raise NoCluster("--proxy-url needs the cluster's HTTP API: give its https:// URL with --server")
+    login = Login(url, proxy=proxy)
+    if target.tls is not None:
+        login = replace(login, ca=target.tls.ca, cert=target.tls.cert, key=target.tls.key)
+    return target._replace(server=url, tls=None, login=login)
 
 
 def configured_target(context: "GlobalFlags") -> "Target":

@@ -34,7 +34,7 @@ def access_of(context: Context) -> Access | None:
 
     Return None if a flag or variable selects another cluster or user, or if the config has additional settings.
     """
-    if context.context_name or context.server or context.act_as or context.act_as_groups:
+    if context.context_name or context.server or context.proxy_url or context.act_as or context.act_as_groups:
         return None
     flags = vars(context)  # the raw strings: converting them to Paths would import pathlib
     path = flags.get("config")

@@ -52,6 +52,7 @@ class GlobalFlags:
     cluster_name: str | None = None
     context_name: str | None = None
     server: str | None = None
+    proxy_url: str | None = None
     namespace: str | None = None
     runtime_flag: str | None = None
     endpoints: str | None = None

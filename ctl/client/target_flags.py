@@ -22,6 +22,7 @@ FLAGS = {
     "config": "--kubeconfig",
     "context_name": "--context",
     "server": "--server",
+    "proxy_url": "--proxy-url",
     "namespace": "--namespace",
     "act_as": "--as",
     "act_as_groups": "--as-group",
@@ -34,7 +35,7 @@ FLAGS = {
 
 LOCAL = ("--cluster", "--state-dir")
 CONFIG = ("--context", "--kubeconfig")
-API = (*CONFIG, "--server", "--namespace", "--as", "--as-group", *LOCAL)
+API = (*CONFIG, "--server", "--proxy-url", "--namespace", "--as", "--as-group", *LOCAL)
 RUNTIME = (*LOCAL, "--runtime-endpoint")
 STORE = (*LOCAL, "--endpoints")
 RUNTIME_GROUPS = ("compose", "container", "cri", "image")

@@ -56,7 +56,7 @@ def proxy_for(login: Login) -> Proxy | None:
             return Proxy(parts.scheme, parts.hostname, parts.port or PORTS[parts.scheme], username, password)
     except ValueError:  # its message may include the password
         pass
-    where = "proxy-url in the kubeconfig" if login.proxy else "the proxy in HTTPS_PROXY or HTTP_PROXY"
+    where = "--proxy-url, or proxy-url in the kubeconfig," if login.proxy else "the proxy in HTTPS_PROXY or HTTP_PROXY"
     error = ValueError(f"{where} must have the form http://, https:// or socks5://[USER:PASSWORD@]HOST[:PORT]")
     raise connection_error(login.server, error, is_unsent=True)
 
