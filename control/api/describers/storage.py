@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from knarr.control.api.describers.common import Lines, events, head, indent_lines, visible_annotations
+from knarr.control.api.describers.common import Lines, events, head, indent_lines, local, visible_annotations
 from knarr.control.api.describers.volumes import volume_source
 from knarr.control.api.printers.common import NONE, UNSET, access_modes
 from knarr.control.api.storage.claims import DEFAULT_CLASS
@@ -34,8 +34,21 @@ def describe_claim(
         f"VolumeMode:\t{spec.volumeMode}",
         f"Used By:\t{users[0]}",
         *(f"\t{name}" for name in users[1:]),
+        *_claim_conditions(status.conditions),
         *events(recent_events, now_s),
     ]
+
+
+def _claim_conditions(conditions: Sequence[core.PersistentVolumeClaimCondition]) -> Lines:
+    titles = ("Type", "Status", "LastProbeTime", "LastTransitionTime", "Reason", "Message")
+    rows = ["\t".join(titles), "----\t------\t-----------------\t------------------\t------\t-------"]
+    for condition in conditions:
+        times = (
+            local(time.seconds, "%a, %d %b %Y %H:%M:%S %z") if time.seconds > 0 else "Mon, 01 Jan 0001 00:00:00 +0000"
+            for time in (condition.lastProbeTime, condition.lastTransitionTime)
+        )
+        rows.append(" \t".join((condition.type, condition.status, *times, condition.reason, condition.message)))
+    return ["Conditions:", *indent_lines(1, rows)] if conditions else []
 
 
 def describe_volume(volume: core.PersistentVolume, recent_events: Sequence[core.Event] | None, now_s: float) -> Lines:

@@ -100,7 +100,7 @@ def _plan_without_volume(name: str, storage_class: StorageClass | None) -> Plan:
 
 
 class ClaimController(Controller):
-    """Binds PersistentVolumeClaims, and removes a deleted claim's protection finalizer once no pod uses the claim."""
+    """Binds PersistentVolumeClaims, reports whether pods use them, and releases a deleted claim once no pod does."""
 
     name = "persistentvolume"
 
@@ -131,6 +131,8 @@ class ClaimController(Controller):
         if old is not None and (new is None or meta.is_deleting(new)):
             for name in claims.used_by(old):
                 self.queue.add(f"{old.metadata.namespace}/{name}")
+        for key in sorted(_active_keys(old) ^ _active_keys(new)):
+            self.queue.add(key)
 
     async def sync(self, key: str) -> None:
         """Bind claim ``key``, or report what it waits for."""
@@ -214,6 +216,7 @@ class ClaimController(Controller):
             record_event = self.recorder.normal if actions.reason in NORMAL_REASONS else self.recorder.warning
             record_event(claim, actions.reason, actions.message)
         changed.status.phase = actions.phase
+        set_unused(changed, self.env.informer(core.Pod).by_index("claim", meta.key(claim)))
         if changed.status != claim.status:
             await self.client.update_status(changed)
 
@@ -232,6 +235,20 @@ class ClaimController(Controller):
         if _is_in_use(claim, (await self.client.list(core.Pod, claim.metadata.namespace)).items):
             raise errors.Conflict(f"a pod has just started to use claim {meta.key(claim)}")
         await self.drop_finalizer(claim, claims.CLAIM_PROTECTION)
+
+
+def set_unused(claim: core.PersistentVolumeClaim, pods: Iterable[core.Pod]) -> None:
+    """Set the claim's Unused condition. ``pods`` refer to the claim, and count even if they are not scheduled yet."""
+    conditions = claim.status.conditions
+    if any(not meta.pod_is_finished(pod) and not claims.ownership_error(pod, claim) for pod in pods):
+        meta.set_condition(conditions, "Unused", "False", "PodUsingPVC", "A pod is currently referencing this PVC")
+    else:
+        meta.set_condition(conditions, "Unused", "True", "NoPodsUsingPVC", "No pods are currently referencing this PVC")
+
+
+def _active_keys(pod: core.Pod | None) -> set[str]:
+    """Return the keys of a pod's claims, or an empty set if the pod is gone or has finished."""
+    return set() if pod is None or meta.pod_is_finished(pod) else set(claims.keys_used_by(pod))
 
 
 def _is_in_use(claim: core.PersistentVolumeClaim, pods: Iterable[core.Pod]) -> bool:
