@@ -21,7 +21,10 @@ KINDS = (
         on_create="knarr.control.apiserver.admission.strategy:create_definition",
         on_update="knarr.control.apiserver.admission.strategy:update_definition",
         settlement="knarr.control.apiserver.objects.allocation:settle_definition",
-        columns="NAME|CREATED AT",
-        cells="knarr.control.api.printers.core:created_at",
+        columns=(
+            "NAME|SCOPE=spec.scope|VERSIONS|CREATED AT|+GROUP=spec.group|+KIND=spec.names.kind"
+            "|+SHORTNAMES=spec.names.shortNames|+ESTABLISHED"
+        ),
+        cells="knarr.control.api.printers.core:definition_cells",
     ),
 )

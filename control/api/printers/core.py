@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING
 
 from knarr.control.api.formats import quantity
 from knarr.control.api.formats.times import format_seconds
+from knarr.control.api.meta import condition_is
 from knarr.control.api.printers.common import NONE, UNKNOWN, access_modes, address, age, first_of, join_or_none
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
     from knarr.protos.k8s import core_v1_pb2 as core
+    from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 ROLE_LABEL = "node-role.kubernetes.io/"
 
@@ -153,6 +155,14 @@ def quota_cells(quota: core.ResourceQuota, now_s: float) -> dict[str, str]:
 def created_at(obj: ApiObject, now_s: float) -> dict[str, str]:
     """Compute the CREATED AT column, which some kinds show instead of AGE."""
     return {"CREATED AT": format_seconds(obj.metadata.creationTimestamp.seconds)}
+
+
+def definition_cells(definition: CustomResourceDefinition, now_s: float) -> dict[str, str]:
+    """Compute the table columns for a CustomResourceDefinition."""
+    served = (version for version in definition.spec.versions if version.served)
+    versions = sorted(f"{version.name}(storage)" if version.storage else version.name for version in served)
+    is_established = condition_is(definition.status.conditions, "Established")
+    return {"VERSIONS": ",".join(versions), "ESTABLISHED": str(is_established).lower(), **created_at(definition, now_s)}
 
 
 def volume_cells(volume: core.PersistentVolume, now_s: float) -> dict[str, str]:
