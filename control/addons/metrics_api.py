@@ -10,7 +10,7 @@ from aiohttp.typedefs import Handler
 
 from knarr.control.api import errors
 from knarr.control.api.formats.selectors import parse_fields, parse_labels
-from knarr.control.api.groups.metrics import KINDS
+from knarr.control.api.groups.metrics import KINDS, NAME, VERSIONS
 from knarr.control.api.kind import Kind
 from knarr.control.api.serialization.encode import to_json
 from knarr.control.apiserver.kubelets import HttpKubelet
@@ -21,8 +21,8 @@ from knarr.control.controllers.controller import Environment
 from knarr.protos.k8s.core_v1_pb2 import Node, Pod
 from knarr.rpc.tls import TLS
 
-VERSION = "metrics.k8s.io/v1beta1"
-BY_PLURAL = {kind.plural: kind for kind in KINDS}
+ROOT = f"/apis/{NAME}/{{version:{'|'.join(VERSIONS)}}}"
+BY_PATH = {(kind.version, kind.plural): kind for kind in KINDS}
 
 
 class MetricsApi:
@@ -40,12 +40,12 @@ class MetricsApi:
         """Return the aiohttp application that serves the API."""
         app = web.Application(middlewares=[_errors_as_status])
         app.router.add_get("/healthz", self._health)
-        app.router.add_get(f"/apis/{VERSION}", _discovery)
+        app.router.add_get(ROOT, _discovery)
         app.router.add_get("/openapi/{version:v[23]}", _openapi)
-        app.router.add_get(f"/apis/{VERSION}/{{plural:pods}}", self._list)
+        app.router.add_get(f"{ROOT}/{{plural:pods}}", self._list)
         for collection in ("{plural:nodes}", "namespaces/{namespace}/{plural:pods}"):
-            app.router.add_get(f"/apis/{VERSION}/{collection}", self._list)
-            app.router.add_get(f"/apis/{VERSION}/{collection}/{{name}}", self._get)
+            app.router.add_get(f"{ROOT}/{collection}", self._list)
+            app.router.add_get(f"{ROOT}/{collection}/{{name}}", self._get)
         return app
 
     async def aclose(self) -> None:
@@ -63,7 +63,7 @@ class MetricsApi:
         return web.Response(text="ok")
 
     async def _in_scope(self, request: web.Request) -> tuple[Kind, list[Any]]:
-        kind = BY_PLURAL[request.match_info["plural"]]
+        kind = BY_PATH[request.match_info["version"], request.match_info["plural"]]
         namespace = request.match_info.get("namespace")
         objects = [obj for obj in await self._usage.objects(kind) if namespace in (None, obj.metadata.namespace)]
         return kind, sorted(objects, key=lambda obj: (obj.metadata.namespace, obj.metadata.name))
@@ -91,18 +91,20 @@ class MetricsApi:
             if labels.matches(obj.metadata.labels)
             and fields.matches({"metadata.name": obj.metadata.name, "metadata.namespace": obj.metadata.namespace})
         ]
-        return document({"kind": f"{kind.kind}List", "apiVersion": VERSION, "metadata": {}, "items": items})
+        return document({"kind": f"{kind.kind}List", "apiVersion": kind.api_version, "metadata": {}, "items": items})
 
 
 async def _discovery(request: web.Request) -> web.Response:
     common = {"singularName": "", "verbs": ["get", "list"]}
-    resources = [{"name": kind.plural, "kind": kind.kind, "namespaced": kind.namespaced, **common} for kind in KINDS]
-    return document({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": VERSION, "resources": resources})
+    kinds = [kind for kind in KINDS if kind.version == request.match_info["version"]]
+    resources = [{"name": kind.plural, "kind": kind.kind, "namespaced": kind.namespaced, **common} for kind in kinds]
+    version = kinds[0].api_version
+    return document({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": version, "resources": resources})
 
 
 async def _openapi(request: web.Request) -> web.Response:
     """Serve an empty OpenAPI schema, because the API server keeps logging errors if this endpoint is missing."""
-    return document({"swagger": "2.0", "info": {"title": VERSION, "version": "v1beta1"}, "paths": {}})
+    return document({"swagger": "2.0", "info": {"title": NAME, "version": "v1"}, "paths": {}})
 
 
 @web.middleware

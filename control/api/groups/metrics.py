@@ -1,21 +1,14 @@
-"""The kinds of metrics.k8s.io/v1beta1."""
+"""The kinds of metrics.k8s.io, whose versions v1beta1 and v1 have the same fields."""
 
 from knarr.control.api.groups.group import Group
 from knarr.control.api.kind import MEASURED
 
-GROUP = Group("metrics.k8s.io", "v1beta1")
+NAME = "metrics.k8s.io"
+VERSIONS = ("v1beta1", "v1")
+"""A name without a version selects the first, which older clusters serve too."""
 
-KINDS = (
-    GROUP.kind(
-        "NodeMetrics",
-        "nodes",
-        namespaced=False,
-        source=MEASURED,
-    ),
-    GROUP.kind(
-        "PodMetrics",
-        "pods",
-        namespaced=True,
-        source=MEASURED,
-    ),
+KINDS = tuple(
+    Group(NAME, version).kind(kind, plural, namespaced=plural == "pods", source=MEASURED)
+    for version in VERSIONS
+    for kind, plural in (("NodeMetrics", "nodes"), ("PodMetrics", "pods"))
 )

@@ -25,7 +25,7 @@ WINDOW_S_MAX, PERIOD_S_MAX = 3600, 1800
 def validate_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler, errors: FieldErrors) -> None:
     """Check the scale target, the replica limits, the metrics and the scaling behavior."""
     spec = scaler.spec
-    errors.at_least("spec.minReplicas", spec.minReplicas, 1)
+    errors.at_least("spec.minReplicas", spec.minReplicas, 0)
     if not spec.maxReplicas:
         errors.required("spec.maxReplicas", "must be set and greater than 0")
     else:

@@ -17,7 +17,7 @@ from knarr.control.apiserver.nodes.relay import NODES, PODS, NodeRelay
 from knarr.control.apiserver.store.feed import Feed
 from knarr.control.apiserver.store.storage import key_of
 from knarr.protos.k8s.core_v1_pb2 import Node, Pod
-from knarr.protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
+from knarr.protos.k8s.metrics_v1_pb2 import NodeMetrics, PodMetrics
 from knarr.protos.k8s.resource_pb2 import Quantity
 from knarr.protos.knarr import node_pb2 as pb
 
@@ -55,9 +55,12 @@ class UsageCollector:
                 names = (node.metadata.name for node in nodes)
                 self._responses = {name: response for name, response in zip(names, responses, strict=True) if response}
                 self._fetched_at = time.monotonic()
+        objects: list[Any]
         if kind.kind == "NodeMetrics":
-            return [self._node_metrics(node) for node in self._nodes() if node.metadata.name in self._responses]
-        return [self._pod_metrics(pod) for response in self._responses.values() for pod in response.pods]
+            objects = [self._node_metrics(node) for node in self._nodes() if node.metadata.name in self._responses]
+        else:
+            objects = [self._pod_metrics(pod) for response in self._responses.values() for pod in response.pods]
+        return [kind.message.FromString(obj.SerializeToString()) for obj in objects]  # in the requested version
 
     async def _fetch(self, node: Node) -> pb.StatsResponse | None:
         try:

@@ -23,6 +23,7 @@ from knarr.concurrency.tasks import TaskSet
 from knarr.control.api import errors, meta
 from knarr.control.api.codec import from_json
 from knarr.control.api.formats.selectors import required_value
+from knarr.control.api.groups import metrics
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_name
 from knarr.control.apiserver.auth.authorization import authorize, authorize_path
@@ -184,13 +185,16 @@ class Aggregator:
     async def measured(self, kind: Kind) -> list[Any] | None:
         """Fetch all NodeMetrics or PodMetrics from an extension API server.
 
-        Return None if no such server is available.
+        A server that has only the other version is used too, so that both versions agree. Return None if no such server
+        is available.
         """
-        if f"{kind.version}.{kind.group}" not in self._resources:
+        versions = [name for name in (kind.version, *metrics.VERSIONS) if f"{name}.{kind.group}" in self._resources]
+        if not versions:
             return None
         try:
-            metrics_list = json.loads(await self.read(f"/apis/{kind.api_version}/{kind.plural}", AGGREGATOR))
-            return [from_json(item, kind.message, unknown=[]) for item in metrics_list.get("items") or ()]
+            metrics_list = json.loads(await self.read(f"/apis/{kind.group}/{versions[0]}/{kind.plural}", AGGREGATOR))
+            items = ({**item, "apiVersion": kind.api_version} for item in metrics_list.get("items") or ())
+            return [from_json(item, kind.message, unknown=[]) for item in items]
         except (errors.ApiError, ValueError) as err:
             log.info("cannot read metrics from an extension API server", extra={"kind": kind.kind, "cause": str(err)})
             return None

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import parse_labels
 from knarr.control.client import errors
+from knarr.control.client.resource_usage import list_usage
 from knarr.control.controllers.autoscaling.behavior import MESSAGES, History, apply_behavior
 from knarr.control.controllers.autoscaling.metrics_client import ADAPTER_METRIC_TYPES, read_values
 from knarr.control.controllers.autoscaling.replica_calculator import MetricUnavailable, Proposal, Values, propose
@@ -16,12 +17,14 @@ from knarr.control.controllers.scales import ScalableKinds
 from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
-from knarr.protos.k8s.metrics_v1beta1_pb2 import PodMetrics
+from knarr.protos.k8s.metrics_v1_pb2 import PodMetrics
 
 log = logging.getLogger(__name__)
 
 SYNC_S = 15.0
 """How often each autoscaler is evaluated, seconds."""
+SCALED_TO_ZERO = "ScaledToZero"
+"""The condition that tells a target which the autoscaler has scaled to zero from one which a user has stopped."""
 
 
 class Decision(NamedTuple):
@@ -59,7 +62,10 @@ def decide(
         "SucceededGetScale",
         "the HPA controller was able to get the target's current scale",
     )
-    if replicas == 0:
+    is_idle = meta.condition_is(status.conditions, SCALED_TO_ZERO)
+    if replicas and is_idle:
+        _set_scaled_to_zero(status, False)
+    if not replicas and not is_idle:
         message = "scaling is disabled since the replica count of the target is zero"
         _set_condition(status, "ScalingActive", False, "ScalingDisabled", message)
         return Decision(0, "", status)
@@ -107,6 +113,11 @@ def _set_condition(
     meta.set_condition(status.conditions, type_, "True" if is_true else "False", reason, message)
 
 
+def _set_scaled_to_zero(status: autoscaling.HorizontalPodAutoscalerStatus, is_true: bool) -> None:
+    reason, verb = (SCALED_TO_ZERO, "scaled") if is_true else ("NotScaledToZero", "did not scale")
+    _set_condition(status, SCALED_TO_ZERO, is_true, reason, f"the HPA controller {verb} the workload to zero")
+
+
 class AutoscalerController(Controller):
     """Evaluates every autoscaler at regular intervals, and scales its target."""
 
@@ -142,7 +153,7 @@ class AutoscalerController(Controller):
             _set_condition(changed.status, "AbleToScale", False, "FailedGetScale", message)
             self.recorder.warning(autoscaler, "FailedGetScale", err.message)
         else:
-            changed.status.CopyFrom(await self._reconcile_scale(autoscaler, kind, scale))
+            changed.status.CopyFrom(await self._reconcile_scale(changed, kind, scale))
         if changed.status != autoscaler.status:
             try:
                 await self.client.update_status(changed)
@@ -157,14 +168,11 @@ class AutoscalerController(Controller):
     async def _reconcile_scale(
         self, autoscaler: autoscaling.HorizontalPodAutoscaler, kind: type, scale: Scale
     ) -> autoscaling.HorizontalPodAutoscalerStatus:
-        """Scale the target if necessary. Returns the status to report."""
+        """Scale the target if necessary, and return the status to report. This may update ``autoscaler`` in place."""
         namespace = autoscaler.metadata.namespace
         selector = parse_labels(scale.status.selector)
         pods = list_selected(self.env.informer(core.Pod), namespace, selector)
-        usage = {
-            pod_metrics.metadata.name: pod_metrics
-            for pod_metrics in (await self.client.list(PodMetrics, namespace)).items
-        }
+        usage = {metrics.metadata.name: metrics for metrics in await list_usage(self.client, PodMetrics, namespace)}
         values = {
             index: await read_values(self.client, namespace, metric, scale.status.selector)
             for index, metric in enumerate(autoscaler.spec.metrics)
@@ -182,6 +190,11 @@ class AutoscalerController(Controller):
         if decision.reason or not decision.metric_errors:  # after a failed evaluation, the last result stays
             status.desiredReplicas = decision.replicas
         if decision.replicas != before:
+            _set_scaled_to_zero(status, not decision.replicas)
+            if not decision.replicas:
+                # The condition is stored first, because a target that has no replicas without it is never scaled again.
+                _set_scaled_to_zero(autoscaler.status, True)
+                autoscaler.CopyFrom(await self.client.update_status(autoscaler))
             scale.spec.replicas = decision.replicas
             await self.client.update_scale(kind, scale)
             history.changes.append((now, decision.replicas - before))

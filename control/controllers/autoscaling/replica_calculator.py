@@ -17,7 +17,7 @@ from knarr.control.api.pods.resources import pod_requests
 from knarr.control.controllers.workloads.ownership import is_active
 from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.metrics_v1beta1_pb2 import PodMetrics
+from knarr.protos.k8s.metrics_v1_pb2 import PodMetrics
 
 TOLERANCE = "0.1"
 """How far usage may differ from the target, as a fraction of it, before the number of replicas changes."""
@@ -88,7 +88,7 @@ def propose(
         )
     if metric.type in ("Object", "External"):
         count = existing if existing and target.HasField("averageValue") else replicas
-        return _propose_for_total(spec.behavior, metric, count, active, sum((values or {}).values(), Fraction(0)))
+        return _propose_for_total(spec, metric, count, active, sum((values or {}).values(), Fraction(0)))
     known, starting, missing = _loads(metric, active, usage, now, values or {})
     if not known:
         message = f"no ready pod has reported its {_name(metric)} usage"
@@ -173,7 +173,7 @@ def _load(pod: core.Pod, name: str, target: autoscaling.MetricTarget, only: str)
 
 
 def _propose_for_total(
-    behavior: autoscaling.HorizontalPodAutoscalerBehavior,
+    spec: autoscaling.HorizontalPodAutoscalerSpec,
     metric: autoscaling.MetricSpec,
     replicas: int,
     pods: Sequence[core.Pod],
@@ -182,17 +182,25 @@ def _propose_for_total(
     """Propose a replica count for a metric that describes the whole workload, such as a queue length."""
     source = _source_of(metric, metric)
     by_pod = source.target.HasField("averageValue")
-    target = parse(source.target.averageValue.string) * replicas if by_pod else parse(source.target.value.string)
+    shares = max(replicas, 1)
+    target = parse(source.target.averageValue.string) * shares if by_pod else parse(source.target.value.string)
     ratio = value / target
     ready = replicas if by_pod else sum(pod.status.phase == "Running" and meta.pod_is_ready(pod) for pod in pods)
-    proposed = replicas if abs(ratio - 1) <= _tolerance(behavior, ratio > 1) else math.ceil(ratio * ready)
+    if not replicas:
+        proposed = math.ceil(ratio)
+    elif abs(ratio - 1) <= _tolerance(spec.behavior, ratio > 1):
+        proposed = replicas
+    else:
+        proposed = math.ceil(ratio * ready)
+    if value > 0 and not spec.minReplicas:  # while there is work, the first pod must get the time to become ready
+        proposed = max(proposed, 1)
     status = autoscaling.MetricStatus(type=metric.type)
     part = _source_of(metric, status)
     part.metric.CopyFrom(source.metric)
     if metric.type == "Object":
         part.describedObject.CopyFrom(source.describedObject)
     current = part.current.averageValue if by_pod else part.current.value
-    current.string = _format_milli(Fraction(math.ceil(1000 * value / replicas), 1000) if by_pod else value)
+    current.string = _format_milli(Fraction(math.ceil(1000 * value / shares), 1000) if by_pod else value)
     return Proposal(proposed, status, _title(metric))
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from knarr.control.api import errors, meta
 from knarr.control.api.cluster import default_objects
+from knarr.control.api.groups import metrics
 from knarr.control.api.serialization.encode import encode
 from knarr.control.client import Client
 from knarr.ctl.local.host.clients import client_of
@@ -23,7 +24,6 @@ from knarr.storage.files import replace_file
 
 CHECKSUM = "knarr.dev/checksum"
 """The annotation that marks an object as managed by knarr. Its value is a checksum of the desired content."""
-METRICS_API = "v1beta1.metrics.k8s.io"
 POLL_S = 0.1
 SETTLE_S = 60.0
 
@@ -63,20 +63,19 @@ async def finish(cluster: LocalCluster, report: Reporter) -> None:
 
 
 def _metrics_objects(cluster: LocalCluster) -> Iterator[Any]:
-    """Yield the Service and the APIService that register knarr's metrics API."""
+    """Yield the Service and the APIServices that register knarr's metrics API."""
     service = {"name": METRICS_SERVICE, "namespace": "kube-system"}
     # Endpoints cannot have a loopback address, but an ExternalName Service can.
     yield Service(metadata=service, spec={"type": "ExternalName", "externalName": "127.0.0.1"})
-    version, _, group = METRICS_API.partition(".")
     spec = {
-        "group": group,
-        "version": version,
+        "group": metrics.NAME,
         "service": {**service, "port": cluster.settings.port("addons")},
         "caBundle": (cluster.layout.pki / "ca.crt").read_bytes(),
         "groupPriorityMinimum": 100,
         "versionPriority": 100,
     }
-    yield APIService(metadata={"name": METRICS_API}, spec=spec)
+    for version in metrics.VERSIONS:
+        yield APIService(metadata={"name": f"{version}.{metrics.NAME}"}, spec={**spec, "version": version})
 
 
 async def _ensure(cluster: LocalCluster, client: Client, desired: Any, report: Reporter) -> None:
@@ -115,9 +114,10 @@ async def _pending(client: Client) -> str:
         # Without the account a pod is rejected, and without the ConfigMap its token volume cannot be mounted.
         await client.get(ServiceAccount, "default", "default")
         await client.get(ConfigMap, "kube-root-ca.crt", "default")
-        api = await client.get(APIService, METRICS_API)
+        apis = [await client.get(APIService, f"{version}.{metrics.NAME}") for version in metrics.VERSIONS]
     except errors.ApiError as err:
         return f"the cluster is not ready for pods: {err}"
-    if _is_other_server(api) or any(condition.status == "True" for condition in api.status.conditions):
-        return ""
-    return f"the APIService {METRICS_API} is not available"
+    for api in apis:
+        if not _is_other_server(api) and not any(condition.status == "True" for condition in api.status.conditions):
+            return f"the APIService {api.metadata.name} is not available"
+    return ""

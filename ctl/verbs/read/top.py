@@ -3,11 +3,12 @@
 from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self
 
 from knarr.control.api.errors import Forbidden, NotFound
 from knarr.control.api.formats.quantity import ceil_value, milli
 from knarr.control.client import Client
+from knarr.control.client.resource_usage import MetricsT, get_usage, list_usage
 from knarr.ctl.client.command import all_namespaces, cluster_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
@@ -15,11 +16,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import refuse_with
 from knarr.ctl.lib.printing.table import render
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
-
-if TYPE_CHECKING:
-    from knarr.control.api.meta import ObjectT
-    from knarr.control.client.client import Page
+from knarr.protos.k8s.metrics_v1_pb2 import NodeMetrics, PodMetrics
 
 UNKNOWN = "<unknown>"
 
@@ -48,23 +45,23 @@ no_headers = cli.option("--no-headers", is_flag=True, help="Do not print column 
 selector = cli.option("-l", "--selector", "labels", default="", metavar="LABELS", help="Label selector.")
 
 
-async def _list_metrics(call: "Awaitable[Page[Any]]") -> list[Any]:
+async def _list_metrics(call: Awaitable[list[MetricsT]]) -> list[MetricsT]:
     """Await a request that lists metrics, and return its items. Raises CtlError if the cluster has no metrics API."""
     try:
-        return (await call).items
+        return await call
     except NotFound:
         raise CtlError("Metrics API not available") from None
 
 
 async def _get_metrics(
-    client: Client, metrics: "type[ObjectT]", subject: type[Any], name: str, namespace: str = ""
-) -> "ObjectT":
+    client: Client, metrics: type[MetricsT], subject: type[Any], name: str, namespace: str = ""
+) -> MetricsT:
     """Fetch the metrics of a pod or node.
 
     Raises NotFound if the object does not exist, and CtlError if it has no metrics.
     """
     try:
-        return await client.get(metrics, name, namespace=namespace)
+        return await get_usage(client, metrics, name, namespace)
     except NotFound:
         with suppress(NotFound, Forbidden):
             await client.get(subject, name, namespace=namespace)
@@ -87,7 +84,7 @@ async def _report_unmeasured(
     silent = {pod.spec.nodeName for pod in unmeasured if pod.status.phase == "Running"}
     if silent:
         with suppress(Forbidden):
-            silent -= {item.metadata.name for item in (await client.list(NodeMetrics)).items}
+            silent -= {item.metadata.name for item in await list_usage(client, NodeMetrics)}
     names = ", ".join(sorted(silent)[:3])
     if len(silent) > 3:
         names += ", ..."
@@ -127,7 +124,7 @@ async def pods(
         refuse_with("a name", {"--selector": labels, "--field-selector": fields, "--all-namespaces": all_namespaces})
         metrics = [await _get_metrics(client, PodMetrics, core.Pod, name, namespace)]
     else:
-        metrics = await _list_metrics(client.list(PodMetrics, namespace, label_selector=labels, field_selector=fields))
+        metrics = await _list_metrics(list_usage(client, PodMetrics, namespace, labels, fields))
         await _report_unmeasured(client, metrics, namespace, labels, fields)
     if not metrics:
         cli.echo("No resources found" + ("" if all_namespaces else f" in {namespace} namespace."), err=True)
@@ -169,7 +166,7 @@ async def nodes(
         refuse_with("a name", {"--selector": labels})
         metrics = [await _get_metrics(client, NodeMetrics, core.Node, name)]
     else:
-        metrics = await _list_metrics(client.list(NodeMetrics, label_selector=labels))
+        metrics = await _list_metrics(list_usage(client, NodeMetrics, labels=labels))
     if not metrics:
         raise CtlError("metrics not available yet")
     fields = f"metadata.name={name}" if name else ""
