@@ -65,6 +65,12 @@ CLAIM: Fields = {claims.NODE_FIELD: claims.selected_node}
 VOLUME: Fields = {claims.NODE_FIELD: claims.node_of}
 ATTACHMENT: Fields = {"spec.nodeName": lambda attachment: attachment.spec.nodeName}
 CERTIFICATE_REQUEST: Fields = {"spec.signerName": lambda request: request.spec.signerName}
+TRUST_BUNDLE: Fields = {"spec.signerName": lambda bundle: bundle.spec.signerName}
+POD_CERTIFICATE_REQUEST: Fields = {
+    **CERTIFICATE_REQUEST,
+    "spec.podName": lambda request: request.spec.podName,
+    "spec.nodeName": lambda request: request.spec.nodeName,
+}
 RESOURCE_SLICE: Fields = {
     "spec.nodeName": lambda resource_slice: resource_slice.spec.nodeName,
     "spec.driver": lambda resource_slice: resource_slice.spec.driver,

@@ -29,6 +29,7 @@ from knarr.control.apiserver.background.policy_status import run_policy_status
 from knarr.control.apiserver.background.quotas import run_quota_counting
 from knarr.control.apiserver.background.role_aggregation import run_role_aggregation
 from knarr.control.apiserver.background.service_cidrs import run_ranges
+from knarr.control.apiserver.background.serving_bundle import run_serving_bundle
 from knarr.control.apiserver.background.token_secrets import run_token_secrets
 from knarr.control.apiserver.background.trace_export import run_export
 from knarr.control.apiserver.background.unsupported_events import run_unsupported_events
@@ -40,7 +41,7 @@ from knarr.control.apiserver.objects.pods import mark_and_remove
 from knarr.control.apiserver.objects.registry import Registry
 from knarr.control.apiserver.objects.service_allocator import Allocator
 from knarr.control.apiserver.objects.versions import VersionedRegistry
-from knarr.control.apiserver.options import Options, options_of
+from knarr.control.apiserver.options import BUNDLE_PUBLISHER, Options, options_of
 from knarr.control.apiserver.options import add_arguments as add_arguments
 from knarr.control.apiserver.requests.flow_control import Fairness
 from knarr.control.apiserver.requests.metrics import write_objects
@@ -232,6 +233,7 @@ def _controllers(options: Options, registry: Registry) -> dict[str, Callable[[],
         ca = Reloading(options.tls, options.tls.ca.read_text)
         controllers["serviceaccount"] = partial(run_namespace_defaults, registry, ca.current)
         controllers["serviceaccount-token"] = partial(run_token_secrets, registry, ca.current)
+        controllers[BUNDLE_PUBLISHER] = partial(run_serving_bundle, registry, ca.current)
     return controllers
 
 

@@ -18,9 +18,10 @@ from knarr.formats.units import duration_s
 from knarr.rpc.serving import TLS
 
 SERVICE_CIDR = "10.96.0.0/16"
+BUNDLE_PUBLISHER = "kube-apiserver-serving-clustertrustbundle-publisher"
 CONTROLLERS = (
     *("clusterrole-aggregation", "namespace", "resourcequota", "serviceaccount", "serviceaccount-token"),
-    "validatingadmissionpolicy-status",
+    *("validatingadmissionpolicy-status", BUNDLE_PUBLISHER),
 )
 """The names of the kube-controller-manager controllers that knarr runs inside the API server."""
 

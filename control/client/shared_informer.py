@@ -3,7 +3,8 @@
 import logging
 from typing import TypeVar
 
-from knarr.control.api import meta
+from knarr.control.api import errors, meta
+from knarr.control.api.kinds import by_class
 from knarr.control.api.meta import ApiObject
 from knarr.control.client.informer import Handler, Informer, latest
 from knarr.control.client.watchdog import CpuTimeLimit
@@ -15,6 +16,14 @@ T = TypeVar("T", bound=ApiObject)
 
 class SharedInformer(Informer[T]):
     """An Informer that logs failing handlers, interrupts handlers that run too long, and then continues."""
+
+    def _log(self, err: errors.ApiError, backoff_s: float) -> None:
+        kind = by_class(self._cls)
+        if isinstance(err, errors.NotFound) and kind is not None and kind.native:
+            # An older server lacks this kind and so has no such objects. The controllers must not wait for them.
+            self._synced.set()
+        else:
+            super()._log(err, backoff_s)
 
     def _call_handler(self, handler: Handler, old: T | None, new: T | None) -> None:
         try:

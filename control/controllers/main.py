@@ -11,12 +11,13 @@ from knarr.control.client.election import identity_of
 from knarr.control.client.flags import add_client_flags, client_of
 from knarr.control.controllers.auth.bootstrap_tokens import JoinTokenController
 from knarr.control.controllers.auth.certificates import CertificateController
-from knarr.control.controllers.auth.csr_cleaner import CSRCleanerController
+from knarr.control.controllers.auth.csr_cleaner import CSRCleanerController, PodRequestCleanerController
 from knarr.control.controllers.auth.service_accounts import AccountController
 from knarr.control.controllers.autoscaling.autoscaler import AutoscalerController
 from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector
 from knarr.control.controllers.cleanup.pod_gc import PodGCController
 from knarr.control.controllers.cleanup.stale_disruptions import StaleDisruptionController
+from knarr.control.controllers.cleanup.storage_migration import MigrationController
 from knarr.control.controllers.controller import Controller, Environment
 from knarr.control.controllers.devices.resource_claims import ResourceClaimController
 from knarr.control.controllers.jobs.cronjob import CronJobController
@@ -100,6 +101,8 @@ SELECTABLE: dict[str, tuple[Callable[[Environment], Controller], ...]] = {
     "persistentvolume-attach-detach": (AttachmentController,),
     "pod-garbage-collector": (PodGCController,),
     "certificatesigningrequest-cleaner": (CSRCleanerController,),
+    "podcertificaterequest-cleaner": (PodRequestCleanerController,),
+    "storage-version-migrator": (MigrationController,),
     "resourceclaim": (ResourceClaimController,),
     "garbage-collector": (GarbageCollector,),
 }

@@ -4,10 +4,14 @@ from collections.abc import Iterable
 from typing import Any
 
 from knarr.concurrency.tasks import gather
+from knarr.control.api.formats.selectors import from_message
+from knarr.control.api.security.pem import join_certificates
 from knarr.control.api.storage import claims
 from knarr.control.client import Client, errors
 from knarr.control.kubelet.authorizer_lag import when_authorized
+from knarr.control.kubelet.decisions.env import ConfigError
 from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.certificates_v1_pb2 import ClusterTrustBundle
 
 
 async def fetch(client: Client, cls: type[Any], names: Iterable[str], namespace: str) -> dict[str, Any]:
@@ -31,3 +35,27 @@ async def fetch_claimed_volumes(client: Client, pod: core.Pod) -> dict[str, core
     bound = {name: claim.spec.volumeName for name, claim in usable.items() if claims.is_bound(claim)}
     volumes = await fetch(client, core.PersistentVolume, bound.values(), "")
     return {name: volumes.get(bound.get(name, "")) for name in claimed}
+
+
+async def fetch_trust_bundles(client: Client, volume: core.Volume) -> dict[int, bytes]:
+    """Fetch the PEM of each clusterTrustBundle source of a volume, by its index. Raises ApiError or ConfigError."""
+    return {
+        index: await _fetch_trust_anchors(client, source.clusterTrustBundle)
+        for index, source in enumerate(volume.volumeSource.projected.sources)
+        if source.HasField("clusterTrustBundle")
+    }
+
+
+async def _fetch_trust_anchors(client: Client, source: core.ClusterTrustBundleProjection) -> bytes:
+    fields = f"metadata.name={source.name}" if source.name else f"spec.signerName={source.signerName}"
+    selector = from_message(source.labelSelector)
+    bundles = []
+    if source.name or source.HasField("labelSelector"):  # an empty selector matches all, but a missing one nothing
+        page = await client.list(ClusterTrustBundle, field_selector=fields)
+        bundles = [bundle for bundle in page.items if selector.matches(bundle.metadata.labels)]
+    if bundles or source.optional:
+        return join_certificates(bundle.spec.trustBundle for bundle in bundles)
+    if source.name:
+        raise ConfigError(f'clustertrustbundle "{source.name}" not found')
+    hint = "" if source.HasField("labelSelector") else ": set labelSelector to {} to select all of them"
+    raise ConfigError(f"no ClusterTrustBundle of the signer {source.signerName} matches the labelSelector{hint}")

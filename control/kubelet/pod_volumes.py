@@ -24,7 +24,8 @@ from knarr.control.client import errors
 from knarr.control.kubelet.decisions.cri_mounts import is_projected
 from knarr.control.kubelet.decisions.env import ConfigError, Sources
 from knarr.control.kubelet.decisions.plan import is_terminal
-from knarr.control.kubelet.fetching import fetch, fetch_claimed_volumes
+from knarr.control.kubelet.fetching import fetch, fetch_claimed_volumes, fetch_trust_bundles
+from knarr.control.kubelet.pod_certificates import PodCertificates
 from knarr.control.kubelet.shared_state import PodState
 from knarr.control.kubelet.storage import exclusive, nfs
 from knarr.control.kubelet.storage.projection import objects_of_volumes, used_volumes
@@ -49,6 +50,7 @@ class PodVolumes:
         self._subject = subject
         self._services = subject.services
         self._tokens = Tokens(subject.services)
+        self._certificates = PodCertificates(subject)
         self._lock = asyncio.Lock()  # containers are prepared in parallel, and beside the updates
         self._is_due = asyncio.Event()
         self._interval_s = REFRESH_S
@@ -189,7 +191,7 @@ class PodVolumes:
         return failures
 
     async def _fetch_sources(self, pod: core.Pod, volume: core.Volume) -> Sources:
-        """Fetch the ConfigMaps, Secrets and tokens of one volume."""
+        """Fetch the ConfigMaps, Secrets, tokens and certificates of one volume."""
         client = self._services.client
         map_names, secret_names = objects_of_volumes([volume])
         fetches: list[Coroutine[Any, Any, Any]] = [
@@ -198,7 +200,14 @@ class PodVolumes:
             self._tokens.of(_with_volumes(pod, [volume])),
         ]
         maps, secrets, tokens = await gather(fetches)
-        return replace(self._sources(), config_maps=maps, secrets=secrets, tokens=tokens)
+        return replace(
+            self._sources(),
+            config_maps=maps,
+            secrets=secrets,
+            tokens=tokens,
+            trust_bundles=await fetch_trust_bundles(client, volume),
+            credentials=await self._certificates.of(pod, volume),
+        )
 
     def _sources(self) -> Sources:
         return replace(self._subject.sources(), is_running=self._is_running())

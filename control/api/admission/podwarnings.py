@@ -272,6 +272,17 @@ def _projected_paths(source: core.VolumeProjection) -> Iterator[_Path]:
         yield from (_Path(item.path.rstrip("/"), title) for item in items)
     if source.HasField("serviceAccountToken"):
         yield _Path(source.serviceAccountToken.path.rstrip("/"), "ServiceAccountToken")
+    if source.HasField("clusterTrustBundle"):
+        bundle = source.clusterTrustBundle
+        yield _Path(bundle.path.rstrip("/"), f'ClusterTrustBundle "{bundle.name or bundle.signerName}"')
+    certificate = source.podCertificate
+    for part, path in (
+        ("chain", certificate.certificateChainPath),
+        ("key", certificate.keyPath),
+        ("credential bundle", certificate.credentialBundlePath),
+    ):
+        if path:
+            yield _Path(path.rstrip("/"), f"PodCertificate {part}")
 
 
 def _overlaps(volume: str, title: str, files: list[_Path]) -> Iterator[str]:

@@ -75,7 +75,9 @@ def _projection(projection: core.VolumeProjection) -> Lines:
             return [f"{title}:\t{source.localObjectReference.name}", f"Optional:\t{_bool(source.optional)}"]
     if projection.HasField("downwardAPI"):
         return ["DownwardAPI:\ttrue"]
-    return [f"TokenExpirationSeconds:\t{projection.serviceAccountToken.expirationSeconds}"]
+    if projection.HasField("serviceAccountToken"):
+        return [f"TokenExpirationSeconds:\t{projection.serviceAccountToken.expirationSeconds}"]
+    return []
 
 
 def _bool(value: bool) -> str:

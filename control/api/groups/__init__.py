@@ -26,6 +26,7 @@ from knarr.control.api.groups import (
     resource,
     scheduling,
     storage,
+    storagemigration,
 )
 from knarr.control.api.kind import Kind
 
@@ -49,6 +50,7 @@ SERVED: tuple[Kind, ...] = (
     *events.KINDS,
     *flowcontrol.KINDS,
     *resource.KINDS,
+    *storagemigration.KINDS,
     *metrics.KINDS,
     *authorization.KINDS,
     *authentication.KINDS,

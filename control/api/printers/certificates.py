@@ -8,13 +8,18 @@ from knarr.control.api.formats.times import human_duration
 from knarr.control.api.printers.common import NONE
 
 if TYPE_CHECKING:
-    from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+    from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, PodCertificateRequest
 
 
 def request_cells(request: CertificateSigningRequest, now_s: float) -> dict[str, str]:
     """Compute the duration and condition columns for a CertificateSigningRequest."""
     duration = human_duration(request.spec.expirationSeconds) if request.spec.HasField("expirationSeconds") else NONE
     return {"REQUESTEDDURATION": duration, "CONDITION": _state(request)}
+
+
+def pod_request_cells(request: PodCertificateRequest, now_s: float) -> dict[str, str]:
+    """Compute the state column for a PodCertificateRequest."""
+    return {"STATE": next((condition.type for condition in request.status.conditions), "Pending")}
 
 
 def _state(request: CertificateSigningRequest) -> str:

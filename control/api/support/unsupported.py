@@ -55,7 +55,7 @@ LEGACY_VOLUMES = (
 FILE_OWNERS = (
     "core.ConfigMapVolumeSource.defaultUser core.DownwardAPIVolumeSource.defaultUser core.DownwardAPIVolumeFile.user "
     "core.ProjectedVolumeSource.defaultUser core.SecretVolumeSource.defaultUser core.KeyToPath.user "
-    "core.ServiceAccountTokenProjection.user"
+    "core.ServiceAccountTokenProjection.user core.ClusterTrustBundleProjection.user core.PodCertificateProjection.user"
 )
 MOUNT_OPTIONS = "volume.beta.kubernetes.io/mount-options"
 STORAGE_CLASS = "volume.beta.kubernetes.io/storage-class"
@@ -116,7 +116,6 @@ PODS = (
     Gap("core.VolumeMount.bindMountOptions", "the options would not be enforced; remove them", is_refused=True),
     Gap(" ".join(f"core.VolumeSource.{name}" for name in LEGACY_VOLUMES), f"{NO_START}; use a CSI driver"),
     Gap("core.VolumeSource.gitRepo", f"{NO_START}; clone into an emptyDir with an init container"),
-    Gap("core.VolumeProjection.clusterTrustBundle core.VolumeProjection.podCertificate", NO_START),
 )
 
 STORAGE = (

@@ -2,16 +2,16 @@
 
 from cryptography import x509
 
-from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.signers import validate_signer
 from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
 
 APPROVED = "Approved"
 DENIED = "Denied"
 FAILED = "Failed"
 USAGES = enum_of(CertificateSigningRequestSpec, "usages")
-LIFETIME_S_MIN, SIGNER_MAX = 600, 571
+LIFETIME_S_MIN = 600
 
 
 def validate_request(request: CertificateSigningRequest, errors: FieldErrors) -> None:
@@ -25,31 +25,15 @@ def validate_request(request: CertificateSigningRequest, errors: FieldErrors) ->
         errors.one_of(f"spec.usages[{index}]", usage, USAGES)
         if usage in spec.usages[:index]:
             errors.duplicate(f"spec.usages[{index}]", usage)
-    if not spec.signerName:
-        errors.required("spec.signerName")
-    elif len(spec.signerName) > SIGNER_MAX:
-        errors.too_long("spec.signerName", SIGNER_MAX)
-    else:
-        errors.invalid_for_each("spec.signerName", spec.signerName, _signer_errors(spec.signerName))
+    validate_signer(spec.signerName, "spec.signerName", errors)
+    if spec.signerName == "kubernetes.io/legacy-unknown":
+        errors.invalid("spec.signerName", spec.signerName, "the legacy signerName is not allowed via this API version")
     if spec.HasField("expirationSeconds") and spec.expirationSeconds < LIFETIME_S_MIN:
         message = f"may not specify a duration less than {LIFETIME_S_MIN} seconds (10 minutes)"
         errors.invalid("spec.expirationSeconds", spec.expirationSeconds, message)
     _validate_conditions(request, errors)
     if request.status.certificate and not _is_certificate(request.status.certificate):
         errors.invalid("status.certificate", None, "must contain one or more PEM blocks, all of type CERTIFICATE")
-
-
-def _signer_errors(name: str) -> list[str]:
-    domain, _, path = name.partition("/")
-    if name.count("/") != 1:
-        return ["must be a fully qualified domain and path of the form 'example.com/signer-name'"]
-    if name == "kubernetes.io/legacy-unknown":
-        return ["the legacy signerName is not allowed via this API version"]
-    problems = [
-        *names.dns_subdomain(domain),
-        *(problem for label in path.split(".") for problem in names.dns_subdomain(label)),
-    ]
-    return problems if "." in domain else [*problems, "should be a domain with at least two segments separated by dots"]
 
 
 def _validate_conditions(request: CertificateSigningRequest, errors: FieldErrors) -> None:

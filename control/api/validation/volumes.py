@@ -9,8 +9,8 @@ from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.serialization.fields import enum_of
 from knarr.control.api.validation.claims import validate_claim_template
-from knarr.control.api.validation.objectmeta import validate_selector
 from knarr.control.api.validation.references import IN_VOLUMES, validate_field_ref, validate_resource_ref
+from knarr.control.api.validation.signers import CERTIFICATE_PATHS, validate_bundle_source, validate_certificate_source
 from knarr.control.api.validation.volume_sources import Check, validate_driver, validate_sources
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -199,7 +199,14 @@ def _validate_projection(
     if projection.HasField("serviceAccountToken"):
         _validate_token(projection.serviceAccountToken, path, volume, errors)
     if projection.HasField("clusterTrustBundle"):
-        _validate_bundle(projection.clusterTrustBundle, f"{path}.clusterTrustBundle", errors)
+        bundle = projection.clusterTrustBundle
+        validate_bundle_source(bundle, f"{path}.clusterTrustBundle", errors)
+        _validate_path(bundle.path, f"{path}.clusterTrustBundle", errors)
+        _check_unique_path(bundle.path, bundle.path, volume, paths, errors)
+    if projection.HasField("podCertificate"):
+        validate_certificate_source(projection.podCertificate, f"{path}.podCertificate", errors)
+        for text in (getattr(projection.podCertificate, name) for name in CERTIFICATE_PATHS):
+            _check_unique_path(text, text, volume, paths, errors)
     if len(projection.ListFields()) > 1:
         errors.forbidden(path, "may not specify more than 1 volume type per source")
 
@@ -221,16 +228,6 @@ def _validate_token(token: core.ServiceAccountTokenProjection, path: str, volume
         errors.required(f"{volume}.path")
     else:
         errors.invalid_for_each(f"{volume}.path", token.path, names.file_path(token.path))
-
-
-def _validate_bundle(bundle: core.ClusterTrustBundleProjection, path: str, errors: FieldErrors) -> None:
-    if bundle.HasField("name") == bundle.HasField("signerName"):
-        if bundle.HasField("name"):
-            errors.invalid(path, None, "only one of name and signerName may be used")
-        else:
-            errors.required(path, "either name or signerName must be specified")
-    validate_selector(bundle.labelSelector, f"{path}.labelSelector", errors)
-    _validate_path(bundle.path, path, errors)
 
 
 CHECKS: dict[str, Check] = {

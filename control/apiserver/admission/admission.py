@@ -24,7 +24,13 @@ from knarr.control.api.pods import devices, priorities
 from knarr.control.api.pods.resources import amounts
 from knarr.control.api.storage import claims
 from knarr.control.apiserver.admission import opt_in, plugins, resize, warnings
-from knarr.control.apiserver.admission.certificates import admit_certificate_request, authorize_signer, restrict_subject
+from knarr.control.apiserver.admission.certificates import (
+    admit_certificate_request,
+    authorize_attester,
+    authorize_pod_signer,
+    authorize_signer,
+    restrict_subject,
+)
 from knarr.control.apiserver.admission.noderestriction import restrict_node
 from knarr.control.apiserver.auth import rbac
 from knarr.control.apiserver.auth.default_roles import ROLES
@@ -413,6 +419,8 @@ CHECKING_HOOKS: tuple[tuple[str, Hook], ...] = (
     (ALWAYS, admit_certificate_request),
     (plugins.CSR_APPROVAL, partial(authorize_signer, "approval", "approve")),
     (plugins.CSR_SIGNING, partial(authorize_signer, "status", "sign")),
+    (ALWAYS, authorize_pod_signer),
+    (plugins.BUNDLE_ATTEST, authorize_attester),
     (plugins.CSR_SUBJECT, restrict_subject),
     (plugins.EXTERNAL_IPS, opt_in.deny_external_ips),
     (plugins.NODE_FEATURES, resize.check_node_features),

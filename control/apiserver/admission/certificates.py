@@ -1,4 +1,4 @@
-"""Admission of CertificateSigningRequests: records the requester, and checks who may approve and sign.
+"""Admission of certificates.k8s.io: records who requests a certificate, and checks who may approve, sign and attest.
 
 Source: Kubernetes' reference "Certificates and Certificate Signing Requests".
 """
@@ -6,7 +6,9 @@ Source: Kubernetes' reference "Certificates and Certificate Signing Requests".
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from knarr.control.api.errors import forbidden
+from knarr.control.api import meta
+from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.errors import forbidden, invalid
 from knarr.control.api.formats import times
 from knarr.control.api.validation.certificates import APPROVED, DENIED
 from knarr.control.apiserver.auth.authorization import is_allowed
@@ -42,9 +44,42 @@ def authorize_signer(subresource: str, verb: str, request: Request, feed: Feed) 
     """Reject a change to a CSR's ``subresource`` unless the user has the permission ``verb`` on the CSR's signer."""
     if (request.kind.native, request.subresource) != ("CertificateSigningRequest", subresource):
         return
-    if request.obj.status != request.old.status and not _is_authorized(verb, request, feed):
-        signer = request.obj.spec.signerName
+    signer = request.old.spec.signerName
+    if request.obj.status != request.old.status and not _is_authorized(verb, signer, request, feed):
         raise forbidden(request.kind, request.name, f'user not permitted to {verb} requests with signerName "{signer}"')
+
+
+def authorize_pod_signer(request: Request, feed: Feed) -> None:
+    """Reject an answer to a PodCertificateRequest unless the user has the permission ``sign`` on its signer."""
+    if (request.kind.native, request.subresource) != ("PodCertificateRequest", "status"):
+        return
+    signer = request.old.spec.signerName
+    if request.obj.status != request.old.status and not _is_authorized("sign", signer, request, feed):
+        errors = FieldErrors()
+        errors.forbidden(
+            "spec.signerName", f'User "{request.user.name}" is not permitted to "sign" for signer "{signer}"'
+        )
+        raise invalid(request.kind, request.name, errors.causes)
+
+
+def authorize_attester(request: Request, feed: Feed) -> None:
+    """Reject a write to a signer's ClusterTrustBundle unless the user has the permission ``attest`` on the signer."""
+    if request.kind.native != "ClusterTrustBundle" or request.obj is None or not request.obj.spec.signerName:
+        return
+    if request.old is not None and _differs_only_for_collector(request.obj, request.old):
+        return
+    signer = request.obj.spec.signerName
+    if not _is_authorized("attest", signer, request, feed):
+        raise forbidden(request.kind, request.name, f'user not permitted to attest for signerName "{signer}"')
+
+
+def _differs_only_for_collector(new: meta.ApiObject, old: meta.ApiObject) -> bool:
+    """Whether an update changes at most the metadata that the garbage collector writes."""
+    new, old = meta.copy_of(new), meta.copy_of(old)
+    for name in ("ownerReferences", "finalizers", "managedFields"):
+        new.metadata.ClearField(name)
+        old.metadata.ClearField(name)
+    return meta.equal(new, old)
 
 
 def _record_user(obj: CertificateSigningRequest, user: User) -> None:
@@ -84,9 +119,8 @@ def _set_times(new: CertificateSigningRequest, old: CertificateSigningRequest) -
             condition.lastTransitionTime.CopyFrom(times.now() if is_new else before[condition.type].lastTransitionTime)
 
 
-def _is_authorized(verb: str, request: Request, feed: Feed) -> bool:
-    """Whether the user has the permission ``verb`` on the CSR's signer, or on all signers in the signer's domain."""
-    signer = request.old.spec.signerName if request.old is not None else ""
+def _is_authorized(verb: str, signer: str, request: Request, feed: Feed) -> bool:
+    """Whether the user has the permission ``verb`` on the signer, or on all signers in the signer's domain."""
     names = (signer, f"{signer.partition('/')[0]}/*")
     group = request.kind.group
     return any(is_allowed(request.user, Attributes(verb, "signers", group, "", name), feed) for name in names)

@@ -27,6 +27,8 @@ from knarr.protos.k8s.core_v1_pb2 import Pod
 NODES = by_name("nodes")
 CLAIMS = by_name("persistentvolumeclaims")
 DRIVERS = by_name("csidrivers")
+PODS = by_name("pods")
+ACCOUNTS = by_name("serviceaccounts")
 
 OWN_LABELS = frozenset(
     {
@@ -118,6 +120,9 @@ def _mirror(node: str, pod: Pod, feed: Feed) -> Iterator[str]:
     referenced += ["tokens"] if audiences_in(pod) else []
     referenced += ["resourceclaims"] if pod.spec.resourceClaims else []
     referenced += ["csidrivers"] if any(source.HasField("csi") for source in sources) else []
+    parts = [part for source in sources for part in source.projected.sources]
+    referenced += ["clustertrustbundles"] if any(part.HasField("clusterTrustBundle") for part in parts) else []
+    referenced += ["podcertificates"] if any(part.HasField("podCertificate") for part in parts) else []
     if referenced:
         yield f"can not create pods that reference {referenced[0]}"
 
@@ -171,6 +176,31 @@ def _certificate_request(node: str, request: Request, feed: Feed) -> Iterator[st
         yield f"can only create a node CSR with CN={request.user.name}"
 
 
+def _pod_certificate_request(node: str, request: Request, feed: Feed) -> Iterator[str]:
+    """Yield the reasons to reject a PodCertificateRequest. Signers rely on the identities that are checked here."""
+    if request.verb != "create":
+        yield "may only create PodCertificateRequests"
+        return
+    spec = request.obj.spec
+    pod = feed.cache(PODS).get(key_of(PODS, request.namespace, spec.podName))
+    if pod is None or (spec.nodeName, pod.spec.nodeName) != (node, node) or is_mirror(pod):
+        yield "may request certificates only for pods that are bound to it, and not for mirror pods"
+        return
+    if spec.serviceAccountName != pod.spec.serviceAccountName:
+        yield f'may request certificates only for the pod\'s service account "{pod.spec.serviceAccountName}"'
+    for kind, name, uid in (
+        (PODS, spec.podName, spec.podUID),
+        (ACCOUNTS, spec.serviceAccountName, spec.serviceAccountUID),
+        (NODES, node, spec.nodeUID),
+    ):
+        current = feed.cache(kind).get(key_of(kind, request.namespace, name))
+        if current is None or current.metadata.uid != uid:
+            yield f'named the UID "{uid}", which is not that of {kind.singular} "{name}"'
+    parts = (part for volume in pod.spec.volumes for part in volume.volumeSource.projected.sources)
+    if spec.signerName not in {part.podCertificate.signerName for part in parts if part.HasField("podCertificate")}:
+        yield f'may not request a certificate of signer "{spec.signerName}", because no volume of the pod asks for it'
+
+
 CHECKS: dict[str, Callable[[str, Request, Feed], Iterator[str]]] = {
     "Node": _node,
     "Pod": _pod,
@@ -180,6 +210,7 @@ CHECKS: dict[str, Callable[[str, Request, Feed], Iterator[str]]] = {
     "PersistentVolume": _volume,
     "ResourceSlice": _slice,
     "CertificateSigningRequest": _certificate_request,
+    "PodCertificateRequest": _pod_certificate_request,
 }
 """For each kind, a function that yields reasons to reject a write. Only the first reason is used."""
 

@@ -56,6 +56,7 @@ WITHOUT_GENERATION = frozenset(
         "CSIDriver",
         "CSINode",
         "CertificateSigningRequest",
+        "ClusterTrustBundle",
         "HorizontalPodAutoscaler",
         "IPAddress",
         "Lease",
@@ -64,11 +65,13 @@ WITHOUT_GENERATION = frozenset(
         "Node",
         "PersistentVolume",
         "PersistentVolumeClaim",
+        "PodCertificateRequest",
         "ResourceClaim",
         "ResourceClaimTemplate",
         "ResourceQuota",
         "Service",
         "ServiceCIDR",
+        "StorageVersionMigration",
         "VolumeAttachment",
     ]
 )
@@ -197,6 +200,11 @@ def copy_metadata(new: ObjectMeta, source: ObjectMeta, fields: Iterable[str] = S
         new.ClearField(name)
         values = getattr(source, name)
         (getattr(new, name).update if isinstance(values, Mapping) else getattr(new, name).extend)(values)
+
+
+def keep_metadata(new: Any, old: Any, now: Time) -> None:
+    """Discard what a status update has changed in the labels, annotations, finalizers and owners."""
+    copy_metadata(new.metadata, old.metadata)
 
 
 def prepare_finalize_update(new: Namespace, old: Namespace) -> None:

@@ -28,6 +28,7 @@ EVERY_NODE = (
     *REVIEWS,
     rule("create", "authorization.k8s.io", "localsubjectaccessreviews"),
     rule(f"create {READ}", "certificates.k8s.io", "certificatesigningrequests"),
+    rule(READ, "certificates.k8s.io", "clustertrustbundles"),
     rule(READ, "storage.k8s.io", "csidrivers"),
     rule("get", "storage.k8s.io", "storageclasses"),
     rule(READ, "node.k8s.io", "runtimeclasses"),
@@ -36,6 +37,7 @@ EVERY_NODE = (
     rule("update patch", "", "nodes/status pods/status"),
     rule("create delete", "", "pods persistentvolumes"),
     rule("create", "", "pods/eviction"),
+    rule("create", "certificates.k8s.io", "podcertificaterequests"),
     rule("create", "resource.k8s.io", "resourceslices"),
     rule("create", "storage.k8s.io", "csinodes"),
 )
@@ -171,6 +173,12 @@ def _slice(node: str, request: Attributes, feed: Feed) -> bool:
     return request.verb in CHANGES and _is_on_node(node, request, feed)
 
 
+def _pod_certificate_request(node: str, request: Attributes, feed: Feed) -> bool:
+    if request.verb in LISTS:
+        return _selects(node, request)
+    return request.verb == "get" and _is_on_node(node, request, feed)
+
+
 Check = Callable[[str, Attributes, Feed], bool]
 
 
@@ -187,6 +195,7 @@ CHECKS: dict[tuple[str, str], Check] = {
     ("", "persistentvolumeclaims"): _claim,
     ("", "persistentvolumeclaims/status"): _for_verbs("update patch", _is_referenced),
     ("", "persistentvolumes"): _volume,
+    ("certificates.k8s.io", "podcertificaterequests"): _pod_certificate_request,
     ("coordination.k8s.io", "leases"): _lease,
     ("resource.k8s.io", "resourceclaims"): _for_verbs("get", _is_referenced),
     ("resource.k8s.io", "resourceslices"): _slice,

@@ -267,7 +267,7 @@ class Writer(Reader):
                     return result
                 old = await self._read(kind, namespace, name)
                 is_current = True
-                if old.revision == tried_revision:
+                if old.revision == tried_revision and not old.is_stale:
                     return result
         raise errors.conflict(kind, name, errors.MODIFIED)
 

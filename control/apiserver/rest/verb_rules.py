@@ -18,6 +18,7 @@ CREATED_BY_PUT = {
 ONLY_CONDITIONAL_UPDATES = (
     *("APIService", "CSIDriver", "CSINode", "CSIStorageCapacity", "CustomResourceDefinition", "Lease"),
     *("PodDisruptionBudget", "RuntimeClass", "VolumeAttachment"),
+    *("ClusterTrustBundle", "PodCertificateRequest", "StorageVersionMigration"),
 )
 
 

@@ -110,19 +110,24 @@ def decode(kind: Kind, kv: KeyValue, encryptor: Encryptor = NO_ENCRYPTION) -> St
     """Decode the object in an etcd key-value pair. Raises codec.DecodeError if the value is not a valid object."""
     key = kv.key.decode()
     value, is_stale = encryptor.open(kind, key, kv.value)
-    obj = from_envelope(value, kind.message) if value.startswith(MAGIC) else _from_json(kind, value)
+    if value.startswith(MAGIC):
+        obj = from_envelope(value, kind.message)
+    else:
+        data = parse_json(value)
+        if kind.custom and isinstance(data, dict):
+            is_stale = is_stale or data.get("apiVersion") != f"{kind.group}/{kind.custom.storage}"
+        obj = _from_json(kind, data)
     if not isinstance(obj, kind.message) and not (kind.custom and type(obj) in kind.custom.versions.values()):
         raise DecodeError([("kind", f"{key} holds a {obj.DESCRIPTOR.full_name}, not a {kind.kind}")])
     obj.metadata.resourceVersion = str(kv.mod_revision)
     return Stored(key, obj, kv.mod_revision, is_stale, kv.create_revision)
 
 
-def _from_json(kind: Kind, value: bytes) -> Any:
+def _from_json(kind: Kind, data: Any) -> Any:
     """Decode a stored JSON object, applying the schema of the requested version.
 
     If the kind has a conversion webhook, the object is returned unconverted in its stored version.
     """
-    data = parse_json(value)
     if kind.custom and isinstance(data, dict):
         stored_as = kind.custom.versions.get(str(data.get("apiVersion")), kind.message)
         if stored_as is not kind.message:

@@ -1,22 +1,27 @@
-"""The CSR cleaner: deletes old certificate signing requests. ``expires_at`` is pure.
+"""The cleaners that delete old requests for certificates. ``expires_at`` is pure.
 
 Source: Kubernetes' reference "Certificates and Certificate Signing Requests", lifecycle.
 """
 
 import logging
+from typing import Any
 
 from knarr.control.client import errors
 from knarr.control.controllers.controller import Controller, Environment
-from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
+from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, PodCertificateRequest
 
 log = logging.getLogger(__name__)
 
 DECIDED_S, PENDING_S = 3600, 24 * 3600
 """The seconds for which a CSR is kept once it is signed or refused, and while it waits for an approver or a signer."""
+POD_REQUEST_S = 15 * 60
+"""The seconds for which a PodCertificateRequest is kept. If it got no answer, the node then makes a new one."""
 
 
-def expires_at(request: CertificateSigningRequest) -> int:
+def expires_at(request: CertificateSigningRequest | PodCertificateRequest) -> int:
     """When a request may be deleted, as Unix time."""
+    if isinstance(request, PodCertificateRequest):
+        return request.metadata.creationTimestamp.seconds + POD_REQUEST_S
     decided = [condition.lastUpdateTime.seconds for condition in request.status.conditions]
     if not decided:
         return request.metadata.creationTimestamp.seconds + PENDING_S
@@ -29,10 +34,11 @@ class CSRCleanerController(Controller):
 
     name = "request-gc"
     workers = 1
+    kind: type[Any] = CertificateSigningRequest
 
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
-        self._requests = env.informer(CertificateSigningRequest)
+        self._requests = env.informer(self.kind)
         self._requests.add_handler(self.enqueue_object)
 
     async def sync(self, key: str) -> None:
@@ -46,7 +52,16 @@ class CSRCleanerController(Controller):
             return
         version = request.metadata.resourceVersion  # it may have been approved or replaced since it was cached
         try:
-            await self.client.delete(CertificateSigningRequest, request.metadata.name, resource_version=version)
-            log.info("deleted an old certificate signing request", extra={"request": request.metadata.name})
+            await self.client.delete(
+                self.kind, request.metadata.name, request.metadata.namespace, resource_version=version
+            )
+            log.info("deleted an old request for a certificate", extra={"request": key})
         except errors.NotFound:
             return
+
+
+class PodRequestCleanerController(CSRCleanerController):
+    """Deletes old PodCertificateRequests."""
+
+    name = "pod-request-gc"
+    kind = PodCertificateRequest

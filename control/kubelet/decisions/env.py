@@ -30,6 +30,14 @@ class ConfigError(Exception):
     """The pod's spec refers to something that does not exist. A retry may succeed (CreateContainerConfigError)."""
 
 
+@dataclass(frozen=True)
+class Credential:
+    """A pod's private key and its certificate chain, both as PEM."""
+
+    key: bytes = field(repr=False)
+    chain: bytes
+
+
 @dataclass
 class Sources:
     """The API objects and node data that a pod's environment and volumes are built from. Missing objects are None."""
@@ -39,6 +47,10 @@ class Sources:
     claimed: Mapping[str, core.PersistentVolume | None] = field(default_factory=dict)
     """The PersistentVolume of each claim, by claim name. An unbound claim maps to None."""
     tokens: Mapping[TokenKey, str] = field(default_factory=dict)
+    trust_bundles: Mapping[int, bytes] = field(default_factory=dict)
+    """The PEM of one volume's clusterTrustBundle sources, by the index of the source."""
+    credentials: Mapping[int, Credential] = field(default_factory=dict)
+    """The content of one volume's podCertificate sources, by the index of the source."""
     services: Iterable[core.Service] = ()
     host_ip: str = ""
     node_name: str = ""

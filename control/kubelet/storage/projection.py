@@ -4,7 +4,7 @@ The error messages match Kubernetes' ``FailedMount`` events. This module is pure
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 from posixpath import normpath
 
@@ -26,7 +26,7 @@ class File:
     """One file of a volume."""
 
     path: str
-    content: bytes
+    content: bytes = field(repr=False)
     mode: int
     owner: int = -1
     """The user ID of the file's owner, or -1 for root."""
@@ -119,7 +119,7 @@ def _downward(pod: core.Pod, items: Iterable[core.DownwardAPIVolumeFile], mode: 
 def _projected_files(pod: core.Pod, projected: core.ProjectedVolumeSource, sources: Sources) -> list[File]:
     mode = _mode(projected)
     files: list[File] = []
-    for source in projected.sources:
+    for index, source in enumerate(projected.sources):
         if source.HasField("configMap"):
             name = source.configMap.localObjectReference.name
             optional = source.configMap.optional
@@ -137,14 +137,30 @@ def _projected_files(pod: core.Pod, projected: core.ProjectedVolumeSource, sourc
         elif source.HasField("serviceAccountToken"):
             token = source.serviceAccountToken
             content = sources.tokens[token.audience, token.expirationSeconds].encode()
-            # With keep-id, the same user has another ID on the node.
-            user = -1 if sources.keeps_id and may_be_mapped(pod) else _user(pod)
-            is_private = user >= 0 or group_of(pod) is not None
-            files.append(File(_require_relative(token.path), content, 0o600 if is_private else mode, user))
+            files.append(_private_file(pod, token.path, content, mode, sources))
+        elif source.HasField("clusterTrustBundle"):
+            files.append(
+                _private_file(pod, source.clusterTrustBundle.path, sources.trust_bundles[index], mode, sources)
+            )
+        elif source.HasField("podCertificate"):
+            credential = sources.credentials[index]
+            contents = (
+                (source.podCertificate.credentialBundlePath, credential.key + credential.chain),
+                (source.podCertificate.keyPath, credential.key),
+                (source.podCertificate.certificateChainPath, credential.chain),
+            )
+            files += [_private_file(pod, path, content, mode, sources) for path, content in contents if path]
         elif source.ListFields():
             kind = source.ListFields()[0][0].name
             raise ConfigError(f"projected volume source {kind} is not supported by this kubelet")
     return files
+
+
+def _private_file(pod: core.Pod, path: str, content: bytes, mode: int, sources: Sources) -> File:
+    """Return a file that only the pod's user or fsGroup can read. If the pod sets neither, the file gets ``mode``."""
+    user = -1 if sources.keeps_id and may_be_mapped(pod) else _user(pod)  # keep-id maps the user to another ID
+    is_private = user >= 0 or group_of(pod) is not None
+    return File(_require_relative(path), content, 0o600 if is_private else mode, user)
 
 
 def _user(pod: core.Pod) -> int:

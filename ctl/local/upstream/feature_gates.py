@@ -28,8 +28,8 @@ UserNamespacesSupport
 """
 """The feature gates whose behavior knarr's kubelet always provides."""
 MISSING = {
-    "ClusterTrustBundleProjection": "a pod with a clusterTrustBundle volume does not start",
-    "PodCertificateRequest": "a pod with a podCertificate volume does not start",
+    "ClusterTrustBundleProjection": "before Kubernetes 1.37, a pod with a clusterTrustBundle volume does not start",
+    "PodCertificateRequest": "before Kubernetes 1.37, a pod with a podCertificate volume does not start",
     "GitRepoVolumeDriver": "a pod with a gitRepo volume does not start",
     "CrossNamespaceVolumeDataSource": "the default storage class clones only claims in the same namespace",
     "DRAExtendedResource": "containers do not get devices that they request as extended resources",

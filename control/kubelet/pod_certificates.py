@@ -1,0 +1,145 @@
+"""The keys and certificates of a pod's podCertificate volumes, renewed at the time that their signer sets.
+
+A private key exists only in this process and in the volume's tmpfs. After a restart, the kubelet therefore requests new
+certificates, and the volume keeps its files until they are issued.
+"""
+
+import asyncio
+from dataclasses import dataclass, field
+
+from knarr.control.api import meta
+from knarr.control.api.security.pem import join_certificates
+from knarr.control.client import errors
+from knarr.control.kubelet.authorizer_lag import when_authorized
+from knarr.control.kubelet.decisions.env import ConfigError, Credential
+from knarr.control.kubelet.shared_state import PodState
+from knarr.protos.k8s import core_v1_pb2 as core
+from knarr.protos.k8s.certificates_v1_pb2 import PodCertificateRequest
+
+ANSWER_DELAYS_S = (0.05, 0.15, 0.3, 0.5, 1.0)
+"""The pauses between the first looks at a new request. A later answer is found when the volume is set up again."""
+
+
+@dataclass
+class _Slot:
+    """The state of one podCertificate source."""
+
+    credential: Credential | None = None
+    refresh_at: float = 0.0
+    expires_at: float = 0.0
+    request_name: str = ""
+    """The request that waits for its answer, if any. ``next_key`` is its private key."""
+    next_key: bytes = field(default=b"", repr=False)
+    refusal: str = ""
+    """Why the signer has denied a request or failed. As in Kubernetes, this is final for the pod."""
+
+
+class PodCertificates:
+    """Requests, holds and renews the certificates of one pod."""
+
+    def __init__(self, subject: PodState) -> None:
+        self._subject = subject
+        self._services = subject.services
+        self._slots: dict[tuple[str, int], _Slot] = {}
+
+    async def of(self, pod: core.Pod, volume: core.Volume) -> dict[int, Credential]:
+        """Return a volume's credentials by the index of their source. Raises ConfigError if one is not issued yet."""
+        credentials = {}
+        problems = []
+        for index, source in enumerate(volume.volumeSource.projected.sources):
+            if not source.HasField("podCertificate"):
+                continue
+            slot = self._slots.setdefault((volume.name, index), _Slot())
+            try:
+                if self._services.now() >= slot.refresh_at:
+                    await self._renew(pod, source.podCertificate, slot)
+            except (ConfigError, errors.ApiError) as err:
+                if slot.credential is None:
+                    problems.append(str(err))
+                else:  # the volume's other files must still be updated
+                    is_expired = self._services.now() >= slot.expires_at
+                    reason = "CertificateExpired" if is_expired else "CertificateOverdueForRefresh"
+                    self._subject.event("Warning", reason, f'volume "{volume.name}" keeps its old certificate: {err}')
+            if slot.credential is not None:
+                credentials[index] = slot.credential
+        if problems:
+            raise ConfigError("; ".join(problems))
+        return credentials
+
+    async def _renew(self, pod: core.Pod, source: core.PodCertificateProjection, slot: _Slot) -> None:
+        """Put a new credential into ``slot``. Raises ConfigError or ApiError if there is none yet."""
+        if slot.refusal:
+            raise ConfigError(slot.refusal)
+        request = await self._find(pod, slot.request_name) if slot.request_name else None
+        if request is None:  # requests are deleted after a while, even without an answer
+            key, stub = await asyncio.to_thread(generate_key, source.keyType)
+            request = await when_authorized(lambda: self._create(pod, source, stub))
+            slot.request_name = request.metadata.name
+            slot.next_key = key
+            for delay_s in ANSWER_DELAYS_S:
+                if not request.status.conditions:
+                    await asyncio.sleep(delay_s)
+                    request = await self._find(pod, slot.request_name) or request
+        status = request.status
+        if not status.conditions:
+            raise ConfigError(f"the signer {source.signerName} has not answered the pod's PodCertificateRequest yet")
+        answer = status.conditions[0]
+        if answer.type != "Issued":
+            slot.refusal = f"the signer {source.signerName} answered {answer.type} ({answer.reason}): {answer.message}"
+            raise ConfigError(slot.refusal)
+        slot.credential = Credential(slot.next_key, join_certificates([status.certificateChain]))
+        slot.refresh_at = status.beginRefreshAt.seconds
+        slot.expires_at = status.notAfter.seconds
+        slot.request_name = ""
+
+    async def _find(self, pod: core.Pod, name: str) -> PodCertificateRequest | None:
+        # A get would be answered with Forbidden if the request is gone.
+        fields = f"spec.nodeName={pod.spec.nodeName},metadata.name={name}"
+        page = await self._services.client.list(PodCertificateRequest, pod.metadata.namespace, field_selector=fields)
+        return next(iter(page.items), None)
+
+    async def _create(self, pod: core.Pod, source: core.PodCertificateProjection, stub: bytes) -> PodCertificateRequest:
+        client = self._services.client
+        account = await client.get(core.ServiceAccount, pod.spec.serviceAccountName, pod.metadata.namespace)
+        node = await client.get(core.Node, pod.spec.nodeName)
+        owner = meta.owner_reference(pod, controller=False)
+        owner.ClearField("blockOwnerDeletion")  # it would need a permission that nodes do not have
+        request = PodCertificateRequest(
+            metadata={"generateName": "req-", "namespace": pod.metadata.namespace, "ownerReferences": [owner]},
+            spec={
+                "signerName": source.signerName,
+                "podName": pod.metadata.name,
+                "podUID": pod.metadata.uid,
+                "serviceAccountName": account.metadata.name,
+                "serviceAccountUID": account.metadata.uid,
+                "nodeName": node.metadata.name,
+                "nodeUID": node.metadata.uid,
+                "stubPKCS10Request": stub,
+                "unverifiedUserAnnotations": source.userAnnotations,
+            },
+        )
+        if source.HasField("maxExpirationSeconds"):
+            request.spec.maxExpirationSeconds = source.maxExpirationSeconds
+        return await client.create(request)
+
+
+def generate_key(key_type: str) -> tuple[bytes, bytes]:
+    """Return a new private key as PKCS #8 PEM, and an empty PKCS #10 request that it has signed. Raises ConfigError."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes
+    from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+    curves = {"ECDSAP256": ec.SECP256R1(), "ECDSAP384": ec.SECP384R1(), "ECDSAP521": ec.SECP521R1()}
+    key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey
+    if key_type in curves:
+        key = ec.generate_private_key(curves[key_type])
+    elif key_type in ("RSA3072", "RSA4096"):
+        key = rsa.generate_private_key(65537, int(key_type.removeprefix("RSA")))
+    elif key_type == "ED25519":
+        key = ed25519.Ed25519PrivateKey.generate()
+    else:
+        raise ConfigError(f"podCertificate: the keyType {key_type!r} is not supported: use one such as ECDSAP256")
+    builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+    stub = builder.sign(key, None if key_type == "ED25519" else hashes.SHA256())
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), stub.public_bytes(Encoding.DER)
