@@ -24,13 +24,15 @@ _FAULTS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.S
 class _Operation:
     """A handler that makes a thread execute calls, with the registers that the thread gets back afterwards."""
 
-    __slots__ = ("instruction", "is_inside", "mask", "registers", "steps")
+    __slots__ = ("instruction", "is_inside", "mask", "number", "registers", "steps")
 
     def __init__(self, steps: Steps, registers: ptrace.Registers, is_inside: bool = True) -> None:
         self.steps = steps
         self.registers = registers
         self.is_inside = is_inside
         """Whether the thread's next stop is at the end of a call, instead of at the start."""
+        self.number: int | None = None
+        """The number of the call that the thread is about to make, unless that is the handler's first."""
         self.mask: int | None = None
         """The thread's signal mask. Between two calls, no handler of the program may run."""
         self.instruction: int | None = None
@@ -143,6 +145,9 @@ class Tracer(shared.Tracer):
         if operation.is_inside:
             return self._advance(thread, operation, ptrace.Registers(tid).result)
         operation.is_inside = True
+        if self._stops_at_entry and operation.number is not None:
+            # gVisor patches the program's instruction, which then always makes the call that it has made first.
+            ptrace.Registers(tid).replace_call(operation.number, ())
         if operation.mask is not None and operation.instruction is None:
             ptrace.swap_signal_mask(tid, operation.mask)
             operation.mask = None
@@ -163,9 +168,10 @@ class Tracer(shared.Tracer):
                     os.kill(tid, signal.SIGKILL)
         else:
             operation.is_inside = False
+            operation.number = _NUMBERS[name]  # type: ignore[index]
             if operation.mask is None:
                 operation.mask = ptrace.swap_signal_mask(tid, ptrace.ALL_SIGNALS)
-            return operation.registers.make_call(_NUMBERS[name], args, is_loading)  # type: ignore[index, arg-type]
+            return operation.registers.make_call(operation.number, args, is_loading)  # type: ignore[arg-type]
         del self._operations[tid]
         thread.scratch.release()
         if operation.instruction is not None:
