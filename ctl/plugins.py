@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
@@ -34,11 +35,16 @@ def find_plugin(words: Sequence[str]) -> list[str]:
 
 def exec_plugin(command: Sequence[str]) -> None:
     """Replace this process with a kubectl plugin. ``$KUBECONFIG`` defaults to the local cluster's kubeconfig."""
+    from pathlib import Path
+
     kubeconfig = os.fspath(Context(state_dir=os.environ.get("KNARR_STATE_DIR")).layout.kubeconfig)
     environment = {"KUBECONFIG": kubeconfig} if os.access(kubeconfig, os.R_OK) else {}
     if not environment and os.environ.get("KNARR_STATE_DIR") and not os.environ.get("KUBECONFIG"):
         cli.echo(f"Warning: cannot read {kubeconfig}, so the plugin uses kubectl's current context", err=True)
-    os.execve(command[0], [*command], {**environment, **os.environ})
+    environment |= os.environ
+    if os.access(sys.argv[0], os.X_OK):  # it is not executable after ``python -m``
+        environment["KUBECTL_PATH"] = str(Path(sys.argv[0]).absolute())
+    os.execve(command[0], [*command], environment)
 
 
 @cli.command("list")

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from knarr.concurrency.cpu_budget import check_budget
+from knarr.control.api.formats import times
 from knarr.control.api.kind import Kind, load
 from knarr.control.api.kinds import by_message
 from knarr.control.api.pods.pull_policy import pull_policy
@@ -267,6 +268,9 @@ def default_stateful_set(obj: StatefulSet) -> None:
         spec.updateStrategy.rollingUpdate.SetInParent()
     if spec.updateStrategy.type == "RollingUpdate" and spec.updateStrategy.HasField("rollingUpdate"):
         _set_if_absent(spec.updateStrategy.rollingUpdate, partition=0)
+        if not spec.updateStrategy.rollingUpdate.HasField("maxUnavailable"):
+            spec.updateStrategy.rollingUpdate.maxUnavailable.type = 0
+            spec.updateStrategy.rollingUpdate.maxUnavailable.intVal = 1
     _set_if_empty(spec.persistentVolumeClaimRetentionPolicy, whenDeleted="Retain", whenScaled="Retain")
     for claim in spec.volumeClaimTemplates:
         default_claim(claim)
@@ -388,12 +392,18 @@ def default_storage_class(storage_class: StorageClass) -> None:
 
 def default_storage_driver(driver: CSIDriver) -> None:
     """Fill in the defaults of a CSIDriver."""
-    off = ("podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount")
+    off = ("podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount", "preventPodSchedulingIfMissing")
     _set_if_absent(
         driver.spec, attachRequired=True, fsGroupPolicy="ReadWriteOnceWithFSType", **dict.fromkeys(off, False)
     )
     if not driver.spec.volumeLifecycleModes:
         driver.spec.volumeLifecycleModes.append("Persistent")
+
+
+def default_taint_rule(rule: resource.DeviceTaintRule) -> None:
+    """Record when the taint of a DeviceTaintRule was added."""
+    if not rule.spec.taint.HasField("timeAdded"):
+        rule.spec.taint.timeAdded.CopyFrom(times.now())
 
 
 def default_resource_claim(claim: resource.ResourceClaim) -> None:

@@ -74,6 +74,7 @@ POD_CERTIFICATE_REQUEST: Fields = {
 RESOURCE_SLICE: Fields = {
     "spec.nodeName": lambda resource_slice: resource_slice.spec.nodeName,
     "spec.driver": lambda resource_slice: resource_slice.spec.driver,
+    "spec.pool.name": lambda resource_slice: resource_slice.spec.pool.name,
 }
 JOB: Fields = {"status.successful": lambda job: str(job.status.succeeded)}
 

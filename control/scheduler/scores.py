@@ -19,7 +19,7 @@ MAX = 100
 IMAGE_BYTES_MIN = 23 << 20
 """The size up to which a pod's images earn a node no points."""
 IMAGE_BYTES_MAX = 1000 << 20
-"""The size per container at which a pod's images earn a node all points."""
+"""The size per container and image volume at which a pod's images earn a node all points."""
 Score = Callable[[core.Pod, PodRecord, Sequence[NodeInfo]], list[int]]
 """A function that scores all candidate nodes at once, because some scores are relative to the best node."""
 
@@ -86,7 +86,8 @@ def image_locality(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) 
     """
     if not record.image_shares:
         return [0] * len(nodes)
-    most = IMAGE_BYTES_MAX * (len(pod.spec.initContainers) + len(pod.spec.containers))
+    image_volumes = sum(volume.volumeSource.HasField("image") for volume in pod.spec.volumes)
+    most = IMAGE_BYTES_MAX * (len(pod.spec.initContainers) + len(pod.spec.containers) + image_volumes)
     sizes = (sum(int(info.images.get(image, 0) * share) for image, share in record.image_shares) for info in nodes)
     return [MAX * max(min(size, most) - IMAGE_BYTES_MIN, 0) // (most - IMAGE_BYTES_MIN) for size in sizes]
 

@@ -27,7 +27,7 @@ class Leniency(Enum):
     )
     MAX_UNAVAILABLE = (
         "knarr applies maxUnavailable of a StatefulSet",
-        "Kubernetes drops the field by default",
+        "Kubernetes before 1.37 drops the field by default",
         "enable the feature gate MaxUnavailableStatefulSet there",
     )
     ADOPTED_DAEMON_POD = (

@@ -7,6 +7,7 @@ This module is pure (it does no I/O).
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any, NamedTuple
 
 from knarr.control.api.checks.field_errors import FieldErrors
@@ -26,12 +27,14 @@ DEFAULT_CAPABILITIES = frozenset(
         *("SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT"),
     ]
 )
+SYSCTLS_SINCE_37 = ("net.ipv4.tcp_slow_start_after_idle", "net.ipv4.tcp_notsent_lowat")
 SAFE_SYSCTLS = frozenset(
     [
         *("kernel.shm_rmid_forced", "net.ipv4.ip_local_port_range", "net.ipv4.ip_unprivileged_port_start"),
         *("net.ipv4.tcp_syncookies", "net.ipv4.ping_group_range", "net.ipv4.ip_local_reserved_ports"),
         *("net.ipv4.tcp_keepalive_time", "net.ipv4.tcp_fin_timeout", "net.ipv4.tcp_keepalive_intvl"),
         *("net.ipv4.tcp_keepalive_probes", "net.ipv4.tcp_rmem", "net.ipv4.tcp_wmem"),
+        *SYSCTLS_SINCE_37,
     ]
 )
 SAFE_SELINUX = ("", "container_t", "container_init_t", "container_kvm_t", "container_engine_t")
@@ -86,6 +89,8 @@ def violations(spec: core.PodSpec, standard: Standard, annotations: Mapping[str,
     waived = [_capabilities] if standard.level == "restricted" else []  # the restricted check supersedes it
     if not standard.is_since(34):
         waived.append(_probe_hosts)
+    if not standard.is_since(37):
+        checks[checks.index(_sysctls)] = partial(_sysctls, safe=SAFE_SYSCTLS.difference(SYSCTLS_SINCE_37))
     if spec.HasField("hostUsers") and not spec.hostUsers and standard.is_since(35):  # its root is not the node's
         waived += [_non_root, _root_user] if standard.level == "restricted" else [_proc_mount]
     containers = containers_of(spec)
@@ -204,8 +209,8 @@ def _selinux(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
         yield f"seLinuxOptions ({'; '.join(dict.fromkeys(types))})"
 
 
-def _sysctls(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
-    if bad := [sysctl.name for sysctl in spec.securityContext.sysctls if sysctl.name not in SAFE_SYSCTLS]:
+def _sysctls(spec: core.PodSpec, containers: Containers, safe: frozenset[str] = SAFE_SYSCTLS) -> Iterator[str]:
+    if bad := [sysctl.name for sysctl in spec.securityContext.sysctls if sysctl.name not in safe]:
         yield f"forbidden sysctls ({', '.join(bad)})"
 
 

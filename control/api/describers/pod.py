@@ -172,7 +172,7 @@ def probe(spec: core.Probe) -> str:
         action = f"grpc <pod>:{handler.grpc.port} {handler.grpc.service}".rstrip()
     return (
         f"{action} delay={spec.initialDelaySeconds}s timeout={spec.timeoutSeconds}s period={spec.periodSeconds}s "
-        f"#success={spec.successThreshold} #failure={spec.failureThreshold}"
+        f"successThreshold={spec.successThreshold} failureThreshold={spec.failureThreshold}"
     )
 
 

@@ -3,7 +3,6 @@
 This module is pure (it does no I/O).
 """
 
-from knarr.control.api.groups import metrics
 from knarr.control.api.groups.newer_release import BASE, FIELDS, KINDS, RELEASE
 
 _IS_NEW = f"is new in Kubernetes {RELEASE}, and knarr implements {BASE}"
@@ -22,10 +21,7 @@ def newer_kind_hint(name: str) -> str:
     word, _, qualifier = name.lower().partition(".")
     for api_version, kinds in KINDS.items():
         group, _, version = api_version.rpartition("/")
-        if group == metrics.GROUP.name:  # knarr serves this group itself, with either control plane
-            if qualifier == f"{version}.{group}":
-                return f"{api_version} {_IS_NEW}. Use {group}/{metrics.GROUP.version}, even with --kubernetes"
-        elif qualifier in ("", group, f"{version}.{group}"):
+        if qualifier in ("", group, f"{version}.{group}"):
             for kind in kinds:
                 if word in _spellings(kind.lower()):
                     return f"the stable version of {kind} {_IS_NEW}. Use {_CLUSTER}"

@@ -12,6 +12,18 @@ KINDS = (
         validation="knarr.control.api.validation.devices:validate_class",
     ),
     GROUP.kind(
+        "DeviceTaintRule",
+        "devicetaintrules",
+        namespaced=False,
+        subresources="status",
+        defaults="knarr.control.api.defaults:default_taint_rule",
+        validation="knarr.control.api.validation.devices:validate_taint_rule",
+        on_update="knarr.control.apiserver.admission.strategy:update_taint_rule",
+        status_is_checked=True,
+        columns="NAME|KEY=spec.taint.key|VALUE=spec.taint.value|EFFECT=spec.taint.effect|TIMEADDED|AGE",
+        cells="knarr.control.api.printers.resource:taint_rule_cells",
+    ),
+    GROUP.kind(
         "ResourceClaim",
         "resourceclaims",
         namespaced=True,

@@ -12,10 +12,16 @@ def qos_class(pod: Pod) -> str:
     """Return a pod's QoS class. Pod-level resources, if set, take precedence over the containers' resources."""
     spec = pod.spec
     containers = (*spec.initContainers, *spec.containers)
-    requirements = [spec.resources] if spec.HasField("resources") else [container.resources for container in containers]
+    is_pod_level = spec.resources.requests or spec.resources.limits
+    requirements = [spec.resources] if is_pod_level else [container.resources for container in containers]
     if not any(map(_amounts, requirements)):
         return "BestEffort"
     return "Guaranteed" if all(map(_is_guaranteed, requirements)) else "Burstable"
+
+
+def assigned_qos_class(pod: Pod) -> str:
+    """Return the QoS class that the pod got when it was created, possibly by the rules of an earlier release."""
+    return pod.status.qosClass or qos_class(pod)
 
 
 def _amounts(resources: ResourceRequirements) -> list[Fraction]:

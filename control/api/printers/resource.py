@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from knarr.control.api.printers.common import UNSET
+from knarr.control.api.printers.common import UNSET, age
 
 if TYPE_CHECKING:
-    from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceSlice
+    from knarr.protos.k8s.resource_v1_pb2 import DeviceTaintRule, ResourceClaim, ResourceSlice
 
 
 def claim_cells(claim: ResourceClaim, now_s: float) -> dict[str, str]:
@@ -21,3 +21,8 @@ def claim_cells(claim: ResourceClaim, now_s: float) -> dict[str, str]:
 def slice_cells(resource_slice: ResourceSlice, now_s: float) -> dict[str, str]:
     """Compute the NODE column for a ResourceSlice."""
     return {"NODE": resource_slice.spec.nodeName or ("<all>" if resource_slice.spec.allNodes else UNSET)}
+
+
+def taint_rule_cells(rule: DeviceTaintRule, now_s: float) -> dict[str, str]:
+    """Compute the TIMEADDED column for a DeviceTaintRule."""
+    return {"TIMEADDED": age(rule.spec.taint.timeAdded, now_s)}

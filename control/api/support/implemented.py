@@ -125,6 +125,8 @@ resource.DeviceRequest: name exactly firstAvailable
 resource.DeviceSelector: cel
 resource.DeviceSubRequest: name deviceClassName selectors allocationMode count tolerations capacity
 resource.DeviceTaint: key value effect
+resource.DeviceTaintRuleSpec: deviceSelector taint
+resource.DeviceTaintSelector: driver pool device
 resource.DeviceToleration: key operator value effect
 resource.ExactDeviceRequest: deviceClassName selectors allocationMode count adminAccess tolerations capacity
 resource.ResourceClaimSpec: devices

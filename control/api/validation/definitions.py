@@ -11,7 +11,7 @@ from knarr.control.api.custom.definitions import has_rules
 from knarr.control.api.meta import condition_is, equal
 from knarr.control.api.serialization.encode import encode
 from knarr.control.api.serialization.fields import enum_of
-from knarr.control.api.validation.schemas import check_schema, unknown_formats
+from knarr.control.api.validation.schemas import check_schema, schema_warnings
 from knarr.control.api.validation.webhooks import validate_client, validate_review_versions
 from knarr.protos.k8s import apiextensions_v1_pb2 as pb
 
@@ -256,7 +256,7 @@ def validate_definition_update(
         errors.immutable("spec.names.kind", new.spec.names.kind, old.spec.names.kind)
 
 
-def format_warnings(definition: pb.CustomResourceDefinition, is_new: bool) -> Iterator[str]:
-    """Yield a warning for each unrecognized ``format`` in a CRD's schemas."""
+def definition_warnings(definition: pb.CustomResourceDefinition, is_new: bool) -> Iterator[str]:
+    """Yield the warnings about a CRD's schemas."""
     for version in definition.spec.versions:
-        yield from (f'unrecognized format "{name}"' for name in unknown_formats(version.schema.openAPIV3Schema))
+        yield from schema_warnings(version.schema.openAPIV3Schema)

@@ -1,4 +1,4 @@
-"""Validation of DeviceClasses, ResourceSlices, ResourceClaims and ResourceClaimTemplates.
+"""Validation of DeviceClasses, DeviceTaintRules, ResourceSlices, ResourceClaims and ResourceClaimTemplates.
 
 Source: the API reference of resource.k8s.io/v1.
 """
@@ -21,6 +21,7 @@ from knarr.protos.k8s import resource_v1_pb2 as resource
 LIST_MAX, ALTERNATIVES_MAX, DEVICES_MAX, RESERVED_MAX = 32, 8, 128, 256
 ATTRIBUTES_MAX = 32
 POOL_MAX = 253
+RULE_CONDITIONS_MAX = 8
 IDENTIFIER_MAX, VALUE_MAX, CONDITIONS_MAX = 32, 64, 4
 IDENTIFIER = "[A-Za-z_][A-Za-z0-9_]*"
 NOT_IDENTIFIER = names.regex_error(
@@ -351,10 +352,13 @@ def _validate_device(device: resource.Device, path: str, errors: FieldErrors) ->
     _validate_counters(device.consumesCounters, "counterSet", f"{path}.consumesCounters", errors)
     _validate_binding_conditions(device, path, errors)
     for index, taint in enumerate(device.taints):
-        at = f"{path}.taints[{index}]"
-        errors.invalid_for_each(f"{at}.key", taint.key, names.qualified(taint.key))
-        errors.invalid_for_each(f"{at}.value", taint.value, names.label_value(taint.value))
-        errors.one_of(f"{at}.effect", taint.effect, enum_of(taint, "effect"))
+        _validate_taint(taint, f"{path}.taints[{index}]", errors)
+
+
+def _validate_taint(taint: resource.DeviceTaint, path: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(f"{path}.key", taint.key, names.qualified(taint.key))
+    errors.invalid_for_each(f"{path}.value", taint.value, names.label_value(taint.value))
+    errors.one_of(f"{path}.effect", taint.effect, enum_of(taint, "effect"))
 
 
 def validate_slice_update(new: resource.ResourceSlice, old: resource.ResourceSlice, errors: FieldErrors) -> None:
@@ -362,3 +366,17 @@ def validate_slice_update(new: resource.ResourceSlice, old: resource.ResourceSli
     errors.immutable("spec.driver", new.spec.driver, old.spec.driver)
     errors.immutable("spec.pool.name", new.spec.pool.name, old.spec.pool.name)
     errors.immutable_field("nodeName", new.spec, old.spec)
+
+
+def validate_taint_rule(rule: resource.DeviceTaintRule, errors: FieldErrors) -> None:
+    """Check the selector, the taint and the conditions."""
+    selector = rule.spec.deviceSelector
+    if selector.HasField("driver"):
+        validate_driver(selector.driver, "spec.deviceSelector.driver", errors)
+    if selector.HasField("pool"):
+        _validate_pool_name(selector.pool, "spec.deviceSelector.pool", errors)
+    if selector.HasField("device"):
+        errors.invalid_for_each("spec.deviceSelector.device", selector.device, names.dns_label(selector.device))
+    _validate_taint(rule.spec.taint, "spec.taint", errors)
+    errors.max_items("status.conditions", rule.status.conditions, RULE_CONDITIONS_MAX)
+    validate_conditions(rule.status.conditions, errors, "status.conditions")

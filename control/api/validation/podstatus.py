@@ -83,8 +83,8 @@ def _validate_resources(
 ) -> None:
     """Validate the user and group IDs and the device health entries in a container's status."""
     user = status.user.linux
-    for at, number in (("uid", user.uid), ("gid", user.gid)):
-        errors.invalid_for_each(f"{path}.user.linux.{at}", number, names.in_range(number, 0, 2**31 - 1))
+    for at, number, most in (("uid", user.uid, 2**32 - 1), ("gid", user.gid, 2**31 - 1)):
+        errors.invalid_for_each(f"{path}.user.linux.{at}", number, names.in_range(number, 0, most))
     for index, group in enumerate(user.supplementalGroups):
         at = f"{path}.user.linux.supplementalGroups[{index}]"
         errors.invalid_for_each(at, group, names.in_range(group, 0, 2**31 - 1))

@@ -71,13 +71,16 @@ def check_schema(schema: Schema, path: str, errors: FieldErrors, has_status: boo
         errors.invalid(path, "", "OpenAPIV3Schema 'schema' is not supported")
 
 
-def unknown_formats(root: JSONSchemaProps) -> Iterator[str]:
-    """The formats in a schema that Kubernetes does not know."""
+def schema_warnings(root: JSONSchemaProps) -> Iterator[str]:
+    """Yield a warning for each format that Kubernetes does not know, and for each set whose items are not scalars."""
     pending = [root]
     while pending:
         schema = pending.pop()
         if schema.format and not known_format({"type": schema.type or "string", "format": schema.format}):
-            yield schema.format
+            yield f'unrecognized format "{schema.format}"'
+        if schema.xKubernetesListType == "set" and (type_ := schema.items.schema.type) in ("object", "array"):
+            unsupported = "is not supported by server-side apply or CEL validation rules"
+            yield f'x-kubernetes-list-type: set for items of type "{type_}" {unsupported}'
         for field, value in schema.ListFields():
             if field.name == "properties":
                 pending += value.values()

@@ -68,7 +68,7 @@ def validate_volumes(
         before = len(errors.causes)
         source = volume.volumeSource
         source_name = validate_sources(source, ORDER, at, errors, CHECKS)
-        if source_name == "image" and pod_name and not source.image.reference:  # a template may leave it open
+        if source_name == "image" and not source.image.reference:
             errors.required(f"{at}.image.reference")
         if source.HasField("ephemeral") and pod_name and volume.name:
             claim = f"{pod_name}-{volume.name}"

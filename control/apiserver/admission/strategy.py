@@ -11,6 +11,7 @@ from typing import Any
 
 from knarr.control.api.admission.normalization import DATA_SOURCES
 from knarr.control.api.defaults import set_defaults
+from knarr.control.api.formats import times
 from knarr.control.api.kind import Kind, load
 from knarr.control.api.meta import ApiObject, copy_of, equal, set_condition
 from knarr.control.api.pods.apparmor import annotated_profile
@@ -26,6 +27,7 @@ from knarr.protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from knarr.protos.k8s.core_v1_pb2 import Namespace
 from knarr.protos.k8s.meta_v1_pb2 import ObjectMeta, Time
 from knarr.protos.k8s.networking_v1_pb2 import ServiceCIDR
+from knarr.protos.k8s.resource_v1_pb2 import DeviceTaintRule
 
 NAMESPACE_FINALIZER = "kubernetes"
 IDENTITY = (
@@ -57,7 +59,6 @@ WITHOUT_GENERATION = frozenset(
         "CSINode",
         "CertificateSigningRequest",
         "ClusterTrustBundle",
-        "HorizontalPodAutoscaler",
         "IPAddress",
         "Lease",
         "LimitRange",
@@ -334,9 +335,14 @@ def update_pod(new: core.Pod, old: core.Pod) -> None:
 
 
 def update_pod_status(new: core.Pod, old: core.Pod, now: Time) -> None:
-    """Complete a pod's status: keep the QoS class, and keep ``podIP`` equal to the first of ``podIPs``."""
+    """Complete a pod's status: restore fields that older clients omit, and make ``podIP`` the first of ``podIPs``."""
     status = new.status
     status.qosClass = status.qosClass or old.status.qosClass
+    for name in ("resourceClaimStatuses", "nodeAllocatableResourceClaimStatuses"):
+        if not getattr(status, name):
+            getattr(status, name).extend(getattr(old.status, name))
+    if old.status.HasField("extendedResourceClaimStatus") and not status.HasField("extendedResourceClaimStatus"):
+        status.extendedResourceClaimStatus.CopyFrom(old.status.extendedResourceClaimStatus)
     if status.podIP and (not status.podIPs or status.podIPs[0].ip != status.podIP):
         del status.podIPs[:]
         status.podIPs.add(ip=status.podIP)
@@ -469,6 +475,12 @@ def update_resource_claim_status(new: Any, old: Any, now: Time) -> None:
     for device in [*new.status.devices]:
         if (device.driver, device.pool, device.device) in before - after:
             new.status.devices.remove(device)
+
+
+def update_taint_rule(new: DeviceTaintRule, old: DeviceTaintRule) -> None:
+    """Restart the taint's clock if its effect changes, unless the client supplied a time."""
+    if new.spec.taint.effect != old.spec.taint.effect and new.spec.taint.timeAdded == old.spec.taint.timeAdded:
+        new.spec.taint.timeAdded.CopyFrom(times.now())
 
 
 def _sync_data_source(spec: core.PersistentVolumeClaimSpec) -> None:

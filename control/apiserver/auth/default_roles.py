@@ -102,7 +102,7 @@ ROLES: dict[str, tuple[rbac.PolicyRule, ...]] = {
         rule(READ, "apps", "replicasets statefulsets"),
         rule(READ, "policy", "poddisruptionbudgets"),
         rule(READ, "storage.k8s.io", "csidrivers csinodes csistoragecapacities volumeattachments"),
-        rule(READ, "resource.k8s.io", "deviceclasses resourceslices"),
+        rule(READ, "resource.k8s.io", "deviceclasses devicetaintrules resourceslices"),
         rule(f"{READ} patch update", "resource.k8s.io", "resourceclaims resourceclaims/status"),
     ),
     "system:volume-scheduler": (

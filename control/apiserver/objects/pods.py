@@ -5,6 +5,7 @@ from functools import cache
 from time import time
 
 from knarr.control.api import errors, meta
+from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.cluster.events import scheduled
 from knarr.control.api.fieldmanager import managedfields
@@ -99,6 +100,10 @@ async def bind(
         raise errors.invalid(
             PODS, pod, [errors.Cause("FieldValueRequired", "Required value: the node to bind to", "target.name")]
         )
+    found = FieldErrors()
+    found.invalid_for_each("target.name", node, names.dns_subdomain(node))
+    if found.causes:
+        raise errors.invalid(PODS, pod, found.causes)
 
     def scheduled_event(new: core.Pod) -> Basis:
         if not with_event:

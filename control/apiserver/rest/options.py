@@ -17,6 +17,7 @@ from knarr.protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
 
 VALIDATIONS = ("", "Ignore", "Strict", "Warn")
 MATCHES = ("Exact", "NotOlderThan", "")
+UNSAFE_DELETION = "ignoreStoreReadErrorWithClusterBreakingPotential"
 PROPAGATIONS = ("Foreground", "Background", "Orphan", "nil")
 MATCH_FIELD = "resourceVersionMatch"
 
@@ -153,6 +154,8 @@ def queried_delete_options(query: MultiMapping[str]) -> DeleteOptions:
         message.propagationPolicy = query["propagationPolicy"]
     if "orphanDependents" in query:
         message.orphanDependents = flag(query, "orphanDependents")
+    if flag(query, UNSAFE_DELETION):
+        setattr(message, UNSAFE_DELETION, True)
     return delete_options(message)
 
 
@@ -167,6 +170,8 @@ def delete_options(message: DeleteOptionsMessage) -> DeleteOptions:
         propagation = "Orphan" if message.orphanDependents else "Background"
     if message.HasField("propagationPolicy") and message.propagationPolicy not in PROPAGATIONS[:-1]:
         field_errors.not_supported("propagationPolicy", message.propagationPolicy, PROPAGATIONS, in_order=True)
+    if getattr(message, UNSAFE_DELETION):
+        field_errors.forbidden(UNSAFE_DELETION, "knarr cannot delete an object that it cannot read; remove this option")
     _check_dry_run([*message.dryRun], field_errors)
     _raise_if_invalid("DeleteOptions", field_errors)
     grace = message.gracePeriodSeconds if message.HasField("gracePeriodSeconds") else None

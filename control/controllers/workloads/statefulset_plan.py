@@ -270,7 +270,7 @@ class Members:
             updateRevision=self.history.present.metadata.name,
             collisionCount=self.owner.status.collisionCount,
         )
-        if self.rolls and status.replicas == status.readyReplicas == status.updatedReplicas == len(self.desired):
+        if status.replicas == status.readyReplicas == status.updatedReplicas == len(self.desired):
             status.currentRevision = status.updateRevision
             status.currentReplicas = status.updatedReplicas
         return status, min((wait for wait in waits if wait > 0), default=None)

@@ -33,7 +33,7 @@ class CpuWeights:
 
     def assign(self, pod: core.Pod, milli_cpu: int) -> None:
         """Set the CPU weights of a pod's cgroup and of its QoS class. Raises OSError."""
-        qos_class = qos.qos_class(pod)
+        qos_class = qos.assigned_qos_class(pod)
         if qos_class == "Burstable":
             self._burstable[pod.metadata.uid] = milli_cpu
         # Always write both weights, because the runtime may have removed and recreated the cgroups.

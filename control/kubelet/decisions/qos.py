@@ -10,7 +10,7 @@ from functools import lru_cache
 
 from knarr.control.api.formats import quantity
 from knarr.control.api.pods.qos import RESOURCES as COMPUTE
-from knarr.control.api.pods.qos import qos_class
+from knarr.control.api.pods.qos import assigned_qos_class
 from knarr.control.api.pods.resources import container_total, enforced_limits, pod_requests
 from knarr.control.kubelet.decisions.state import Limits
 from knarr.linux.cpu_weight import SHARES_MAX, SHARES_MIN
@@ -87,7 +87,7 @@ def oom_score_adj(pod: core.Pod, spec: core.Container, memory_capacity: int) -> 
 
     BestEffort containers are killed first, followed by the Burstable containers with the smallest memory requests.
     """
-    kind = qos_class(pod)
+    kind = assigned_qos_class(pod)
     if kind == "Guaranteed" or pod.spec.priorityClassName == "system-node-critical":
         return OOM_GUARANTEED
     if kind == "BestEffort":
@@ -104,7 +104,7 @@ def oom_score_adj(pod: core.Pod, spec: core.Container, memory_capacity: int) -> 
 
 def cgroup_parent(pod: core.Pod, systemd: bool = False, root: str = "/") -> str:
     """The pod's cgroup below ``root``: ``/kubepods/burstable/pod<uid>``, or its systemd slice name."""
-    parts = [*_names(root), PODS, TIERS.get(qos_class(pod), ""), f"pod{pod.metadata.uid}"]
+    parts = [*_names(root), PODS, TIERS.get(assigned_qos_class(pod), ""), f"pod{pod.metadata.uid}"]
     names = [name for name in parts if name]
     return "-".join(name.replace("-", "_") for name in names) + ".slice" if systemd else "/" + "/".join(names)
 
@@ -120,6 +120,7 @@ def _names(root: str) -> list[str]:
 
 __all__ = [
     "COMPUTE",
+    "assigned_qos_class",
     "cgroup_parent",
     "cgroups_of",
     "container_resources",
@@ -128,7 +129,6 @@ __all__ = [
     "oom_score_adj",
     "pod_limits_of",
     "pod_resources",
-    "qos_class",
     "quota",
     "shares",
     "to_cri",

@@ -11,6 +11,7 @@ from knarr.control.api.formats import quantity
 from knarr.control.kubelet.decisions.hugepages import read_hugepages
 from knarr.linux import procfs
 from knarr.linux.architecture import architecture
+from knarr.linux.privileges import read_privileges
 
 
 @dataclass(frozen=True)
@@ -31,11 +32,13 @@ class Machine:
     simulated: frozenset[str] = frozenset()
     """The resources ("cpu" or "memory") whose capacity is simulated with ``--capacity``."""
     swap_bytes: int = 0
+    in_user_namespace: bool = False
 
 
 def read_machine(storage: Path) -> Machine:
     """Read the host's properties. ``storage`` is a directory on the file system that holds the pods' files."""
     disk = os.statvfs(storage)
+    privileges = read_privileges()
     return Machine(
         cpus=len(os.sched_getaffinity(0)),
         memory_bytes=procfs.meminfo()["MemTotal"],
@@ -48,6 +51,7 @@ def read_machine(storage: Path) -> Machine:
         architecture=architecture(),
         hugepages=read_hugepages(),
         swap_bytes=procfs.meminfo().get("SwapTotal", 0),
+        in_user_namespace=privileges.is_confined and not privileges.uses_ptrace,
     )
 
 

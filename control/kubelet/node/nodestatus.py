@@ -170,6 +170,7 @@ def node_status(
     info.kubeletVersion = identity.version
     info.kubeProxyVersion = ""
     info.operatingSystem = "linux"
+    info.runningInUserNamespace = machine.in_user_namespace
     if machine.swap_bytes:
         info.swap.capacity = machine.swap_bytes
     if runtime.features is not None:

@@ -12,7 +12,13 @@ from knarr.control.client.lazy import LazyInformers
 from knarr.control.scheduler.devices.claims import PodClaims, pod_claims_of, taken_by
 from knarr.control.scheduler.devices.inventory import Inventory, inventory_of
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.resource_v1_pb2 import AllocationResult, DeviceClass, ResourceClaim, ResourceSlice
+from knarr.protos.k8s.resource_v1_pb2 import (
+    AllocationResult,
+    DeviceClass,
+    DeviceTaintRule,
+    ResourceClaim,
+    ResourceSlice,
+)
 
 
 class DeviceBinder:
@@ -28,20 +34,22 @@ class DeviceBinder:
         self.claims: Informer[ResourceClaim] = Informer(client, ResourceClaim)
         self.classes: Informer[DeviceClass] = Informer(client, DeviceClass)
         self.slices: Informer[ResourceSlice] = Informer(client, ResourceSlice)
-        self._lazy_informers = LazyInformers(self.claims, self.classes, self.slices)
+        self.taint_rules: Informer[DeviceTaintRule] = Informer(client, DeviceTaintRule)
+        self._lazy_informers = LazyInformers(self.claims, self.classes, self.slices, self.taint_rules)
         self._inventory: Inventory | None = None
         self._assumed: dict[str, tuple[str, AllocationResult]] = {}
         """The allocations that the informer has not seen yet. Maps a claim's key to (claim UID, allocation)."""
         self.claims.add_handler(self._claim_changed)
         self.classes.add_handler(lambda old, new: self._on_change())
-        self.slices.add_handler(self._slice_changed)
+        self.slices.add_handler(self._devices_changed)
+        self.taint_rules.add_handler(self._devices_changed)
 
     def _claim_changed(self, old: ResourceClaim | None, new: ResourceClaim | None) -> None:
         if new is None or new.status.HasField("allocation"):
             self._assumed.pop(meta.key(latest(old, new)), None)
         self._on_change()
 
-    def _slice_changed(self, old: ResourceSlice | None, new: ResourceSlice | None) -> None:
+    def _devices_changed(self, old: object, new: object) -> None:
         self._inventory = None
         self._on_change()
 
@@ -56,7 +64,7 @@ class DeviceBinder:
                     claim = await self.client.get(ResourceClaim, name, pod.metadata.namespace)
             claims[name] = self._with_assumed_allocation(claim) if claim is not None else None
         if self._inventory is None:
-            self._inventory = inventory_of(self.slices.list())
+            self._inventory = inventory_of(self.slices.list(), self.taint_rules.list())
         known = [claim.status.allocation for claim in self.claims.list()]
         taken = taken_by([*known, *(allocation for _, allocation in self._assumed.values())])
         return pod_claims_of(pod, claims.get, self._inventory, self.classes.get, taken)

@@ -6,7 +6,7 @@ This module is pure (it does no I/O).
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from knarr.control.api.formats import quantity, selectors
@@ -29,6 +29,8 @@ class PoolDevice:
     """The only node that can access the device."""
     selector: core.NodeSelector | None = None
     """Selects the nodes that can access the device. Without ``selector`` or ``node``, every node has access."""
+    rule_taints: tuple[resource.DeviceTaint, ...] = ()
+    """The taints that DeviceTaintRules add to the device's own."""
 
     def reachable(self, labels: Mapping[str, str], node: str) -> bool:
         """Whether a node can use the device."""
@@ -65,7 +67,7 @@ class Inventory:
         yield from self.shared
 
 
-def inventory_of(slices: Iterable[resource.ResourceSlice]) -> Inventory:
+def inventory_of(slices: Iterable[resource.ResourceSlice], rules: Sequence[resource.DeviceTaintRule] = ()) -> Inventory:
     """Build the device inventory from ResourceSlices, using only the newest generation of each pool."""
     pools: defaultdict[tuple[str, str], list[resource.ResourceSlice]] = defaultdict(list)
     for slice_ in slices:
@@ -78,11 +80,17 @@ def inventory_of(slices: Iterable[resource.ResourceSlice]) -> Inventory:
             inventory.incomplete.append((driver, pool, current[0]))
             continue
         for slice_ in sorted(current, key=lambda item: item.metadata.name):
-            _add(inventory, slice_, driver, pool)
+            _add(inventory, slice_, driver, pool, rules)
     return inventory
 
 
-def _add(inventory: Inventory, slice_: resource.ResourceSlice, driver: str, pool: str) -> None:
+def _add(
+    inventory: Inventory,
+    slice_: resource.ResourceSlice,
+    driver: str,
+    pool: str,
+    rules: Sequence[resource.DeviceTaintRule],
+) -> None:
     for counters in slice_.spec.sharedCounters:
         for name, counter in counters.counters.items():
             inventory.counters[driver, pool, counters.name, name] = float(quantity.parse(counter.value.string))
@@ -91,5 +99,13 @@ def _add(inventory: Inventory, slice_: resource.ResourceSlice, driver: str, pool
             continue
         place = device if slice_.spec.perDeviceNodeSelection else slice_.spec
         selector = place.nodeSelector if place.HasField("nodeSelector") else None
-        offered = PoolDevice((driver, pool, device.name), device, place.nodeName, selector)
+        key = (driver, pool, device.name)
+        taints = tuple(rule.spec.taint for rule in rules if _selects(rule.spec, key))
+        offered = PoolDevice(key, device, place.nodeName, selector, taints)
         (inventory.by_node.setdefault(offered.node, []) if offered.node else inventory.shared).append(offered)
+
+
+def _selects(rule: resource.DeviceTaintRuleSpec, key: Key) -> bool:
+    """Return whether a rule applies to a device. A rule without a selector applies to none."""
+    wanted = (rule.deviceSelector.driver, rule.deviceSelector.pool, rule.deviceSelector.device)
+    return rule.HasField("deviceSelector") and all(want in ("", part) for want, part in zip(wanted, key, strict=True))

@@ -85,7 +85,7 @@ def tolerates(offered: PoolDevice, tolerations: Iterable[resource.DeviceTolerati
     known = list(tolerations)
     return all(
         any(_covers(toleration, taint) for toleration in known)
-        for taint in offered.device.taints
+        for taint in (*offered.device.taints, *offered.rule_taints)
         if taint.effect in BLOCKING_EFFECTS
     )
 

@@ -14,8 +14,9 @@ from knarr.linux.constants import ST_NOEXEC
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 DIRECTORY_FORM = "a directory that has kube-apiserver, kube-controller-manager and kube-scheduler"
 OLDEST = (1, 31)
-NEWEST_TESTED = (1, int(KUBERNETES_MINOR.removeprefix("1.")))
-NEWEST = (1, NEWEST_TESTED[1] + 3)
+NEWEST_TESTED = (1, 36)
+"""The newest control plane that has been run with knarr's nodes."""
+NEWEST = (1, int(KUBERNETES_MINOR.removeprefix("1.")) + 3)
 """The newest supported Kubernetes. Its skew policy lets a control plane be three minor versions ahead of its nodes."""
 VERSION_TIMEOUT_S = 30
 
@@ -57,10 +58,12 @@ def require_supported(major: int, minor: int, origin: str = "") -> None:
 
 
 def untested_warning(version: str) -> str:
-    """Return a warning if a version such as ``1.33.2`` is newer than knarr's nodes, and otherwise ""."""
+    """Return a warning if a version such as ``1.33.2`` is newer than the tested ones, and otherwise ""."""
     parsed = Version.parse(version)
     if parsed is None or parsed[:2] <= NEWEST_TESTED:
         return ""
+    if f"{parsed.major}.{parsed.minor}" == KUBERNETES_MINOR:
+        return f"Kubernetes {version} is untested with knarr"
     return (
         f"Kubernetes {version} is untested with knarr, whose nodes and ctl implement {KUBERNETES_MINOR}: "
         "use kubectl for newer fields, and expect the nodes to ignore them"

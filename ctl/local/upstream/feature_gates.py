@@ -7,18 +7,20 @@ Feature gates are passed only to the upstream control plane. An unknown gate als
 from collections.abc import Iterator
 
 CONTROL_PLANE_ONLY = """
-APIServingWithRoutine AllowUnsafeMalformedObjectDeletion AnonymousAuthConfigurableEndpoints AuthorizeNodeWithSelectors
-AuthorizeWithSelectors CBORServingAndStorage ClearingNominatedNodeNameAfterBinding ClientsAllowCBOR ClientsPreferCBOR
-ClusterTrustBundle ConcurrentWatchObjectDecode CoordinatedLeaderElection DRADeviceTaintRules DRADeviceTaints
-DRAListTypeAttributes DRAPartitionableDevices DRAResourcePoolStatus DeclarativeValidationTakeover
-DeploymentReplicaSetTerminatingReplicas DisableAllocatorDualWrite GangScheduling GenericWorkload
-HPAConfigurableTolerance HPAScaleToZero JobManagedBy KMSv1 ManifestBasedAdmissionControlConfig MaxUnavailableStatefulSet
-MutatingAdmissionPolicy NominatedNodeNameForExpectation PersistentVolumeClaimUnusedSinceTime PodTopologyLabelsAdmission
-RelaxedServiceNameValidation SchedulerAsyncAPICalls SchedulerQueueingHints ShardedListAndWatch StorageCapacityScoring
-StorageVersionAPI StorageVersionMigrator StrictCostEnforcementForVAP StrictCostEnforcementForWebhooks
-StrictIPCIDRValidation TopologyAwareWorkloadScheduling UnknownVersionInteroperabilityProxy
-UserNamespacesPodSecurityStandards VolumeCapacityPriority VolumeLimitScaling WatchList WatchListClient
-WorkloadAwarePreemption WorkloadWithJob
+APIServerWebhookAuthenticationToken APIServingWithRoutine AllowUnsafeMalformedObjectDeletion
+AnonymousAuthConfigurableEndpoints AuthorizeNodeWithSelectors AuthorizeWithSelectors CBORServingAndStorage
+ClearingNominatedNodeNameAfterBinding ClientsAllowCBOR ClientsPreferCBOR ClusterTrustBundle CompositePodGroup
+ConcurrentWatchObjectDecode CoordinatedLeaderElection DRADerivedAttributes DRADeviceCompatibilityGroups
+DRADeviceTaintRules DRADeviceTaints DRAListTypeAttributes DRAPartitionableDevices DRAPartitionableDevicesType
+DRAResourcePoolStatus DeclarativeValidationTakeover DeploymentReplicaSetTerminatingReplicas DisableAllocatorDualWrite
+EtcdRangeStream ExcludeAdmissionWebhookVirtualResources GangScheduling GenericWorkload HPAConfigurableTolerance
+HPAScaleToZero JobManagedBy KMSv1 ManifestBasedAdmissionControlConfig MaxUnavailableStatefulSet MutatingAdmissionPolicy
+NominatedNodeNameForExpectation PersistentVolumeClaimUnusedSinceTime PodGroupPreemptionPolicy PodTopologyLabelsAdmission
+RelaxedServiceNameValidation SchedulerAsyncAPICalls SchedulerPreQueueingHints SchedulerQueueingHints ShardedListAndWatch
+StatefulSetRecreateStrategy StorageCapacityScoring StorageVersionAPI StorageVersionMigrator StrictCostEnforcementForVAP
+StrictCostEnforcementForWebhooks StrictIPCIDRValidation TopologyAwareWorkloadScheduling
+UnknownVersionInteroperabilityProxy UserNamespacesPodSecurityStandards VolumeCapacityPriority VolumeLimitScaling
+WatchList WatchListClient WatchListCompression WebhookRoundTripLoadBalancing WorkloadAwarePreemption WorkloadWithJob
 """
 IMPLEMENTED = """
 ContainerRestartRules ContainerStopSignals EnvFiles HostnameOverride ImageVolume InPlacePodLevelResourcesVerticalScaling
@@ -31,6 +33,9 @@ MISSING = {
     "ClusterTrustBundleProjection": "before Kubernetes 1.37, a pod with a clusterTrustBundle volume does not start",
     "PodCertificateRequest": "before Kubernetes 1.37, a pod with a podCertificate volume does not start",
     "GitRepoVolumeDriver": "a pod with a gitRepo volume does not start",
+    "AtomicWriteVolumeUserFields": "the owner of the files in a volume does not change",
+    "EmptyDirVolumeMode": "an emptyDir is writable by all of the pod's users",
+    "VolumeBindMountOptions": "bindMountOptions are not enforced",
     "CrossNamespaceVolumeDataSource": "the default storage class clones only claims in the same namespace",
     "DRAExtendedResource": "containers do not get devices that they request as extended resources",
     "MutableCSINodeAllocatableCount": "a CSI driver's limit is read only when it registers",

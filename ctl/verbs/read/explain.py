@@ -25,7 +25,10 @@ Definitions = Mapping[str, Schema]
 def explain(
     context: Context,
     path: str = cli.argument(metavar="TYPE[.FIELD...]"),
-    recursive: bool = cli.option("--recursive", help="Also show nested fields, without descriptions."),
+    recursive: bool = cli.option("-R", "--recursive", help="Also show nested fields, without descriptions."),
+    max_depth: int = cli.option(
+        "--max-depth", default=0, metavar="N", help="Levels to show with --recursive; 0 for all."
+    ),
     version: str = cli.option(
         "--api-version", default="", metavar="GROUP/VERSION", help="Version of the kind to explain."
     ),
@@ -33,6 +36,10 @@ def explain(
 ) -> None:
     """Show the fields of a kind: 'ctl explain pod', 'ctl explain pod.spec.containers'."""
     warn_ignored("in ctl", {f"--output={output}": output == "plaintext-openapiv2"})
+    if max_depth < 0:
+        raise CtlError("--max-depth must be non-negative")
+    if max_depth and not recursive:
+        raise CtlError("--max-depth requires --recursive")
     word, *steps = path.split(".")
     with KindDiscovery(context):
         kind = resolve_kind(word)
@@ -59,7 +66,7 @@ def explain(
     inner = _inner(schema, definitions)
     if lines := _wrap_description(schema) + (_wrap_description(inner) if inner is not schema else []):
         cli.echo("\n".join(["DESCRIPTION:", *lines, ""]))
-    if lines := list(_schema_lines(inner, recursive, 1, definitions)):
+    if lines := list(_schema_lines(inner, recursive, 1, definitions, max_depth=max_depth)):
         cli.echo("\n".join(["FIELDS:", *lines]))
 
 
@@ -112,6 +119,7 @@ def _schema_lines(
     depth: int,
     definitions: Definitions | None = None,
     ancestors: Sequence[Schema] = (),
+    max_depth: int = 0,
 ) -> Iterator[str]:
     """Yield the output lines for a schema's fields. Recursive schemas are expanded only once."""
     definitions = definitions or {}
@@ -123,5 +131,5 @@ def _schema_lines(
             yield f"{'  ' * depth}enum: {', '.join(allowed[:ENUM_MAX])}{', ....' if allowed[ENUM_MAX:] else ''}"
         if not recursive:
             yield from _wrap_description(field)
-        elif (inner := _inner(field, definitions)) not in ancestors:
-            yield from _schema_lines(inner, recursive, depth + 1, definitions, ancestors)
+        elif depth != max_depth and (inner := _inner(field, definitions)) not in ancestors:
+            yield from _schema_lines(inner, recursive, depth + 1, definitions, ancestors, max_depth)

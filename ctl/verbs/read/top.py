@@ -5,6 +5,7 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Any, NamedTuple, Self
 
+from knarr.control.api import meta
 from knarr.control.api.errors import Forbidden, NotFound
 from knarr.control.api.formats.quantity import ceil_value, milli
 from knarr.control.client import Client
@@ -124,7 +125,11 @@ async def pods(
         refuse_with("a name", {"--selector": labels, "--field-selector": fields, "--all-namespaces": all_namespaces})
         metrics = [await _get_metrics(client, PodMetrics, core.Pod, name, namespace)]
     else:
-        metrics = await _list_metrics(list_usage(client, PodMetrics, namespace, labels, fields))
+        metrics = await _list_metrics(list_usage(client, PodMetrics, namespace, labels))
+        if fields:  # the metrics API knows only the fields of the metadata
+            pods = await client.list(core.Pod, namespace, label_selector=labels, field_selector=fields)
+            selected = {meta.key(pod) for pod in pods.items}
+            metrics = [item for item in metrics if meta.key(item) in selected]
         await _report_unmeasured(client, metrics, namespace, labels, fields)
     if not metrics:
         cli.echo("No resources found" + ("" if all_namespaces else f" in {namespace} namespace."), err=True)

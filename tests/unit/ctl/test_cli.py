@@ -92,6 +92,10 @@ def test_an_unknown_command_may_be_a_plugin(tmp_path: Path) -> None:
     assert outcome("who", "-x") == (3, f"{tmp_path}/kubectl-who -x {tmp_path}/kubeconfig\n")
     assert outcome("who", "am-i", "now") == (3, f"{tmp_path}/kubectl-who-am_i now {tmp_path}/kubeconfig\n")
     assert outcome("whom") == (1, "")
+    (tmp_path / "kubectl-parent").write_text('#!/bin/sh\necho "$KUBECTL_PATH"\n')
+    (tmp_path / "kubectl-parent").chmod(0o755)
+    program = Path(sys.executable).with_name("ctl")
+    assert subprocess.check_output([program, "parent"], env=environment, text=True) == f"{program}\n"
     assert outcome("plugin", "list", "--name-only")[1].splitlines()[-2:] == ["kubectl-who", "kubectl-who-am_i"]
 
 

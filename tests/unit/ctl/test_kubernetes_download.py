@@ -15,7 +15,7 @@ from support.reservations import free_port
 from knarr import TemporaryCluster
 from knarr.control.kubelet.node.nodestatus import MINOR
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.upstream.binaries import PROGRAMS
+from knarr.ctl.local.upstream.binaries import NEWEST_TESTED, PROGRAMS
 from knarr.ctl.local.upstream.download import MIRROR_VARIABLE, programs_to_download, resolve_binaries, resolve_programs
 from knarr.ctl.testkit.snapshots.metadata import Snapshot, write_metadata
 from knarr.linux.architecture import architecture
@@ -100,13 +100,15 @@ def test_a_wrong_program_is_named(directory, content, cause) -> None:
         resolve_binaries(str(directory))
 
 
-@pytest.mark.parametrize("skew", [0, 1, 3])
-def test_a_release_that_is_newer_than_the_kubelet_is_accepted_with_a_warning(directory, capsys, skew) -> None:
+@pytest.mark.parametrize("skew", [-1, 0, 1, 3])
+def test_a_release_that_is_newer_than_the_tested_ones_is_accepted_with_a_warning(directory, capsys, skew) -> None:
     version = f"1.{MINOR + skew}.2"
     for name in PROGRAMS:
         (directory / name).write_bytes(program(f"v{version}"))
     assert resolve_programs(directory) == (str(directory), version)
-    assert (f"Kubernetes {version} is untested" in capsys.readouterr().err) == (skew > 0)
+    warning = capsys.readouterr().err
+    assert (f"Kubernetes {version} is untested" in warning) == (MINOR + skew > NEWEST_TESTED[1])
+    assert ("use kubectl for newer fields" in warning) == (skew > 0)
 
 
 def test_a_missing_or_unusable_program_has_a_remedy(directory) -> None:

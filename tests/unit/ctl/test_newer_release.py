@@ -13,17 +13,19 @@ from knarr.ctl.lib.errors import CtlError
 HINT = f"is new in Kubernetes {RELEASE}.*--kubernetes"
 
 
-@pytest.mark.parametrize(("api_version", "kind"), [(version, kind) for version in KINDS for kind in KINDS[version]])
-def test_every_newer_kind_is_explained_in_a_manifest(api_version, kind):
-    with pytest.raises(CtlError, match=HINT):
-        read_manifests([Rendered("a", f"apiVersion: {api_version}\nkind: {kind}")])
+def test_every_newer_kind_is_explained_in_a_manifest(monkeypatch):
+    monkeypatch.setitem(KINDS, "sea.k8s.io/v1", ("Ferry",))  # the table is empty until the next release is known
+    for api_version, kind in [(version, kind) for version in KINDS for kind in KINDS[version]]:
+        with pytest.raises(CtlError, match=HINT):
+            read_manifests([Rendered("a", f"apiVersion: {api_version}\nkind: {kind}")])
 
 
-@pytest.mark.parametrize(("message", "field"), [(message, field) for message in FIELDS for field in FIELDS[message]])
-def test_every_newer_field_is_explained(message, field):
-    with pytest.raises(DecodeError, match=HINT) as caught:
-        from_json({field: 1}, message_class(message))
-    assert "--kubernetes" in strict_message(list(caught.value.errors))  # the server's response to a patch
+def test_every_newer_field_is_explained(monkeypatch):
+    monkeypatch.setitem(FIELDS, "k8s.io.api.core.v1.Sysctl", ("scope",))
+    for message, field in [(owner, name) for owner in FIELDS for name in FIELDS[owner]]:
+        with pytest.raises(DecodeError, match=HINT) as caught:
+            from_json({field: 1}, message_class(message))
+        assert "--kubernetes" in strict_message(list(caught.value.errors))  # the server's response to a patch
 
 
 def test_a_resource_type_is_explained_only_in_its_own_group(monkeypatch):

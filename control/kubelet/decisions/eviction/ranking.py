@@ -115,7 +115,8 @@ def exceeded_limit(pod: core.Pod, usage: PodUsage, disks: Disks = Disks()) -> st
     total = resources.pod_limits(pod).get(STORAGE)
     if total is not None and (usage.layers + _without_memory(pod, usage).kubelet_disk).bytes > total:
         return f"Pod ephemeral local storage usage exceeds the total limit of containers {_limit_text(pod, total)}. "
-    for spec in pod.spec.containers:
+    sidecars = (spec for spec in pod.spec.initContainers if spec.restartPolicy == "Always")
+    for spec in (*pod.spec.containers, *sidecars):
         own = usage.containers.get(spec.name)
         if own is None or not (limit := spec.resources.limits[STORAGE].string if _has_limit(spec) else ""):
             continue

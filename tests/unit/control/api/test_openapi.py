@@ -25,7 +25,8 @@ def test_required_fields_are_listed_and_not_marked_in_their_descriptions() -> No
     assert spec["required"] == ["selector", "template"]
     assert spec["properties"]["template"]["description"].endswith("triggers a rollout.")
     assert schemas["io.k8s.api.core.v1.EphemeralContainer"]["required"] == ["name"], "from the inlined message"
-    assert "required" not in schemas["io.k8s.api.apps.v1.Deployment"]
+    assert schemas["io.k8s.api.apps.v1.Deployment"]["required"] == ["spec"]
+    assert "required" not in schemas["io.k8s.api.apps.v1.DeploymentStatus"]
 
 
 def test_no_schema_has_an_empty_member() -> None:

@@ -151,3 +151,11 @@ def test_restricted_forbids_an_explicit_run_as_non_root_false() -> None:
     message = "runAsNonRoot != true ({} must not set securityContext.runAsNonRoot=false)"
     assert check_level("restricted", SAFE, securityContext=root) == [message.format("pod")]
     assert check_level("restricted", SAFE | root, securityContext=root) == [message.format('pod and container "c"')]
+
+
+@pytest.mark.parametrize("name", ["net.ipv4.tcp_slow_start_after_idle", "net.ipv4.tcp_notsent_lowat"])
+def test_a_sysctl_is_safe_only_from_the_version_that_allows_it(name: str) -> None:
+    context = {"sysctls": [{"name": name, "value": "0"}, {"name": "net.ipv4.tcp_syncookies", "value": "1"}]}
+    assert check_level("baseline", securityContext=context) == []
+    assert check_level("baseline:v1.37", securityContext=context) == []
+    assert check_level("baseline:v1.36", securityContext=context) == [f"forbidden sysctls ({name})"]

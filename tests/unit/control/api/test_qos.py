@@ -6,7 +6,7 @@ import pytest
 
 from knarr.control.api.codec import from_json, to_json
 from knarr.control.api.defaults import set_defaults
-from knarr.control.api.pods.qos import qos_class
+from knarr.control.api.pods.qos import assigned_qos_class, qos_class
 from knarr.control.api.pods.resources import pod_requests
 
 BOTH = {"cpu": "1", "memory": "1Gi"}
@@ -47,13 +47,21 @@ def test_pod_requests_default_to_container_requests_or_pod_limits(
         ({"limits": BOTH}, [{}], "Guaranteed"),
         ({"limits": BOTH}, [{"requests": {"cpu": "100m"}}], "Burstable"),
         ({"requests": {"cpu": "1"}}, [{"limits": BOTH}], "Burstable"),
-        ({}, [{"limits": BOTH}], "BestEffort"),
+        ({}, [{"limits": BOTH}], "Guaranteed"),
+        ({"requests": {}}, [{}], "BestEffort"),
     ],
 )
 def test_pod_level_resources_determine_the_qos_class(
     own: dict[str, Any] | None, containers: list[dict[str, Any]], kind: str
 ) -> None:
     assert qos_class(pod(own, *containers)) == kind
+
+
+def test_a_pod_keeps_the_class_that_an_earlier_release_gave_it() -> None:
+    stored = pod({}, {"limits": BOTH})
+    assert assigned_qos_class(stored) == "Guaranteed"
+    stored.status.qosClass = "BestEffort"
+    assert assigned_qos_class(stored) == "BestEffort"
 
 
 def test_the_scheduler_uses_pod_level_requests() -> None:

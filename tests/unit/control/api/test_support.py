@@ -165,6 +165,14 @@ def with_annotation(key: str, value: str) -> dict[str, Any]:
     return {"metadata": {"annotations": {key: value}}}
 
 
+def with_volume(**source: Any) -> dict[str, Any]:
+    return {"spec": {"volumes": [{"name": "v", **source}]}}
+
+
+def with_container(**members: Any) -> dict[str, Any]:
+    return {"spec": {"containers": [{"name": "c", **members}]}}
+
+
 LOCAL = {"local": {"path": "/data"}}
 DEVICE = {"name": "d", "taints": [{"effect": "NoExecute"}], "capacity": {"memory": {"requestPolicy": {"default": "1"}}}}
 
@@ -174,6 +182,13 @@ DEVICE = {"name": "d", "taints": [{"effect": "NoExecute"}], "capacity": {"memory
     [
         ("pods", {"spec": {"volumes": [{"name": "v", "gitRepo": {"repository": "r"}}]}}, ["spec.volumes[0].gitRepo"]),
         ("pods", {"spec": {"schedulingGroup": {"podGroupName": "g"}}}, ["spec.schedulingGroup"]),
+        ("jobs", {"spec": {"scheduling": {"schedulingPolicy": {"gang": {"minCount": 2}}}}}, ["spec.scheduling"]),
+        ("pods", with_volume(secret={"defaultUser": 7}), ["spec.volumes[0].secret.defaultUser"]),
+        ("pods", with_volume(emptyDir={"mode": 0o777}), []),
+        ("pods", with_container(startupProbe={"grpc": {"mode": "Plaintext"}}), []),
+        ("pods", with_container(startupProbe={"grpc": {"mode": "TLS"}}), ["spec.containers[0].startupProbe.grpc.mode"]),
+        ("devicetaintrules", {"spec": {"taint": {"effect": "NoSchedule"}}}, []),
+        ("devicetaintrules", {"spec": {"taint": {"effect": "NoExecute"}}}, ["spec.taint.effect"]),
         ("services", {"spec": {"ports": [{"port": 1}, {"port": 2, "protocol": "SCTP"}]}}, ["spec.ports[1].protocol"]),
         ("services", with_annotation(BALANCE, "random"), []),
         ("services", with_annotation(BALANCE, "fastest"), [f"metadata.annotations[{BALANCE}]"]),
@@ -210,6 +225,9 @@ def test_unsupported_settings(plural: str, members: dict[str, Any], expected: li
         ("persistentvolumes", with_annotation("volume.beta.kubernetes.io/mount-options", "hard, ro")),
         ("storageclasses", {"provisioner": "knarr.io/node-disk", "mountOptions": ["nosuid"]}),
         ("serviceaccounts", with_annotation("kubernetes.io/enforce-mountable-secrets", "true")),
+        ("pods", with_volume(emptyDir={"mode": 0o700})),
+        ("pods", with_volume(emptyDir={"mode": 0})),
+        ("pods", with_container(volumeMounts=[{"name": "v", "bindMountOptions": ["noexec"]}])),
     ],
 )
 def test_restrictions_that_would_not_be_enforced_are_rejected(plural: str, members: dict[str, Any]) -> None:

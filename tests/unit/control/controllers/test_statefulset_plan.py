@@ -379,13 +379,27 @@ def test_order_is_preserved_and_the_set_converges_after_any_sequence_of_events(
     assert cluster.run() == []
 
 
-def test_a_parallel_rollout_starts_at_the_highest_pod_even_if_another_is_unready() -> None:
+@pytest.mark.parametrize(("has_limit", "first"), [(True, "web-0"), (False, "web-2")])
+def test_a_parallel_rollout_starts_at_an_unready_pod_only_with_max_unavailable(has_limit: bool, first: str) -> None:
     cluster = FakeCluster(stateful(podManagementPolicy="Parallel"))
+    if not has_limit:  # as in a StatefulSet that an earlier release has stored
+        cluster.owner.spec.updateStrategy.rollingUpdate.ClearField("maxUnavailable")
     cluster.run()
     mark(cluster.pods["web-0"], ready=False, phase="Pending")
     change(cluster.owner, "app:2")
-    assert [pod.metadata.name for pod in cluster.step().delete] == ["web-2"]
+    assert [pod.metadata.name for pod in cluster.step().delete] == [first]
     assert not cluster.step().delete
+
+
+def test_the_current_revision_advances_once_the_user_has_deleted_every_pod() -> None:
+    cluster = FakeCluster(stateful(updateStrategy={"type": "OnDelete"}))
+    cluster.run()
+    change(cluster.owner, "app:2")
+    cluster.run()
+    assert cluster.owner.status.currentRevision != cluster.owner.status.updateRevision
+    cluster.pods.clear()
+    cluster.run()
+    assert cluster.owner.status.currentRevision == cluster.owner.status.updateRevision
 
 
 def test_scaling_down_waits_while_several_pods_are_ready_but_not_available() -> None:

@@ -10,7 +10,7 @@ from knarr.control.api.formats import semver
 from knarr.control.scheduler.devices.allocation import CannotAllocate, allocate
 from knarr.control.scheduler.devices.claims import PodClaims
 from knarr.control.scheduler.devices.inventory import inventory_of
-from knarr.control.scheduler.devices.selection import SelectorFailed
+from knarr.control.scheduler.devices.selection import SelectorFailed, tolerates
 from knarr.protos.k8s import resource_v1_pb2 as resource
 
 GPU = "gpu.test"
@@ -123,6 +123,24 @@ def test_admin_access_taints_and_counters(chosen: Any) -> None:
     assert chosen(parts, claim(request(count=2))) == ["one:half0", "one:half1"]
     with pytest.raises(CannotAllocate):
         chosen(parts, claim(request()), taken=("whole",))
+
+
+@pytest.mark.parametrize(
+    ("selector", "effect", "left"),
+    [
+        (None, "NoSchedule", ["a0", "a1"]),
+        ({}, "NoSchedule", []),
+        ({}, "None", ["a0", "a1"]),
+        ({"driver": GPU, "pool": "n1", "device": "a0"}, "NoExecute", ["a1"]),
+        ({"driver": "other.test", "device": "a0"}, "NoSchedule", ["a0", "a1"]),
+        ({"pool": "n2"}, "NoSchedule", ["a0", "a1"]),
+    ],
+)
+def test_a_rule_taints_the_devices_that_it_selects(selector: Any, effect: str, left: list[str]) -> None:
+    rule = resource.DeviceTaintRule(spec={"deviceSelector": selector, "taint": {"key": "broken", "effect": effect}})
+    devices = [*inventory_of([slice_(gpu("a0"), gpu("a1"))], [rule]).all()]
+    assert [device.key[2] for device in devices if tolerates(device, ())] == left
+    assert all(tolerates(device, [resource.DeviceToleration(key="broken", operator="Exists")]) for device in devices)
 
 
 def test_only_devices_of_complete_and_reachable_pools_are_allocated(chosen: Any) -> None:

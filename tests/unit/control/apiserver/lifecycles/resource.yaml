@@ -122,3 +122,24 @@ refused:
 fixed:
   spec.driver:
     spec: {driver: other.example.com}
+---
+object:
+  apiVersion: resource.k8s.io/v1
+  kind: DeviceTaintRule
+  metadata: {name: broken}
+  spec:
+    deviceSelector: {driver: gpus.example.com, pool: n1, device: gpu-0}
+    taint: {key: example.com/broken, effect: NoSchedule}
+change:
+  spec:
+    taint: {value: fan}
+status:
+  conditions:
+  - {type: EvictionInProgress, status: "False", reason: Done, message: "", lastTransitionTime: "2026-01-01T00:00:00Z"}
+refused:
+  spec.deviceSelector.device:
+    spec:
+      deviceSelector: {device: No_Name}
+  spec.taint.effect:
+    spec:
+      taint: {effect: PreferNoSchedule}
