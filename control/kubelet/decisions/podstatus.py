@@ -9,11 +9,11 @@ This module is pure (it does no I/O).
 from collections.abc import Iterable
 
 from knarr.containers import interception
+from knarr.control.api.pods.qos import qos_class
 from knarr.control.api.pods.resources import pod_requests
 from knarr.control.kubelet.decisions.container_statuses import set_container_statuses, started_instances
 from knarr.control.kubelet.decisions.plan import EVICTED, View, deadline_passed, is_terminal
 from knarr.control.kubelet.decisions.pod_conditions import set_conditions
-from knarr.control.kubelet.decisions.qos import qos_class
 from knarr.control.kubelet.decisions.resize import quantities, total_resources
 from knarr.control.kubelet.decisions.restart import Restarts
 from knarr.control.kubelet.decisions.state import Container, PodRuntime

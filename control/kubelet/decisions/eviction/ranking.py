@@ -12,11 +12,11 @@ from dataclasses import dataclass, replace
 
 from knarr.control.api.formats import quantity
 from knarr.control.api.pods import resources
+from knarr.control.api.pods.qos import assigned_qos_class
 from knarr.control.api.pods.staticpods import is_static
 from knarr.control.kubelet.config.thresholds import MEMORY, SIGNALS, Threshold
 from knarr.control.kubelet.decisions.eviction.pressure import Levels, required_available
 from knarr.control.kubelet.decisions.eviction.usage import PodUsage
-from knarr.control.kubelet.decisions.qos import qos_class
 from knarr.control.scheduler.taints import MEMORY_PRESSURE, tolerated
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -159,7 +159,7 @@ def pressure_rejection(pod: core.Pod, conditions: frozenset[str]) -> str:
         return ""
     if conditions == {MEMORY}:
         taint = core.Taint(key=MEMORY_PRESSURE, effect="NoSchedule")
-        if qos_class(pod) != "BestEffort" or tolerated(taint, pod.spec.tolerations):
+        if assigned_qos_class(pod) != "BestEffort" or tolerated(taint, pod.spec.tolerations):
             return ""
     return f"The node had condition: [{' '.join(sorted(conditions))}]. "
 

@@ -103,7 +103,7 @@ def test_missing_objects_are_named(pod: Any) -> None:
 
 def test_qos_classes(pod: Any) -> None:
     def of(**resources: Any) -> str:
-        return qos.qos_class(pod({"name": "main", "image": "i", "resources": resources}))
+        return qos.assigned_qos_class(pod({"name": "main", "image": "i", "resources": resources}))
 
     both = {"cpu": "1", "memory": "1Gi"}
     assert of() == "BestEffort"
