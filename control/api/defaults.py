@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
     from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
     from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
+    from knarr.protos.k8s.certificates_v1_pb2 import PodCertificateRequest
     from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
     from knarr.protos.k8s.intstr_pb2 import IntOrString
     from knarr.protos.k8s.networking_v1_pb2 import (
@@ -515,6 +516,11 @@ def default_behavior(behavior: autoscaling.HorizontalPodAutoscalerBehavior) -> N
         if not rules.policies:
             for type_, value in policies:
                 rules.policies.add(type=type_, value=value, periodSeconds=SCALE_PERIOD_S)
+
+
+def default_pod_certificate_request(request: PodCertificateRequest) -> None:
+    """Limit the certificate's lifetime to one day by default."""
+    _set_if_absent(request.spec, maxExpirationSeconds=24 * 3600)
 
 
 def default_definition(definition: CustomResourceDefinition) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 CERTIFICATE = "CERTIFICATE"
-BLOCK = re.compile(r"^-----BEGIN (.*)-----[ \t\r]*\n((?:(?!-----).*\n)*+)-----END \1-----[ \t\r]*$", re.MULTILINE)
+BLOCK = re.compile(r"^-----BEGIN (.*)-----[ \t\r]*\n((?:(?!-----).*\n)*)-----END \1-----[ \t\r]*$", re.MULTILINE)
 
 
 class Block(NamedTuple):

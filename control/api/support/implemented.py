@@ -3,11 +3,13 @@
 from collections.abc import Iterator
 
 KUBELET = """
+certificates.ClusterTrustBundleSpec: trustBundle
 core.AppArmorProfile: type localhostProfile
 core.CSIPersistentVolumeSource: driver volumeHandle readOnly fsType volumeAttributes nodeStageSecretRef
 core.CSIPersistentVolumeSource: nodePublishSecretRef nodeExpandSecretRef
 core.CSIVolumeSource: driver readOnly fsType volumeAttributes nodePublishSecretRef
 core.Capabilities: add drop
+core.ClusterTrustBundleProjection: name signerName labelSelector optional path
 core.ConfigMap: data binaryData
 core.ConfigMapEnvSource: localObjectReference optional
 core.ConfigMapKeySelector: localObjectReference key optional
@@ -62,6 +64,8 @@ core.PodSpec: hostnameOverride
 core.Probe: handler initialDelaySeconds timeoutSeconds periodSeconds successThreshold failureThreshold
 core.Probe: terminationGracePeriodSeconds
 core.ProbeHandler: exec httpGet tcpSocket grpc
+core.PodCertificateProjection: signerName keyType maxExpirationSeconds credentialBundlePath keyPath
+core.PodCertificateProjection: certificateChainPath userAnnotations
 core.ProjectedVolumeSource: sources defaultMode
 core.ResourceClaim: name request
 core.ResourceFieldSelector: containerName resource divisor
@@ -81,7 +85,7 @@ core.TCPSocketAction: port host
 core.Volume: name volumeSource
 core.VolumeMount: name readOnly recursiveReadOnly mountPath subPath mountPropagation subPathExpr
 core.VolumeNodeAffinity: required
-core.VolumeProjection: secret downwardAPI configMap serviceAccountToken
+core.VolumeProjection: secret downwardAPI configMap serviceAccountToken clusterTrustBundle podCertificate
 core.VolumeResourceRequirements: requests
 core.VolumeSource: hostPath emptyDir secret nfs persistentVolumeClaim downwardAPI configMap projected csi image
 node.RuntimeClass: handler
@@ -204,6 +208,8 @@ meta.OwnerReference: apiVersion kind name uid blockOwnerDeletion
 policy.PodDisruptionBudgetSpec: minAvailable maxUnavailable
 storage.VolumeAttachmentSource: persistentVolumeName
 storage.VolumeAttachmentSpec: source nodeName
+meta.GroupResource: group resource
+storagemigration.StorageVersionMigrationSpec: resource
 """
 
 PROXY = """
@@ -280,6 +286,8 @@ authorization.SubjectAccessReviewSpec: resourceAttributes nonResourceAttributes 
 autoscaling.ScaleSpec: replicas
 batch.JobSpec: manualSelector
 certificates.CertificateSigningRequestSpec: uid extra
+certificates.ClusterTrustBundleSpec: signerName
+certificates.PodCertificateRequestSpec: signerName podName podUID serviceAccountName serviceAccountUID nodeName nodeUID
 coordination.LeaseSpec: holderIdentity leaseDurationSeconds
 core.Binding: target
 core.NamespaceSpec: finalizers
@@ -439,6 +447,7 @@ authentication.TokenRequestSpec: attestations
 authorization.ResourceAttributes: version labelSelector
 authorization.SubjectAccessReviewSpec: extra uid
 certificates.CertificateSigningRequestSpec: usages
+certificates.PodCertificateRequestSpec: maxExpirationSeconds stubPKCS10Request unverifiedUserAnnotations
 coordination.LeaseSpec: acquireTime leaseTransitions
 core.CSIPersistentVolumeSource: controllerPublishSecretRef controllerExpandSecretRef
 core.Event: involvedObject reason message source firstTimestamp lastTimestamp count type eventTime series action related

@@ -90,6 +90,7 @@ ROLES: dict[str, tuple[rbac.PolicyRule, ...]] = {
     "system:monitoring": (_paths("/metrics /metrics/slis"), rule("get", "", "nodes/metrics")),
     "system:auth-delegator": REVIEWS,
     "system:service-account-issuer-discovery": (_paths(f"{issuer.CONFIGURATION} {issuer.KEYS}"),),
+    "system:cluster-trust-bundle-discovery": (rule(READ, "certificates.k8s.io", "clustertrustbundles"),),
     "system:kube-scheduler": (
         EVENTS,
         *REVIEWS,
@@ -154,6 +155,7 @@ GROUPS = {
     "system:basic-user": (AUTHENTICATED,),
     "system:monitoring": ("system:monitoring",),
     "system:service-account-issuer-discovery": ("system:serviceaccounts",),
+    "system:cluster-trust-bundle-discovery": ("system:serviceaccounts",),
     "knarr:proxy": (NODES,),
 }
 """The groups that each built-in role is bound to."""

@@ -9,7 +9,8 @@ from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.main import run
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
+from knarr.protos.k8s import metrics_v1_pb2, metrics_v1beta1_pb2
+from knarr.protos.k8s.metrics_v1_pb2 import NodeMetrics, PodMetrics
 
 USAGE = {"cpu": {"string": "1"}, "memory": {"string": "1Gi"}}
 OBJECTS = [
@@ -24,6 +25,11 @@ OBJECTS = [
 
 
 class Client:
+    """A cluster that serves one version of the metrics API."""
+
+    def __init__(self, version):
+        self.version = version
+
     async def __aenter__(self):
         return self
 
@@ -31,7 +37,10 @@ class Client:
         pass
 
     async def list(self, message, namespace="", label_selector="", field_selector=""):
-        items = [obj for obj in OBJECTS if isinstance(obj, message)]
+        name = message.__name__
+        if getattr(self.version, name, message) is not message:
+            raise errors.NotFound("the server could not find the requested resource")
+        items = [message.FromString(obj.SerializeToString()) for obj in OBJECTS if type(obj).__name__ == name]
         selected = [obj for obj in items if label_selector in ("", f"on={obj.metadata.labels.get('on')}")]
         return SimpleNamespace(items=selected)
 
@@ -42,9 +51,9 @@ class Client:
         raise errors.NotFound(f"{name} not found")
 
 
-@pytest.fixture
-def top(monkeypatch, capfd):
-    monkeypatch.setattr(Context, "client", lambda *_, **__: Client())
+@pytest.fixture(params=[metrics_v1_pb2, metrics_v1beta1_pb2], ids=["v1", "v1beta1"])
+def top(monkeypatch, capfd, request):
+    monkeypatch.setattr(Context, "client", lambda *_, **__: Client(request.param))
 
     def output(*words):
         run(["--namespace=default", "top", *words])

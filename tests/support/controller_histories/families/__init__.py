@@ -50,6 +50,9 @@ FAMILIES = (
 )
 NOT_COMPARED = {
     "CSRCleanerController": "Kubernetes' cleaner runs only once an hour, and no flag changes that.",
+    "PodRequestCleanerController": "The judge does not serve this kind of 1.37.",
+    "MigrationController": "The judge does not serve this kind of 1.37.",
+    "kube-apiserver-serving-clustertrustbundle-publisher": "The judge does not serve this kind of 1.37.",
     "ServiceLBController": "Kubernetes leaves load balancers to a cloud provider.",
     "IngressController": "Kubernetes has no ingress controller of its own.",
     "GatewayController": "Kubernetes has no implementation of the Gateway API.",

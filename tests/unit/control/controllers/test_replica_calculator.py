@@ -11,7 +11,7 @@ from knarr.control.controllers.autoscaling.autoscaler import decide
 from knarr.control.controllers.autoscaling.behavior import History
 from knarr.control.controllers.autoscaling.replica_calculator import MetricUnavailable, Proposal, propose
 from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
-from knarr.protos.k8s.metrics_v1beta1_pb2 import PodMetrics
+from knarr.protos.k8s.metrics_v1_pb2 import PodMetrics
 
 Make = Callable[..., Any]
 HALF_REQUESTED = {"type": "Utilization", "averageUtilization": 50}
@@ -264,3 +264,23 @@ def test_a_target_without_a_selector_is_not_scaled(autoscaler: Make, web: Make, 
     decision = decide(scaler, Scale(spec={"replicas": 1}), [web("a")], using(now, a="900m"), History(), now)
     assert decision.replicas == 1 and not decision.status.currentMetrics
     assert meta.find_condition(decision.status.conditions, "ScalingActive").reason == "InvalidSelector"
+
+
+@pytest.mark.parametrize("target", [{"type": "AverageValue", "averageValue": "5"}, {"type": "Value", "value": "5"}])
+@pytest.mark.parametrize(
+    ("replicas", "was_idle", "minimum", "orders", "expected"),
+    [
+        (1, False, 0, 0, 0),
+        (1, False, 0, 1, 1),  # although its pod is not ready yet
+        (0, True, 0, 0, 0),
+        (0, True, 0, 5, 1),
+        (0, True, 0, 11, 3),
+        (0, True, 2, 0, 2),
+        (0, False, 0, 11, 0),  # a user has stopped the workload
+    ],
+)
+def test_scaling_to_and_from_zero(autoscaler, now, target, replicas, was_idle, minimum, orders, expected) -> None:
+    metric = {"type": "External", "external": {"metric": {"name": "orders"}, "target": target}}
+    scaler = autoscaler(metrics=[metric], minReplicas=minimum)
+    scaler.status.conditions.add(type="ScaledToZero", status=str(was_idle))
+    assert decide(scaler, scale_of(replicas), [], {}, History(), now, {0: {"": Fraction(orders)}}).replicas == expected

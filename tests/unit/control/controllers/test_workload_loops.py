@@ -63,6 +63,37 @@ async def test_an_autoscaler_scales_and_reports_its_conditions(
     assert meta.condition_is(current.status.conditions, "AbleToScale")
 
 
+async def test_an_autoscaler_wakes_the_workload_that_it_has_scaled_to_zero(
+    client: Client, controllers: Environment, rc: Any, make: Callable[[Any], Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    queue = {"": 0}
+
+    async def read_queue(*_: object) -> Any:
+        return queue
+
+    async def has(replicas: int, is_idle: bool) -> bool:
+        scale = await client.get_scale(core.ReplicationController, "web", "default")
+        status = (await client.get(autoscaling.HorizontalPodAutoscaler, "web", "default")).status
+        return scale.spec.replicas == replicas and meta.condition_is(status.conditions, "ScaledToZero", str(is_idle))
+
+    monkeypatch.setattr("knarr.control.controllers.autoscaling.autoscaler.read_values", read_queue)
+    external = {"metric": {"name": "orders"}, "target": {"type": "AverageValue", "averageValue": "5"}}
+    spec = {
+        "scaleTargetRef": {"apiVersion": "v1", "kind": "ReplicationController", "name": "web"},
+        "minReplicas": 0,
+        "maxReplicas": 6,
+        "metrics": [{"type": "External", "external": external}],
+        "behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}},
+    }
+    rc.metadata.ClearField("uid")
+    await client.create(rc)
+    manifest = {"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web"}}
+    await client.create(make({**manifest, "spec": spec}), namespace="default")
+    await until_async(lambda: has(0, is_idle=True))
+    queue[""] = 10
+    await until_async(lambda: has(2, is_idle=False))
+
+
 async def test_a_budget_allows_one_eviction_at_a_time(client: Client, controllers: Environment, rc: Any) -> None:
     budget = policy.PodDisruptionBudget()
     budget.metadata.name, budget.metadata.namespace = "web", "default"
