@@ -21,7 +21,7 @@ from knarr.cri_runtime.cgroups.base import Join, Usage
 from knarr.cri_runtime.cgroups.files import ancestors, read, read_int, read_table, subdirectory_names
 from knarr.cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits
 from knarr.cri_runtime.linux.container_pids import pids_by_container, pids_of_container, signal_all
-from knarr.linux import procfs
+from knarr.linux import compat, procfs
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held
 from knarr.linux.signals import signal_found
@@ -246,6 +246,8 @@ def _write_files(directory: Path, contents: dict[str, str]) -> None:
 
 def _used_bytes(pids: list[int]) -> int:
     """Return the memory of the processes, counting each page once."""
+    if compat.IS_GVISOR:  # it does not show which pages are shared, so a sum could kill a container below its limit
+        return max(map(_anonymous_bytes, pids), default=0)
     # Between vfork(2) and exec, a child has its parent's address space, and each of them reports all of it.
     threads = _live_threads(pids)
     owners = [
@@ -254,6 +256,13 @@ def _used_bytes(pids: list[int]) -> int:
         if not ((parent := _parent_of(thread)) in threads and _share_memory(thread, threads[parent]))
     ]
     return _memory(owners, "smaps_rollup", "Pss_")
+
+
+def _anonymous_bytes(pid: int) -> int:
+    with suppress(OSError):  # it has exited
+        lines = procfs.read(pid, "smaps").split("\n")
+        return sum(int(line.split()[1]) << 10 for line in lines if line.startswith("Anonymous:"))
+    return 0
 
 
 def _live_threads(pids: Iterable[int]) -> dict[int, int]:
@@ -290,8 +299,8 @@ def _memory(pids: Iterable[int], file: str, prefix: str) -> int:
     total = 0
     for pid in pids:
         with suppress(OSError):  # it has exited
-            sizes = procfs.sizes(pid, file)
-            total += sizes.get(f"{prefix}Anon", 0) + sizes.get(f"{prefix}Shmem", 0)
+            sizes = procfs.sizes(pid, file)  # gVisor shows only the whole resident size
+            total += sizes.get(f"{prefix}Anon", sizes.get("VmRSS", 0)) + sizes.get(f"{prefix}Shmem", 0)
     return total
 
 

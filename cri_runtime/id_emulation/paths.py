@@ -195,7 +195,7 @@ class Walk:
                 require(links <= _LINKS_MAX, errno.ELOOP)
                 if not names:
                     permissions.check_following(self._who, directory, file, PROTECTIONS)
-                if file.kind == PROC and directory.st.st_ino != _PROC_ROOT_INODE:
+                if file.kind == PROC and not self._is_top_of_proc(directory):
                     file = self._jump(directory, name)
                 else:
                     target = self._target(file, name)
@@ -221,6 +221,9 @@ class Walk:
         except FileNotFoundError:
             return None
         return File(_unless_foreign(self._thread, fd), self._thread, self._who)
+
+    def _is_top_of_proc(self, directory: File) -> bool:
+        return directory.st.st_ino == _PROC_ROOT_INODE
 
     def _target(self, link: File, name: bytes) -> bytes:
         if name in (b"self", b"thread-self") and link.kind == PROC:  # the kernel would look for the emulator

@@ -26,7 +26,7 @@ class Identity:
         self.pid = int(status["Tgid"])
         self.inner_pid = int(status.get("NStgid", status["Tgid"]).split()[-1])  # gVisor lacks these two fields
         self.inner_tid = int(status.get("NSpid", status["Pid"]).split()[-1])
-        self.namespace = os.stat(f"/proc/{tid}/ns/pid").st_ino
+        self.namespace = _pid_namespace(tid)
         self.started_ticks = procfs.Stat(self.pid).started_ticks
 
 
@@ -35,7 +35,7 @@ class Peers:
 
     def __init__(self, path: str) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-        self._node_namespace = os.stat("/proc/self/ns/pid").st_ino
+        self._node_namespace = _pid_namespace("self")
 
     def publish(self, process: Identity, role: int, who: Credentials) -> None:
         """Note the credentials with which a process acts as a CLIENT or as a SERVER."""
@@ -51,6 +51,11 @@ class Peers:
                 visible = {namespace: inner_pid, self._node_namespace: pid}
                 return visible.get(viewer.namespace, 0), uid, gid
         return None
+
+
+def _pid_namespace(process: int | str) -> int:
+    """Return the number of a process's PID namespace. It is taken from the link, because gVisor's inodes differ."""
+    return int(procfs.namespace(process, "pid").strip("pid:[]"))
 
 
 def _offset(pid: int, role: int) -> int:

@@ -7,6 +7,7 @@ import signal
 import struct
 from collections.abc import Iterable
 
+from knarr.linux import compat
 from knarr.linux.constants import (
     KEYCTL_JOIN_SESSION_KEYRING,
     PR_CAP_AMBIENT,
@@ -110,6 +111,8 @@ def reset_signals() -> None:
 
 def leave_keyring() -> None:
     """Join a new session keyring, since keyrings are not namespaced. Raises OSError."""
+    if compat.IS_GVISOR:  # it never frees a keyring, and allows only 200. Its containers cannot call keyctl(2).
+        return
     try:
         syscall("keyctl", KEYCTL_JOIN_SESSION_KEYRING, 0)
     except OSError as err:

@@ -14,11 +14,14 @@ from contextlib import suppress
 
 from knarr.cri_runtime.ptrace_isolation import addresses
 from knarr.cri_runtime.ptrace_isolation.addresses import Endpoint
+from knarr.linux import procfs
 from knarr.linux.constants import AF_NETLINK
 
 SO_ATTACH_FILTER, IP_OPTIONS = 26, 4
 PASSWORD_BYTES = 16
 _NOBODY = "0.0.0.0", 0
+_CLIENT_STATES = "01", "04", "05"
+"""The states in /proc/net/tcp of a connection that is open, or in which the client has finished sending."""
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20
 _DIAG_REQUEST = struct.Struct("=IHHIIBBxxI2s2s16s16sIQ")
 _DIAG_ANSWER = struct.Struct("=4xH10x64xII")
@@ -33,7 +36,15 @@ _Comparison = tuple[int, int, int]
 
 def is_own_client(client: Endpoint, server: Endpoint) -> bool:
     """Return whether this user or root has the client's end of a TCP connection open."""
-    return _owner_of(socket.IPPROTO_TCP, client, server) in (0, os.geteuid())
+    if (owner := _owner_of(socket.IPPROTO_TCP, client, server)) is not None or _names_owners():
+        return owner in (0, os.geteuid())
+    owners = set()  # the tables in /proc are slower
+    for table, prefix in (("tcp", b""), ("tcp6", bytes(10) + b"\xff\xff")):
+        source = prefix + socket.inet_aton(client[0]), client[1]
+        for state in _CLIENT_STATES:
+            with suppress(FileNotFoundError):  # the kernel has no IPv6
+                owners |= {row[3] for row in procfs.sockets("self", table, state) if row[:2] == source and row[2]}
+    return bool(owners) and owners <= {0, os.geteuid()}
 
 
 def may_reach(server: Endpoint, kind: int) -> bool:

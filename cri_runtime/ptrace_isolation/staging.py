@@ -18,6 +18,7 @@ from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union, copy_fi
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
+from knarr.linux.owner_records import read_link
 from knarr.linux.paths import Held
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 
@@ -113,7 +114,7 @@ def _merge(union: Union, source: bytes, directory: Node, staged: dict[bytes, Nod
             if old and stat.S_ISLNK(old.st.st_mode) and not owner_records.recorded_owner(os.fsdecode(host)):
                 old = union.resolve(old.path, creates=stat.S_IFDIR)  # the archive only has files below this name
             _merge_directory(union, host, directory, name, old, staged)
-        elif not (host in staged and stat.S_ISLNK(st.st_mode) and old and os.readlink(host) == os.readlink(old.host)):
+        elif not (host in staged and stat.S_ISLNK(st.st_mode) and old and read_link(host) == read_link(old.host)):
             _replace_file(union, host, directory, name, old)
 
 

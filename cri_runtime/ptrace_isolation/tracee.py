@@ -243,6 +243,10 @@ class _Walk(Walk):
         node = thread.mounts.union.child(parent, name)
         return LayerFile(node, thread, self._who) if node else None
 
+    def _is_top_of_proc(self, directory: File) -> bool:
+        node = layer_file(directory).node
+        return node.path == node.mount.target  # in gVisor, its inode has no fixed number
+
     def _target(self, link: File, name: bytes) -> bytes:
         return read_link(layer_file(link))
 
@@ -273,7 +277,7 @@ def read_link(link: LayerFile) -> bytes:
     thread = link.thread
     parent, _, name = link.node.path.rpartition(b"/")
     if link.kind != PROC:
-        return os.readlink(link.node.host)
+        return owner_records.read_link(link.node.host)
     if parent == link.node.mount.target:
         own = {b"self": b"%d" % thread.identity.pid, b"thread-self": b"%d/task/%d" % (thread.identity.pid, thread.tid)}
         return own.get(name) or os.readlink(link.node.host)

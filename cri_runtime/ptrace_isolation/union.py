@@ -165,7 +165,7 @@ class Union:
                 seen.append(entry)
             if stat.S_ISLNK(entry.st.st_mode) and (names or follows):
                 require((links := links + 1) <= _LINKS_MAX, errno.ELOOP)
-                target = os.readlink(entry.host)
+                target = owner_records.read_link(entry.host)
                 names += [name for name in reversed(target.split(b"/")) if name not in (b"", b".")]
                 node = root if target.startswith(b"/") else node
             else:
@@ -308,7 +308,7 @@ def copy_file(source: bytes, target: bytes, st: os.stat_result) -> None:
     """Copy a file of any type with its attributes, but without the entries of a directory."""
     try:
         if stat.S_ISLNK(st.st_mode):
-            os.symlink(os.readlink(source), target)
+            os.symlink(owner_records.read_link(source), target)
         elif stat.S_ISDIR(st.st_mode):
             os.mkdir(target, 0o700)
         else:

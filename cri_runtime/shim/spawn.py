@@ -20,7 +20,16 @@ from knarr.cri_runtime.linux.user_namespace import KINDS
 from knarr.cri_runtime.shim import hooks, init, messages, reaper, userns, volumes
 from knarr.cri_runtime.shim.failures import Failure, Steps, complete_error
 from knarr.linux import compat, procfs
-from knarr.linux.constants import CLONE_NEWNS, CLONE_NEWPID, O_PATH, SO_PASSCRED, TIOCGPTPEER, TIOCSPTLCK, TIOCSWINSZ
+from knarr.linux.constants import (
+    CLONE_NEWNS,
+    CLONE_NEWPID,
+    O_PATH,
+    SO_PASSCRED,
+    TIOCGPTN,
+    TIOCGPTPEER,
+    TIOCSPTLCK,
+    TIOCSWINSZ,
+)
 from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
@@ -329,4 +338,8 @@ def open_terminal(multiplexer: int) -> tuple[int, int]:
 
 def open_slave(master: int) -> int:
     """Open the slave side of a terminal. Raises OSError."""
-    return fcntl.ioctl(master, TIOCGPTPEER, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+    flags = os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC
+    if compat.IS_GVISOR:  # it lacks TIOCGPTPEER, but its containers have no terminals of their own
+        (number,) = struct.unpack("I", fcntl.ioctl(master, TIOCGPTN, bytes(4)))
+        return os.open(f"/dev/pts/{number}", flags)
+    return fcntl.ioctl(master, TIOCGPTPEER, flags)

@@ -24,6 +24,10 @@ _POSIX_SPAWN_SETSIGDEF = 0x04
 _POSIX_SPAWN_SETSID = 0x400 if sys.platform == "darwin" else 0x80
 _OPAQUE_WORDS = 128
 """The buffer size, in 64-bit words, for posix_spawn's opaque structures. It is large enough for glibc and musl."""
+_GVISOR_VERSION = "#1 SMP Sun Jan 10 15:06:54 PST 2016"
+"""The build date that gVisor reports in uname(2)."""
+IS_GVISOR = os.uname().version == _GVISOR_VERSION
+"""Whether the kernel is gVisor. Ask this only where gVisor gives a wrong answer instead of an error."""
 
 
 def _syscall(name: str, *args: object) -> int:

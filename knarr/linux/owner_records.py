@@ -16,9 +16,14 @@ import os
 import stat
 from contextlib import suppress
 
+from knarr.linux import compat
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import AnyStr
 
 Owner = tuple[int, int]
 ROOT: Owner = (0, 0)
@@ -82,6 +87,18 @@ def read(file: str, st: os.stat_result) -> Record | None:
     if st.st_atime_ns < FIRST_TIME_NS:
         return None
     return Record(divmod(st.st_atime_ns - FIRST_TIME_NS, _GIDS), is_in_time=True)
+
+
+def read_link(path: "AnyStr", dir_fd: int | None = None) -> "AnyStr":
+    """Return the target of a symbolic link, without losing the link's record. Raises OSError."""
+    if not compat.IS_GVISOR:
+        return os.readlink(path, dir_fd=dir_fd)
+    st = os.lstat(path, dir_fd=dir_fd)
+    target = os.readlink(path, dir_fd=dir_fd)
+    if st.st_atime_ns >= FIRST_TIME_NS:  # gVisor has replaced even this access time
+        with suppress(OSError):  # the file system is read-only, and has therefore kept the time
+            os.utime(path, ns=(st.st_atime_ns, st.st_mtime_ns), dir_fd=dir_fd, follow_symlinks=False)
+    return target
 
 
 def parse(text: bytes) -> Record | None:

@@ -67,7 +67,7 @@ class Reader:
                 fd = self._open(path, dir_fd)
                 self._add_content(entry, fd, st)
             elif kind == SYMLINK:
-                entry.linkname = os.readlink(path, dir_fd=dir_fd)
+                entry.linkname = owner_records.read_link(path, dir_fd)
             elif kind != DIRECTORY:
                 entry.device = os.major(st.st_rdev), os.minor(st.st_rdev)
             elif self._keep.xattrs:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Self
 
 from knarr.installation import portable
+from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 from knarr.trees.entry import BadArchive
 
@@ -154,7 +155,7 @@ class Tree:
             return None
         try:
             with self.directory(rel[:-1]) as parent:
-                return os.readlink(rel[-1], dir_fd=parent)
+                return owner_records.read_link(rel[-1], parent)
         except OSError as err:
             if err.errno in (errno.EINVAL, *NOT_THERE):
                 return None

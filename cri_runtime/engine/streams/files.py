@@ -28,6 +28,7 @@ from knarr.cri_runtime.pod.isolation import ISOLATION
 from knarr.cri_runtime.pod.mounted_root import Bind
 from knarr.formats.rfc3339 import docker_time
 from knarr.linux.constants import O_PATH
+from knarr.linux.owner_records import read_link
 from knarr.linux.paths import Held, openat2
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.bulk_sync import sync_tree
@@ -214,7 +215,7 @@ def stat_of(container: Container, root: int, path: str) -> PathStat:
 
 def _link_at(root: int, rel: Rel) -> str | None:
     try:
-        with Held(openat2(root, "/".join(rel), O_PATH | os.O_NOFOLLOW)) as fd:
-            return os.readlink("", dir_fd=fd)
+        with Held(openat2(root, "/".join(rel[:-1]) or ".", O_PATH)) as parent:
+            return read_link(rel[-1], parent) if rel else None
     except OSError:
         return None

@@ -19,6 +19,7 @@ from knarr.cri_runtime.ptrace_isolation.handlers.entries import Creation
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, LOCALHOST_6, WILDCARDS, Socket
 from knarr.cri_runtime.ptrace_isolation.scratch import Steps
 from knarr.cri_runtime.ptrace_isolation.tracee import Tracee
+from knarr.linux import compat
 from knarr.linux.constants import O_PATH, SO_DOMAIN, SO_PEERCRED
 from knarr.linux.paths import Held
 
@@ -324,6 +325,8 @@ def describe_peer(thread: Tracee, fd: int, level: int, option: int, address: int
     result = yield "getsockopt", fd, level, option, address, size
     if result == 0 and _LENGTH.unpack(memory.read(thread.tid, size, _LENGTH.size))[0] == _PEER.size:
         pid, uid, _gid = _PEER.unpack(memory.read(thread.tid, address, _PEER.size))
+        # gVisor describes the caller itself, so a server would take every client for its own user.
+        require(not (compat.IS_GVISOR and pid == thread.identity.pid), errno.ENOPROTOOPT)
         if pid and uid == os.geteuid():
             peer = thread.table.peers.look_up(pid, role, thread.identity) or (0, 0, 0)
             memory.write(thread.tid, address, _PEER.pack(*peer))

@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts, container_check
-from knarr.ctl.local.doctor.facts.host_platform import CHROOT, CONTAINER, USER_NAMESPACE
+from knarr.ctl.local.doctor.facts.host_platform import CHROOT, CONTAINER, GVISOR, USER_NAMESPACE
 from knarr.ctl.local.doctor.finding import Finding, error, note, ok, warning
+from knarr.ctl.local.doctor.kernel import GVISOR_REMEDY
 from knarr.ctl.local.host.rootless import id_mapping, restrictions
 from knarr.ctl.local.host.rootless.isolation import NOT_A_SANDBOX, PTRACE, SETTING
 from knarr.linux.host_profiles import SOURCES, unload_command
@@ -40,7 +41,9 @@ def privileges(facts: Facts) -> Iterator[Finding]:
         return
     step, reason = facts.refusal
     message = f"pods cannot start because knarr is not permitted to {step} ({reason})"
-    if (
+    if GVISOR in facts.places:
+        yield error(message, GVISOR_REMEDY)
+    elif (
         facts.user
         and facts.blocking_sysctls
         and step in (container_check.USER, container_check.NAMESPACES, container_check.MOUNT)

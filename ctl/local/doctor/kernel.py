@@ -4,10 +4,11 @@ import re
 from collections.abc import Iterator
 
 from knarr.ctl.local.doctor.facts import Facts
-from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, WSL
+from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, GVISOR, WSL
 from knarr.ctl.local.doctor.finding import Finding, as_root, error, note, ok, warning
 
 OLDEST = (5, 10)
+GVISOR_REMEDY = "for pods, start the container with another runtime than gVisor, such as runc"
 ARCHITECTURES = ("x86_64", "aarch64")
 NAMESPACES = ("mnt", "uts", "ipc", "net", "pid", "cgroup")
 FEATURES = {
@@ -64,7 +65,7 @@ def namespaces(facts: Facts) -> Iterator[Finding]:
 
 def seccomp(facts: Facts) -> Iterator[Finding]:
     """Check that the kernel supports seccomp filters."""
-    if facts.has_seccomp:
+    if facts.has_seccomp or GVISOR in facts.places:
         yield ok("system calls can be filtered")
     else:
         yield error("the kernel cannot filter system calls (CONFIG_SECCOMP_FILTER)", _upgrade_remedy(facts))
@@ -117,6 +118,8 @@ def _can_load(module: str, facts: Facts) -> bool:
 
 
 def _upgrade_remedy(facts: Facts) -> str:
+    if GVISOR in facts.places:
+        return GVISOR_REMEDY
     if WSL in facts.places:
         return "in Windows, run: wsl --update, and then: wsl --shutdown"
     return f"upgrade the {'host' if CONTAINER in facts.places else 'distribution'}'s kernel, then run: reboot"

@@ -13,7 +13,7 @@ from knarr.ctl.local.host.rootless import isolation, namespaces, sandbox
 from knarr.ctl.local.host.rootless.isolation import SETTING, Need, uses_ptrace
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
-from knarr.linux import procfs
+from knarr.linux import compat, procfs
 from knarr.linux.privileges import PTRACE_VARIABLE
 
 REFUSAL = ("create namespaces", "Operation not permitted")
@@ -144,7 +144,7 @@ def test_gvisor_gets_ptrace_unasked_although_it_has_no_landlock_and_grants_names
     host.user, host.landlock, host.refusal = user, 0, None
     monkeypatch.setattr(isolation, "rootless_user", lambda: 0)
     assert not uses_ptrace(layout, Need.CONTAINERS)
-    monkeypatch.setattr(sandbox, "is_gvisor", lambda: True)
+    monkeypatch.setattr(compat, "IS_GVISOR", True)
     assert uses_ptrace(layout, Need.CONTAINERS)
 
 

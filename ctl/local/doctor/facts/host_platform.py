@@ -15,7 +15,7 @@ from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.doctor.facts.kernel import Kernel
 from knarr.ctl.local.host.port_forwarder import start as outside
 from knarr.ctl.local.host.rootless import cgroup, id_mapping, isolation, restrictions, sandbox
-from knarr.linux import host_profiles, procfs
+from knarr.linux import compat, host_profiles, procfs
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.privileges import PRIVILEGES
 from knarr.processes.child import Child
@@ -23,6 +23,7 @@ from knarr.processes.child import Child
 CONTAINER = "a container"
 CHROOT = "a chroot"
 USER_NAMESPACE = "a user namespace"
+GVISOR = "gVisor"
 WSL = "WSL"
 PI = "a Raspberry Pi"
 
@@ -37,6 +38,7 @@ class Platform(Kernel):
             USER_NAMESPACE: PRIVILEGES.is_confined and not rootless_user(),
             CHROOT: sandbox.is_chroot(),
             CONTAINER: sandbox.is_container(),
+            GVISOR: compat.IS_GVISOR,
             WSL: "microsoft" in self.release.lower(),
             PI: "Raspberry Pi" in _text(Path("/sys/firmware/devicetree/base/model")),
         }

@@ -17,6 +17,7 @@ from knarr.ctl.local.host.rootless import sandbox
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.own_disk import is_on_overlayfs
+from knarr.linux import compat
 from knarr.linux.privileges import PTRACE_VARIABLE, may_isolate
 from knarr.storage.files import replace_file
 
@@ -92,7 +93,7 @@ def _host_run() -> str:
 
 def _is_only_choice(layout: Layout) -> bool:
     """Return whether namespaces cannot work, and ptrace may replace them although the user has not asked."""
-    if sandbox.is_gvisor() or (os.geteuid() == 0 and not may_isolate()) or is_on_overlayfs(layout.state_dir):
+    if compat.IS_GVISOR or (os.geteuid() == 0 and not may_isolate()) or is_on_overlayfs(layout.state_dir):
         return may_choose_ptrace()
     if os.environ.get("KNARR_CHECK_HOST") == "no" or not sandbox.may_be_restricted():
         return False
@@ -106,7 +107,7 @@ def may_choose_ptrace() -> bool:
     """Return whether something other than the tracer also protects the host's files from a container."""
     from knarr.cri_runtime.ptrace_isolation import fence
 
-    return bool(fence.version()) or sandbox.is_container() or sandbox.has_seccomp_filter() or sandbox.is_gvisor()
+    return bool(fence.version()) or sandbox.is_container() or sandbox.has_seccomp_filter() or compat.IS_GVISOR
 
 
 def alternative() -> str:

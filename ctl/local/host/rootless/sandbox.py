@@ -15,8 +15,6 @@ from knarr.linux.privileges import PRIVILEGES
 
 ROOTLESS_OVERLAY = (5, 11)
 """The first version of Linux that can mount overlayfs in a user namespace."""
-GVISOR_VERSION = "#1 SMP Sun Jan 10 15:06:54 PST 2016"
-"""The build date that gVisor reports in uname(2)."""
 _EMPTY_MOUNT_POINTS = ("/proc/sys/fs/binfmt_misc", "/proc/fs/nfsd", "/sys/fs/", "/sys/kernel/", "/sys/firmware/efi/")
 """Where an ordinary host mounts file systems below /proc and /sys. Mounts in other places hide the kernel's files."""
 
@@ -89,11 +87,6 @@ def ptrace_refusal() -> str:
     if code < 0:
         return f"the process was killed by signal {-code}"
     return os.strerror(code) if code else ""
-
-
-def is_gvisor() -> bool:
-    """Return whether this is a gVisor sandbox. Its namespaces lack much of what knarr needs, even for root."""
-    return os.uname().version == GVISOR_VERSION
 
 
 def _text(path: str | Path) -> str:
