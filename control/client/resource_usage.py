@@ -10,14 +10,12 @@ from knarr.protos.k8s.metrics_v1_pb2 import NodeMetrics, PodMetrics
 MetricsT = TypeVar("MetricsT", NodeMetrics, PodMetrics)
 
 
-async def list_usage(
-    client: Client, cls: type[MetricsT], namespace: str = "", labels: str = "", fields: str = ""
-) -> list[MetricsT]:
-    """List the metrics that match the selectors. Raises NotFound if the cluster has neither version."""
+async def list_usage(client: Client, cls: type[MetricsT], namespace: str = "", labels: str = "") -> list[MetricsT]:
+    """List the metrics that match the label selector. Raises NotFound if the cluster has neither version."""
     try:
-        return (await client.list(cls, namespace, label_selector=labels, field_selector=fields)).items
+        return (await client.list(cls, namespace, label_selector=labels)).items
     except errors.NotFound:
-        page = await client.list(getattr(older, cls.__name__), namespace, label_selector=labels, field_selector=fields)
+        page = await client.list(getattr(older, cls.__name__), namespace, label_selector=labels)
         return [cls.FromString(item.SerializeToString()) for item in page.items]
 
 

@@ -17,8 +17,9 @@ from knarr.control.api.pods import references
 from knarr.control.api.pods.staticpods import MIRROR, is_mirror
 from knarr.control.api.security import nodecertificates, revocations
 from knarr.control.api.storage import claims
+from knarr.control.apiserver.auth.authorization import is_allowed
 from knarr.control.apiserver.auth.node_authorizer import volumes_of
-from knarr.control.apiserver.requests.request import Request
+from knarr.control.apiserver.requests.request import Attributes, Request
 from knarr.control.apiserver.store.feed import Feed
 from knarr.control.apiserver.store.storage import key_of
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -40,6 +41,8 @@ OWN_LABELS = frozenset(
 )
 OWN_DOMAINS = (".kubelet.kubernetes.io", ".node.kubernetes.io")
 """The subdomains of kubernetes.io in which a node may set any label on itself, in addition to ``OWN_LABELS``."""
+ANY_POD_VERB = "request-serviceaccounts-podcertificate-signer"
+"""The permission that lets a node request a signer's certificates for pods whose volumes do not ask for them."""
 RESIZE_STATUS = ("capacity", "conditions", "allocatedResources", "allocatedResourceStatuses")
 """The fields of a claim's status that a node writes when it has enlarged the volume."""
 
@@ -197,7 +200,10 @@ def _pod_certificate_request(node: str, request: Request, feed: Feed) -> Iterato
         if current is None or current.metadata.uid != uid:
             yield f'named the UID "{uid}", which is not that of {kind.singular} "{name}"'
     parts = (part for volume in pod.spec.volumes for part in volume.volumeSource.projected.sources)
-    if spec.signerName not in {part.podCertificate.signerName for part in parts if part.HasField("podCertificate")}:
+    signers = {part.podCertificate.signerName for part in parts if part.HasField("podCertificate")}
+    resource = spec.signerName.replace("/", ":")
+    exception = Attributes(ANY_POD_VERB, resource, request.kind.group, request.namespace, spec.serviceAccountName)
+    if spec.signerName not in signers and not is_allowed(request.user, exception, feed):
         yield f'may not request a certificate of signer "{spec.signerName}", because no volume of the pod asks for it'
 
 

@@ -52,7 +52,6 @@ def decide(
     spec = autoscaler.spec
     replicas = scale.spec.replicas
     status: autoscaling.HorizontalPodAutoscalerStatus = meta.copy_of(autoscaler.status)
-    status.observedGeneration = autoscaler.metadata.generation
     status.currentReplicas = replicas
     del status.currentMetrics[:]
     _set_condition(
@@ -154,6 +153,9 @@ class AutoscalerController(Controller):
             self.recorder.warning(autoscaler, "FailedGetScale", err.message)
         else:
             changed.status.CopyFrom(await self._reconcile_scale(changed, kind, scale))
+        changed.status.observedGeneration = autoscaler.metadata.generation
+        for condition in changed.status.conditions:
+            condition.observedGeneration = autoscaler.metadata.generation
         if changed.status != autoscaler.status:
             try:
                 await self.client.update_status(changed)

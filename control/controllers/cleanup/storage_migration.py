@@ -32,7 +32,11 @@ class MigrationController(Controller):
         super().__init__(env)
         self._definitions = env.informer(CustomResourceDefinition)
         self._migrations = env.informer(StorageVersionMigration)
-        self._migrations.add_handler(self.enqueue_object)
+        self._migrations.add_handler(self._on_change)
+
+    def _on_change(self, old: StorageVersionMigration | None, new: StorageVersionMigration | None) -> None:
+        if old is None:  # the spec is immutable, and the status is written here
+            self.enqueue_object(old, new)
 
     async def sync(self, key: str) -> None:
         """Run migration ``key`` to its end, unless it has a result."""
@@ -71,7 +75,7 @@ class MigrationController(Controller):
             message = f"Migration {migration.metadata.name} is running"
             definition = await self._report(definition, "MigrationRunning", message)
         try:
-            await self._rewrite(kind)
+            await self._rewrite(migration, kind)
             failure = ""
         except REFUSALS as err:
             failure = f"an object cannot be rewritten: {err.message}"
@@ -84,8 +88,10 @@ class MigrationController(Controller):
             await self._report(definition, "MigrationSucceeded", message)
         await self._finish(migration, failure)
 
-    async def _rewrite(self, kind: Kind) -> None:
+    async def _rewrite(self, migration: StorageVersionMigration, kind: Kind) -> None:
+        """Patch every object, and report the progress in ``migration`` after each full page."""
         token = ""
+        count = 0
         while True:
             try:
                 page = await self.client.list(kind.message, limit=PAGE, continue_token=token)
@@ -97,6 +103,10 @@ class MigrationController(Controller):
                     await self.client.patch(kind.message, obj.metadata.name, {}, namespace=obj.metadata.namespace)
             if not (token := page.continue_token):
                 return
+            count += len(page.items)
+            message = f"The migration is running, and has processed {count} objects"
+            meta.set_condition(migration.status.conditions, "Running", "True", "MigrationRunning", message)
+            migration.CopyFrom(await self.client.update_status(migration))
 
     async def _report(
         self, definition: CustomResourceDefinition, reason: str, message: str

@@ -216,7 +216,8 @@ class ClaimController(Controller):
             record_event = self.recorder.normal if actions.reason in NORMAL_REASONS else self.recorder.warning
             record_event(claim, actions.reason, actions.message)
         changed.status.phase = actions.phase
-        set_unused(changed, self.env.informer(core.Pod).by_index("claim", meta.key(claim)))
+        if claims.is_bound(changed):  # as in Kubernetes, so that these writes do not conflict with the binding
+            set_unused(changed, self.env.informer(core.Pod).by_index("claim", meta.key(claim)))
         if changed.status != claim.status:
             await self.client.update_status(changed)
 

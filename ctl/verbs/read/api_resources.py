@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from knarr.control.api.custom.definitions import priority
 from knarr.control.api.kinds import KNOWN, VERBS, UnknownKind, verbs_of
 from knarr.control.client import Client
 from knarr.ctl.client.command import cluster_command
@@ -66,8 +67,8 @@ async def api_resources(
     no_headers: bool = cli.option("--no-headers", help="Do not print column headers."),
 ) -> None:
     """List the API resources that the server supports, with their short names."""
-    preferred: dict[tuple[str, str], Resource] = {}  # the server lists the preferred version of a kind first
-    for resource in await client.resources():
+    preferred: dict[tuple[str, str], Resource] = {}
+    for resource in sorted(await client.resources(), key=lambda item: priority(item.type.api_version.split("/")[-1])):
         preferred.setdefault((_group(resource), resource.plural), resource)
     needed = {*verbs} - {""}
     members = {*categories} - {""}

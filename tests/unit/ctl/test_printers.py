@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from knarr.control.api.describers.autoscaler import describe_autoscaler
-from knarr.control.api.kinds import KINDS, by_message
+from knarr.control.api.kinds import KINDS, by_message, by_name
 from knarr.control.api.printers import printer_of
 from knarr.control.api.printers.pods import status_of
 from knarr.ctl.lib.printing import tabwriter
@@ -311,3 +311,13 @@ def test_config_maps_secrets_and_namespaces(manifest: Manifest, now_s: float) ->
     assert table([manifest(head % "Namespace" + "status: {phase: Active}")], now_s) == (
         "\nNAME   STATUS   AGE\nx      Active   3m20s\n"
     )
+
+
+def test_a_definition_shows_its_scope_and_served_versions() -> None:
+    kind = by_name("customresourcedefinitions")
+    versions = [{"name": "v2", "served": True, "storage": True}, {"name": "v1", "served": True}, {"name": "v0"}]
+    spec = {"group": "a.io", "scope": "Cluster", "names": {"kind": "Hat", "shortNames": ["h"]}, "versions": versions}
+    definition = kind.message(metadata={"name": "hats.a.io", "creationTimestamp": {"seconds": 1}}, spec=spec)
+    assert printer_of(kind).header(False) == ["NAME", "SCOPE", "VERSIONS", "CREATED AT"]
+    expected = "hats.a.io Cluster v1,v2(storage) 1970-01-01T00:00:01Z a.io Hat h false"
+    assert printer_of(kind).row(definition, 0, True) == expected.split()

@@ -276,3 +276,14 @@ def test_env_for_a_profile_replaces_dockers_variables_and_keeps_kubectls(state, 
 def test_env_prints_only_assignments_and_no_empty_variable_of_docker(state, capsys):
     run(["env", "--docker", f"--state-dir={state}"])
     assert all(re.fullmatch(r"export \w+=\S+", line) for line in capsys.readouterr().out.splitlines())
+
+
+def test_a_proxy_selects_the_http_api_with_the_same_certificate(state: Path) -> None:
+    proxy = "http://127.0.0.1:3"
+    for name in ("copy", "by-hand"):
+        target = Context(config=name, proxy_url=proxy).target()
+        assert (target.tls, target.login.server, target.login.proxy) == (None, URL, proxy)
+        assert (target.login.ca, target.login.cert) == (state / "pki/ca.crt", state / "pki/admin.crt")
+    assert access_of(Context(proxy_url=proxy)) is None
+    with pytest.raises(CtlError, match="--proxy-url needs the cluster's HTTP API"):
+        Context(server=GRPC, proxy_url=proxy).target()

@@ -42,6 +42,8 @@ class Client:
             raise errors.NotFound("the server could not find the requested resource")
         items = [message.FromString(obj.SerializeToString()) for obj in OBJECTS if type(obj).__name__ == name]
         selected = [obj for obj in items if label_selector in ("", f"on={obj.metadata.labels.get('on')}")]
+        if field_selector.startswith("spec."):
+            selected = [obj for obj in selected if field_selector == f"spec.nodeName={obj.spec.nodeName}"]
         return SimpleNamespace(items=selected)
 
     async def get(self, message, name, namespace=""):
@@ -65,6 +67,11 @@ def top(monkeypatch, capfd, request):
 def test_a_silent_node_has_a_row(top):
     rows = [line.split() for line in top("nodes", "--no-headers").out.splitlines()]
     assert rows == [["fine", "1000m", "100%", "1024Mi", "100%"], ["silent", *["<unknown>"] * 4]]
+
+
+def test_a_field_selector_applies_to_the_pods(top):
+    assert top("pods", "--no-headers", "--field-selector=spec.nodeName=fine").out.split() == ["fine", "1000m", "1024Mi"]
+    assert top("pods", "--field-selector=spec.nodeName=other").out == ""
 
 
 def test_omitted_pods_are_reported(top):

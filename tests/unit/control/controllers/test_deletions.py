@@ -12,7 +12,7 @@ from knarr.control.api.formats.times import format_seconds
 from knarr.control.api.security import jointokens
 from knarr.control.api.storage import claims as claim_rules
 from knarr.control.controllers.auth.bootstrap_tokens import JoinTokenController
-from knarr.control.controllers.auth.csr_cleaner import CSRCleanerController
+from knarr.control.controllers.auth.csr_cleaner import CSRCleanerController, PodRequestCleanerController
 from knarr.control.controllers.cleanup.garbage_collector import GarbageCollector, classify
 from knarr.control.controllers.cleanup.pod_gc import PodGCController, plan_garbage
 from knarr.control.controllers.devices.resource_claims import ResourceClaimController
@@ -190,6 +190,12 @@ def test_the_retention_policy_does_not_take_over_the_claim_of_a_predecessor():
 async def test_a_pending_signing_request_is_deleted_after_a_day(age_s, is_deleted):
     request = make("certificatesigningrequests", "web", creationTimestamp=format_seconds(int(NOW)))
     assert bool((await sync(CSRCleanerController, "web", request, now=NOW + age_s)).deleted) is is_deleted
+
+
+@pytest.mark.parametrize(("age_s", "is_deleted"), [(899, False), (900, True)])
+async def test_a_pods_certificate_request_is_deleted_after_15_minutes(age_s, is_deleted):
+    request = make("podcertificaterequests", "a/web", creationTimestamp=format_seconds(int(NOW)))
+    assert bool((await sync(PodRequestCleanerController, "a/web", request, now=NOW + age_s)).deleted) is is_deleted
 
 
 async def test_only_expired_join_tokens_are_deleted():

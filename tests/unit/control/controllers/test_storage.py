@@ -254,6 +254,20 @@ async def test_a_claim_gets_a_directory_of_the_node_that_its_pod_runs_on(client:
         await client.get(core.PersistentVolumeClaim, "data", "default")
 
 
+async def test_a_bound_claim_is_unused_unless_an_unfinished_pod_refers_to_it(client: Client, cluster: Path) -> None:
+    async def is_unused(status: str) -> bool:
+        stored = await client.get(core.PersistentVolumeClaim, "data", "default")
+        return meta.condition_is(stored.status.conditions, "Unused", status)
+
+    await client.create(volume("disk", storageClassName="manual"))
+    await client.create(claim(uid="", storageClassName="manual"))
+    await until_async(lambda: is_unused("True"))
+    await client.create(pod_with("data", "missing"))  # it cannot be scheduled
+    await until_async(lambda: is_unused("False"))
+    await client.patch(core.Pod, "web", {"status": {"phase": "Failed"}}, namespace="default", subresource="status")
+    await until_async(lambda: is_unused("True"))
+
+
 async def test_a_bound_claim_reports_the_attributes_class_of_its_volume(client: Client, cluster: Path) -> None:
     gold = {"storageClassName": "manual", "volumeAttributesClassName": "gold"}
     disk = volume("disk", **gold)

@@ -92,6 +92,8 @@ async def test_an_autoscaler_wakes_the_workload_that_it_has_scaled_to_zero(
     await until_async(lambda: has(0, is_idle=True))
     queue[""] = 10
     await until_async(lambda: has(2, is_idle=False))
+    scaler = await client.get(autoscaling.HorizontalPodAutoscaler, "web", "default")
+    assert {part.observedGeneration for part in (scaler.status, *scaler.status.conditions)} == {1}
 
 
 async def test_a_budget_allows_one_eviction_at_a_time(client: Client, controllers: Environment, rc: Any) -> None:

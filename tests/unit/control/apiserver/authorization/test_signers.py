@@ -43,6 +43,7 @@ CLUSTER = feed_of(
     *granting("signer", f"sign {GROUP} signers {SIGNER}"),
     *granting("domain", f"attest {GROUP} signers example.com/*", f"sign {GROUP} signers example.com/*"),
     *granting("stranger", f"* {GROUP} signers example.com/other", f"* {GROUP} signers example.org/*"),
+    *granting(NODE.name, f"request-serviceaccounts-podcertificate-signer {GROUP} example.com:mesh robot"),
     *built_in(),
 )
 USERS = ("attester", "signer", "domain", "stranger")
@@ -93,6 +94,11 @@ def test_only_a_signer_answers_a_request(decision):
 def test_a_node_requests_only_the_certificates_that_its_pods_ask_for(changes):
     assert is_admitted(NODE, pod_request())
     assert not is_admitted(NODE, pod_request(**changes))
+
+
+def test_an_administrator_can_allow_a_signer_that_the_pod_does_not_mount():
+    assert is_admitted(NODE, pod_request("plain", signerName="example.com/mesh"))
+    assert not is_admitted(NODE, pod_request("far", signerName="example.com/mesh"))
 
 
 def test_a_node_cannot_change_a_request():
