@@ -1,5 +1,6 @@
 """Builds the files that a container sees from its spec: the image, /proc, /sys, /dev and the volumes."""
 
+import errno
 import os
 import re
 import stat
@@ -8,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.cri_runtime.id_emulation.mounts import PROC, SHARED
+from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Union
 from knarr.cri_runtime.shim.rootfs import LINKS, NODES, find_device
 
@@ -84,6 +86,8 @@ def _limit_mounts(spec: "Spec") -> Iterator[Mount]:
 
 def _mount_of(row: "Row", kind: str) -> Mount:
     target = os.fsencode(row["target"])
+    if not row.get("recursive", True):
+        raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format("a bind mount without its submounts"))
     if "lower" not in row:
         return Mount(target, _real(row["source"]), kind=kind, is_readonly=bool(row["readonly"]))
     layers = Union(Mount(b"", b"" if row["readonly"] else _real(row["source"]), tuple(map(_real, row["lower"]))))

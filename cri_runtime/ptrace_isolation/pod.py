@@ -202,6 +202,8 @@ def _set_up(spec: "Spec", fds: init.InitDescriptors, step: Steps, tracer_pid: in
         init.set_limit(name, soft, hard)
     if is_exec:  # there is no PID namespace to join, so this process itself becomes the command
         os.write(REPORT_FD, messages.BORN)
+    else:  # like process 1, it adopts the container's orphans
+        this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
     if spec["tty"]:
         step("take the terminal")
         syscall("ioctl", 0, linux.TIOCSCTTY, 0)

@@ -134,6 +134,17 @@ def test_a_mount_fails_with_an_error_that_names_the_isolation(host):
     assert result.returncode and "isolates containers with ptrace" in result.stderr
 
 
+def test_a_bind_mount_that_must_hide_its_submounts_is_refused(host):
+    mount = f"--mount=type=bind,src={host.own_file('top/file').parent},dst=/mnt,bind-recursive=disabled"
+    result = host.run("ctl", *RUN, "--rm", mount, "box", "true", check=False)
+    assert result.returncode and "isolates containers with ptrace" in result.stderr
+
+
+def test_the_first_process_adopts_orphans(host):
+    script = "import os; os.system('(sleep 1; exit 7) &'); print(os.waitstatus_to_exitcode(os.wait()[1]))"
+    assert host.ctl(*RUN, "--rm", "box", "python3", "-c", script) == "7\n"
+
+
 def test_the_processes_of_a_container_die_with_its_tracer(host):
     name = host.ctl(*RUN, "-d", "box", "sh", "-c", "setsid sleep 600 & echo $!; wait").strip()
     pid = int(until(lambda: host.ctl("container", "logs", name)))
