@@ -92,7 +92,7 @@ from_debian() (
     [ -n "$(apt-get indextargets)" ] || apt-get update -qq
     # shellcheck disable=SC2016
     mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror forky main" >sources.list
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror ${release:-forky} main" >sources.list
     options="-qq -o APT::Sandbox::User=root -o Dir::Etc::SourceList=$work/sources.list -o Dir::Etc::SourceParts=-
         -o Dir::State::Lists=$work/lists -o Dir::Cache=$work -o Acquire::Languages=none"
     # shellcheck disable=SC2086
@@ -121,6 +121,7 @@ command -v docker >/dev/null 2>&1 || from_conda tools docker:docker-cli=29.5.2
 if [ $# != 0 ]; then # only the long tests run these
     from_conda tools tilt:tilt=0.36.3 k9s:k9s=0.50.18 traefik:traefik=3.7.1
     from_conda go go:go=1.26.3
+    (release=trixie && from_debian tools/bin runsc:usr/bin/runsc) # the gVisor of Debian testing panics
     from_conda kubernetes-oldest kube-apiserver:kubernetes-server=1.31.4
     [ -e "$venv/tools/bin/devcontainer" ] || from_npm --global --prefix "$venv/tools" @devcontainers/cli@0.91.0
 fi

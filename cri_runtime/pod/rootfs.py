@@ -8,6 +8,7 @@ from pathlib import Path
 
 from knarr.cri_runtime.pod.isolation import ISOLATION
 from knarr.linux import owner_records
+from knarr.linux.compat import open_directory
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
 from knarr.linux.paths import Held, openat2
@@ -51,7 +52,7 @@ def settle_volume(volume: Path) -> None:
     remove_tree(volume / PARTIAL_COPY)
     with (
         suppress(FileNotFoundError, NotADirectoryError),  # there is no complete copy
-        Held(os.open(volume / COMPLETE_COPY, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)) as copy,
+        Held(open_directory(volume / COMPLETE_COPY)) as copy,
         Held(os.open(volume, os.O_RDONLY | os.O_DIRECTORY)) as into,
     ):
         for name in sorted(set(os.listdir(copy)) - set(os.listdir(into))):  # noqa: PTH208

@@ -60,6 +60,20 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
         polled_pidfd.send_signal(pidfd, number)
 
 
+def open_directory(path: str | os.PathLike[str], dir_fd: int | None = None) -> int:
+    """Open a directory for reading. A final symbolic link is refused."""
+    flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+    if not IS_GVISOR:
+        return os.open(path, flags, dir_fd=dir_fd)
+    from knarr.linux.constants import O_PATH
+
+    handle = os.open(path, flags | O_PATH, dir_fd=dir_fd)  # without O_PATH, gVisor follows the link despite O_NOFOLLOW
+    try:
+        return os.open(f"/proc/self/fd/{handle}", os.O_RDONLY)
+    finally:
+        os.close(handle)
+
+
 def memfd_create(name: str, flags: int = MFD_CLOEXEC) -> int:
     """Create an anonymous in-memory file, and return its descriptor."""
     return _syscall("memfd_create", os.fsencode(name), flags)

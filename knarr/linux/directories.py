@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.linux.compat import open_directory
 from knarr.linux.constants import FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_TOPDIR_FL
 
-_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 OPEN_LEVELS_MAX = 32
 """The number of directory levels that stay open during a walk. Deeper ones are closed and reopened through ``..``."""
 _REMOVAL_THREADS_MAX = 7  # besides the caller; more only use more CPU time, because they compete for the GIL
@@ -31,7 +31,7 @@ def make_top(top: Path) -> None:
     top.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not _lacks_journal(top):
         return
-    fd = os.open(top, _DIRECTORY)
+    fd = open_directory(top)
     try:
         (flags,) = struct.unpack("i", fcntl.ioctl(fd, FS_IOC_GETFLAGS, bytes(4)))
         fcntl.ioctl(fd, FS_IOC_SETFLAGS, struct.pack("i", flags | FS_TOPDIR_FL))
@@ -58,7 +58,7 @@ def remove_tree(top: Path, dir_fd: int | None = None) -> None:
     it there. So the stack, the number of open files and the path length do not grow with the tree's depth.
     """
     with suppress(OSError):
-        fd = os.open(top, _DIRECTORY, dir_fd=dir_fd)
+        fd = open_directory(top, dir_fd)
         try:
             while _remove_children(fd, _remove_files(fd)):
                 pass
@@ -122,7 +122,7 @@ def _remove_child(top: int, name: str) -> bool:
     has_progressed = False
     with suppress(OSError):
         name = _move_into(top, name, top)  # this fails for a mount point, which protects its contents
-        fd = os.open(name, _DIRECTORY, dir_fd=top)
+        fd = open_directory(name, top)
         try:
             for subdirectory in _remove_files(fd):
                 with suppress(OSError):
@@ -147,7 +147,7 @@ class _Level:
     """One directory in a disk usage walk, with its entries' total size and its unvisited subdirectories."""
 
     def __init__(self, name: Path | str, parent_fd: int | None = None) -> None:
-        self.fd = os.open(name, _DIRECTORY, dir_fd=parent_fd)
+        self.fd = open_directory(name, parent_fd)
         self.size = self.count = 0
         self.waiting: list[str] = []
         try:
@@ -175,7 +175,7 @@ class _Level:
 
     def resume(self, child_fd: int) -> None:
         """Reopen the directory as the parent of ``child_fd``, unless that child has been moved. Raises OSError."""
-        fd = os.open("..", _DIRECTORY, dir_fd=child_fd)
+        fd = open_directory("..", child_fd)
         if os.path.samestat(os.fstat(fd), self._identity):
             self.fd = fd
         else:

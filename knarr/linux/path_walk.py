@@ -39,6 +39,8 @@ def open_path(dirfd: int, path: str, flags: int, mode: int, resolve: int) -> int
                     raise _error(errno.ELOOP, path)
                 pending += _reversed_names(os.readlink(name, dir_fd=directories[-1]))
                 continue
+            if not pending and name != "." and flags & os.O_DIRECTORY:
+                pending.append(".")  # with this flag, gVisor would follow a link despite O_NOFOLLOW
             if not pending:
                 return os.open(name, flags | os.O_NOFOLLOW, mode, dir_fd=directories[-1])
             if name != ".":

@@ -13,6 +13,7 @@ from typing import Self
 
 from knarr.installation import portable
 from knarr.linux import owner_records
+from knarr.linux.compat import open_directory
 from knarr.linux.constants import O_PATH
 from knarr.trees.entry import BadArchive
 
@@ -21,7 +22,6 @@ Rel = tuple[str, ...]
 SYMLINKS_MAX = 40
 """How many symbolic links one path may cross. The kernel has the same limit."""
 OPEN_FILE = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-OPEN_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _CACHED_FDS_MAX = 32
 NOT_THERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 """The errors for a path that is missing, or that has a file or link in place of a directory."""
@@ -62,11 +62,11 @@ def resolve(path: Rel, readlink: Callable[[Rel], str | None], follow_last: bool 
 
 def _enter(parent: int, name: str) -> int:
     try:
-        return os.open(name, OPEN_DIRECTORY, dir_fd=parent)
+        return open_directory(name, parent)
     except PermissionError:  # the user may still be allowed to pass through the directory, as with mode 0711
         if not portable.LINUX:
             raise
-        return os.open(name, O_PATH | OPEN_DIRECTORY, dir_fd=parent)
+        return os.open(name, O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
 
 
 class Tree:
@@ -75,7 +75,7 @@ class Tree:
     def __init__(self, path: Path, dir_fd: int | None = None) -> None:
         """Open ``path``, which must not be a symbolic link. It may be relative to ``dir_fd``. Raises OSError."""
         self.path = path
-        self.fd = os.open(path, OPEN_DIRECTORY, dir_fd=dir_fd)
+        self.fd = open_directory(path, dir_fd)
         self._cached_fds: dict[Rel, int] = {}
         self._last: tuple[Rel, int] = (), self.fd
 

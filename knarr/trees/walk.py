@@ -5,7 +5,8 @@ import stat
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from knarr.trees.tree import NOT_THERE, OPEN_DIRECTORY, Rel, Tree
+from knarr.linux.compat import open_directory
+from knarr.trees.tree import NOT_THERE, Rel, Tree
 
 _OPEN_MAX = 32
 """How many directories a walk keeps open at most."""
@@ -63,7 +64,7 @@ class _OpenDirectory:
     def __init__(self, tree: Tree, rel: Rel, parent: int = -1) -> None:
         self._tree = tree
         self.rel = rel
-        self._fd = -1 if parent < 0 else os.open(rel[-1], OPEN_DIRECTORY, dir_fd=parent)
+        self._fd = -1 if parent < 0 else open_directory(rel[-1], parent)
         try:
             self.names = iter(sorted(os.listdir(self.open())))  # noqa: PTH208 (a descriptor is not a path)
         except OSError:

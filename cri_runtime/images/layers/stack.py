@@ -10,11 +10,12 @@ from typing import NamedTuple
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer_tree import LayerTree
+from knarr.linux.compat import open_directory
 from knarr.linux.layer_marks import has_opaque_mark, is_whiteout
 from knarr.trees.entry import BadArchive, Entry
 from knarr.trees.keep import Keep, is_portable_xattr
 from knarr.trees.read import Reader, read_xattrs
-from knarr.trees.tree import NOT_THERE, OPEN_DIRECTORY, Rel, Tree, resolve
+from knarr.trees.tree import NOT_THERE, Rel, Tree, resolve
 from knarr.trees.walk import walk
 
 LAYER_KEEPS = Keep(needs_owners=True, xattrs=is_portable_xattr, special_files=True)
@@ -137,7 +138,7 @@ def hides_lower(tree: Tree, rel: Rel) -> bool:
     fd = os.dup(tree.fd)
     try:
         for name in rel[:-1]:
-            inner = os.open(name, OPEN_DIRECTORY, dir_fd=fd)
+            inner = open_directory(name, fd)
             os.close(fd)
             fd = inner
             if has_opaque_mark(fd):

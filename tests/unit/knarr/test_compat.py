@@ -7,6 +7,8 @@ import signal
 import pytest
 
 from knarr.linux import compat, libc
+from knarr.linux.constants import O_PATH
+from knarr.linux.paths import Held
 
 
 def test_a_program_starts_in_its_own_session_with_its_files_and_signals(tmp_path):
@@ -29,6 +31,24 @@ def test_a_process_is_signaled_by_its_pidfd():
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == -signal.SIGKILL
         with pytest.raises(ProcessLookupError):
             compat.pidfd_send_signal(pidfd.fileno(), 0)
+
+
+@pytest.mark.parametrize("is_gvisor", [False, True])
+def test_a_directory_is_not_opened_through_a_link(tmp_path, monkeypatch, is_gvisor):
+    def open_like_gvisor(path, flags, dir_fd=None):
+        follows = flags & os.O_DIRECTORY and not flags & O_PATH
+        return real_open(path, flags & ~os.O_NOFOLLOW if follows else flags, dir_fd=dir_fd)
+
+    (tmp_path / "link").symlink_to(tmp_path)
+    real_open = os.open
+    with monkeypatch.context() as patches:
+        if is_gvisor:
+            patches.setattr(compat, "IS_GVISOR", True)
+            patches.setattr(os, "open", open_like_gvisor)
+        with Held(compat.open_directory(tmp_path)) as fd:
+            assert os.path.samestat(os.fstat(fd), tmp_path.stat())
+            with pytest.raises(NotADirectoryError):
+                compat.open_directory("link", fd)
 
 
 def test_a_file_in_memory_is_written_and_sealed():
