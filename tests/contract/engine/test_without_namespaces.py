@@ -8,7 +8,19 @@ from pathlib import Path
 import pytest
 
 SAMPLE = ("containers", "files", "health", "streams")
-OTHERS = ("build", "compose", "images", "inspect_and_filters", "system", "volumes")
+UNSUITABLE = {
+    "cgroups": "it reads and nests each container's own cgroups",
+    "command_sequences": "it compares warnings with dockerd, which has cgroups",
+    "compose_sequences": "it reads the containers' files in /proc/PID/root",
+    "emulated_limits": "it compares a node that has cgroups with one that has none",
+    "generated_builds": "it chooses the isolations itself",
+    "networks": "it enters the containers' network namespaces; tests/e2e/test_ptrace_networks.py takes its place",
+    "run_options": "it compares the mounts, interfaces and cgroups with those of dockerd",
+    "without_namespaces": "it is this file",
+}
+"""The files that cannot run in this isolation, with the reason."""
+FILES = sorted(path.stem.removeprefix("test_") for path in Path(__file__).parent.glob("test_*.py"))
+OTHERS = [name for name in FILES if name not in (*SAMPLE, *UNSUITABLE)]
 DIFFERENCES = {
     "test_the_hostname_can_be_the_nodes_in_a_private_network": "it compares the identifiers of namespaces",
     "test_stats_have_two_samples_and_end_with_the_container": "a container has no network interface of its own",
@@ -18,6 +30,16 @@ DIFFERENCES = {
     "test_a_tmpfs_lasts_while_a_container_runs_on_it": "the volume needs a mount",
     "test_a_bind_volume_is_removed_without_its_files[ro": "the volume needs a mount",
     "test_a_mount_that_fails_is_reported_without_its_options": "the volume needs a mount",
+    "test_the_gateway_is_the_hosts_address": "it reads the routing table",
+    "test_mounts_below_a_read_only_bind_mount": "a bind mount cannot hide its submounts",
+    "test_32_bit_programs_run_and_are_filtered": "32-bit programs do not run",
+    "test_a_privileged_container_keeps_a_profile_that_the_user_has_provided": "every container has the tracer's filter",
+    "test_container_flags_reach_the_engine_and_its_warnings_reach_the_user": "it sets a sysctl",
+    "test_the_next_engine_cleans_up_after_a_killed_one": "the engine cannot remove the test's mount",
+    "test_an_idle_engine_exits": "it starts an engine of its own, which expects namespaces",
+    "test_a_container_joins_the_pid_and_ipc_namespaces_of_another": "containers cannot share their processes",
+    "test_a_container_joins_one_in_the_hosts_namespaces": "containers cannot share their processes",
+    "test_names_and_files_match_docker": "the domain name is a sysctl",
 }
 """The tests that cannot pass, with the reason."""
 
