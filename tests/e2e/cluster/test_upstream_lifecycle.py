@@ -137,6 +137,8 @@ def test_the_new_ports_need_authentication(plane) -> None:
         assert status(url, "admin") == "200"
     metrics = "127.0.0.1:10261/apis/metrics.k8s.io/v1beta1/nodes"
     assert [status(metrics, name) for name in ("", "kubelet", "front-proxy-client")] == ["000", "000", "200"]
+    for version in ("v1", "v1beta1"):
+        assert f'"metrics.k8s.io/{version}"' in plane.ctl("get", "--raw", f"/apis/metrics.k8s.io/{version}/nodes")
 
 
 def test_components_have_only_the_permissions_that_they_need(plane) -> None:
