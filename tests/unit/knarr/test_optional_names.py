@@ -35,7 +35,7 @@ POSIX = {
         readlink rename rmdir sched_getparam sched_getscheduler setegid seteuid setresgid setresuid setsid stat statvfs
         strerror symlink sync sysconf tcgetpgrp truncate ttyname umask uname unlink utime wait waitid waitpid write""",
     "resource": "RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY RUSAGE_SELF getrlimit getrusage setrlimit",
-    "select": "POLLHUP POLLIN poll select",
+    "select": "POLLERR POLLHUP POLLIN poll select",
     "signal": """
         ITIMER_PROF ITIMER_VIRTUAL SIGCHLD SIGCONT SIGHUP SIGINT SIGKILL SIGPIPE SIGPROF SIGQUIT SIGRTMAX SIGRTMIN
         SIGSTOP SIGTERM SIGTSTP SIGTTIN SIGTTOU SIGURG SIGUSR1 SIGUSR2 SIGVTALRM SIGWINCH SIGXFSZ SIG_BLOCK SIG_DFL
