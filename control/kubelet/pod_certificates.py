@@ -18,6 +18,8 @@ from knarr.protos.k8s.certificates_v1_pb2 import PodCertificateRequest
 
 ANSWER_DELAYS_S = (0.05, 0.15, 0.3, 0.5, 1.0)
 """The pauses between the first looks at a new request. A later answer is found when the volume is set up again."""
+OVERDUE_S = 600
+"""How long a renewal may take before the pod gets a warning. The old certificate stays in the volume in any case."""
 
 
 @dataclass
@@ -56,7 +58,7 @@ class PodCertificates:
             except (ConfigError, errors.ApiError) as err:
                 if slot.credential is None:
                     problems.append(str(err))
-                else:  # the volume's other files must still be updated
+                elif slot.refusal or self._services.now() >= slot.refresh_at + OVERDUE_S:
                     is_expired = self._services.now() >= slot.expires_at
                     reason = "CertificateExpired" if is_expired else "CertificateOverdueForRefresh"
                     self._subject.event("Warning", reason, f'volume "{volume.name}" keeps its old certificate: {err}')

@@ -84,7 +84,7 @@ async def test_the_old_certificate_stays_until_one_for_a_new_key_is_issued(clien
     old = await node.files()
     assert await node.files() == old and not await node.pending()
     node.now += 1900
-    assert await node.files() == old
+    assert await node.files() == old and not node.events
     [request] = await node.pending()
     await client.update_status(issued(request, refresh_s=3000))
     new = await node.files()
