@@ -32,7 +32,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     add = parser.add_argument
     add("command", choices=["use", "list", "cleanup", "sideload", "version"])
-    add("selector", nargs="?", default="", metavar="VERSION", help="such as 1.36, 1.36.x, ~1.36.0, <1.37 or latest")
+    add("selector", nargs="?", default="", metavar="VERSION", help="such as 1.37, 1.37.x, ~1.37.0, <1.38 or latest")
     add("-p", "--print", choices=["overview", "path", "env"], default="overview", help="the output of 'use'")
     add("--os", default="*", help="list only this operating system")
     add("--arch", default="*", help="list only this architecture")

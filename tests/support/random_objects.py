@@ -59,6 +59,7 @@ def random_autoscaler(random: Random) -> dict:
     cpu = {"type": "Resource", "resource": {"name": "cpu", "current": random_json(MetricValueStatus, random)}}
     current = random.sample([{}, cpu, {"type": "Pods"}, random_json(MetricStatus, random)], random.randrange(4))
     conditions = [random_json(HorizontalPodAutoscalerCondition, random)]
+    conditions[0].pop("observedGeneration", None)  # the reference of the comparisons is older than this field
     return {
         "spec": {"scaleTargetRef": web, "maxReplicas": 3, "metrics": metrics, "behavior": behavior},
         "status": {"currentMetrics": current, "conditions": conditions},

@@ -133,6 +133,8 @@ spec:
 def test_kubectl_and_ctl_explain_built_in_kinds_alike(kubectl: Kubectl, ctl: Kubectl) -> None:
     for path in ("deployment", "pod.spec.containers", "pod.spec.containers.resources", "service.spec.ports.targetPort"):
         assert kubectl("explain", path).stdout.split() == ctl("explain", path).stdout.split()
+    limited = ("explain", "deployment.spec", "-R", "--max-depth=2")
+    assert kubectl(*limited).stdout.split() == ctl(*limited).stdout.split()
     older = " ".join(kubectl("explain", "--output=plaintext-openapiv2", "service.spec.ports").stdout.split())
     assert "port <integer> -required- The port number on the service's address." in older
     assert "targetPort <string> The port of the pods" in older

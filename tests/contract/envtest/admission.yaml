@@ -159,4 +159,4 @@
 
 - path: /apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers
   steps:
-  - {do: POST, body: {metadata: {name: a}, spec: {maxReplicas: 2, targetCPUUtilizationPercentage: 50, scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: a}}}}
+  - {do: POST, body: {metadata: {name: a}, spec: {maxReplicas: 2, targetCPUUtilizationPercentage: 50, scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: a}}}, differs: metadata.generation}  # new in 1.37

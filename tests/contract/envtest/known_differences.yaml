@@ -8,6 +8,9 @@
 
 # test_controller_scenarios.py reports "SCENARIO, STEP: OBJECT FIELD: knarr ..., Kubernetes ...".
 controllers:
+- match: 'statefulsets/\S+ spec updateStrategy rollingUpdate maxUnavailable: knarr 1, Kubernetes null'
+  reason: Before 1.37, maxUnavailable of a StatefulSet needs a feature gate.
+  versions: ['1.34', '1.35', '1.36']
 - match: 'metadata labels(: knarr \{"| )topology.kubernetes.io/zone[^,]*, Kubernetes null'
   reason: Before 1.35, pods do not get the topology labels of their node.
   versions: ['1.34']
@@ -35,6 +38,19 @@ controllers:
 # the step's NotPortable events. An entry with "diverges" ends the history, because the later steps are not comparable.
 # An entry with "when" applies only while that pattern matches the JSON of knarr's objects.
 histories:
+- match: 'statefulsets/\S+ spec updateStrategy rollingUpdate maxUnavailable: knarr 1, Kubernetes null'
+  reason: Before 1.37, maxUnavailable of a StatefulSet needs a feature gate.
+  versions: ['1.34', '1.35', '1.36']
+- match: '^statefulset: statefulsets/web status current(Revision|Replicas): '
+  reason: Before 1.37, the current revision of a StatefulSet never advances with OnDelete.
+  versions: ['1.34', '1.35', '1.36']
+  when: '"OnDelete"'
+  diverges: true
+- match: '^statefulset: (pods/web-\d|statefulsets/web status)'
+  reason: Since 1.37, a parallel rollout replaces unavailable pods first.
+  versions: ['1.34', '1.35', '1.36']
+  when: '^(?=.*"Parallel")(?=.*"maxUnavailable").*("minReadySeconds": [1-9]|"broken")'
+  diverges: true
 - match: 'pods/\S+ metadata labels topology.kubernetes.io/zone: .*, Kubernetes null'
   reason: Before 1.35, pods do not get the topology labels of their node.
   versions: ['1.34']
@@ -152,6 +168,38 @@ api:
   reason: Kubernetes gives a list type to this field, which is not a list.
   versions: ["1.34"]
 - match: >-
+    ^fact enum .*StatefulSetUpdateStrategy\.type
+  reason: Version 1.37 added the strategy Recreate, which needs a feature gate.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
+    ^object \w+ HorizontalPodAutoscaler .*: knarr \['\.metadata\.generation=\d'\], Kubernetes \[\]
+  reason: Before 1.37, an autoscaler has no generation.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
+    ^verdict \w+ (?!Pod )\w+ .*volumes\.\d\.image(\.reference)? \S+: knarr \['refused'\]
+  reason: Before 1.37, an image volume in a template needs no reference.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
+    ^object create Pod \w+ spec\.resources.*: knarr \[[^,]*qosClass[^,]*\], Kubernetes \[[^,]*BestEffort[^,]*\]
+  reason: Before 1.37, empty pod-level resources make a pod BestEffort.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
+    ^(verdict|causes) \w+ Pod \w+ \S+\.(clusterTrustBundle|podCertificate) set=\{\}
+  reason: Before 1.37, these volume sources need a feature gate.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
+    ^(object|owners) status Pod .*: knarr \[([^,]*resourceClaimStatuses[^,]*(, )?)+\], Kubernetes \[\]
+  reason: Before 1.37, a status update can remove the names of a pod's claims.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
+    ^(verdict|wording) status Pod .*\.user\.linux\.uid (huge|minus)
+  reason: Before 1.37, the UID in a container's status must be below 2^31.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
+    ^wording \w+ HorizontalPodAutoscaler \w+ spec\.minReplicas .*equal to 0
+  reason: Before 1.37, scaling to zero needs a feature gate.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
     ^fact enum .*ServiceSpec\.ipFamilies
   reason: Kubernetes publishes the empty string, which it refuses.
 - match: >-
@@ -244,8 +292,11 @@ wire:
 discovery:
 - match: '^\w+ /api/v1 bindings: only Kubernetes$'
   reason: A scheduler must use the subresource pods/binding.
-- match: '^\w+ /apis/metrics.k8s.io/v1beta1 \w+: only knarr$'
+- match: '^\w+ /apis/metrics.k8s.io/v1(beta1)? \w+: only knarr$'
   reason: The metrics API is built in.
+- match: ' (clustertrustbundles|podcertificaterequests|devicetaintrules|storageversionmigrations)(/status)?: only knarr$'
+  reason: These kinds are stable since 1.37.
+  versions: ['1.34', '1.35', '1.36']
 - match: ' mutatingadmissionpolic(ies|ybindings): only knarr$'
   reason: Before 1.36, mutating admission policies need a feature gate.
   versions: ['1.34']
@@ -265,6 +316,9 @@ openapi:
   reason: Only the paths below /api and /apis are described.
 - match: ' /apis/metrics.k8s.io/\S*: only knarr$'
   reason: The metrics API is built in.
+- match: '/(clustertrustbundles|podcertificaterequests|devicetaintrules|storagemigration.k8s.io)\S*: only knarr$'
+  reason: These kinds are stable since 1.37.
+  versions: ['1.34', '1.35', '1.36']
 - match: '/mutatingadmissionpolic(ies|ybindings)\S*: only knarr$'
   reason: Before 1.36, mutating admission policies need a feature gate.
   versions: ['1.34']

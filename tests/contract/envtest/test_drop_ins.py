@@ -170,7 +170,7 @@ MAKEFILE = """\
 ENVTEST ?= bin/setup-envtest
 .PHONY: test envtest
 test: envtest
-\t@echo "$(shell "$(ENVTEST)" use 1.36 --bin-dir bin -p path)"
+\t@echo "$(shell "$(ENVTEST)" use 1.37 --bin-dir bin -p path)"
 envtest: $(ENVTEST)
 $(ENVTEST): bin
 \t@echo downloading; false

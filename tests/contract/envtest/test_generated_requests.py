@@ -39,12 +39,13 @@ GATES = [
     "HostnameOverride",
     "HPAConfigurableTolerance",
     "ImageVolume",
+    "MaxUnavailableStatefulSet",
     "MutableCSINodeAllocatableCount",
     "RelaxedServiceNameValidation",
     "ResourceHealthStatus",
     "StrictIPCIDRValidation",
 ]
-"""Enabled by default in 1.36, which knarr follows, but not yet in 1.34."""
+"""Enabled by default in 1.37, which knarr follows, but not yet in 1.34."""
 VOLATILE = re.compile(
     r'\w{8}(-\w{4}){3}-\w{12}|2\d{3}-[\d-]{5}T[\d:]{8}Z|10\.0\.0\.\d+|(?<="resourceVersion": ")\d+|\b3[012]\d{3}\b'
 )

@@ -10,6 +10,7 @@ import pytest
 import yaml
 from support import releases
 from support.envtest import ControlPlane
+from support.known_differences import leaves
 from support.waiting import until
 
 APPLY = "application/apply-patch+yaml"
@@ -84,12 +85,17 @@ def apply(plane: ControlPlane, path: str, obj: dict, manager: str = "owner") -> 
     return plane.request("PATCH", f"{path}?fieldManager={manager}", obj, APPLY)[:2]
 
 
+def assets_of(commit: str, directory: Path) -> tuple[Path, dict[str, str]]:
+    """Return the envtest programs of a release, and the environment variables that they need."""
+    variables = {"PYTHONPATH": str(releases.unpack(commit, directory)), "XDG_CACHE_HOME": str(directory)}
+    argv = [sys.executable, "-m", "knarr.ctl", "envtest"]
+    return Path(subprocess.check_output(argv, env=os.environ | variables, cwd=directory, text=True).strip()), variables
+
+
 @pytest.fixture
 def upgraded(assets: Path, tmp_path: Path) -> Iterator[ControlPlane]:
     """The current API server, on the store in which that of the release has applied the objects."""
-    variables = {"PYTHONPATH": str(releases.unpack(releases.WITH_SNAPSHOTS, tmp_path)), "XDG_CACHE_HOME": str(tmp_path)}
-    argv = [sys.executable, "-m", "knarr.ctl", "envtest"]
-    released = Path(subprocess.check_output(argv, env=os.environ | variables, cwd=tmp_path, text=True).strip())
+    released, variables = assets_of(releases.WITH_SNAPSHOTS, tmp_path)
     with ControlPlane(released, **variables) as old:
         for path, obj in OBJECTS.items():
             until(lambda path=path: old.request("GET", path.rpartition("/")[0])[0] == 200, path)
@@ -139,3 +145,51 @@ def test_objects_of_a_release_stay_usable(upgraded: ControlPlane) -> None:
     for path in reversed(OBJECTS):
         upgraded.call("DELETE", path)
         until(lambda path=path: upgraded.request("GET", path)[0] == 404, path)
+
+
+CHANGED_IN_1_37 = yaml.safe_load("""
+/apis/resource.k8s.io/v1/resourceslices:  # a removed field
+  spec:
+    driver: cpu.example
+    nodeName: a
+    pool: {name: a, resourceSliceCount: 1}
+    devices: [{name: core, nodeAllocatableResourceMappings: {cpu: {allocationMultiplier: "2"}}}]
+/api/v1/namespaces/default/pods:  # a removed field of the status, and another QoS class
+  spec:
+    resources: {}
+    resourceClaims: [{name: cores, resourceClaimName: cores}]
+    containers: [{name: app, image: app, resources: {requests: {cpu: "1"}}}]
+  status:
+    nodeAllocatableResourceClaimStatuses: [{resourceClaimName: cores, containers: [app], resources: {cpu: "2"}}]
+/apis/apps/v1/namespaces/default/statefulsets:  # a new default, and a volume that is now invalid
+  spec:
+    selector: {matchLabels: {app: db}}
+    template:
+      metadata: {labels: {app: db}}
+      spec: {containers: [{name: app, image: app}], volumes: [{name: model, image: {}}]}
+/apis/storage.k8s.io/v1/csidrivers:  # a new default
+  spec: {}
+/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers:  # no generation
+  spec: {maxReplicas: 2, scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: api}}
+""")
+
+
+def test_objects_of_kubernetes_1_36_open_unchanged(assets: Path, tmp_path: Path) -> None:
+    released, variables = assets_of(releases.WITH_KUBERNETES_1_36, tmp_path)
+    with ControlPlane(released, "--feature-gates=DRANodeAllocatableResources=true", **variables) as old:
+        stored = {}
+        for collection, obj in CHANGED_IN_1_37.items():
+            path = f"{collection}/old"
+            old.call("POST", collection, obj | {"metadata": {"name": "old"}})
+            if "status" in obj:
+                assert old.request("PATCH", f"{path}/status", {"status": obj["status"]}, MERGE)[0] == 200
+            stored[path] = old.call("GET", path)
+            assert leaves(stored[path]) >= leaves(obj) - {".spec={}", ".spec.template.spec.volumes.0.image={}"}
+        assert old.call("GET", "/version")["minor"] == "36"
+
+        with ControlPlane(assets, f"--etcd-servers={old.store}") as new:
+            for path, obj in stored.items():
+                assert new.call("GET", path) == obj
+                code, labeled, _ = new.request("PATCH", path, {"metadata": {"labels": {"a": "b"}}}, MERGE)
+                assert code == 200, labeled
+                assert leaves(labeled) >= leaves(obj | {"metadata": labeled["metadata"]})

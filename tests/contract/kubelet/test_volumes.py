@@ -29,7 +29,7 @@ from knarr.control.kubelet.cri.runtime import Runtime
 from knarr.control.kubelet.storage.csi import plugins
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceSlice
+from knarr.protos.k8s.resource_v1_pb2 import DeviceTaintRule, ResourceClaim, ResourceSlice
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSINode
 
 # One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
@@ -225,6 +225,8 @@ async def test_a_pod_gets_the_devices_that_it_claims(
     await plane.client.create(from_json({**head, "kind": "ResourceClaimTemplate", "spec": body}))
     claimed = {"resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "gpu"}]}
     using = {"resources": {"claims": [{"name": "gpu"}]}}
+    taint = {"deviceSelector": {}, "taint": {"key": "broken", "effect": "NoSchedule"}}
+    await plane.client.create(DeviceTaintRule(metadata={"name": "broken"}, spec=taint))
     for name in ("one", "two", "three"):
         await plane.client.create(
             manifest(name, ["sh", "-c", "echo a=$GPU_a b=$GPU_b; exec sleep 1000"], using, **claimed)
@@ -238,6 +240,9 @@ async def test_a_pod_gets_the_devices_that_it_claims(
         conditions = (await plane.pod(name)).status.conditions
         return any("cannot allocate all claims" in condition.message for condition in conditions)
 
+    for name in ("one", "two", "three"):
+        await plane.until(lambda name=name: is_unschedulable(name))
+    await plane.client.delete(DeviceTaintRule, "broken")
     first = await plane.until(running)
     for name in first:
         await plane.until(lambda name=name: log_of(plane, name))

@@ -36,6 +36,12 @@ def test_the_tables_belong_to_the_release() -> None:
     assert [name for name, label in releases.items() if label.split()[0] != KUBERNETES_MINOR] == [], ADVICE
 
 
+def test_the_manual_says_if_the_tables_come_partly_from_an_earlier_release() -> None:
+    _, _, earlier = tables.read_header(tables.TABLES / facts.OBJECTS, "release").partition(" over ")
+    page = (tables.ROOT / "docs/reference/conformance.md").read_text()
+    assert re.findall(r"still comes? from the sources of (1\.\d+)", page) == ([earlier] if earlier else []), ADVICE
+
+
 def test_knarr_differs_from_the_tables_exactly_where_that_is_accepted(ours: FileDescriptorSet) -> None:
     found = [finding for table in GENERATED for finding in findings(table, ours)]
     assert compare.unaccepted(found) == [], ADVICE

@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from support.waiting import until_async
 
+from knarr.control.api.codec import from_json
 from knarr.control.api.kinds import by_name
 from knarr.control.api.security import jointokens, nodecertificates, renewaltokens, revocations
 from knarr.control.apiserver.main import Options, advertised_address, apiserver
@@ -90,6 +91,13 @@ async def test_a_token_authenticates_as_its_service_account(signing: Any, admin:
         await admin.delete(core.Pod, "web", "default", grace_period_seconds=0)
         await admin.list(core.Pod)
         assert await status(token) == 401
+
+
+async def test_a_token_with_attestations_is_refused(admin: Client) -> None:
+    await admin.create(core.ServiceAccount(metadata={"name": "robot", "namespace": "default"}))
+    request = from_json({"spec": {"attestations": {"groups": ["apps"]}}}, TokenRequest)
+    with pytest.raises(errors.Invalid, match=r"spec\.attestations: Forbidden"):
+        await admin.create_token("default", "robot", request)
 
 
 async def test_only_the_default_token_of_a_pod_is_valid_for_a_year(admin: Client) -> None:

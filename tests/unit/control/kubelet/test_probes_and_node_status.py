@@ -226,6 +226,13 @@ def test_node_status_keeps_the_conditions_of_other_programs() -> None:
     assert status.conditions[0] == old.conditions[1]
 
 
+@pytest.mark.parametrize("is_confined", [False, True])
+def test_node_status_says_whether_the_kubelet_is_in_a_user_namespace(is_confined: bool) -> None:
+    machine = replace(MACHINE, in_user_namespace=is_confined)
+    info = node_status(core.NodeStatus(), Identity("n1", ""), machine, (), RuntimeHealth(), 1000).nodeInfo
+    assert info.HasField("runningInUserNamespace") and info.runningInUserNamespace is is_confined
+
+
 def test_node_status_has_swap_and_runtime_features_only_if_there_are_any() -> None:
     health = health_of(cri.VersionResponse(), cri.StatusResponse())
     status = node_status(core.NodeStatus(), Identity("n1", ""), MACHINE, (), health, 1000)

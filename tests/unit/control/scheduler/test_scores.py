@@ -73,3 +73,6 @@ def test_the_terms_of_running_pods_attract_and_repel_a_new_pod(nodes, pod, place
 def test_a_node_that_has_the_image_is_preferred(nodes, pod, place):
     nodes[1].status.images.add(names=["i:latest"], sizeBytes=500 << 20)
     assert scores(place(pod(), nodes[:2]), "ImageLocality") == [0, 23]
+    with_volume = pod()
+    with_volume.spec.volumes.add(name="model").volumeSource.image.reference = "absent"
+    assert scores(place(with_volume, nodes[:2]), "ImageLocality") == [0, 11]

@@ -108,6 +108,8 @@ def test_a_pod_is_evicted_only_above_a_limit(pod: Make, used_bytes: int, is_evic
     usage = PodUsage({"main": ContainerUsage(layer=Space(used_bytes))})
     assert bool(exceeded_limit(pod(container("main")), usage)) is is_evicted
     assert bool(exceeded_limit(pod(container("main"), container("idle")), usage)) is is_evicted
+    with_sidecar = pod(container("idle"), initContainers=[container("main") | {"restartPolicy": "Always"}])
+    assert bool(exceeded_limit(with_sidecar, usage)) is is_evicted
     with_volume = pod(volumes=[{"name": "v", "emptyDir": {"sizeLimit": "1Ki"}}])
     assert bool(exceeded_limit(with_volume, PodUsage(volumes={"v": Space(used_bytes)}))) is is_evicted
 
