@@ -111,7 +111,7 @@ class Placement:
         return pod_claims_of(
             self.pod,
             lambda name: self.cluster.get("resourceclaims", key + name),
-            inventory_of(self.cluster.list("resourceslices"), self.cluster.list("devicetaintrules")),
+            inventory_of(self.cluster.list("resourceslices"), [*self.cluster.list("devicetaintrules")]),
             lambda name: self.cluster.get("deviceclasses", name),
             taken_by(claim.status.allocation for claim in self.cluster.list("resourceclaims")),
         )
