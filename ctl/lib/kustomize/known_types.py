@@ -10,12 +10,16 @@ from knarr.control.api.kinds import UnknownKind, by_kind
 from knarr.control.api.serialization.fields import Field, fields_of
 from knarr.ctl.lib.kustomize.resource import Type
 
-_NEWER_GROUPS = ("flowcontrol.apiserver.k8s.io", "resource.k8s.io")
+_NEWER_GROUPS = ("flowcontrol.apiserver.k8s.io", "resource.k8s.io", "storagemigration.k8s.io")
 _NEWER_KINDS = (
     *("ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding", "CSIStorageCapacity", "VolumeAttributesClass"),
     *("MutatingAdmissionPolicy", "MutatingAdmissionPolicyBinding", "ServiceCIDR", "IPAddress"),
+    *("ClusterTrustBundle", "PodCertificateRequest"),
 )
-_NEWER_LISTS = ("resourceClaims", "schedulingGates", "hostIPs", "resourceClaimStatuses", "matchConditions")
+_NEWER_LISTS = (
+    *("resourceClaims", "schedulingGates", "hostIPs", "resourceClaimStatuses", "matchConditions", "evictionResponders"),
+    *("nodeAllocatableResourceClaimStatuses", "healthConditions", "storageHealth"),
+)
 """The list fields with a merge key that were added after Kubernetes 1.21, and that kustomize does not know."""
 
 
