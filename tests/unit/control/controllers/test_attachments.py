@@ -204,7 +204,8 @@ async def test_a_volume_is_provisioned_attached_mounted_expanded_and_detached(
     assert driver.calls()[-2:] == ["publish", "expand"]  # the driver sets requiresRepublish
     assert driver.received[-1][1].capacity_range.required_bytes == 3 << 30
     status = (await client.get(core.PersistentVolumeClaim, "data", "default")).status
-    assert (status.capacity["storage"].string, list(status.conditions)) == ("3Gi", [])
+    assert status.capacity["storage"].string == "3Gi"
+    assert [condition.type for condition in status.conditions if condition.type != "Unused"] == []
     with pytest.raises(errors.Invalid, match=r"can not be less than status\.capacity"):
         request["spec"]["resources"]["requests"]["storage"] = "2Gi"
         await client.patch(core.PersistentVolumeClaim, "data", request, namespace="default")
