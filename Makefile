@@ -15,7 +15,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help:
 	@echo 'make demo        install everything and run the demo, without pods if this host denies namespaces'
 	@echo 'make check       lint and test the files that changed since main, or FILE=..., in about a minute'
-	@echo 'make test        test every package, in about 3.5 minutes; tests that this host cannot run are skipped'
+	@echo 'make test        test every package; tests that this host cannot run are skipped'
 	@echo 'make test-rest   install system packages, and run the other tests of CI, in about 45 minutes (root)'
 	@echo 'make test-races  repeat make test in random order beside busy processes; takes PART=rest, ROUNDS= and SEED='
 	@echo 'make test-fresh  run make demo and make test in a minimal Debian; takes ON=container, runner or no-userns (root)'
