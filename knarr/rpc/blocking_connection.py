@@ -51,7 +51,7 @@ class NotGrpc(ConnectionError):
 
 
 class Unprocessed(ConnectionError):
-    """The server has closed the connection, and reported that it has not processed the call."""
+    """The server has reported that it has not processed the call."""
 
 
 def _connect(endpoint: str, tls: ssl.SSLContext | None, timeout_s: float) -> Any:
@@ -243,7 +243,8 @@ class Connection(Events):
 
     def on_reset(self, stream: Stream, code: int) -> None:
         """Fail the current call because the server reset its stream."""
-        self._failure = ConnectionError("the server reset the stream")
+        error = Unprocessed if code == frames.ErrorCode.REFUSED_STREAM else ConnectionError
+        self._failure = error("the server reset the stream")
 
     def on_goaway(self, last: int, text: str) -> None:
         """Stop reusing the connection, and fail the current call if the server will not process it."""

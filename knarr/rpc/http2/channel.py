@@ -37,6 +37,8 @@ PING_INTERVAL_S, PING_TIMEOUT_S = 30.0, 10.0
 RETRY_S = 0.1
 ATTEMPTS_MAX = 3
 """The maximum number of attempts for a call that the server has definitely not processed."""
+REPLAY_BYTES_MAX = 256 << 10
+"""A streaming call can no longer be repeated if it sends another request after this many bytes."""
 IDLE_S, IDLE_YIELDS = 0.05, 3
 """If a connection has been idle for ``IDLE_S``, a new call first yields to the event loop ``IDLE_YIELDS`` times.
 
@@ -253,7 +255,10 @@ class Channel:
 
 
 class Stream:
-    """A streaming gRPC call, which starts on first use. If ``request`` is None, send requests with ``write``."""
+    """A streaming gRPC call, which starts on first use. If ``request`` is None, send requests with ``write``.
+
+    If the server refuses the call without processing it, the call starts again, and sends the same requests again.
+    """
 
     def __init__(
         self,
@@ -273,33 +278,47 @@ class Stream:
         self._message = None if request is None else encode(request)
         self._limits = timeout, wait_for_ready
         self._pending_call: tuple[ClientConnection, Reply] | None = None
+        self._attempts_left = ATTEMPTS_MAX
+        self._sent: list[bytes | None] = []  # kept while the call can be repeated; None ends the requests
+        self._sent_bytes = 0
         self._is_cancelled = False
         self._starting = asyncio.Lock()  # a reader and a writer may both be the first
 
     def done(self) -> bool:
         """Whether the call has ended."""
-        return self._pending_call is not None and self._pending_call[1].done
+        return self._pending_call is not None and self._pending_call[1].done and not self._needs_start()
 
     async def write(self, request: object) -> None:
         """Send a request. Raises AioRpcError when the call has ended."""
         caller, reply = await self._begin()
         if reply.status is not None:
             raise failure(reply)
-        caller.send(reply, self._encode(request))
+        message = self._encode(request)
+        if self._sent_bytes > REPLAY_BYTES_MAX:
+            self._stop_repeating()
+        elif self._attempts_left:
+            self._sent.append(message)
+            self._sent_bytes += len(message) + 5  # with the header of the message
+        caller.send(reply, message)
         await caller.wait_drained(reply)
 
     async def done_writing(self) -> None:
         """Signal that no more requests follow."""
         caller, reply = await self._begin()
+        self._sent.append(None)
         caller.send(reply, None)
 
     async def read(self) -> Any:
         """The next response, or ``grpc.aio.EOF``. Raises AioRpcError when the call has failed."""
-        caller, reply = await self._begin()
-        message = await reply.next()
-        if message is not None:
-            caller.credit(reply)
-            return _parse(self._decode, message)
+        while True:
+            caller, reply = await self._begin()
+            message = await reply.next()
+            if message is not None:
+                self._stop_repeating()
+                caller.credit(reply)
+                return _parse(self._decode, message)
+            if self._pending_call == (caller, reply) and not self._needs_start():  # a writer may have repeated it
+                break
         if not reply.is_ok:
             raise failure(reply)
         return grpc.aio.EOF
@@ -318,15 +337,29 @@ class Stream:
         return True
 
     async def _begin(self) -> tuple[ClientConnection, Reply]:
-        return self._pending_call or await self._start()
+        if self._needs_start():
+            async with self._starting:
+                if self._needs_start():
+                    await self._start()
+        assert self._pending_call is not None
+        return self._pending_call
 
-    async def _start(self) -> tuple[ClientConnection, Reply]:
-        async with self._starting:
-            if self._pending_call is None:
-                if self._is_cancelled:
-                    raise _error(grpc.StatusCode.CANCELLED, "the call was cancelled")
-                self._pending_call = await self._channel.start(self._head, self._message, *self._limits)
-            return self._pending_call
+    def _needs_start(self) -> bool:
+        return self._pending_call is None or (self._pending_call[1].unprocessed and self._attempts_left > 0)
+
+    async def _start(self) -> None:
+        if self._is_cancelled:
+            raise _error(grpc.StatusCode.CANCELLED, "the call was cancelled")
+        caller, reply = self._pending_call = await self._channel.start(self._head, self._message, *self._limits)
+        self._attempts_left -= 1
+        if self._is_cancelled:  # while it was connecting
+            caller.leave(reply)
+        for message in self._sent:
+            caller.send(reply, message)
+
+    def _stop_repeating(self) -> None:
+        self._attempts_left = 0
+        self._sent.clear()
 
 
 def _parse(deserializer: Any, message: bytes) -> Any:

@@ -5,6 +5,7 @@ import gc
 import socket
 from collections.abc import AsyncIterator
 from contextlib import closing
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -12,10 +13,14 @@ import pytest
 from support.reservations import free_port
 from support.waiting import until_async
 
-from knarr.concurrency.tasks import cancel_and_wait
+from knarr.concurrency.tasks import cancel_and_wait, gather
 from knarr.protos.cri.runtime_pb2 import VersionResponse
+from knarr.rpc.blocking_client import Service, run_blocking
 from knarr.rpc.blocking_connection import Connection as BlockingConnection
 from knarr.rpc.http2 import Channel, Server, connection
+from knarr.rpc.http2.frames import ErrorCode, H2StreamError
+from knarr.rpc.http2.receiver import Receiver
+from knarr.rpc.lite_protobuf import Method
 from knarr.rpc.serving import open_channel
 from knarr.rpc.targets import NOT_CONNECTED
 
@@ -41,6 +46,9 @@ class Echo:
         async for request in requests:
             yield request
 
+    async def join(self, requests: AsyncIterator[bytes], context: Any) -> bytes:
+        return b"".join([request async for request in requests])
+
 
 def serve(server: Any, port: int = 0) -> int:
     echo = Echo()
@@ -48,6 +56,7 @@ def serve(server: Any, port: int = 0) -> int:
         "One": grpc.unary_unary_rpc_method_handler(echo.one, bytes, bytes),
         "Many": grpc.unary_stream_rpc_method_handler(echo.many, bytes, bytes),
         "Both": grpc.stream_stream_rpc_method_handler(echo.both, bytes, bytes),
+        "Join": grpc.stream_unary_rpc_method_handler(echo.join, bytes, bytes),
     }
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test", handlers)])
     return int(server.add_insecure_port(f"127.0.0.1:{port}"))
@@ -247,3 +256,82 @@ async def test_a_response_may_have_strings_that_are_not_utf8(channel: Channel) -
     with pytest.raises(grpc.aio.AioRpcError) as corrupt:
         await one(b"\x0a\x09caf\xe9")
     assert corrupt.value.code() is grpc.StatusCode.INTERNAL
+
+
+@pytest.fixture
+async def refusing(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SimpleNamespace]:
+    """A ``channel`` to a server that refuses the next ``left`` streaming calls."""
+    on_open = Receiver.on_open
+
+    def refuse(self: Receiver, id: int, block: bytes, ends: bool) -> None:
+        if state.left and b"/test/One" not in block:
+            state.left -= 1
+            raise H2StreamError(ErrorCode.REFUSED_STREAM, "no more calls")
+        on_open(self, id, block, ends)
+
+    monkeypatch.setattr(Receiver, "on_open", refuse)
+    server = Server(1 << 20, 60, 20)
+    port = serve(server)
+    await server.start()
+    async with Channel(f"127.0.0.1:{port}") as channel:
+        state = SimpleNamespace(channel=channel, address=f"127.0.0.1:{port}", left=0)
+        yield state
+    await server.stop(0)
+
+
+async def test_the_blocking_client_repeats_a_call_that_its_old_connection_refuses(refusing: Any) -> None:
+    async def call() -> None:
+        request = SimpleNamespace(SerializeToString=lambda: b"x")
+        with Service(refusing.address, {"Many": Method("/test/Many", len, False)}) as service:
+            for refusing.left in (0, 1):
+                assert [size async for size in service.Many(request)] == SIZES
+
+    await asyncio.to_thread(run_blocking, call())
+    assert refusing.left == 0
+
+
+async def test_a_refused_call_is_not_repeated_with_a_part_of_its_requests(refusing: Any) -> None:
+    refusing.left = 1
+    stream = refusing.channel.stream_stream("/test/Both", bytes, bytes)()
+    with pytest.raises(grpc.aio.AioRpcError, match="HTTP/2 error 7"), pytest.MonkeyPatch.context() as patch:
+        patch.setattr("knarr.rpc.http2.channel.REPLAY_BYTES_MAX", 1)
+        await stream.write(b"ab")
+        await stream.write(b"c")
+        await stream.read()
+
+
+@pytest.mark.parametrize("refusals", [1, 2, 3])
+@pytest.mark.parametrize("kind", ["unary_stream", "stream_unary", "stream_stream"])
+async def test_a_refused_streaming_call_is_repeated_twice(refusing: Any, kind: str, refusals: int) -> None:
+    async def parts() -> AsyncIterator[bytes]:
+        for part in (b"a", b"b", b"c"):
+            yield part
+            await until_async(lambda: refusing.left < refusals, "a refusal")
+            await refusing.channel.unary_unary("/test/One", bytes, bytes)(b"")  # the refusal has arrived after this
+
+    async def call() -> None:
+        if kind == "unary_stream":
+            responses = refusing.channel.unary_stream("/test/Many", bytes, bytes)(b"x")
+            assert [len(response) async for response in responses] == SIZES
+        elif kind == "stream_unary":
+            assert await refusing.channel.stream_unary("/test/Join", bytes, bytes)(parts()) == b"abc"
+        else:
+            stream = refusing.channel.stream_stream("/test/Both", bytes, bytes)()
+
+            async def write() -> None:
+                async for part in parts():
+                    await stream.write(part)
+                await stream.done_writing()
+
+            async def read() -> list[bytes]:
+                return [response async for response in stream]
+
+            assert (await gather([write(), read()]))[1] == [b"a", b"b", b"c"]
+
+    refusing.left = refusals
+    if refusals < 3:
+        await call()
+    else:
+        with pytest.raises(grpc.aio.AioRpcError, match="HTTP/2 error 7"):
+            await call()
+    assert refusing.left == 0
