@@ -1,7 +1,14 @@
 """The comparison of the two kubelets excuses a race in Kubernetes, but not one in knarr."""
 
 import pytest
-from support.pod_twin.outcome import awaits_restart, is_excused, of_log, of_status
+from support.pod_twin.outcome import (
+    awaits_restart,
+    is_excused,
+    of_log,
+    of_status,
+    optional_volumes,
+    without_early_files,
+)
 
 UP = {"phase": "Running"}
 DOWN = {"phase": "Failed"}
@@ -45,3 +52,34 @@ def test_a_failed_probe_is_compared_only_if_it_has_output(output, is_compared):
     pod = {"metadata": {"generation": 1}, "spec": {}}
     found = of_status(pod, [event | {"message": f"Readiness probe failed: {output}"}])
     assert any(key.startswith("event") for key in found) is is_compared
+
+
+def test_only_an_optional_source_of_a_new_object_may_be_filled_early():
+    late = {"name": "late", "optional": True}
+    volumes = [
+        {"name": "map", "configMap": late},
+        {"name": "secret", "secret": {"secretName": "key", "optional": True}},
+        {"name": "projected", "projected": {"sources": [{"downwardAPI": {}}, {"configMap": late}]}},
+        {"name": "required", "configMap": {"name": "late"}},
+        {"name": "old", "configMap": {"name": "old", "optional": True}},
+        {"name": "other-kind", "secret": {"secretName": "late", "optional": True}},
+    ]
+    created = [{"kind": "ConfigMap", "metadata": {"name": "late"}}, {"kind": "Secret", "metadata": {"name": "key"}}]
+    assert optional_volumes({"spec": {"volumes": volumes}}, created) == {"map", "secret", "projected"}
+
+
+@pytest.mark.parametrize(
+    ("line", "is_ignored"),
+    [
+        ("file '/v/m1/a' -> '..data/a' symbolic link 777 0:0", True),
+        ("/v/m1/..TIME/a:a1", True),
+        ("file /v/m1 directory 700 0:0", False),
+        ("file /v/m10/a regular file 644 0:0", False),
+        ("file /v/m1/m2/a regular file 644 0:0", False),
+        ("variable A=first", False),
+    ],
+)
+def test_only_the_files_inside_such_a_volume_are_ignored(line, is_ignored):
+    mounts = [{"name": "late", "mountPath": "/v/m1/"}, {"name": "other", "mountPath": "/v/m1/m2"}]
+    assert without_early_files([line], [], mounts, {"late"}) == ([] if is_ignored else [line])
+    assert without_early_files([line], [line], mounts, {"late"}) == [line]

@@ -58,6 +58,7 @@ class Comparison:
         self._directory = directory
         self._rounds = 0
         self._steps = defaultdict(list)
+        self._created_late = defaultdict(list)
         self.excused = []
         self._pods = {}
         self._events = {}
@@ -91,6 +92,7 @@ class Comparison:
     async def _batch(self, cases, restarts):
         self._rounds += 1
         self._steps = defaultdict(list)
+        self._created_late = defaultdict(list)
         self._namespace = f"twin{self._rounds}"
         await self._call("POST", "namespaces", {"metadata": {"name": self._namespace}})
         ca = f"namespaces/{self._namespace}/configmaps/kube-root-ca.crt"
@@ -150,6 +152,7 @@ class Comparison:
         return any(text in event["message"] for text in missing for event in events)
 
     async def _apply(self, case, step: Step):
+        self._created_late[case.name] += step.create
         for obj in step.create:
             await self._call("POST", self._path(obj), obj)
         for obj in step.replace:
@@ -203,7 +206,16 @@ class Comparison:
                     found[f"{name} log"] = await self._log(side, pod, name, "false")
                     if found[f"{name} last state"]:
                         found[f"{name} previous log"] = await self._log(side, pod, name, "true")
+            self._ignore_early_files(case, *outcomes)
         return outcomes
+
+    def _ignore_early_files(self, case, ours, reference):
+        volumes = outcome.optional_volumes(case.pod, self._created_late[case.name])
+        for container in (*case.pod["spec"].get("initContainers", []), *case.pod["spec"]["containers"]):
+            mounts = container.get("volumeMounts", [])
+            for key in (f"{container['name']} log", f"{container['name']} previous log"):
+                if volumes and key in ours and key in reference:
+                    ours[key] = outcome.without_early_files(ours[key], reference[key], mounts, volumes)
 
     async def _log(self, side, pod, container, previous):
         url = f"{side.url}/containerLogs/{self._namespace}/{pod['metadata']['name']}/{container}?previous={previous}"

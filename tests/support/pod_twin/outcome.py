@@ -1,6 +1,7 @@
 """What is compared of a pod: its status, events and logs, without what differs between any two runs. Pure."""
 
 import re
+from pathlib import PurePath
 
 VARYING = (
     (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "UID"),
@@ -122,6 +123,35 @@ def of_log(text):
     lines = [line for line in normalize(text).splitlines() if not INTERNAL_ANNOTATION.search(line)]
     # Kubernetes lists the options in random order.
     return sorted(" ".join(sorted(line.split())) if "resolv.conf:options" in line else line for line in lines)
+
+
+def without_early_files(ours, reference, mounts, volumes):
+    """Remove the lines from knarr's log that describe files which only knarr has in these optional volumes.
+
+    This is a deliberate difference. If the ConfigMap or Secret of an optional volume is created while the pod waits,
+    knarr fills the volume before it starts a container. Kubernetes may start the container with an empty volume.
+    ``mounts`` are the container's ``volumeMounts``, and ``volumes`` the names of the volumes in question.
+    """
+
+    def is_early(line):
+        path = re.search(r"/[^\s':]*|$", line)[0]
+        holders = [mount for mount in mounts if PurePath(mount["mountPath"]) in PurePath(path).parents]
+        innermost = max(holders, key=lambda mount: len(PurePath(mount["mountPath"]).parts), default={})
+        return innermost.get("name") in volumes
+
+    return [line for line in ours if line in reference or not is_early(line)]
+
+
+def optional_volumes(pod, objects):
+    """The names of the pod's volumes that have one of these ConfigMaps or Secrets as an optional source."""
+    names = {(obj["kind"], obj["metadata"]["name"]) for obj in objects}
+    return {
+        volume["name"]
+        for volume in pod["spec"].get("volumes", [])
+        for source in volume.get("projected", {}).get("sources", [volume])
+        for kind, reference in (("ConfigMap", source.get("configMap", {})), ("Secret", source.get("secret", {})))
+        if reference.get("optional") and (kind, reference.get("name", reference.get("secretName"))) in names
+    }
 
 
 def is_busy(found):
