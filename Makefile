@@ -22,7 +22,7 @@ help:
 	@echo 'make test-cgroup2 test pods, limits and OOM kills on cgroup v2, in a virtual machine (root)'
 	@echo 'make test-long   run the tests with the marker long, which takes hours, or those that match K=... (root)'
 	@echo 'make test-online pull and run six images from public registries, and print a summary, within five minutes'
-	@echo 'make release-check run a sample of the long tests, within 90 minutes; takes SEED= and FILE= (root)'
+	@echo 'make release-check run a sample of the long tests; takes SEED= and FILE= (root)'
 	@echo 'make dist        build and check the sdist and the wheel of a release in dist/, and upload nothing; takes URL='
 	@echo 'make lint        run ruff, mypy and the import checks'
 	@echo 'make bench       compare the speed of knarr with that of etcd, Kubernetes, containerd and others; takes ARGS= (root)'
