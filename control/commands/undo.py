@@ -80,7 +80,7 @@ def revert_update(title: str, before: Document, after: Document, now: Document) 
 
 
 def _require_same(title: str, after: Document | None, now: Document) -> Document:
-    """Return ``after`` if that object still exists as ``now``, and is not being deleted. Raises Refusal."""
+    """Return ``after``. Raises Refusal unless ``now`` is the same object, and is not being deleted."""
     if after is None or _uid(after) != _uid(now):
         raise Refusal(f"{title} was deleted, but there is a new one of this name: delete that first")
     if _is_deleting(now):

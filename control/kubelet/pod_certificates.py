@@ -17,7 +17,7 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.certificates_v1_pb2 import PodCertificateRequest
 
 ANSWER_DELAYS_S = (0.05, 0.15, 0.3, 0.5, 1.0)
-"""The pauses between the first looks at a new request. A later answer is found when the volume is set up again."""
+"""The delays between the first checks for a signer's answer. A later answer is found at the volume's next setup."""
 OVERDUE_S = 600
 """How long a renewal may take before the pod gets a warning. The old certificate stays in the volume in any case."""
 
@@ -30,7 +30,7 @@ class _Slot:
     refresh_at: float = 0.0
     expires_at: float = 0.0
     request_name: str = ""
-    """The request that waits for its answer, if any. ``next_key`` is its private key."""
+    """The name of the pending PodCertificateRequest, if there is one. ``next_key`` is its private key."""
     next_key: bytes = field(default=b"", repr=False)
     refusal: str = ""
     """Why the signer has denied a request or failed. As in Kubernetes, this is final for the pod."""

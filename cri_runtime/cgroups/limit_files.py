@@ -21,7 +21,7 @@ _V1_NAMES = {
         "memory.stat",
     ),
     "cpu": ("cpu.cfs_quota_us", "cpu.cfs_period_us"),
-    "cpuacct": (),  # Java ignores all limits unless these two are mounted too
+    "cpuacct": (),  # Java ignores all limits unless these two controllers are mounted too
     "cpuset": (),
 }
 _V2_NAMES = ("memory.max", "memory.high", "memory.current", "memory.stat", "cpu.max", "cgroup.controllers")

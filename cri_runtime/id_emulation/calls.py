@@ -41,8 +41,8 @@ _FILES: dict[str, Handler] = {
     "fstat64": lambda t, fd, result, *_: status.fstatat64(t, fd, DESCRIPTOR, result, 0),
     "statx": status.extended_stat,
     "faccessat2": status.faccessat,
-    "faccessat": lambda t, dirfd, path, wanted, *_: status.faccessat(t, dirfd, path, wanted, 0),
-    "access": lambda t, path, wanted, *_: status.faccessat(t, CWD, path, wanted, 0),
+    "faccessat": lambda t, dirfd, path, requested, *_: status.faccessat(t, dirfd, path, requested, 0),
+    "access": lambda t, path, requested, *_: status.faccessat(t, CWD, path, requested, 0),
     "readlinkat": lambda t, dirfd, path, *_: status.look_up(t, dirfd, path, NOFOLLOW | AT_EMPTY_PATH),
     "readlink": lambda t, path, *_: status.look_up(t, CWD, path, NOFOLLOW),
     "statfs": lambda t, path, *_: status.look_up(t, CWD, path),
@@ -157,4 +157,7 @@ MAY_WAIT: dict[str, Callable[..., bool]] = {
     "open": lambda t, *args: opening.may_wait(t, CWD, *args),
     "connect": sockets.may_wait,
 }
-"""Tell whether a call may also wait in the kernel, so that a signal may rightly make it fail with EINTR."""
+"""For each call that can block, a function that returns whether this invocation may block in the kernel.
+
+Only such an invocation is allowed to fail with EINTR when a signal arrives.
+"""

@@ -4,7 +4,10 @@ import os
 
 
 class NewDescriptor:
-    """An open file that the thread gets as the result of its call. ``fd`` is closed with the object."""
+    """A file that the emulator has opened, and that the intercepted call returns to the thread as a new descriptor.
+
+    ``fd`` is closed when this object is deleted.
+    """
 
     def __init__(self, fd: int, closes_on_exec: bool) -> None:
         self.fd = fd

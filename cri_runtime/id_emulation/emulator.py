@@ -1,7 +1,8 @@
 """The process that answers the intercepted system calls of a pod's containers.
 
-The pod's supervisor forks it for the first container. It is a process of its own because it enters volumes, which may
-hang, and because the supervisor blocks while it sets up a container. If it dies, the kernel kills the traced threads.
+The pod's supervisor forks this emulator when the first container starts. A separate process is needed because access to
+a volume may hang, and because the supervisor blocks while setting up a container. If the emulator dies, the kernel
+kills the traced threads.
 """
 
 import errno
@@ -52,14 +53,14 @@ _NUMBERS_32 = numbers_of("x86" if ptrace.IS_X86 else "arm")
 
 
 class Emulator:
-    """The supervisor's handle of the emulator."""
+    """The object through which the pod's supervisor starts and reaches the emulator process."""
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
 
     def socket(self, peers: str) -> int:
         """Return the socket for :func:`join`, after starting the emulator if necessary. Raises OSError."""
-        if self._socket and select.select([self._socket], [], [], 0)[0]:  # it has died
+        if self._socket and select.select([self._socket], [], [], 0)[0]:  # the emulator has died
             self._socket.close()
             self._socket = None
         if self._socket is None:
@@ -97,7 +98,10 @@ def credentials_of(fields: "Mapping[str, Any]") -> Credentials:
 
 
 def receive(sock: socket.socket) -> "tuple[int, int, dict[str, Any]] | None":
-    """Return the sender's pid, the descriptor and the fields of a request to join, or None if the socket is closed."""
+    """Receive the message that :func:`join` sends, or return None if the socket is closed.
+
+    The result is the sender's pid, the attached file descriptor and the message's fields.
+    """
     message, ancillary, _, _ = sock.recvmsg(_MESSAGE_BYTES_MAX, 128)
     if not message:
         return None
@@ -140,7 +144,7 @@ class _Server:
         self._threads = Threads(peers)
         self._tracer = Tracer(self._threads)
         self._listeners: dict[int, tuple[Listener, Thread]] = {}
-        """The listener of each container and exec, with its first process, by descriptor."""
+        """The seccomp listener and the first process of each container and exec, by the listener's file descriptor."""
         self._handlers = {
             architecture: {numbers[name]: handler for name, handler in handlers.items() if name in numbers}
             for architecture, numbers, handlers in (
@@ -149,7 +153,7 @@ class _Server:
             )
         }
         self._always = {self._tracer.give_way, calls.HANDLERS["execve"], calls.HANDLERS["execveat"]}
-        """The handlers that also apply while a container is set up."""
+        """The handlers that run even while a container is still being set up."""
         # Unlike epoll, poll(2) lets the kernel wake this process on the CPU of the caller.
         self._poll = select.poll()
 
@@ -169,7 +173,7 @@ class _Server:
                         return
                 elif events & select.POLLIN:
                     self._on_call(*self._listeners[fd])
-                elif events & select.POLLHUP:  # its last process has exited
+                elif events & select.POLLHUP:  # the last process that used this listener has exited
                     self._poll.unregister(fd)
                     del self._listeners[fd]
                     os.close(fd)
@@ -186,7 +190,7 @@ class _Server:
             self._listeners[fd] = Listener(fd), thread.child(pid)
             thread.is_set_up = False
             self._tracer.attach(thread)
-        except OSError:  # it was killed
+        except OSError:  # the process was killed
             self._listeners.pop(fd, None)
             os.close(fd)
         else:
@@ -233,7 +237,7 @@ def _answer(listener: Listener, call: int, result: int | NewDescriptor | None) -
 
 
 def _repeated_result(thread: Thread, number: int, args: list[int]) -> int | NewDescriptor | None:
-    """Return the result that a thread has missed, if this is the same call again."""
+    """If the thread is repeating a call that a signal canceled after it was executed, return that call's result."""
     assert thread.unanswered
     known_number, known_args, result = thread.unanswered
     if (known_number, known_args) != (number, args):

@@ -1,4 +1,4 @@
-"""A file that a container's thread has named, with the owner that the thread sees."""
+"""A file that a system call refers to, with the emulated owner that the container sees."""
 
 import ctypes
 import errno
@@ -30,7 +30,7 @@ def mount_id(fd: int) -> int:
 
 
 class File:
-    """An open file, as ``thread`` sees it with the credentials ``who``. It is an ``Inode`` for the model.
+    """An open file, as ``thread`` sees it with the credentials ``who``. It implements the ``Inode`` protocol.
 
     The descriptor is closed with the object. The methods raise OSError.
     """
@@ -56,19 +56,19 @@ class File:
 
     @property
     def kind(self) -> str:
-        """The kind of the file's mount (see ``mounts.py``)."""
+        """The category of the file's mount, which determines who owns its files (see ``mounts.py``)."""
         if not self._kind:
             self._kind = self.thread.mounts.kind_of(mount_id(self.fd), self.thread.tid)
         return self._kind
 
     @property
     def keeps_owner(self) -> bool:
-        """Whether the file may get a record."""
+        """Whether an emulated owner may be stored for this file. That depends on the file's mount."""
         return self.kind in (RECORDED, VOLUME) and self.st.st_uid == _OWN_UID
 
     @property
     def record(self) -> Record:
-        """The owner that stat(2) reports, which is stored or follows from the kind of the mount."""
+        """The owner that stat(2) reports. This is the stored owner, or else the default for the file's mount."""
         if self._record is None:
             self._record = record = self._read_record()
             if record.mode is not None:
@@ -77,14 +77,14 @@ class File:
 
     @property
     def owner(self) -> Owner:
-        """The owner that decides about permissions."""
+        """The owner that is used in permission checks."""
         record = self.record
         return self.who.file_ids if record.is_open else record.owner
 
     def _read_record(self) -> Record:
         st = self.st
         kind = self._kind or self.kind
-        if st.st_uid != _OWN_UID:  # it belongs to another account of the host, so the kernel decides
+        if st.st_uid != _OWN_UID:  # the file belongs to another account of the host, so the kernel decides
             return Record((st.st_uid, st.st_gid), is_open=True)
         if kind == PROC:
             process = self.process()
@@ -109,21 +109,22 @@ class File:
         return self.thread.table.with_inner_id(self.thread, int(numbers[-1])) if numbers else None
 
     def set_owner(self, owner: Owner) -> None:
-        """Record the file's owner."""
+        """Store the file's emulated owner."""
         self._record = owner_records.Record(owner, mode=self._record.mode if self._record else None)
         owner_records.write(self.path, self.st, owner, mode=self._record.mode)
 
     def set_mode(self, mode: int) -> None:
         """Change the file's permission bits."""
         os.chmod(self.path, mode)
-        if self.record.mode is not None:  # a node without namespaces has recorded the former ones
+        # A node without namespaces has stored the former permission bits with the owner.
+        if self.record.mode is not None:
             owner_records.write(self.path, self.st, self.record.owner, self.record.is_open)
 
     def drop_capabilities(self) -> None:
         """Remove a program's capabilities after a chown(2), unless the kernel does that."""
 
     def writable(self) -> "File":
-        """Return the file through which the emulator can change this one."""
+        """Return the file to which changes must be applied. A subclass may first copy it to the writable layer."""
         return self
 
     @property
@@ -133,7 +134,7 @@ class File:
 
     @property
     def identity(self) -> tuple[int, int] | None:
-        """The device and the inode number that stat(2) reports, if they are not those on disk."""
+        """The device and inode numbers that stat(2) must report, or None if the numbers on disk are right."""
         return None
 
     def xattrs(self) -> list[str]:
@@ -150,5 +151,5 @@ class File:
         return mount_id(self.fd) == mount_id(other.fd)
 
     def is_same(self, other: "File") -> bool:
-        """Return whether both objects are one file in one mount."""
+        """Return whether both objects refer to the same file, reached through the same mount."""
         return os.path.samestat(self.st, other.st) and self.is_in_mount_of(other)

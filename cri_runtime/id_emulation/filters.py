@@ -21,7 +21,7 @@ _SOCKET_TYPE = 0xF
 
 
 def equals(index: int, value: int, mask: int = INT) -> Arg:
-    """Return the condition that the bits ``mask`` of an argument have a value."""
+    """Return a filter condition that is met if argument number ``index``, masked with ``mask``, equals ``value``."""
     return Arg(index, Op.MASKED_EQ, mask, value)
 
 
@@ -37,9 +37,12 @@ IPC_OWNERS = (
     Rule(("shmctl", "msgctl"), bpf.ERRNO, (equals(1, IPC_SET, IPC_COMMAND),)),
     Rule(("semctl",), bpf.ERRNO, (equals(2, IPC_SET, IPC_COMMAND),)),
 )
-"""Every user may use every System V object, so giving one away succeeds without effect."""
+"""The System V IPC calls that can change an object's owner.
+
+Such a change succeeds but does nothing, because every emulated user may use every object.
+"""
 _ANSWERED = (
-    # These reach files without the emulator. Programs use the usual calls instead.
+    # These calls would access files without passing through the emulator. Programs fall back to the usual calls.
     Rule(("io_uring_setup", "setxattrat", "getxattrat", "listxattrat", "removexattrat"), bpf.ERRNO | errno.ENOSYS),
     # A program's Landlock rules would not apply to the files that the emulator creates for it.
     Rule(("landlock_create_ruleset",), bpf.ERRNO | errno.EOPNOTSUPP),

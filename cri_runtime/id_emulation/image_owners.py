@@ -2,7 +2,8 @@
 
 Such files belong to root on disk. Their real owners are stored beside the layer's directory, in ``<directory>.owners``.
 That file is a JSON object that maps each path to its user, group and mode, and exists only if the layer needs it.
-Before a container first uses the layer, :func:`record_owners` copies those owners to the files' records.
+Before a container first uses the layer, :func:`record_owners` stores each owner with its file, as
+``knarr/linux/owner_records.py`` describes.
 
 Paths in this package are relative to the root of the image, as in ``etc/passwd``, and contain no symbolic links.
 """
@@ -24,13 +25,13 @@ from knarr.linux.privileges import PRIVILEGES
 Owners = dict[str, list[int]]
 SUFFIX = ".owners"
 _RECORDED = f"{owner_records.PREFIX}recorded"
-"""The extended attribute of a layer's directory which says that the files have their records."""
+"""The extended attribute on a layer's directory which shows that :func:`record_owners` has processed the layer."""
 _NAMES_MAX = 15
-"""How many names of the maximum length fit into the path argument of a system call."""
+"""The number of file names of the maximum length that fit into the path argument of a system call."""
 
 
 def read_owners(layer: str) -> Owners:
-    """Return the user, group and mode of each file that has another owner on disk. Raises OSError."""
+    """Return the intended user, group and mode of each file whose owner could not be set on disk. Raises OSError."""
     try:
         with open(layer + SUFFIX, "rb") as file:
             return dict(json.loads(file.read().decode()))
@@ -58,7 +59,10 @@ def open_in_layer(layer: str, path: str) -> int | None:
 
 
 def record_owners(layers: Iterable[Path]) -> None:
-    """Give each file that has another owner on disk a record, unless that has been done. Blocks, and raises OSError."""
+    """Store the image's owner with each file whose owner could not be set on disk.
+
+    Layers that have already been processed are skipped. Blocks, and raises OSError.
+    """
     for layer in layers if PRIVILEGES.is_confined else ():
         if not os.path.exists(f"{layer}{SUFFIX}") or _RECORDED in os.listxattr(layer):
             continue
@@ -72,7 +76,7 @@ def record_owners(layers: Iterable[Path]) -> None:
 
 def forget_records(layer: Path) -> None:
     """Make :func:`record_owners` repeat its work, because some of the layer's files have been replaced."""
-    with suppress(OSError):  # it has not been done
+    with suppress(OSError):  # the layer has not been processed yet
         os.removexattr(layer, _RECORDED)
 
 
@@ -105,5 +109,5 @@ class ImageOwners:
         return None
 
     def paths(self) -> Iterator[str]:
-        """Yield each path that has another owner on disk in some layer. A higher layer may have replaced that file."""
+        """Yield each path whose owner could not be set on disk in some layer. A higher layer may replace that file."""
         return iter({path: None for owners in self._owners for path in owners})

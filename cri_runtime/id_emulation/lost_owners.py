@@ -1,8 +1,8 @@
 """Chooses owners for the files that knarr 0.8 and earlier have stored in volumes on a node with a single user ID.
 
-These files have no records, and every user of a container can use them. When the node gets subordinate IDs, the other
-users would lose that access, so an owner is inferred from the container and its image. Only files of root get a new
-owner, so a wrong choice cannot create a setuid-root program.
+No owners were stored for these files, and every user of a container can use them. When the node gets subordinate IDs,
+the other users would lose that access, so an owner is inferred from the container and its image. Only files of root get
+a new owner, so a wrong choice cannot create a setuid-root program.
 
 ``ctl/local/host/rootless/id_changes.py`` marks the affected data. All IDs here are those inside the container. This
 module is pure (it does no I/O).

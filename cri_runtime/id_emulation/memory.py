@@ -12,7 +12,7 @@ from knarr.linux.libc import prepared_syscall
 PATH_MAX = 4096
 _PAGE_BYTES = 4096
 _SHORT_BYTES = 256
-"""How much of a string is read at first. Few paths are longer."""
+"""The number of bytes in the first read of a string. Most paths are shorter, and need no second read."""
 
 _read = prepared_syscall("process_vm_readv")
 _write = prepared_syscall("process_vm_writev")

@@ -1,26 +1,35 @@
-"""Decides for each mount of a container who owns the files in it."""
+"""Classifies a container's mounts, because the owner that a file appears to have depends on its mount."""
 
 from knarr.linux import procfs
 
 RECORDED = "recorded"
-"""The records give the owners, and a file without one belongs to root. This applies to the image and to tmpfs."""
+"""A mount in which a file belongs to its stored owner, or to root if it has none. Used for the image and tmpfs."""
 VOLUME = "volume"
-"""Every new file gets a record. One without a record was written from outside or by knarr 0.8, and is SHARED."""
+"""A mount in which an owner is stored for every new file.
+
+A file without a stored owner was written from outside or by knarr 0.8, and is treated as in a SHARED mount.
+"""
 SHARED = "shared"
-"""Each file belongs to the caller, and gets no record. This applies to the user's own files, and to terminals."""
+"""A mount in which every file appears to belong to the caller, and no owners are stored.
+
+This applies to bind mounts of the user's own files, and to terminals.
+"""
 PROC = "proc"
-"""The files of a process belong to its user."""
+"""A mount of /proc, in which the files that describe a process belong to that process's user."""
 FOREIGN = "foreign"
-"""A FUSE file system that the container has mounted. Its server may wait for the emulator, which must not enter it."""
+"""A FUSE file system that the container has mounted.
+
+The emulator must not access these files, because the FUSE server may itself be waiting for the emulator.
+"""
 
 _KINDS_OF_FILESYSTEMS = {"proc": PROC, "devpts": SHARED, "mqueue": SHARED, "devtmpfs": SHARED}
 
 
 class Mounts:
-    """The kinds of a container's mounts, by their IDs."""
+    """The category of each of a container's mounts, such as VOLUME or PROC, by mount ID."""
 
     def __init__(self, root_device: int, given: dict[int, str], table: list[procfs.Mount]) -> None:
-        """``given`` has the kinds that the container's spec sets, and ``table`` lists the mounts at its start."""
+        """``given`` has the categories that the container's spec sets, and ``table`` lists its initial mounts."""
         self.root_device = root_device
         self.has_foreign = False
         self._given = given
@@ -28,7 +37,7 @@ class Mounts:
         self._kinds: dict[int, str] = {}
 
     def kind_of(self, mount_id: int, tid: int) -> str:
-        """Return the kind of a mount that the thread ``tid`` can see. Raises OSError."""
+        """Return the category, such as VOLUME, of a mount that the thread ``tid`` can see. Raises OSError."""
         if (kind := self._kinds.get(mount_id)) is None:
             kind = self._given.get(mount_id)
             if kind is None:
@@ -37,7 +46,7 @@ class Mounts:
         return kind
 
     def forget(self) -> None:
-        """Note that the container changes its mounts, so that the kernel may reuse their IDs."""
+        """Drop the cached categories, because the container is changing its mounts and their IDs may be reused."""
         self._kinds.clear()
 
     def _derive(self, mount_id: int, table: dict[int, procfs.Mount]) -> str:
@@ -46,7 +55,7 @@ class Mounts:
             return SHARED
         if kind := self._given.get(mount_id) or _KINDS_OF_FILESYSTEMS.get(mount.filesystem):
             return kind
-        # A bind mount that the container has made is like the mount whose files it shows.
+        # If the container has created a bind mount, that mount gets the category of its source.
         originals = [self._first[number] for number in self._given if number in self._first]
         originals = [known for known in originals if known.device == mount.device and _is_below(mount, known)]
         if originals:

@@ -1,14 +1,14 @@
 """Converts the writable layer of a container that knarr 0.8 or earlier has run with a single ID.
 
-knarr 0.8 recorded an owner only where these rules give another one:
+In such a layer, a file has a stored owner only if that owner differs from the one that these rules give:
 
-1. A file of the image has its owner in the image, also after overlayfs has copied it to the writable layer.
-2. Any other file belongs to the container's user. In a directory with the setgid bit, it has the directory's group.
-3. If a user was noted as unobserved, that user owns the new files in the user's own directories.
+1. A file of the image has its owner in the image, also after overlayfs has copied it to the writable layer. 2. Any
+other file belongs to the container's user. In a directory with the setgid bit, it has the directory's group. 3. If the
+directory ``owners`` has a file ``unobserved-*`` for a user, that user owns new files in their directories.
 
-Its record was an extended attribute that overlayfs hides, or else a link in the directory ``owners`` beside the layer,
-named after the file's handle. Modes were not enforced, so each converted record is open: every user keeps the access
-that it had. The functions block, and raise OSError.
+The owner is stored in an extended attribute that overlayfs hides, or else in a link in the directory ``owners`` beside
+the layer, named after the file's handle. File modes were not enforced in these containers, so the conversion marks each
+file as *open*, which gives every user the owner's permissions. The functions block, and raise OSError.
 """
 
 import ctypes
@@ -37,20 +37,20 @@ _HANDLE_BYTES_MAX = 128
 
 
 def is_old(upper: Path) -> bool:
-    """Return whether a writable layer needs :func:`convert`. A newer layer has a record on its top directory."""
+    """Return whether a writable layer needs :func:`convert`, which is the case if its root has no stored owner."""
     had_one_id = PRIVILEGES.has_one_id or (upper.parent / single_id.MARKER).exists()
     return had_one_id and owner_records.recorded_owner(upper) is None
 
 
 def prepare_export(upper: Path, lower: Sequence[Path], user: Owner) -> None:
-    """Make sure that the files of a container have their records, although it may still be running."""
+    """Make sure that the owners of a container's files are stored with them. The container may still be running."""
     record_owners(lower)
     if is_old(upper):
         convert(upper, lower, user)
 
 
 def convert(upper: Path, lower: Sequence[Path], user: Owner) -> None:
-    """Give each file in an old layer a record. ``user`` is the container's. This may be repeated."""
+    """Store the owner of each file in an old layer. ``user`` is the container's user. It is safe to repeat this."""
     layer = _OldLayer(upper, lower, user)
     for path, fd, st in _files_of(upper):
         recorded = layer.recorded_owner(fd, st)
@@ -79,7 +79,7 @@ class _OldLayer:
         """The owner and the mode of the files that have been converted, by their paths."""
 
     def recorded_owner(self, fd: int, st: os.stat_result) -> Owner | None:
-        with suppress(OSError):  # it has no record
+        with suppress(OSError):  # the file has no stored owner
             if stat.S_ISREG(st.st_mode) or stat.S_ISDIR(st.st_mode):
                 return _parse(os.getxattr(fd_path(fd), XATTR).decode())
             handle = ctypes.create_string_buffer(struct.pack("=Ii", _HANDLE_BYTES_MAX, 0), 8 + _HANDLE_BYTES_MAX)
@@ -92,11 +92,11 @@ class _OldLayer:
         before = self._image.topmost(path)
         has_origin = ORIGIN_XATTR in os.listxattr(fd_path(fd))
         if before and stat.S_IFMT(before.st.st_mode) == stat.S_IFMT(st.st_mode):
-            # Links, pipes and files with several names get no mark when they are copied.
+            # overlayfs sets no origin attribute when it copies a symbolic link, a pipe or a file with hard links.
             is_copy = before.st.st_mtime_ns == st.st_mtime_ns or (stat.S_ISREG(st.st_mode) and before.st.st_nlink > 1)
             if has_origin or is_copy or (self._user == ROOT and not self._has_records):
                 return before.owner
-        if has_origin:  # it is a file of the image that has got another name
+        if has_origin:  # this is a file of the image that the container has renamed or linked
             return self._by_size_and_time.get((st.st_size, st.st_mtime_ns), ROOT)
         (uid, gid), mode = self.directories.get(os.path.dirname(path), (ROOT, 0))
         creator = self._unobserved.get(uid, self._user)

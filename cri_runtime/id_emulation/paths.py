@@ -22,14 +22,17 @@ from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
 from knarr.linux.libc import prepared_syscall
 
 INT = 0xFFFFFFFF
-"""The mask for an argument of the type ``int``. Callers leave anything in the upper half of its register."""
+"""The mask for an argument of the type ``int``, because the upper half of its register may contain garbage."""
 CWD = -100 & INT
-"""AT_FDCWD."""
+"""The value of AT_FDCWD, which makes a path relative to the working directory."""
 _LINKS_MAX = 40
 _NO_FOLLOW = O_PATH | os.O_NOFOLLOW
 _PROC_ROOT_INODE = 1
 _ENTERED_S = 1.0
-"""How long a successful check of a path's directories is trusted. Changes by the pod itself end that at once."""
+"""How long, in seconds, the permission to enter a path's directories is cached.
+
+The cache is cleared at once if the pod itself changes a directory.
+"""
 
 _openat2 = prepared_syscall("openat2")
 _RELATIVE = struct.pack("=3Q", _NO_FOLLOW | os.O_CLOEXEC, 0, RESOLVE_NO_SYMLINKS)
@@ -48,7 +51,7 @@ PROTECTIONS = _read_protections()
 
 
 class Unknown(Exception):
-    """The path leads where the emulator must not look, so the kernel must execute the call unchanged."""
+    """Raised if the emulator must not follow a path, so that the kernel has to execute the call unchanged."""
 
 
 class Place:
@@ -71,7 +74,10 @@ class Place:
 
 
 class _Entered:
-    """Remembers which credentials may enter all directories of a path, which takes four system calls per directory."""
+    """A cache of the credentials that may enter all directories of a path.
+
+    Checking that permission again would take four system calls per directory.
+    """
 
     def __init__(self) -> None:
         self.keys: set[tuple[object, ...]] = set()
@@ -114,7 +120,7 @@ def _unless_foreign(thread: Thread, fd: int) -> int:
 def find(thread: Thread, dirfd: int, path: bytes, follows: bool = True, who: Credentials | None = None) -> File:
     """Return the file at ``path``. ``who`` replaces the thread's credentials."""
     who = who or thread.credentials
-    if path and path[-1] != 0x2F and not thread.mounts.has_foreign:  # it does not end with a slash
+    if path and path[-1] != 0x2F and not thread.mounts.has_foreign:  # the path does not end with a slash
         start = open_root(thread) if path[0] == 0x2F else open_descriptor(thread, dirfd)
         try:
             may_enter = who.effective & SEARCHES_ALL or _entered.has(_key(thread, who, os.fstat(start), path))
@@ -136,7 +142,7 @@ def _open_without_links(start: int, path: bytes) -> int:
     """Let the kernel resolve a path in one step. Return -1 if the path must be resolved name by name."""
     if path[0] == 0x2F:
         fd: int = _openat2(start, path, _ABSOLUTE, _HOW_BYTES)
-    elif b".." in path:  # it might leave the thread's root
+    elif b".." in path:  # the path might leave the thread's root
         return -1
     else:
         fd = _openat2(start, path, _RELATIVE, _HOW_BYTES)
@@ -226,7 +232,8 @@ class Walk:
         return directory.st.st_ino == _PROC_ROOT_INODE
 
     def _target(self, link: File, name: bytes) -> bytes:
-        if name in (b"self", b"thread-self") and link.kind == PROC:  # the kernel would look for the emulator
+        # The kernel would resolve this link to the emulator's own process.
+        if name in (b"self", b"thread-self") and link.kind == PROC:
             identity = self._thread.identity
             return b"%d" % identity.inner_pid + (b"" if name == b"self" else b"/task/%d" % identity.inner_tid)
         return os.readlink(b"", dir_fd=link.fd)
@@ -234,11 +241,11 @@ class Walk:
     def _jump(self, directory: File, name: bytes) -> File:
         """Follow a link such as /proc/PID/fd/1, which leads to a file that may have no path."""
         process = directory.process()
-        if process is None or not process.is_set_up:  # its files may be outside of the container
+        if process is None or not process.is_set_up:  # that process's files may be outside of the container
             raise Unknown
         is_own = process.identity.pid == self._thread.identity.pid
         require(is_own or permissions.may_inspect(self._who, process.credentials), errno.EACCES)
-        if process.mounts is not self._thread.mounts:  # another container's mounts have their own kinds
+        if process.mounts is not self._thread.mounts:  # the file's owner depends on the mounts of the other container
             return File(os.open(name, O_PATH, dir_fd=directory.fd), self._enter(process), self._who)
         return File(_unless_foreign(process, os.open(name, O_PATH, dir_fd=directory.fd)), self._thread, self._who)
 

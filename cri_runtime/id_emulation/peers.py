@@ -1,4 +1,4 @@
-"""Shares the users of processes that use Unix sockets between the emulators of a node.
+"""Lets a server find the emulated user at the other end of a Unix socket, even if that user is in another pod.
 
 The kernel tells a server only the pid of a client, which may be in another pod, or may already have exited. So an
 emulator writes a process's user to a file whenever the process connects or listens. The pid gives the position in that
@@ -21,7 +21,7 @@ class Identity:
     """The IDs of a thread and of its process, on the node and in the thread's own PID namespace."""
 
     def __init__(self, tid: int) -> None:
-        """Read them from /proc. Raises OSError."""
+        """Read the thread's IDs from /proc. Raises OSError."""
         status = procfs.status(tid)
         self.pid = int(status["Tgid"])
         self.inner_pid = int(status.get("NStgid", status["Tgid"]).split()[-1])  # gVisor lacks these two fields
@@ -31,7 +31,7 @@ class Identity:
 
 
 class Peers:
-    """The file with the users. The methods raise OSError."""
+    """The node's shared file, which has the emulated users of processes with Unix sockets. Methods raise OSError."""
 
     def __init__(self, path: str) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
@@ -43,7 +43,10 @@ class Peers:
         os.pwrite(self._fd, _ENTRY.pack(*ids, process.namespace, process.started_ticks), _offset(process.pid, role))
 
     def look_up(self, pid: int, role: int, viewer: Identity) -> tuple[int, int, int] | None:
-        """Return a process's pid as ``viewer`` sees it, its user and its group. Return None if it is not emulated."""
+        """Return a process's pid as ``viewer`` sees it, and the process's emulated user and group.
+
+        Return None if the process has no emulated user.
+        """
         for candidate in (role, 1 - role):  # a client may have an address, so the role is not certain
             data = os.pread(self._fd, _ENTRY.size, _offset(pid, candidate)).ljust(_ENTRY.size, b"\0")
             known_pid, inner_pid, uid, gid, namespace, started_ticks = _ENTRY.unpack(data)
@@ -54,7 +57,10 @@ class Peers:
 
 
 def _pid_namespace(process: int | str) -> int:
-    """Return the number of a process's PID namespace. It is taken from the link, because gVisor's inodes differ."""
+    """Return the number of a process's PID namespace.
+
+    The number is read from the link's target in /proc, because the link's inode number is different in gVisor.
+    """
     return int(procfs.namespace(process, "pid").strip("pid:[]"))
 
 

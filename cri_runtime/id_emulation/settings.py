@@ -9,8 +9,8 @@ class Emulation(TypedDict):
     filter: str
     """The hex-encoded seccomp filter."""
     uses_ptrace: bool
-    """Whether the container has no namespaces, which also changes the whiteouts in its layer."""
+    """Whether the container is isolated with ptrace instead of namespaces. Its layer then has other whiteouts."""
     mounts: dict[str, str]
-    """The kind of each mount (see ``mounts.py``), by its path in the container."""
+    """The category of each mount, which determines who owns its files (see ``mounts.py``), by container path."""
     peers: str
-    """The path of the node's file for ``peers.py``."""
+    """The path of the file in which the node's emulators share the users of Unix sockets (see ``peers.py``)."""

@@ -1,4 +1,4 @@
-"""Delivers the signals of traced threads so that neither the emulator nor the tracing shows.
+"""Delivers the signals of traced threads so that programs notice neither the emulator nor the tracing.
 
 - A signal can interrupt a call that waits for the emulator. Programs do not expect stat(2) to fail with EINTR, so the
   signal is delivered as if it had arrived just before the call.
@@ -31,12 +31,12 @@ class Signals:
     """The signals that are being delivered to the threads of a pod."""
 
     def __init__(self, calls_can_wait: bool = True) -> None:
-        """``calls_can_wait`` says whether threads wait for the emulator in a way that a signal interrupts."""
+        """``calls_can_wait`` is true if a signal can interrupt a thread while it waits for the emulator's answer."""
         self._waiting_calls = calls.HANDLERS if calls_can_wait else {}
         self._masks: dict[int, int] = {}
-        """The own signal masks of the threads whose signals are held back, by thread ID."""
+        """The original signal mask of each thread whose signals the tracer has temporarily blocked, by thread ID."""
         self._waits: dict[int, tuple[list[int], float]] = {}
-        """The arguments and the latest end of each thread's last resumed epoll_wait(2)."""
+        """The arguments and the deadline of the last epoll_wait(2) that was restarted for each thread."""
 
     def forget(self, tid: int) -> None:
         """Drop the state of a thread that has exited."""
@@ -44,11 +44,14 @@ class Signals:
         self._waits.pop(tid, None)
 
     def is_holding(self, tid: int) -> bool:
-        """Return whether a thread must be resumed with SYSEMU, and then be passed to :meth:`release`."""
+        """Return whether the tracer has temporarily blocked a thread's signals.
+
+        Such a thread must be resumed with PTRACE_SYSEMU, and then be passed to :meth:`release`.
+        """
         return tid in self._masks
 
     def release(self, tid: int) -> None:
-        """Let the held signals reach a thread that is about to repeat its call."""
+        """Unblock the signals that were held back for a thread, just before the thread repeats its interrupted call."""
         ptrace.Registers(tid).rewind()
         ptrace.swap_signal_mask(tid, self._masks.pop(tid))
 
@@ -92,7 +95,10 @@ def _may_wait(thread: Thread, name: str, args: list[int]) -> bool:
 
 
 def may_catch(status: dict[str, str], number: int) -> bool:
-    """Return whether a process with this /proc/PID/status has a handler for a signal. gVisor does not tell."""
+    """Return whether a process may have a handler for a signal, according to its /proc/PID/status.
+
+    gVisor omits this information, so any process may have a handler there.
+    """
     return "SigCgt" not in status or _has_signal(status["SigCgt"], number)
 
 

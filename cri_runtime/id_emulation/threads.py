@@ -24,25 +24,31 @@ class Thread:
         self.mounts = mounts
         self.table = table
         self.is_set_up = True
-        """False for a container's first process until it executes its program. Its calls must reach the kernel."""
+        """False for a container's first process until it executes its program.
+
+        Until then, the emulator passes the process's calls on to the kernel.
+        """
         self.after_exec: tuple[Credentials, bool] | None = None
         """The result of ``Credentials.execute`` for the thread's last execve(2), which may have failed."""
         self.unanswered: tuple[int, list[int], int | NewDescriptor] | None = None
-        """The number, the arguments and the result of a call that a signal has canceled before the answer."""
+        """The number, the arguments and the result of a call that a signal canceled before its result was delivered."""
         self.is_traced = True
         self.started_ticks = 0
-        """When an untraced thread has started. Nothing reports its exit, so its ID may be reused unnoticed."""
+        """The start time of an untraced thread, which reveals whether its ID has been reused by another thread."""
         self.image = ""
-        """The auxiliary vector of an untraced thread at its last execve(2). It changes if that call succeeds."""
+        """The auxiliary vector of an untraced thread at its last execve(2). A new vector shows a success."""
 
     @cached_property
     def identity(self) -> Identity:
-        """Raises OSError if the thread has exited."""
+        """The IDs of the thread and of its process. Raises OSError if the thread has exited."""
         return Identity(self.tid)
 
     @cached_property
     def is_emulated(self) -> bool:
-        """False in a user namespace that the container has created, where the kernel's IDs apply. Raises OSError."""
+        """Whether the thread's IDs are emulated. Raises OSError.
+
+        They are not emulated in a user namespace that the container has created, where the kernel's IDs apply.
+        """
         return procfs.namespace(self.tid, "user") == self.table.user_namespace
 
     def forget_namespaces(self) -> None:
@@ -71,8 +77,8 @@ class Thread:
 class Threads:
     """All threads of a pod.
 
-    ``tracer.py`` reports when a thread is created, executes a program or exits. Nothing reports that for a thread that
-    a debugger has taken over, so its state is derived from /proc at each of its calls, which is slower.
+    ``tracer.py`` reports when a thread is created, executes a program or exits. If a debugger has taken over a thread,
+    these events are not reported. The thread's state is then read from /proc at each of its calls, which is slower.
     """
 
     def __init__(self, peers: Peers) -> None:
@@ -131,7 +137,7 @@ class Threads:
         return self.add_untraced(parent.child(tid))
 
     def adopt_relatives(self, thread: Thread) -> None:
-        """Let the threads and children of an untraced process inherit its credentials, before those change."""
+        """Copy an untraced process's credentials to its threads and children, before the process changes them."""
         with suppress(OSError):
             siblings = [int(name) for name in os.listdir(f"/proc/{thread.tid}/task")]
             for tid in (*siblings, *procfs.children(thread.tid)):

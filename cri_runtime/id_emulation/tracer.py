@@ -1,4 +1,4 @@
-"""Follows the threads of a pod through fork(2), execve(2) and their exits, and gives way to debuggers."""
+"""Follows the threads of a pod through fork(2), execve(2) and their exits, and detaches if a debugger attaches."""
 
 import os
 import signal
@@ -15,11 +15,11 @@ from knarr.linux import procfs
 
 STOP_SIGNALS = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 ORPHAN_TIMEOUT_S = 0.1
-"""How long a new thread waits for its creator to report it, before it is checked whether the creator was killed."""
+"""How long the tracer waits for a new thread's fork event, before it checks whether the parent was killed."""
 AT_UID, AT_EUID, AT_GID, AT_EGID, AT_SECURE = 11, 12, 13, 14, 23
 OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC | ptrace.O_CHILDREN | ptrace.O_EXITKILL
 _ALL_THREADS = 0x40000000
-"""__WALL."""
+"""The flag __WALL of waitpid(2), which also reports threads."""
 _PAGE_BYTES = 4096
 
 
@@ -30,10 +30,10 @@ class Tracer:
         self._threads = threads
         self._signals = signals.Signals()
         self._newborn: dict[int, float] = {}
-        """When each new thread has stopped whose creator has not reported it yet."""
+        """The time of the first stop of each new thread whose parent's fork event has not arrived yet."""
         self._last_killed: Thread | None = None
         self._leaving: set[int] = set()
-        """The threads that a debugger waits for."""
+        """The threads from which this tracer must detach, because a debugger is waiting to attach to them."""
 
     def attach(self, thread: Thread) -> None:
         """Start tracing the first process of a container or an exec. Raises OSError if it has exited."""
@@ -70,7 +70,7 @@ class Tracer:
             self.handle_events()
 
     def handle_events(self) -> None:
-        """Handle all stops and exits that are due."""
+        """Handle all pending stops and exits of traced threads."""
         with suppress(ChildProcessError):
             while (event := os.waitpid(-1, os.WNOHANG | _ALL_THREADS))[0]:
                 self._on_status(*event)
@@ -87,7 +87,7 @@ class Tracer:
             if thread and (os.WIFSIGNALED(status) or self._last_killed is None):
                 self._last_killed = thread
         elif tid in self._threads.traced or event == ptrace.EVENT_EXEC:
-            with suppress(OSError):  # it was killed, and its exit follows
+            with suppress(OSError):  # the thread was killed, and its exit will be reported
                 self._on_stop(tid, os.WSTOPSIG(status), event)
         else:
             self._newborn[tid] = time.monotonic()
@@ -100,7 +100,7 @@ class Tracer:
     def _add_child(self, creator: Thread, tid: int) -> None:
         self._threads.traced.setdefault(tid, creator.child(tid))
         if self._newborn.pop(tid, None) is not None:
-            with suppress(OSError):  # it was killed
+            with suppress(OSError):  # the thread was killed
                 ptrace.request(ptrace.CONT, tid)
 
     def _on_stop(self, tid: int, number: int, event: int) -> None:
@@ -156,7 +156,7 @@ def finish_exec(thread: Thread) -> dict[int, int]:
 
 
 def _is_orphan(tid: int) -> bool:
-    """Return whether a new thread's creator is gone. Otherwise, it is runnable or has stopped to report the thread."""
+    """Return whether the thread that created a new thread has died, so that no fork event will arrive."""
     with suppress(OSError):  # one of them has just exited
         status = procfs.status(tid)
         creator = int(status["PPid"] if int(status["Tgid"]) == tid else status["Tgid"])
@@ -171,7 +171,8 @@ def set_auxiliary_values(tid: int, values: dict[int, int]) -> None:
     vector = os.fsencode(procfs.read(tid, "auxv")).rstrip(b"\0")
     vector += bytes(-len(vector) % entry.size)
     stack = b""
-    while (offset := stack.find(vector)) < 0:  # it follows the pointers to the arguments and the environment
+    # The auxiliary vector follows the pointers to the arguments and the environment.
+    while (offset := stack.find(vector)) < 0:
         end = address + len(stack)
         stack += memory.read(tid, end, _PAGE_BYTES - end % _PAGE_BYTES)
     changed = b"".join(entry.pack(key, values.get(key, value)) for key, value in entry.iter_unpack(vector))

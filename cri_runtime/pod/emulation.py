@@ -14,7 +14,7 @@ PEERS = "peers"
 
 
 def add_to(document: Spec, state: Path) -> None:
-    """Add the settings of the emulation to a container's spec, and give its image's files their records.
+    """Add the settings for emulated users to a container's spec, and store the owners of its image's files.
 
     ``state`` is the runtime's state directory. Blocks, and raises OSError.
     """

@@ -41,16 +41,19 @@ class Isolation(Protocol):
     def open_root(
         self, layout: ContainerLayout, binds: Sequence[Bind], path: str, has_contents: bool, writable: bool
     ) -> AbstractContextManager[int]:
-        """Open the root of a container's files. Only ``path`` is needed, and what is below it if ``has_contents``."""
+        """Open the root directory of a container's files.
+
+        The caller will use only ``path``, and if ``has_contents`` is true, everything below it.
+        """
 
     def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
         """Make a directory an empty temporary file system. ``options`` must have the mode."""
 
     def unmount(self, path: str) -> None:
-        """Remove the node's own view of a temporary file system. A container that has it keeps it."""
+        """Unmount a temporary file system on the node. Containers that have mounted it can still use it."""
 
     def mount_layers(self, row: Mount, layers: Sequence[str], writable: Path, inside: str) -> None:
-        """Make a mount show the path ``inside`` of some layers. Its source is an empty directory so far.
+        """Make the mount ``row``, whose source is still an empty directory, show the path ``inside`` of ``layers``.
 
         Changes are stored below ``writable``.
         """
@@ -86,13 +89,13 @@ class _Namespaces:
 
 
 class _Ptrace:
-    """Its modules are imported late, because few nodes need them."""
+    """Isolation with ptrace. The methods import their modules on first use, because few nodes need them."""
 
     zygote = _RUNTIME / "ptrace_isolation"
     shows_running_root = False
 
     def capabilities(self) -> int:
-        return ALL_CAPABILITIES  # they are emulated, so the node's own do not limit them
+        return ALL_CAPABILITIES  # the capabilities are emulated, so the node's own do not limit them
 
     def seccomp_filter(self) -> bytes:
         from knarr.cri_runtime.ptrace_isolation import filters

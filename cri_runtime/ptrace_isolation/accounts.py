@@ -1,7 +1,8 @@
 """Keeps the host's other accounts away from the ports of containers, although they share the loopback interface.
 
-For TCP, the kernel tells who owns the other end. A datagram's sender may be gone when it is read, so each datagram for
-a container carries the node's password in its IP header, and a socket filter drops those that lack it.
+For TCP, the kernel reports who owns the other end of a connection. For UDP, the sender may already have closed its
+socket when a datagram is read. Each datagram for a container therefore carries a secret of the node, the *password*, in
+its IP header. A socket filter drops datagrams without this password.
 """
 
 import ctypes
@@ -35,7 +36,7 @@ _Comparison = tuple[int, int, int]
 
 
 def is_own_client(client: Endpoint, server: Endpoint) -> bool:
-    """Return whether this user or root has the client's end of a TCP connection open."""
+    """Return whether the client's end of a TCP connection belongs to this user or to root."""
     if (owner := _owner_of(socket.IPPROTO_TCP, client, server)) is not None or _names_owners():
         return owner in (0, os.geteuid())
     owners = set()  # the tables in /proc are slower
@@ -48,7 +49,7 @@ def is_own_client(client: Endpoint, server: Endpoint) -> bool:
 
 
 def may_reach(server: Endpoint, kind: int) -> bool:
-    """Return whether traffic for a container's port is safe from another account, which may have taken that port."""
+    """Return whether it is safe to send traffic to a container's port, which another account may have occupied."""
     if kind == socket.SOCK_DGRAM:  # a client may connect before its server has started
         return _owner_of(socket.IPPROTO_UDP, _NOBODY, server) in (None, 0, os.geteuid())
     return _owner_of(socket.IPPROTO_TCP, server, _NOBODY) in (0, os.geteuid()) or not _names_owners()
@@ -56,7 +57,7 @@ def may_reach(server: Endpoint, kind: int) -> bool:
 
 @functools.cache
 def _names_owners() -> bool:
-    """Return whether the kernel has sock_diag(7), which gVisor lacks."""
+    """Return whether the kernel can report a socket's owner with sock_diag(7). gVisor cannot."""
     with socket.create_server(("127.0.0.1", 0)) as probe:
         return _owner_of(socket.IPPROTO_TCP, probe.getsockname(), _NOBODY) is not None
 
@@ -78,18 +79,19 @@ def _owner_of(protocol: int, first: Endpoint, second: Endpoint) -> int | None:
 
 
 def read_password(table: str) -> bytes:
-    """Return the value of IP_OPTIONS that makes a socket send the node's password.
+    """Return the value of IP_OPTIONS that puts the node's password into the IP header of each datagram.
 
-    It is a "record route" option without free space. Any user may send one, and the kernel leaves it unchanged.
+    The value is a "record route" option that is already full. Any user may send this option, and the kernel leaves it
+    unchanged.
     """
     password = bytes.fromhex(addresses.read_link(f"{table}/{addresses.PASSWORD}"))
     return bytes((1, 7, 3 + PASSWORD_BYTES, 4 + PASSWORD_BYTES)) + password
 
 
 def socket_filter(password: bytes, peers: Sequence[Endpoint] = ()) -> bytes:
-    """Return a BPF program that accepts only packets with the password, and the replies of ``peers`` on the host."""
+    """Return a BPF program that accepts only packets that carry the node's password, or that come from ``peers``."""
     choices = [[(_LOAD_WORD, _IP_HEADER + 12, _word(ip)), (_LOAD_HALF, 0, port)] for ip, port in peers]
-    # This choice is the last, because reading beyond the end of a short packet drops it.
+    # This alternative comes last, because the kernel drops a short packet if the filter reads beyond its end.
     words = enumerate(struct.iter_unpack("!I", password))
     choices.append([(_LOAD_WORD, _IP_HEADER + 20 + 4 * index, word) for index, (word,) in words])
     return b"".join(map(_accept_if, choices)) + _INSTRUCTION.pack(_RETURN, 0, 0, 0)
@@ -113,7 +115,7 @@ def describe_filter(program: bytes, address: int) -> bytes:
 
 
 def require_password(sock: socket.socket, password: bytes) -> None:
-    """Make a UDP socket of this process require the password, and send it with its replies. Raises OSError."""
+    """Make a UDP socket drop datagrams that lack the node's password, and add it to its own. Raises OSError."""
     program = socket_filter(password)
     buffer = ctypes.create_string_buffer(program)
     sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, describe_filter(program, ctypes.addressof(buffer)))

@@ -1,14 +1,17 @@
 """Places the ports of containers on the host's loopback interface, and tells which container has which IP address.
 
-Each network namespace that a container would have is a port number of the host instead, its *site*. The pod's
-supervisor holds that port on 127.0.0.1, so that no other program can listen on it with a wildcard address. A
-container's own port is then encoded in an address: its port 5432 (0x1538) is 127.1.21.56, at the site's port. So two
-containers can use the same port, and neither collides with a server of the host.
+Instead of a network namespace, each pod gets one port number of the host, which this package calls the pod's *site*.
+The pod's supervisor binds that port on 127.0.0.1, so that no other program can listen on it with a wildcard address.
+All of the pod's sockets use this host port, and the container's own port number is encoded in the IP address. For
+example, the container's port 5432 (0x1538) becomes the address 127.1.21.56. So two containers can use the same port,
+and neither collides with a server of the host.
 
-The second byte of the address is the *scope*, which tells how the container has bound the socket.
+The second byte of the address is called the *scope*. It encodes the address to which the container has bound the
+socket, such as localhost or all addresses.
 
 A pod's ``netns`` is a directory. Its file ``site`` has the port number, and its file ``addresses`` has a line for each
-network that the pod is on. The node's *table* is a directory of symbolic links whose targets are plain values.
+network that the pod is on. The node's *address table* is a directory that serves as a key-value store. Each entry is a
+symbolic link, whose name is the key and whose target is the value.
 """
 
 import os
@@ -16,33 +19,40 @@ import socket
 
 Endpoint = tuple[str, int]
 ANY, LOOPBACK, IPV6, DNS = 1, 2, 3, 4
-"""The scopes of servers: all addresses or the container's own, only 127.0.0.1, only IPv6, and the embedded DNS."""
+"""The values for the second byte of a server's address on the host (its *scope*).
+
+They mean that the container has bound the socket to all addresses or to its own, only to 127.0.0.1, or only to IPv6, or
+that the socket belongs to the embedded DNS server.
+"""
 CLIENTS = range(8, 256)
-"""The scopes of the sources of TCP connections. An odd one belongs to a connection to the container's own localhost."""
+"""The values for the second byte of a TCP client's address on the host (its *scope*).
+
+An odd value means that the client has connected to its own container's localhost.
+"""
 SITE, ADDRESSES = "site", "addresses"
 HAS_DNS = "dns"
-"""The file in ``netns`` which says that the engine serves 127.0.0.11:53 at the scope ``DNS``."""
+"""The name of a file in a pod's ``netns`` directory, which exists if the engine serves DNS at 127.0.0.11:53."""
 TABLE = "network/table"
-"""The path of the table in the runtime's state directory."""
+"""The path of the node's address table, relative to the runtime's state directory."""
 HOST = "host"
-"""The link in the table whose target is the pod network's gateway, which leads to the host from every network."""
+"""The entry of the address table that has the pod network's gateway. That address reaches the host from any network."""
 PASSWORD = "password"
-"""The link in the table whose target is the password that ``accounts.py`` describes."""
+"""The entry of the address table that has the node's password for UDP datagrams (see ``accounts.py``)."""
 NEEDS_NAMESPACES = "{} needs namespaces, but this node isolates containers with ptrace"
 
 
 def endpoint(site: int, port: int, scope: int = ANY) -> Endpoint:
-    """Return where a container's port is on the host."""
+    """Return the loopback address and the host port that represent a container's port."""
     return f"127.{scope}.{port >> 8}.{port & 0xFF}", site
 
 
 def scope_of(on_host: Endpoint) -> int:
-    """Return the scope of an address on the host, or 0 if it is no container's."""
+    """Return the second byte of a loopback address, which encodes how a container has bound it. Otherwise return 0."""
     return int(on_host[0].split(".")[1]) if on_host[0].startswith("127.") else 0
 
 
 def read_site(netns: "str | os.PathLike[str]") -> int:
-    """Return the site of a pod. Raises OSError."""
+    """Return the host port that all sockets of a pod use (its *site*). Raises OSError."""
     with open(f"{netns}/{SITE}", "rb") as file:
         return int(file.read())
 
@@ -63,7 +73,7 @@ class Address:
 
 
 def read_addresses(netns: "str | os.PathLike[str]") -> list[Address]:
-    """Return a pod's addresses, in the order in which it has got them. Raises OSError."""
+    """Return a pod's addresses, in the order in which they were assigned. Raises OSError."""
     try:
         with open(f"{netns}/{ADDRESSES}", "rb") as file:
             rows = [line.split() for line in file.read().decode().splitlines()]
@@ -79,22 +89,25 @@ def format_addresses(addresses: list[Address]) -> str:
 
 
 def table_entries(site: int, address: Address) -> dict[str, str]:
-    """Return the links that the table has for one address of a pod, as their targets by their names."""
+    """Return the entries of the node's address table for one address of a pod, as link targets by link name."""
     return {address.ip: str(site), f"{site}@{address.gateway}": address.ip}
 
 
 def site_of(table: str, ip: str) -> int:
-    """Return the site of the pod that has an address, or 0 if no pod has it."""
+    """Return the host port (the *site*) of the pod that has this IP address, or 0 if there is no such pod."""
     return int(read_link(f"{table}/{ip}") or 0)
 
 
 def ip_of(table: str, site: int, gateway: str) -> str:
-    """Return the address of a site's pod on the network with this gateway, or "" if it is not on that network."""
+    """Return the IP address of the pod whose host port is ``site``, on the network with this gateway.
+
+    Return "" if the pod is not on that network.
+    """
     return read_link(f"{table}/{site}@{gateway}")
 
 
 def read_link(path: str) -> str:
-    """Return the target of a link in the table, or "" if there is no such link."""
+    """Return the value of an entry in the node's address table, or "" if there is no such entry."""
     try:
         return os.readlink(path)
     except FileNotFoundError:

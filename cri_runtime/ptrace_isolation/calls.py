@@ -34,7 +34,7 @@ HARMLESS = """
     vmsplice wait4 waitid write writev
     clone fcntl ioctl getsockopt setsockopt prctl prlimit64 recvfrom sendto msgctl semctl shmctl
 """
-"""The calls that the kernel executes directly. ``filters.py`` makes exceptions for those in the last line."""
+"""The calls that go straight to the kernel. ``filters.py`` may intercept those in the list's last line."""
 
 _CREAT = os.O_CREAT | os.O_WRONLY | os.O_TRUNC
 _SHARED = """
@@ -42,7 +42,7 @@ _SHARED = """
     getresgid setuid setreuid setresuid setgid setregid setresgid setfsuid setfsgid getgroups setgroups capget capset
     socketpair
 """
-"""The calls whose handlers for emulated users need no change, because they never let the kernel use a path."""
+"""The calls whose handlers from ``id_emulation`` are reused unchanged, because they pass no path to the kernel."""
 _SHARED_HANDLERS: dict[str, Handler] = shared.HANDLERS  # type: ignore[assignment]  # those above open no file
 _UNSUPPORTED = "mount umount2 fsopen open_tree move_mount pivot_root unshare setns clone ptrace sethostname"
 
@@ -80,8 +80,8 @@ HANDLERS: dict[str, Handler] = {
     "renameat": lambda t, old_dirfd, old, dirfd, new, *_: entries.renameat(t, old_dirfd, old, dirfd, new, 0),
     "rename": lambda t, old, new, *_: entries.renameat(t, CWD, old, CWD, new, 0),
     "faccessat2": attributes.faccessat,
-    "faccessat": lambda t, dirfd, path, wanted, *_: attributes.faccessat(t, dirfd, path, wanted, 0),
-    "access": lambda t, path, wanted, *_: attributes.faccessat(t, CWD, path, wanted, 0),
+    "faccessat": lambda t, dirfd, path, requested, *_: attributes.faccessat(t, dirfd, path, requested, 0),
+    "access": lambda t, path, requested, *_: attributes.faccessat(t, CWD, path, requested, 0),
     "readlinkat": attributes.readlinkat,
     "readlink": lambda t, *args: attributes.readlinkat(t, CWD, *args),
     "statfs": attributes.statfs,

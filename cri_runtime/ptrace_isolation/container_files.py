@@ -25,7 +25,7 @@ def _real(path: str) -> bytes:
 
 
 def build(spec: "Spec", terminal: str, step: "Steps") -> Union:
-    """Create the container's mount points and its /dev, and return its files. ``terminal`` may be empty."""
+    """Create the container's mount points and its /dev, and return its merged file tree. ``terminal`` may be empty."""
     root = Mount(b"", _real(spec["upper"]), tuple(map(_real, spec["lower"])))
     union = Union(root)
     rows = sorted(spec["mounts"], key=lambda row: row["target"].rstrip("/").count("/"))

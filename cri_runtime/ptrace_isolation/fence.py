@@ -1,4 +1,4 @@
-"""A second fence around a pod's supervisor, its tracer and its container. Source: landlock(7).
+"""Confines a pod's supervisor, tracer and container with Landlock, as a second safeguard. Source: landlock(7).
 
 If the tracer has a bug, the kernel still refuses to open the host's other files, and from Linux 6.12 also to signal
 the host's other processes. Landlock does not restrict chmod(2) or stat(2), so the tracer enforces everything itself.

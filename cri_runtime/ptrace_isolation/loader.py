@@ -46,7 +46,7 @@ class Elf:
 
 
 class Image:
-    """What a thread executes. ``name`` is the path in its call, and ``path`` is the program's own."""
+    """The program that a thread executes. ``name`` is the path from execve(2), and ``path`` is the resolved one."""
 
     def __init__(self, name: bytes, path: bytes, program: Elf, interpreter: Elf | None) -> None:
         self.name = name

@@ -1,4 +1,4 @@
-"""The pod network, or a user-defined network, of a node without namespaces. ``addresses.py`` has the scheme.
+"""The pod network, or a user-defined network, of a node without namespaces. See also ``addresses.py``.
 
 Such a network consists only of the files that the tracers read. An address is allocated before anything else is
 written and is released last, so after a crash :meth:`LoopbackNetwork.reconcile` finds everything by its allocation.
@@ -25,7 +25,7 @@ from knarr.storage.files import replace_file
 class LoopbackNetwork:
     """Implements ``Network``, and the part of ``BridgeNetwork`` that the engine uses. Methods raise NetworkError.
 
-    ``directory`` has this network's records, and ``table`` is the node's table of addresses.
+    ``directory`` stores this network's allocated addresses, and ``table`` is the node's address table.
     """
 
     is_pod_independent = True
@@ -94,7 +94,7 @@ class LoopbackNetwork:
         """Do nothing, because other hosts cannot reach the loopback interface."""
 
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
-        """Take a pod's address away. This is idempotent, and works if the pod's directory is gone."""
+        """Release a pod's address. This is idempotent, and works even if the pod's directory is gone."""
         with _network_errors():
             with suppress(FileNotFoundError):
                 self._write_address((self._members / sandbox_id).readlink(), [])
@@ -102,7 +102,7 @@ class LoopbackNetwork:
                 site = addresses.site_of(str(self._table), ip)
                 own = addresses.Address(ip, self._pool.network.prefixlen, self._gateway)
                 for name, target in reversed(addresses.table_entries(site, own).items()):
-                    # If the pod's supervisor has died, a newer pod may have the same site.
+                    # If the pod's supervisor has died, a newer pod may already use the same host port.
                     if addresses.read_link(f"{self._table}/{name}") == target:
                         (self._table / name).unlink()
             (self._members / sandbox_id).unlink(missing_ok=True)
@@ -125,7 +125,7 @@ class LoopbackNetwork:
         """Return at once, because no other program changes this network."""
 
     async def teardown(self) -> None:
-        """Remove the records of this network."""
+        """Remove the files that describe this network."""
         await self.reconcile(set())
         with _network_errors():
             remove_tree(self._directory)
@@ -135,7 +135,7 @@ class LoopbackNetwork:
 
 
 class PodNetwork(LoopbackNetwork):
-    """The node's pod network. Its directory contains the table and the user-defined networks too."""
+    """The node's pod network. Its directory also contains the node's address table and the user-defined networks."""
 
     def __init__(self, state: Path, pod_cidr: str) -> None:
         table = state / addresses.TABLE

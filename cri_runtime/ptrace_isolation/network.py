@@ -1,4 +1,4 @@
-"""Translates between the addresses that a container uses and those on the host. ``addresses.py`` has the scheme."""
+"""Translates between the addresses that a container uses and those on the host. See ``addresses.py``."""
 
 import errno
 import os
@@ -16,7 +16,10 @@ LOCALHOST, LOCALHOST_6, DNS_ADDRESS = "127.0.0.1", "::1", "127.0.0.11"
 WILDCARDS = ("0.0.0.0", "::")
 _EPHEMERAL = range(32768, 61000)
 _FROM_NETWORK, _FROM_LOCALHOST, _FROM_LOCALHOST_6 = 0, 1, 3
-"""The remainder of a client's scope after a division by four."""
+"""Where a client has connected to: another address, its own 127.0.0.1, or its own ::1.
+
+The value is the second byte of the client's address on the host, modulo four.
+"""
 _SOCKETS_MAX = 20_000
 
 _CONNECTION = struct.Struct("=4sH4sHI")
@@ -26,29 +29,32 @@ _CONNECTION_S = 30
 
 
 class Socket:
-    """What the container has asked for with one socket."""
+    """The addresses and options of one socket, as the container sees them."""
 
     __slots__ = ("hosts", "is_bind_deferred", "is_v6_only", "local", "on_host", "options", "peer", "senders", "type")
 
     def __init__(self) -> None:
         self.local = self.peer = b""
-        """Its own address and that of its peer, as the container must see them, if they are known."""
+        """The socket's own address and that of its peer, as the container must see them, if they are known."""
         self.on_host: Endpoint | None = None
         self.type = 0
         """SOCK_STREAM or SOCK_DGRAM, or 0 if it is not known yet."""
         self.is_v6_only = False
         self.is_bind_deferred = False
-        """Whether it has asked for any port. It may still become a client of another host, which loopback cannot."""
+        """Whether the container has bound the socket to port 0, and the tracer has postponed the real bind(2).
+
+        The socket may still connect to another host, which would be impossible from a loopback address.
+        """
         self.senders: dict[bytes, bytes] = {}
-        """The host's addresses of the latest senders of datagrams, by the addresses that the container has seen."""
+        """The real host address of each recent sender of datagrams, by the address that was shown to the container."""
         self.hosts: list[Endpoint] = []
-        """The host's programs to which a bound UDP socket has sent most recently, and which may therefore reply."""
+        """The addresses on the host to which a bound UDP socket has recently sent. Their replies are accepted."""
         self.options: bytes | None = None
         """The value that the tracer has given to IP_OPTIONS."""
 
 
 class Router:
-    """Finds the servers that a pod can reach. ``netns`` is its directory, or "" if it uses the host's network."""
+    """Finds the servers that a pod can reach. ``netns`` is the pod's directory, or "" for the host's network."""
 
     def __init__(self, netns: str, table: str) -> None:
         self.is_host = not netns
@@ -58,7 +64,7 @@ class Router:
         self.password = accounts.read_password(table)
 
     def route(self, ip: str, port: int, kind: int) -> Endpoint | None:
-        """Return where the host has an address that the container names, or None if that is the same address.
+        """Translate a container's destination into an address on the host. Return None if it needs no translation.
 
         ``kind`` is the type of the socket.
         """
@@ -81,11 +87,12 @@ class Router:
         require(not all(address.is_internal for address in own), errno.ENETUNREACH)
         if ip == addresses.read_link(f"{self._table}/{addresses.HOST}"):
             return LOCALHOST, port
-        require(not addresses.site_of(self._table, ip), errno.EHOSTUNREACH)  # it is on another network
+        # The address belongs to a pod on another network.
+        require(not addresses.site_of(self._table, ip), errno.EHOSTUNREACH)
         return None
 
     def _scope_link(self, version: int, port: int, kind: int) -> str:
-        """Return the path of the link whose target is the scope of the server on a port of localhost."""
+        """Return the path of the link that stores how the server on a port of the pod's localhost was bound."""
         return f"{self._netns}/v{version}-{kind:d}-{port}"
 
 
@@ -100,7 +107,10 @@ class Network(Router):
         self._connections = _open_connections(table)
 
     def socket_of(self, inode: int) -> Socket:
-        """Return what is known about a socket. Closing is not observed, so the least recently used are forgotten."""
+        """Return the state of a socket.
+
+        The tracer does not see close(2), so it drops the least recently used states.
+        """
         known = self._sockets.pop(inode, None) or self._idle_servers.pop(inode, None) or Socket()
         if len(self._sockets) > _SOCKETS_MAX:
             oldest = next(iter(self._sockets))
@@ -119,14 +129,14 @@ class Network(Router):
         return _EPHEMERAL[self._counter % len(_EPHEMERAL)]
 
     def scope_of(self, ip: str, is_v6_only: bool) -> int:
-        """Return the scope of a socket that the container binds to ``ip``."""
+        """Return the second byte of the host address (the *scope*) for a socket that the container binds to ``ip``."""
         if ip == LOCALHOST_6 or (ip == "::" and is_v6_only):
             return IPV6
         require(":" not in ip or ip == "::", errno.EADDRNOTAVAIL)
         return LOOPBACK if ip.startswith("127.") else ANY
 
     def note_server(self, ip: str, port: int, scope: int, kind: int) -> None:
-        """Let later connections to localhost find a socket that has been bound."""
+        """Remember a newly bound socket, so that later connections to the pod's localhost can find it."""
         for version in _localhost_versions(ip, scope):
             link = self._scope_link(version, port, kind)
             with suppress(FileNotFoundError):
@@ -134,7 +144,10 @@ class Network(Router):
             os.symlink(str(scope), link)
 
     def require_free(self, ip: str, port: int, scope: int) -> None:
-        """Refuse a TCP port if a server of another scope has it on localhost. The kernel sees no such conflict."""
+        """Refuse a TCP port if another server of the pod already receives that port's connections to localhost.
+
+        The kernel cannot see this conflict if the two servers have different addresses on the host.
+        """
         for version in _localhost_versions(ip, scope):
             if (
                 other := int(addresses.read_link(self._scope_link(version, port, socket.SOCK_STREAM)) or scope)
@@ -150,10 +163,14 @@ class Network(Router):
     # --- clients
 
     def source_for(self, ip: str, destination: Endpoint) -> Endpoint:
-        """Choose the source of a TCP connection to the container's address ``ip``, and vouch for that connection."""
+        """Choose the source address on the host for a TCP connection to ``ip``.
+
+        The connection is also registered, so that the server's tracer will accept it.
+        """
         origin = _FROM_NETWORK if not _is_local(ip) else _FROM_LOCALHOST_6 if ":" in ip else _FROM_LOCALHOST
         port = self.ephemeral_port()
-        # A closed connection blocks its source for a minute, so each round through the ports has another scope.
+        # A closed connection blocks its source address for a minute, so the address's second byte changes each time
+        # that all ports have been used.
         scope = CLIENTS[self._counter // len(_EPHEMERAL) * 4 % len(CLIENTS)] + origin
         source = addresses.endpoint(self.site, port, scope)
         _record(self._connections, source, destination)
@@ -162,7 +179,10 @@ class Network(Router):
     # --- what the container sees
 
     def shown(self, ip: str, port: int) -> Endpoint:
-        """Return an address on the host as the container must see it. Only the container itself is ever localhost."""
+        """Translate an address on the host into the address that the container must see.
+
+        Only the container's own sockets ever appear as localhost.
+        """
         if not ip.startswith("127."):
             return ip, port
         _, scope, high, low = socket.inet_aton(ip)
@@ -180,7 +200,7 @@ class Network(Router):
         return gateways[0] if gateways else "192.0.2.1", port
 
     def own_address(self, peer: str) -> str:
-        """Return the container's address on the way to ``peer``."""
+        """Return the container's own address on the network through which it reaches ``peer``."""
         if _is_local(peer):
             return peer if peer not in WILDCARDS else LOCALHOST
         own = addresses.read_addresses(self._netns)
@@ -189,13 +209,13 @@ class Network(Router):
 
 
 def vouch(table: str, source: Endpoint, destination: Endpoint) -> None:
-    """Let a container accept a TCP connection that this process is about to make. Raises OSError."""
+    """Register a TCP connection that this process is about to make, so that a container accepts it. Raises OSError."""
     with Held(_open_connections(table)) as connections:
         _record(connections, source, destination)
 
 
 def admits(table: str, client: Endpoint, server: Endpoint) -> bool:
-    """Do what :meth:`Network.admits` does, for a server of this process. Raises OSError."""
+    """Return whether a TCP client is a container of this node, or a program of the same user. Raises OSError."""
     with Held(_open_connections(table)) as connections:
         return _admits(connections, client, server)
 
@@ -220,7 +240,7 @@ def _record(connections: int, source: Endpoint, destination: Endpoint) -> None:
 
 
 def _localhost_versions(ip: str, scope: int) -> list[int]:
-    """Return the IP versions in which localhost reaches a socket that is bound to ``ip``."""
+    """Return the IP versions (4, 6 or both) whose localhost address reaches a socket that is bound to ``ip``."""
     return [6] if scope == IPV6 else [4, 6] if ip == "::" else [4] if ip in WILDCARDS or scope != ANY else []
 
 

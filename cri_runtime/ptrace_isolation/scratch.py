@@ -1,8 +1,8 @@
 """Memory in a traced process for the arguments of its rewritten system calls.
 
-The stack cannot hold them, because that of a Go program may have only a few bytes to spare. So the loader maps a region
-into each process. Its threads and its children after vfork(2) share the region, so each call gets a slot that no other
-call of the container uses. The kernel allocates only the pages that are used.
+The arguments cannot go on the stack, because a Go program's stack may have only a few bytes to spare. So the loader
+maps a region into each process. Its threads and its children after vfork(2) share the region, so each call gets a slot
+that no other call of the container uses. The kernel allocates only the pages that are used.
 """
 
 import errno
@@ -20,7 +20,7 @@ of the thread's own call. Afterwards, the thread has its former registers again.
 
 _SMALL_BYTES, _SMALL_COUNT = 16 << 10, 2048
 _LARGE_BYTES, _LARGE_COUNT = 2 << 20, 4
-"""The slots for the arguments of a script that has thousands of them."""
+"""The size and the number of the large slots, which hold the arguments of a script that has thousands of them."""
 _FIRST_LARGE = _SMALL_BYTES * _SMALL_COUNT
 REGION_BYTES = _FIRST_LARGE + _LARGE_BYTES * _LARGE_COUNT
 _free = {
@@ -31,7 +31,7 @@ _free = {
 
 
 class Scratch:
-    """The slots of one thread's current call. ``address`` is the start of the region."""
+    """The memory in a traced process that one thread's current call uses. ``address`` is the start of the region."""
 
     def __init__(self, tid: int, address: int) -> None:
         self._tid = tid
@@ -55,7 +55,7 @@ class Scratch:
         return address
 
     def release(self) -> None:
-        """Free the slots, because the call has ended."""
+        """Make this call's memory available to other calls, because the call has ended."""
         while self._slots:
             slot_bytes, offset = self._slots.pop()
             _free[slot_bytes].append(offset)

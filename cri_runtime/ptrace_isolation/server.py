@@ -38,7 +38,7 @@ _FORBIDDEN = "this host forbids ptrace(2), which containers need where namespace
 
 
 class TracerProcess:
-    """The supervisor's handle of a container's tracer."""
+    """The object through which the pod's supervisor controls a container's tracer process."""
 
     def __init__(self, spec: "Spec", union: Union, network: "Callable[[], Network]", hostname: str) -> None:
         """Start the process. Raises OSError."""
@@ -59,7 +59,7 @@ class TracerProcess:
 
 
 def join(spec: "Spec", sock: int, tracer_pid: int) -> None:
-    """Make this process a part of the container. From then on, its paths are the container's. Raises OSError."""
+    """Move this process into the container, so that the tracer translates its paths from now on. Raises OSError."""
     with suppress(OSError):  # the kernel may lack Yama
         this.prctl(PR_SET_PTRACER, tracer_pid)
     scratch = syscall("mmap", 0, REGION_BYTES, 3, 0x4022, -1, 0)  # readable, writable, private and anonymous
@@ -97,7 +97,7 @@ def _serve(sock: socket.socket, container: Container, peers: Peers) -> None:
 
 
 def _accept(sock: socket.socket, container: Container, threads: Threads, tracer: Tracer) -> bool:
-    """Receive a message of :func:`join`. Return False if the supervisor has given the container up."""
+    """Receive the message that :func:`join` sends. Return False if the supervisor has closed the socket."""
     if (request := emulator.receive(sock)) is None:
         return False
     pid, fd, fields = request

@@ -27,7 +27,10 @@ from knarr.protos.knarr.pods_pb2 import ContainerLayout
 def stage(
     layout: ContainerLayout, binds: Sequence[tuple[str, str, bool]], path: str, has_contents: bool, writable: bool
 ) -> Iterator[int]:
-    """Yield the root of a tree that has the way to ``path``, and with ``has_contents`` everything below it."""
+    """Yield the root of a temporary tree that contains ``path``, and the directories and links that lead to it.
+
+    If ``has_contents`` is true, the tree also contains everything below ``path``.
+    """
     union = Union(Mount(b"", os.fsencode(layout.upper_dir), tuple(map(os.fsencode, layout.lower_dirs))))
     for source, target, is_readonly in sorted(binds, key=lambda bind: bind[1].count("/")):
         kind = VOLUME if owner_records.is_volume(source) else SHARED
@@ -52,7 +55,7 @@ class _Tree:
         self._union = union
         self.top = top
         self.staged: dict[bytes, Node] = {}
-        """The files that the tree has, by their host paths in it."""
+        """The container's files that have been added to the temporary tree, by their paths in that tree on the host."""
         self._add(union.top(union.mounts[b""]))
 
     def add_way(self, path: bytes) -> Node | None:
@@ -96,7 +99,7 @@ class _Tree:
         return
 
     def finish(self) -> None:
-        """Set the modes and times that adding files has changed."""
+        """Restore the modes and times that were changed while files were added to the tree."""
         for host, node in reversed(self.staged.items()):
             is_plain = stat.S_IFMT(node.st.st_mode) in (stat.S_IFDIR, stat.S_IFREG) and os.path.lexists(host)
             if is_plain and not os.path.samestat(os.lstat(host), node.st):

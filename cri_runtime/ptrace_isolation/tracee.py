@@ -1,4 +1,4 @@
-"""A thread of a container, and the files that its system calls name."""
+"""A traced thread of a container, and the files that its system calls refer to."""
 
 import errno
 import os
@@ -19,11 +19,11 @@ from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 
 _OTHER_DEVICE = 1 << 62
-"""The bit that keeps the inode numbers of layers on another file system apart."""
+"""A bit that is added to the inode numbers of layers on another file system, so that the numbers stay unique."""
 _ELSEWHERE = Mount(b"", b"/", kind=SHARED)
-"""The mount of the files that have no path in the container, such as pipes."""
+"""A placeholder mount for files that have no path in the container, such as pipes."""
 _REMOVED = Mount(b"", b"", (b"/",))
-"""The mount of the image's files that the container has removed, but still has open."""
+"""A placeholder mount for the image's files that the container has removed, but still has open."""
 
 
 class Container(Mounts):
@@ -35,18 +35,22 @@ class Container(Mounts):
         self.network = network
         self.hostname = hostname
         self.main_pid = 0
-        """The container's first process, which also answers to the pid 1."""
+        """The pid of the container's first process. Calls that refer to the pid 1 also reach this process."""
         self.listings: dict[tuple[int, int], list[bytes]] = {}
         """The encoded entries of each merged directory that is being read, by the reader's pid and descriptor."""
         self.ipc_objects: set[tuple[str, int]] = set()
         self.reported: set[str] = set()
-        """The unsupported calls that the container's log already names."""
+        """The unsupported calls that have already been reported in the container's log."""
         sources = [(host, mount) for mount in union.mounts.values() for host in (mount.upper, *mount.lowers) if host]
-        # If a directory is mounted twice, an open file does not tell through which mount. Then writing is refused.
+        # If a directory is mounted twice, the tracer cannot tell through which mount a file was opened. It then refuses
+        # to write.
         self._sources = dict(sorted(sources, key=lambda source: source[1].is_readonly))
 
     def path_of(self, host: bytes) -> tuple[bytes, Mount, bool] | None:
-        """Return a host path's path in the container, its mount, and whether it is in that mount's writable layer."""
+        """Translate a host path into a path in the container.
+
+        Also return the mount that contains the file, and whether the file is in that mount's writable layer.
+        """
         prefix = host
         while prefix.startswith(b"/"):
             if mount := self._sources.get(prefix):
@@ -89,9 +93,9 @@ class Tracee(Caller):
         self.directories = Directories()
         self.scratch = Scratch(tid, 0)
         self.program = b""
-        """The path of its executable file."""
+        """The path of the thread's executable file."""
         self.next_image: Image | None = None
-        """The program of its last execve(2), which may have failed."""
+        """The program of the thread's last execve(2), which may have failed."""
 
     def child(self, tid: int) -> "Tracee":
         child = Tracee(tid, self.credentials, self.mounts, self.table)
@@ -102,7 +106,7 @@ class Tracee(Caller):
         return child
 
     def relative(self, pid: int) -> "Tracee | None":
-        """Return the thread of this container that has an ID."""
+        """Return the thread with this ID in the same container."""
         thread = self.table.traced.get(self.mounts.main_pid if pid == 1 else pid)
         assert thread is None or isinstance(thread, Tracee)
         return thread
@@ -139,12 +143,12 @@ class Tracee(Caller):
         return LayerFile(node, self, who)
 
     def shown(self, path: bytes) -> bytes:
-        """Return a path of the container as this thread sees it, which may be in a chroot."""
+        """Convert a path of the container to the path that this thread sees, which differs after chroot(2)."""
         return path.removeprefix(self.directories.root) or b"/"
 
 
 class LayerFile(File):
-    """A file of a container without namespaces. It is opened only if necessary."""
+    """A file of a container without namespaces. The file is opened only when a descriptor is needed."""
 
     __slots__ = ("_fd", "node")
     thread: Tracee
@@ -217,7 +221,7 @@ class LayerFile(File):
 
 
 def layer_file(file: File) -> LayerFile:
-    """Return a file that the shared handlers have found for a :class:`Tracee`."""
+    """Cast a file to :class:`LayerFile`, which is the type of every file that is looked up for a :class:`Tracee`."""
     assert isinstance(file, LayerFile)
     return file
 

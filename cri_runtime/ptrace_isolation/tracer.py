@@ -22,7 +22,7 @@ _FAULTS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.S
 
 
 class _Operation:
-    """A handler that makes a thread execute calls, with the registers that the thread gets back afterwards."""
+    """A running handler that injects system calls into a thread, with the registers to restore afterwards."""
 
     __slots__ = ("instruction", "is_inside", "mask", "number", "registers", "steps")
 
@@ -32,11 +32,11 @@ class _Operation:
         self.is_inside = is_inside
         """Whether the thread's next stop is at the end of a call, instead of at the start."""
         self.number: int | None = None
-        """The number of the call that the thread is about to make, unless that is the handler's first."""
+        """The number of the injected call that the thread is about to make, unless that is the handler's first call."""
         self.mask: int | None = None
-        """The thread's signal mask. Between two calls, no handler of the program may run."""
+        """The thread's own signal mask, saved while signals are blocked between the injected calls."""
         self.instruction: int | None = None
-        """After an exec, the code that an instruction for system calls has replaced."""
+        """After an exec, the program's code that is temporarily replaced with a system call instruction."""
 
 
 class Tracer(shared.Tracer):
@@ -139,7 +139,8 @@ class Tracer(shared.Tracer):
             return self._advance(thread, operation, None)
         operation = self._operations[tid]
         if self._stops_at_entry is None:
-            # A call has this result before it runs. The container's first rewritten call, chdir(2), never ends with it.
+            # A call's result register has this value before the call runs. The container's first rewritten call,
+            # chdir(2), never returns it.
             self._stops_at_entry = ptrace.Registers(tid).result == -errno.ENOSYS
             operation.is_inside = not self._stops_at_entry
         if operation.is_inside:

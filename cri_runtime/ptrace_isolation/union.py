@@ -34,7 +34,10 @@ class Mount:
         kind: str = RECORDED,
         is_readonly: bool = False,
     ) -> None:
-        """``upper`` is the only host path that is written to, and may be empty. For ``kind``, see ``mounts.py``."""
+        """``upper`` is the only host path that is written to, and may be empty.
+
+        ``kind`` determines who owns the files (see ``id_emulation/mounts.py``).
+        """
         self.target = target
         self.upper = upper
         self.lowers = lowers
@@ -46,8 +49,9 @@ class Mount:
 class Node:
     """A file that the container sees.
 
-    ``upper`` is the host path that it has or would have in the mount's writable layer. ``lowers`` are its host paths in
-    the other layers, topmost first, as far as they are not hidden. ``st`` is the status of the topmost file.
+    ``upper`` is the file's host path in the mount's writable layer, where it may not exist yet. ``lowers`` are the
+    file's host paths in the other layers, topmost first, without those that a higher layer hides. ``st`` is the status
+    of the topmost file.
     """
 
     __slots__ = ("in_upper", "lowers", "mount", "path", "st", "upper")
@@ -81,9 +85,9 @@ class Union:
     def __init__(self, root: Mount) -> None:
         self.mounts = {b"": root}
         self.copies: dict[bytes, int] = {}
-        """The inode number of the copy of each lower file that has been copied up, by the original's host path."""
+        """The inode number of each copy in the writable layer, by the host path of its original."""
         self.originals: dict[int, os.stat_result] = {}
-        """The status of the original, by the inode number of the copy."""
+        """The status of each original file in a lower layer, by the inode number of its copy in the writable layer."""
         self._lower_entries: dict[bytes, tuple[tuple[bytes, ...], os.stat_result | None]] = {}
 
     def mount(self, mount: Mount) -> None:
@@ -98,7 +102,7 @@ class Union:
     # --- looking up
 
     def top(self, mount: Mount) -> Node:
-        """Return the top of a mount."""
+        """Return the root directory of a mount, or the mounted file."""
         st = os.stat(mount.upper or mount.lowers[0])
         return Node(mount.target, mount, mount.upper, bool(mount.upper), mount.lowers, st)
 
@@ -255,7 +259,10 @@ class Union:
                 os.unlink(directory.upper + b"/" + name)
 
     def rename(self, old_parent: Node, old: Node, parent: Node, name: bytes, new: Node | None, flags: int) -> None:
-        """Give ``old`` a name in ``parent``, where ``new`` is the present file. ``flags`` are those of renameat2(2)."""
+        """Rename ``old`` to ``name`` in the directory ``parent``. ``flags`` are those of renameat2(2).
+
+        ``new`` is the file that currently has this name, if there is one.
+        """
         moved = [old, new] if new and flags & RENAME_EXCHANGE else [old]
         for node in (old, new) if new else (old,):
             self._check_movable(node)
@@ -297,7 +304,7 @@ def _merge(directories: tuple[bytes, ...], name: bytes) -> tuple[tuple[bytes, ..
 
 
 def _made_usable(host: bytes, st: os.stat_result) -> os.stat_result:
-    """Adapt a file that another program has written to a volume, or a node with namespaces."""
+    """Make a file readable and writable on disk, if another program or a node with namespaces has written it."""
     if owner_records.usable_mode(st.st_mode) == st.st_mode or st.st_uid != PRIVILEGES.root_on_disk[0]:
         return st
     owner_records.make_usable(os.fsdecode(host), st)

@@ -1,4 +1,4 @@
-"""Makes sure that whatever runs before a full backup stops the cluster also runs afterwards."""
+"""Makes sure that the containers and pods that a full backup stops are running again afterwards."""
 
 import asyncio
 from collections.abc import Sequence
@@ -32,7 +32,7 @@ class RunningContainer:
 
 
 def check_stoppable(cluster: LocalCluster, has_pods: bool) -> list[RunningContainer]:
-    """Return the running Docker containers. Raises LocalClusterError if a stop would end a workload for good."""
+    """Return the running Docker containers. Raises LocalClusterError if a workload could not restart after a stop."""
     if cluster.layout.stopping.exists():  # 'ctl down' has begun to stop them
         return []
     remedy = "To stop everything anyway, run 'ctl down' before the backup"
@@ -64,7 +64,10 @@ def describe_losses(containers: Sequence[RunningContainer], pods: Sequence[Pod])
 
 
 def start_again(containers: Sequence[RunningContainer]) -> None:
-    """Start Docker containers, and pause those that were paused. Raises LocalClusterError after it has tried all."""
+    """Start Docker containers, and pause those that were paused.
+
+    If any of them fails, raise LocalClusterError after trying the others.
+    """
     # A container that shares another's namespace can start only after that one, so failures get a second attempt.
     failed = [container for container in containers if _start(container)]
     if problems := [problem for container in failed if (problem := _start(container))]:

@@ -1,4 +1,4 @@
-"""Describes where knarr's packages are, and runs their modules by the names that stored records use."""
+"""Describes where knarr's packages are, and builds the commands for module names that are stored on disk."""
 # ruff: noqa: PTH120 -- pathlib takes long to load
 
 import os
@@ -14,7 +14,7 @@ DIRECTORY = os.path.dirname(os.path.dirname(__file__))
 def python_command(stored: Sequence[str]) -> list[str]:
     """Build a command line from stored Python arguments, such as the engine's identity ``-m cri_runtime.engine``.
 
-    Pod records name knarr's modules without the ``knarr.`` prefix, so this function adds it.
+    A pod's metadata on disk names knarr's modules without the ``knarr.`` prefix, so this function adds it.
     """
     words = (f"knarr.{word}" if word.partition(".")[0] in PACKAGES else word for word in stored)
     return [sys.executable, "-P", *words]

@@ -1,8 +1,8 @@
-"""How a layer on disk says that it hides the files of the layers below it.
+"""The whiteouts and opaque directories with which a layer on disk hides the files of the layers below it.
 
-overlayfs uses a character device 0/0 and an extended attribute. A node without namespaces often keeps its state on an
-overlay of the outer container, which refuses both, so it uses an empty file with only the sticky bit, and an attribute
-of its own. The functions raise OSError.
+overlayfs uses a character device 0/0 and an extended attribute. A node without namespaces often keeps its state on the
+overlay of an outer container, which refuses both. Such a node therefore uses an empty file that has only the sticky
+bit, and an extended attribute of its own. The functions raise OSError.
 """
 
 import os
@@ -19,7 +19,7 @@ _PLAIN_WHITEOUT = stat.S_IFREG | stat.S_ISVTX
 
 
 def is_whiteout(st: os.stat_result) -> bool:
-    """Whether the file stands for a deleted one."""
+    """Whether the file is a whiteout, which marks a file of a lower layer as deleted."""
     return (st.st_mode == _PLAIN_WHITEOUT and not st.st_size) or (stat.S_ISCHR(st.st_mode) and st.st_rdev == 0)
 
 
@@ -42,7 +42,7 @@ def mark_opaque(directory: int | str | bytes) -> None:
 
 
 def convert_marks(upper: str) -> None:
-    """Convert the whiteouts in a writable layer that a node with the other isolation has written."""
+    """Convert the whiteouts in a writable layer after the node has switched between namespaces and ptrace."""
     for directory, _, names in os.walk(upper):
         for name in set(os.listxattr(directory)) & {f"{PREFIX}opaque", "user.overlay.opaque"} - {OPAQUE_XATTR}:
             mark_opaque(directory)

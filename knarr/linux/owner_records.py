@@ -1,8 +1,9 @@
 """Records who owns a file on a node with a single ID, where every file belongs to root on disk.
 
-A record is the extended attribute ``user.knarr.owner``, with the text ``UID:GID``. It follows renames and hard links,
-and overlayfs copies it with the file. A node without namespaces cannot override a file's mode, so it makes every file
-readable and writable on disk (see :func:`usable_mode`). If that changes the mode, the text is ``UID:GID:MODE``.
+The stored owner of a file is called its *owner record*. It is normally the extended attribute ``user.knarr.owner``,
+with the text ``UID:GID``. The attribute follows renames and hard links, and overlayfs copies it with the file. A node
+without namespaces cannot override a file's mode, so it makes every file readable and writable on disk (see
+:func:`usable_mode`). If that changes the mode, the text is ``UID:GID:MODE``.
 
 Symbolic links, pipes and sockets cannot have such an attribute, and tmpfs has none before Linux 6.6. The record of such
 a file is its access time, set to a date after 2106 that encodes the two IDs. The kernel leaves a future access time
@@ -33,36 +34,40 @@ XATTR = f"{PREFIX}owner"
 CAPABILITIES = f"{PREFIX}capability" if PRIVILEGES.uses_ptrace else "security.capability"
 """The attribute in which this node stores a program's capabilities. Setting the real one needs a privilege."""
 FIRST_TIME_NS = 2**32 * 10**9
-"""The access time that stands for root. Each later nanosecond is another pair of IDs."""
+"""The access time that encodes root as a file's owner. Each later nanosecond encodes another user and group."""
 _GIDS = 4 * 10**9
 _UIDS_MAX = 2**31
-"""The limits of the IDs in an access time. They keep it before 2446, the last year that ext4 can store."""
+"""The limits for IDs that are encoded in an access time. Higher IDs would pass 2446, the last year of ext4."""
 _OPEN_MARK = b"+"
 _NO_OWNER = b"*"
-"""The value of the attribute for the top of a volume that has no recorded owner."""
+"""The value of the owner attribute that marks a directory as a volume, without giving it an owner."""
 
 
 class Record:
-    """A file's owner. If the file is open, every user has the owner's permissions (see ``old_records.py``)."""
+    """A file's stored owner.
+
+    If ``is_open`` is true, every user has the owner's permissions (see ``id_emulation/old_records.py``).
+    """
 
     __slots__ = ("is_in_time", "is_open", "mode", "owner")
 
     def __init__(self, owner: Owner, is_open: bool = False, is_in_time: bool = False, mode: int | None = None) -> None:
         self.owner = owner
         self.mode = mode
-        """The permission bits, if those on disk differ."""
+        """The permission bits that containers see, or None if they are the same as on disk."""
         self.is_open = is_open
         self.is_in_time = is_in_time
 
     def mode_of(self, on_disk: int) -> int:
-        """Return the file's mode, given the one that it has on disk."""
+        """Return the mode that containers see, given the file's mode on disk."""
         return on_disk if self.mode is None else on_disk & ~0o777 | self.mode
 
 
 def usable_mode(mode: int) -> int:
     """Return the mode on disk with which an unprivileged node can use a file or directory of the given mode.
 
-    A changed mode grants nothing to others, so that a check of their permissions must read the record.
+    If this changes the mode, the new mode grants nothing to other users. A check of their permissions then cannot
+    succeed without reading the true mode, which is stored with the owner.
     """
     needed = 0o700 if stat.S_ISDIR(mode) or mode & 0o111 else 0o600
     is_usable = mode & needed == needed or stat.S_IFMT(mode) not in (0, stat.S_IFREG, stat.S_IFDIR)
@@ -75,7 +80,7 @@ def fd_path(fd: int) -> str:
 
 
 def read(file: str, st: os.stat_result) -> Record | None:
-    """Return the record of a file whose status is ``st``, or None if it has none. Raises OSError."""
+    """Return the stored owner of a file whose status is ``st``, or None if it has none. Raises OSError."""
     if _may_have_xattrs(st):
         try:
             return parse(os.getxattr(file, XATTR))
@@ -90,7 +95,7 @@ def read(file: str, st: os.stat_result) -> Record | None:
 
 
 def read_link(path: "AnyStr", dir_fd: int | None = None) -> "AnyStr":
-    """Return the target of a symbolic link, without losing the link's record. Raises OSError."""
+    """Return a symbolic link's target, and preserve the owner that is stored in its access time. Raises OSError."""
     if not compat.IS_GVISOR:
         return os.readlink(path, dir_fd=dir_fd)
     st = os.lstat(path, dir_fd=dir_fd)
@@ -102,7 +107,7 @@ def read_link(path: "AnyStr", dir_fd: int | None = None) -> "AnyStr":
 
 
 def parse(text: bytes) -> Record | None:
-    """Return the record in the value of the attribute, or None if it names no owner."""
+    """Parse the value of the owner attribute. Return None if the value names no owner."""
     uid, _, rest = text.removesuffix(_OPEN_MARK).partition(b":")
     gid, _, mode = rest.partition(b":")
     if not (uid.isdigit() and gid.isdigit()) or mode.strip(b"01234567"):
@@ -111,12 +116,12 @@ def parse(text: bytes) -> Record | None:
 
 
 def text_of(owner: Owner, mode: int | None) -> bytes:
-    """Return the value of the attribute. ``mode`` is None if the mode on disk is the true one."""
+    """Return the value of the owner attribute. ``mode`` is None if the mode on disk is the true one."""
     return b"%d:%d" % owner + (b"" if mode is None else b":%o" % (mode & 0o777))
 
 
 def write(file: str, st: os.stat_result, owner: Owner, is_open: bool = False, mode: int | None = None) -> None:
-    """Replace the record of a file whose status is ``st``. Raises OSError."""
+    """Replace the stored owner of a file whose status is ``st``. Raises OSError."""
     if _may_have_xattrs(st):
         try:
             return os.setxattr(file, XATTR, text_of(owner, mode) + (_OPEN_MARK if is_open else b""))
@@ -130,7 +135,7 @@ def write(file: str, st: os.stat_result, owner: Owner, is_open: bool = False, mo
 
 
 def remove(file: str, st: os.stat_result) -> None:
-    """Remove the record of a file, if it has one. Raises OSError."""
+    """Remove the stored owner of a file, if it has one. Raises OSError."""
     if (record := read(file, st)) and record.is_in_time:
         os.utime(file, ns=(st.st_mtime_ns, st.st_mtime_ns))
     elif XATTR in os.listxattr(file):
@@ -140,7 +145,7 @@ def remove(file: str, st: os.stat_result) -> None:
 
 
 def make_usable(file: str, st: os.stat_result, default: Owner = ROOT) -> None:
-    """Give a file its :func:`usable_mode`, and record its true mode. ``default`` is its owner if it has no record."""
+    """Give a file its :func:`usable_mode`, and store its true mode. ``default`` is used if it has no stored owner."""
     if (mode := usable_mode(st.st_mode)) != st.st_mode:
         os.chmod(file, stat.S_IMODE(mode))
         record = read(file, st) or Record(default)
@@ -152,13 +157,13 @@ def _may_have_xattrs(st: os.stat_result) -> bool:
 
 
 def record_of(path: "str | os.PathLike[str]", dir_fd: int | None = None) -> Record | None:
-    """Like :func:`read`, but a final link is not followed."""
+    """Return a file's stored owner, like :func:`read`, but do not follow a symbolic link at the end of the path."""
     with Held(os.open(path, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)) as fd:
         return read(fd_path(fd), os.fstat(fd))
 
 
 def recorded_owner(path: "str | os.PathLike[str]", dir_fd: int | None = None) -> Owner | None:
-    """Return the owner in the result of :func:`record_of`, or None if there is none."""
+    """Return the user and group that are stored for a file, or None. A final symbolic link is not followed."""
     record = record_of(path, dir_fd)
     return record.owner if record else None
 
@@ -166,7 +171,7 @@ def recorded_owner(path: "str | os.PathLike[str]", dir_fd: int | None = None) ->
 def record_owner(
     path: "str | os.PathLike[str]", owner: Owner, dir_fd: int | None = None, mode: int | None = None
 ) -> None:
-    """Set the owner in a file's record, and also the mode if one is given. A final link is not followed."""
+    """Store a file's owner, and also its mode if one is given. A final symbolic link is not followed."""
     with Held(os.open(path, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)) as fd:
         _set_owner(fd_path(fd), os.fstat(fd), owner, mode)
 
@@ -179,9 +184,10 @@ def _set_owner(file: str, st: os.stat_result, owner: Owner, mode: int | None = N
 
 
 def is_volume(path: "str | os.PathLike[str]") -> bool:
-    """Return whether knarr has created a file or directory for containers, so that its files may get records.
+    """Return whether knarr has created this file or directory as a volume, so that owners may be stored in it.
 
-    The top of such a volume has a record, or the mark of :func:`mark_volume`. The user's own files have neither.
+    The root of such a volume has a stored owner, or has been passed to :func:`mark_volume`. The user's own files never
+    have the owner attribute.
     """
     with suppress(OSError):  # the file system may have no attributes
         if XATTR in os.listxattr(path):
@@ -192,9 +198,9 @@ def is_volume(path: "str | os.PathLike[str]") -> bool:
 
 
 def mark_volume(path: "str | os.PathLike[str]") -> None:
-    """With a single ID, let a volume of knarr 0.8 or earlier get records, without giving it an owner."""
+    """On a node with a single ID, allow owners to be stored in a volume whose root has no stored owner."""
     if PRIVILEGES.has_one_id:
-        with suppress(OSError):  # it has a record, or its file system cannot store any
+        with suppress(OSError):  # the volume already has the attribute, or its file system cannot store it
             os.setxattr(path, XATTR, _NO_OWNER, os.XATTR_CREATE)
 
 

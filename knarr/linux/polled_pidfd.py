@@ -22,7 +22,8 @@ def open_pipe(pid: int) -> int:
     """Return a descriptor that becomes readable when the process exits. Raises OSError."""
     try:
         stat = procfs.Stat(pid)
-        status = os.open(f"/proc/{pid}/stat", os.O_RDONLY)  # unlike the pid, the open file stays with its process
+        # Unlike the pid, the open file can never refer to another process.
+        status = os.open(f"/proc/{pid}/stat", os.O_RDONLY)
     except FileNotFoundError:
         raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH)) from None
     reader, writer = os.pipe()
@@ -39,7 +40,8 @@ def send_signal(pipe: int, number: int) -> None:
     """Signal the process of a pipe, unless another process has its pid by now. Raises OSError."""
     pid, started_ticks = _processes.get(os.fstat(pipe).st_ino, (0, 0))
     with suppress(FileNotFoundError):
-        # The kernel assigns pids in turn, so it would have to use all others between this check and the signal.
+        # The kernel assigns pids in turn, so this pid could be reused before the signal only if all other pids were
+        # used first.
         if pid and procfs.Stat(pid).started_ticks == started_ticks:
             return os.kill(pid, number)
     raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))

@@ -49,6 +49,7 @@ def open_if_running(pid: int) -> int | None:
     try:
         return compat.pidfd_open(pid)
     except OSError as err:
-        if err.errno in (errno.ESRCH, errno.EINVAL, errno.ENOENT):  # the last two mean that a thread has the number now
+        # The last two errors mean that the pid now belongs to a thread.
+        if err.errno in (errno.ESRCH, errno.EINVAL, errno.ENOENT):
             return None
         raise

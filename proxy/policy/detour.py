@@ -2,7 +2,8 @@
 
 A bridge passes frames between its ports without showing them to the packet filter, and only root can load the module
 that changes this. So the node answers the pods' ARP requests for each other with its own address. It then routes their
-packets back to the same bridge, which takes them through the rules in ``ruleset.py``. A table closes the direct way::
+packets back to the same bridge, which takes them through the rules in ``ruleset.py``. An nftables table blocks the
+direct path::
 
     table bridge knarr_detour_10_96_0_0 {
         chain forward { type filter hook forward priority 0
@@ -15,8 +16,8 @@ packets back to the same bridge, which takes them through the rules in ``ruleset
     }
 
 The table cannot simply readdress the frames, because recent kernels let no rule in a user namespace change a packet.
-Not every kernel can match the name of a bridge either, so the table lists the ports of the other bridges. Unlike a
-list of the pods' ports, that covers a new pod at once.
+Not every kernel can match the name of a bridge either, so the table lists the ports of the other bridges. Unlike a list
+of the pods' ports, this list needs no update when a pod starts.
 """
 
 from contextlib import suppress

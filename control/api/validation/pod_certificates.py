@@ -19,7 +19,7 @@ REQUEST_BYTES_MAX = 10 << 10
 CHAIN_BYTES_MAX = 100 << 10
 CHAIN = "status.certificateChain"
 SKEW_S = 300
-"""How far the start of a new certificate may be from the server's time."""
+"""The largest allowed difference, in seconds, between a new certificate's start time and the server's clock."""
 REFRESH_MARGIN_S = 600
 """The least time between ``beginRefreshAt`` and either end of the certificate's lifetime."""
 
@@ -67,7 +67,7 @@ def validate_request_update(new: PodCertificateRequest, old: PodCertificateReque
 
 
 def validate_answer(new: PodCertificateRequest, old: PodCertificateRequest, errors: FieldErrors) -> None:
-    """Allow one change of the status, which issues a fitting certificate or refuses the request."""
+    """Check a signer's update of the status. Only one is allowed, and it must issue a valid certificate or refuse."""
     conditions = new.status.conditions
     for index, condition in enumerate(conditions):
         path = f"status.conditions[{index}]"

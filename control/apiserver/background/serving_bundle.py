@@ -18,7 +18,7 @@ BUNDLES = by_name("clustertrustbundles")
 SIGNER = "kubernetes.io/kube-apiserver-serving"
 PREFIX = "kubernetes.io:kube-apiserver-serving:"
 CHECK_S = 60.0
-"""How often a renewed CA is looked for, and a failed write is repeated."""
+"""The interval, in seconds, at which the server checks for a renewed CA and retries a failed write."""
 
 
 async def run_serving_bundle(registry: Registry, read_ca: Callable[[], str]) -> None:
@@ -38,7 +38,8 @@ async def run_serving_bundle(registry: Registry, read_ca: Callable[[], str]) -> 
 async def publish(registry: Registry, ca: str) -> None:
     """Make sure that the signer has exactly one bundle, which contains ``ca``. Raises ApiError."""
     bundles = [item.obj for item in registry.feed.cache(BUNDLES).items(BUNDLES.registry_prefix + PREFIX)]
-    # Each control plane extends the CA on its own, so another server's certificate may be as good as ours.
+    # Each control plane renews the CA's certificate on its own, so the one that another server has published may be
+    # valid too.
     name = next((bundle.metadata.name for bundle in bundles if covers(bundle.spec.trustBundle, ca)), "")
     if not name:
         name = PREFIX + hashlib.sha256(ca.encode()).hexdigest()[:24]

@@ -65,7 +65,7 @@ def _plan_deletion(title: str, obj: Document) -> Document:
 
 
 def _loss_by_deletion(obj: Document) -> str:
-    """Return why creating the object again would not make up for its deletion, or "" if it would."""
+    """Return what would be lost even if the deleted object were created again, or "" if nothing would be lost."""
     if undo.type_of(obj) in undo.CONTAINING:
         return "all of its objects are deleted with it"
     if undo.has_data(obj) or undo.type_of(obj) in (undo.CLAIM, ("v1", "PersistentVolume")):

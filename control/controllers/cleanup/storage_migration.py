@@ -17,9 +17,9 @@ from knarr.protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 from knarr.protos.k8s.storagemigration_v1_pb2 import StorageVersionMigration
 
 DEFINITION_WAIT_S = 60
-"""How long a new migration waits for its resource, whose definition may be created together with it."""
+"""How long a new migration waits for its resource to appear, because the CRD may be created at the same time."""
 REFUSALS = (errors.BadRequest, errors.Forbidden, errors.Invalid, errors.MethodNotAllowed, errors.TooLarge)
-"""The errors that make a migration fail. It is tried again after any other error."""
+"""The errors that make a migration fail for good. After any other error, the migration is tried again."""
 
 
 class MigrationController(Controller):
@@ -39,7 +39,7 @@ class MigrationController(Controller):
             self.enqueue_object(old, new)
 
     async def sync(self, key: str) -> None:
-        """Run migration ``key`` to its end, unless it has a result."""
+        """Run the migration ``key`` to completion, unless it has already succeeded or failed."""
         cached = self._migrations.get(key)
         if cached is None or any(meta.condition_is(cached.status.conditions, end) for end in ("Succeeded", "Failed")):
             return

@@ -17,7 +17,7 @@ USAGE_FIELDS = {
     "Volumes": "VolumeUsage",
     "BuildCache": "BuildCacheUsage",
 }
-"""The lists in the former response of ``GET /system/df``, and the summaries that replace them."""
+"""The lists in the response of ``GET /system/df`` before API version 1.52, and the summaries that replace them."""
 
 
 def container(document: Mapping[str, Any]) -> JsonObject:

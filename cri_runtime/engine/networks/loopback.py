@@ -1,7 +1,7 @@
 """Networks and published ports on a node without namespaces, whose containers listen on the host's loopback interface.
 
-``cri_runtime/ptrace_isolation/addresses.py`` has the scheme. Each class here replaces the steps of its base class that
-need devices or nftables.
+``cri_runtime/ptrace_isolation/addresses.py`` explains how their addresses are encoded. Each class here replaces the
+steps of its base class that need devices or nftables.
 """
 
 import random
@@ -78,7 +78,7 @@ class LoopbackBridges(Bridges):
         super().place(network, others, outside)
 
     async def set_up(self, network: Network) -> Bridge:
-        """Create or adopt a network's records. Raises NetworkError."""
+        """Create the files that describe a network, or reuse the existing ones. Raises NetworkError."""
         subnet = network.kernel.subnets[0]
         bridge = LoopbackNetwork(self._directory / network.bridge, self._table, subnet, network.is_internal)
         await bridge.setup()
@@ -86,17 +86,20 @@ class LoopbackBridges(Bridges):
         return bridge
 
     async def remove(self, name: str, id: str = "") -> None:
-        """Remove the records of a network that has no members. Raises OSError."""
+        """Remove the files that describe a network, which must have no containers. Raises OSError."""
         self._active.pop(id, None)
         await in_thread(remove_tree, self._directory / name)
 
 
 class LoopbackMember(Member):
-    """A container without devices and routes. Its tracer reads the addresses that the networks have written."""
+    """A container in a network without devices and routes. Its tracer reads its addresses from the network's files."""
 
     @property
     def host_address(self) -> str:
-        """Localhost for a container on the host's network, since the host does not have the gateway's address."""
+        """The host's address for a container on the host's network, or an empty string for other containers.
+
+        That address is localhost, because no device of the host has the gateway's address.
+        """
         return LOCALHOST if HOST in self.container.endpoints else ""
 
     @property
@@ -104,7 +107,7 @@ class LoopbackMember(Member):
         return f"{self._runtime.config['state']}/{addresses.TABLE}"
 
     def hop_to(self, port: int) -> Hop:
-        """Return the way to one of the container's ports. Raises OSError."""
+        """Return how the engine can connect to one of the container's ports. Raises OSError."""
         if not (self.netns and self.gateway):
             raise ConnectionRefusedError
         server = addresses.endpoint(addresses.read_site(self.netns), port)
@@ -142,7 +145,7 @@ class LoopbackMember(Member):
 
 
 class _RoutedUpstream(dns.ContainerUpstream):
-    """Reaches the servers of ``--dns`` as the container would, so they may be other containers."""
+    """Reaches the DNS servers from ``--dns`` as the container would, so that other containers can be such servers."""
 
     def __init__(self, router: Router, servers: Sequence[str]) -> None:
         super().__init__(servers)
@@ -166,7 +169,7 @@ class _RoutedUpstream(dns.ContainerUpstream):
 
 @dataclass(frozen=True)
 class _VouchingSide(Side):
-    """Opens sockets whose traffic the container at ``server`` admits."""
+    """Opens sockets for a relay, and identifies their traffic so that the container at ``server`` accepts it."""
 
     table: str
     server: addresses.Endpoint

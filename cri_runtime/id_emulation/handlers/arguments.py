@@ -1,4 +1,4 @@
-"""What the handlers of file calls have in common. The functions raise OSError."""
+"""Helpers that the handlers of file-related system calls share. The functions raise OSError."""
 
 import errno
 import os
@@ -12,11 +12,11 @@ from knarr.linux.constants import AT_EMPTY_PATH
 
 AT_SYMLINK_NOFOLLOW = 0x100
 DESCRIPTOR = 1 << 64
-"""Takes the place of a path's address in a call that names its file by a descriptor, such as fchmod(2)."""
+"""A placeholder for the path argument, used for calls such as fchmod(2) that take a descriptor instead."""
 
 
 def file_at(thread: Caller, dirfd: int, address: int, flags: int = 0, who: Credentials | None = None) -> File:
-    """Return the file that a call such as fstatat(2) names."""
+    """Return the file that the arguments of a call such as fstatat(2) refer to."""
     if address == DESCRIPTOR:
         require(dirfd & paths.INT != paths.CWD, errno.EBADF)
     elif address or not flags & AT_EMPTY_PATH:
@@ -29,18 +29,21 @@ def file_at(thread: Caller, dirfd: int, address: int, flags: int = 0, who: Crede
 def opened_file_at(thread: Caller, dirfd: int, address: int, flags: int) -> File:
     """Like :func:`file_at`, for the calls that refuse a descriptor which was opened with O_PATH."""
     file = file_at(thread, dirfd, address, flags)
-    if address == DESCRIPTOR:  # the mode of the link shows for what the file is open
+    if address == DESCRIPTOR:  # the mode of the link in /proc shows whether the file is open for reading or writing
         require(stat.S_IMODE(os.lstat(f"/proc/{thread.tid}/fd/{dirfd & paths.INT}").st_mode), errno.EBADF)
     return file
 
 
 def place_at(thread: Caller, dirfd: int, address: int) -> paths.Place:
-    """Return the directory entry that a call such as unlinkat(2) names."""
+    """Return the directory entry that the arguments of a call such as unlinkat(2) refer to."""
     return thread.locate(dirfd, memory.read_string(thread.tid, address))
 
 
 class Changing:
-    """Surrounds the permission checks for changing a file. On a read-only mount, the kernel reports EROFS instead."""
+    """A context manager for the permission checks before a change to a file.
+
+    If a check fails on a read-only mount, the error becomes EROFS, which is what the kernel would report.
+    """
 
     __slots__ = ("_file",)
 

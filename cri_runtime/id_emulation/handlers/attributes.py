@@ -18,7 +18,10 @@ from knarr.linux.constants import AT_EMPTY_PATH
 
 UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
 TIMESPECS, TIMEVALS, SECONDS = ("=4q", 1), ("=4q", 1000), ("=2q", 0)
-"""How a call stores its two times, as a struct format and the nanoseconds in the unit of the fraction."""
+"""The layouts in which calls pass their two timestamps.
+
+Each consists of a struct format, and the number of nanoseconds in one unit of the fractional part.
+"""
 TIMESPECS_32, TIMEVALS_32, SECONDS_32 = ("=4i", 1), ("=4i", 1000), ("=2i", 0)
 _FLAGS = AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH
 _USES_ALL_XATTRS = permissions.DAC_OVERRIDE | permissions.FOWNER | permissions.SETFCAP
@@ -41,7 +44,7 @@ def fchmodat(thread: Caller, dirfd: int, path: int, mode: int, flags: int, *_: i
 def fchownat(thread: Caller, dirfd: int, path: int, uid: int, gid: int, flags: int, *_: int) -> int:
     require(not flags & INT & ~_FLAGS, errno.EINVAL)
     file = opened_file_at(thread, dirfd, path, flags)
-    if not file.keeps_owner:  # it already belongs to the caller
+    if not file.keeps_owner:  # the file already belongs to the caller
         return 0
     with Changing(file):
         owner, mode = permissions.new_owner(thread.credentials, file, uid & INT, gid & INT)
@@ -77,7 +80,8 @@ def set_times(thread: Caller, dirfd: int, path: int, address: int, flags: int, l
         return None
     seconds, fraction = times[1]
     modified = {UTIME_NOW: time.time_ns(), UTIME_OMIT: file.st.st_mtime_ns}.get(fraction, seconds * 10**9 + fraction)
-    os.utime(file.writable().path, ns=(file.st.st_atime_ns, modified))  # the access time holds the owner
+    # This file's emulated owner is stored in its access time.
+    os.utime(file.writable().path, ns=(file.st.st_atime_ns, modified))
     return 0
 
 
@@ -89,17 +93,17 @@ def read_times(thread: Caller, address: int, layout: str, unit_ns: int) -> list[
     return [(numbers[0], numbers[1] * unit_ns), (numbers[2], numbers[3] * unit_ns)]
 
 
-def use_xattr(thread: Caller, dirfd: int, path: int, flags: int, address: int, wanted: int) -> None:
+def use_xattr(thread: Caller, dirfd: int, path: int, flags: int, address: int, requested: int) -> None:
     """Handle a call that reads, sets or removes an extended attribute."""
     name = memory.read_string(thread.tid, address)
-    require(not name.startswith(_HIDDEN), errno.ENODATA if wanted == READ else errno.EPERM)
+    require(not name.startswith(_HIDDEN), errno.ENODATA if requested == READ else errno.EPERM)
     if thread.credentials.effective & _USES_ALL_XATTRS == _USES_ALL_XATTRS:
-        return None if wanted == READ else paths.forget_directories()
+        return None if requested == READ else paths.forget_directories()
     file = opened_file_at(thread, dirfd, path, flags)
-    if wanted == READ:
-        return permissions.check_xattr(thread.credentials, file, name, wanted)
+    if requested == READ:
+        return permissions.check_xattr(thread.credentials, file, name, requested)
     with Changing(file):
-        permissions.check_xattr(thread.credentials, file, name, wanted)
+        permissions.check_xattr(thread.credentials, file, name, requested)
     return _note_change(file)  # an ACL sets the mode
 
 

@@ -1,6 +1,7 @@
 """The calls that create, remove and rename the entries of directories.
 
-If a new file needs a record, the emulator creates the file itself, so that no thread can see it without its owner.
+If an emulated owner must be stored for a new file, the emulator creates the file itself. That way, no thread can see
+the file before it has the right owner.
 """
 
 import errno
@@ -28,7 +29,10 @@ _DOTS = (b".", b"..")
 
 
 def plan_creation(thread: Caller, directory: File, mode: int) -> tuple[Owner, int] | None:
-    """Check that a thread may create a file, and return its owner and mode, or None if it needs no record."""
+    """Check that a thread may create a file, and return the file's owner and mode.
+
+    Return None if no owner needs to be stored for the file.
+    """
     with Changing(directory):
         owner, mode = permissions.new_file(thread.credentials, directory, mode)
     if not directory.keeps_owner or (owner == ROOT and directory.kind == RECORDED):
@@ -39,7 +43,7 @@ def plan_creation(thread: Caller, directory: File, mode: int) -> tuple[Owner, in
 
 
 def create(thread: Caller, place: Place, mode: int, make: Callable[[int], object]) -> int | None:
-    """Create a file that is not opened. ``make`` does that with the mode that it gets."""
+    """Create a file without opening it. ``make`` is the function that creates the file, and takes its mode."""
     require(place.file is None, errno.EEXIST)
     require(stat.S_ISDIR(mode) or not place.has_slash, errno.ENOENT)
     if (plan := plan_creation(thread, place.directory, mode)) is None:
@@ -49,7 +53,7 @@ def create(thread: Caller, place: Place, mode: int, make: Callable[[int], object
     try:
         fd = os.open(place.name, O_PATH | os.O_NOFOLLOW, dir_fd=place.directory.fd)
         File(fd, thread, thread.credentials).set_owner(owner)
-    except OSError:  # the disk is full, and the file must not stay with another owner
+    except OSError:  # the disk is full, so remove the file instead of leaving it with the wrong owner
         (os.rmdir if stat.S_ISDIR(mode) else os.unlink)(place.name, dir_fd=place.directory.fd)
         raise
     return 0
@@ -126,6 +130,6 @@ def renameat(thread: Caller, old_dirfd: int, old_path: int, dirfd: int, path: in
                 return None
         for directory in (file for file in moved if stat.S_ISDIR(file.mode)):
             paths.forget_directories()
-            if not os.path.samestat(old.directory.st, new.directory.st):  # its entry ".." changes
+            if not os.path.samestat(old.directory.st, new.directory.st):  # moving a directory changes its entry ".."
                 permissions.check_access(who, directory, WRITE)
     return None

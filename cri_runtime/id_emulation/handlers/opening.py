@@ -24,8 +24,8 @@ from knarr.linux.paths import Held, openat2
 
 O_NOATIME, _O_TMPFILE = 0o1000000, 0o20000000
 _ACCESS_MODE = 0o3
-_WANTED = (READ, WRITE, READ | WRITE, READ | WRITE)
-"""The permissions that each access mode needs."""
+_REQUIRED_PERMISSIONS = (READ, WRITE, READ | WRITE, READ | WRITE)
+"""The permissions that open(2) requires, indexed by the access mode in its flags."""
 _OPENS_ALL = DAC_OVERRIDE | FOWNER
 _OPEN_HOW = struct.Struct("=3Q")
 _SET_IDS = stat.S_ISUID | stat.S_ISGID
@@ -44,7 +44,8 @@ def open_restricted(thread: Caller, dirfd: int, address: int, how: int, *_: int)
         return _open(thread, dirfd, path, flags, mode)
     start = thread.descriptor(dirfd)
     if flags & (os.O_CREAT | _O_TMPFILE):
-        # The emulator may create the file, so the kernel must judge the restrictions first.
+        # The emulator may create the file itself, so the kernel must first check the flags that restrict path
+        # resolution.
         with suppress(FileNotFoundError):
             os.close(openat2(start.fd, os.fsdecode(path), O_PATH | flags & os.O_NOFOLLOW, resolve=resolve))
     return _open(thread, dirfd, path, flags, mode, start if resolve & RESOLVE_IN_ROOT else None)
@@ -89,15 +90,15 @@ def _open(
 
 def check_opening(file: File, flags: int) -> None:
     """Check that a thread may open an existing file with these flags."""
-    wanted = _WANTED[flags & _ACCESS_MODE] | (WRITE if flags & os.O_TRUNC else 0)
+    requested = _REQUIRED_PERMISSIONS[flags & _ACCESS_MODE] | (WRITE if flags & os.O_TRUNC else 0)
     is_directory = stat.S_ISDIR(file.mode)
-    if stat.S_ISLNK(file.mode) or (wanted & WRITE if is_directory else flags & os.O_DIRECTORY):
+    if stat.S_ISLNK(file.mode) or (requested & WRITE if is_directory else flags & os.O_DIRECTORY):
         return  # the kernel reports these errors first
-    if wanted & WRITE and stat.S_ISREG(file.mode):
+    if requested & WRITE and stat.S_ISREG(file.mode):
         with Changing(file):
-            permissions.check_access(file.who, file, wanted)
+            permissions.check_access(file.who, file, requested)
     else:
-        permissions.check_access(file.who, file, wanted)
+        permissions.check_access(file.who, file, requested)
     require(not flags & O_NOATIME or permissions.acts_as_owner(file.who, file))
 
 
@@ -110,7 +111,7 @@ def _create(thread: Caller, place: Place, flags: int, mode: int) -> NewDescripto
     file = File(fd, thread, thread.credentials)
     try:
         file.set_owner(owner)
-    except OSError:  # the disk is full, and the file must not stay with another owner
+    except OSError:  # the disk is full, so remove the file instead of leaving it with the wrong owner
         if is_named:
             os.unlink(place.name, dir_fd=place.directory.fd)
         raise
@@ -118,7 +119,7 @@ def _create(thread: Caller, place: Place, flags: int, mode: int) -> NewDescripto
 
 
 def may_wait(thread: Caller, dirfd: int, address: int, flags: int, *_: int) -> bool:
-    """Return whether openat(2) may wait in the kernel, for the other end of a pipe."""
+    """Return whether this call of openat(2) may block, because it opens a named pipe."""
     return not flags & os.O_NONBLOCK and stat.S_ISFIFO(file_at(thread, dirfd, address).mode)
 
 

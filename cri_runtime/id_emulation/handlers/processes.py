@@ -28,7 +28,7 @@ _OTHER_NAMESPACES = (
 
 
 def signed(register: int) -> int:
-    """Return the ``int`` in a register."""
+    """Convert the unsigned contents of a register to a signed C ``int``."""
     return (register + 2**31) % 2**32 - 2**31
 
 
@@ -61,7 +61,7 @@ def kill(thread: Thread, target: int, number: int, *_: int) -> int | None:
     for other in allowed:
         # Process 1 ignores these signals only if they come from its own namespace.
         if other.identity.inner_pid != 1 or number not in (signal.SIGKILL, signal.SIGSTOP):
-            with suppress(ProcessLookupError):  # its pid is not reused before the tracer has seen its exit
+            with suppress(ProcessLookupError):  # the process's pid is not reused before the tracer has seen it exit
                 os.kill(other.tid, number)
     return 0
 
@@ -96,7 +96,10 @@ def may_signal_thread(thread: Thread, other: Thread, number: int) -> bool:
 
 
 def administer(thread: Thread, *_: int) -> None:
-    """Handle a call that needs CAP_SYS_ADMIN. The kernel would grant it to every user of a container that has it."""
+    """Handle a call that needs CAP_SYS_ADMIN, by checking the thread's emulated capabilities.
+
+    If the container has that capability, the kernel would allow the call for all of the container's users.
+    """
     require(thread.credentials.effective & SYS_ADMIN)
 
 
@@ -133,7 +136,7 @@ def refuse(*_: object) -> None:
 
 
 def open_status(file: File, closes_on_exec: bool) -> NewDescriptor | None:
-    """Return a copy of a thread's file ``status`` that shows its emulated credentials."""
+    """Return a copy of /proc/PID/status in which the thread's credentials are replaced by the emulated ones."""
     process = file.process()
     if process is None or not process.is_emulated:
         return None

@@ -104,7 +104,7 @@ def connect(thread: Caller, _fd: int, address: int, size: int, *_: int) -> None:
 
 
 def may_wait(thread: Caller, fd: int, *_: int) -> bool:
-    """Return whether connect(2) may wait in the kernel."""
+    """Return whether this call of connect(2) may block in the kernel."""
     return not int(procfs.status(thread.tid, f"fdinfo/{fd & INT}")["flags"], 8) & os.O_NONBLOCK
 
 

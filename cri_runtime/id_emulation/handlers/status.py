@@ -80,11 +80,11 @@ def fstatat64(thread: Caller, dirfd: int, path: int, result: int, flags: int, *_
     return 0
 
 
-def faccessat(thread: Caller, dirfd: int, path: int, wanted: int, flags: int, *_: int) -> None:
+def faccessat(thread: Caller, dirfd: int, path: int, requested: int, flags: int, *_: int) -> None:
     who = thread.credentials if flags & AT_EACCESS else thread.credentials.for_access()
-    if not who.effective & permissions.DAC_OVERRIDE and wanted & INT <= 0o7:
+    if not who.effective & permissions.DAC_OVERRIDE and requested & INT <= 0o7:
         file = file_at(thread, dirfd, path, flags, who)
-        permissions.check_access(who, file, wanted & INT)
+        permissions.check_access(who, file, requested & INT)
 
 
 def look_up(thread: Caller, dirfd: int, path: int, flags: int = 0) -> None:

@@ -1,4 +1,6 @@
-"""Who a thread is, and how system calls change that. Source: credentials(7), capabilities(7), execve(2).
+"""A thread's IDs and capabilities, and how system calls change them.
+
+Source: credentials(7), capabilities(7), execve(2).
 
 This module is pure (it does no I/O).
 """
@@ -27,10 +29,10 @@ SETGID, SETUID, SETPCAP = (mask_of(name) for name in ("SETGID", "SETUID", "SETPC
 _FILE_CAPABILITIES = mask_of(
     "CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "LINUX_IMMUTABLE", "MAC_OVERRIDE", "MKNOD"
 )
-"""The capabilities that follow the file system user ID."""
+"""The capabilities that a thread loses or regains when its file system user ID changes from or to root."""
 
 NOROOT, NO_SETUID_FIXUP, KEEP_CAPS, NO_AMBIENT_RAISE = 0x1, 0x4, 0x10, 0x40
-"""The securebits. The next higher bit of each one locks it."""
+"""The securebits flags of capabilities(7). Each flag is locked by setting the next higher bit."""
 _ALL_BITS = NOROOT | NO_SETUID_FIXUP | KEEP_CAPS | NO_AMBIENT_RAISE
 _ALL_LOCKS = _ALL_BITS << 1
 
@@ -59,8 +61,8 @@ class Program:
 class Credentials:
     """The IDs and capabilities of a thread.
 
-    Threads share these objects, so a method never changes one. It returns the credentials after a system call, or
-    raises OSError with the kernel's error.
+    Threads share these objects, so a method never changes one. Instead, each method returns the credentials after a
+    system call, or raises OSError with the kernel's error.
     """
 
     def __init__(self, uid: int, gid: int, groups: tuple[int, ...] = (), capabilities: int = 0) -> None:

@@ -57,25 +57,26 @@ class Protections:
 # --- using files
 
 
-def may_access(who: Credentials, file: "Inode", wanted: int) -> bool:
-    """Return whether a thread has all of the ``wanted`` permissions, such as ``READ | WRITE``."""
+def may_access(who: Credentials, file: "Inode", requested: int) -> bool:
+    """Return whether a thread has all of the ``requested`` permissions, such as ``READ | WRITE``."""
     mode = file.mode
-    if mode & wanted * 0o111 == wanted * 0o111:
+    if mode & requested * 0o111 == requested * 0o111:
         return True
     if who.effective & SEARCHES_ALL:
         is_directory = stat.S_ISDIR(mode)
-        if who.effective & DAC_OVERRIDE and (is_directory or mode & 0o111 or not wanted & EXECUTE):
+        if who.effective & DAC_OVERRIDE and (is_directory or mode & 0o111 or not requested & EXECUTE):
             return True
-        if who.effective & DAC_READ_SEARCH and (wanted == READ or (is_directory and not wanted & WRITE)):
+        if who.effective & DAC_READ_SEARCH and (requested == READ or (is_directory and not requested & WRITE)):
             return True
     uid, gid = file.owner
     shift = 6 if uid == who.uids[FILE_SYSTEM] else 3 if who.is_in_group(gid) else 0
-    return file.mode >> shift & wanted == wanted  # reading the owner may have corrected the mode
+    # File.mode is read again, because loading the owner may have corrected it.
+    return file.mode >> shift & requested == requested
 
 
-def check_access(who: Credentials, file: "Inode", wanted: int) -> None:
-    """Like :func:`may_access`."""
-    require(may_access(who, file, wanted), errno.EACCES)
+def check_access(who: Credentials, file: "Inode", requested: int) -> None:
+    """Raise OSError with EACCES unless :func:`may_access` allows the access."""
+    require(may_access(who, file, requested), errno.EACCES)
 
 
 def acts_as_owner(who: Credentials, file: "Inode") -> bool:
@@ -165,16 +166,16 @@ def check_new_times(who: Credentials, file: "Inode", is_now: bool) -> None:
         check_access(who, file, WRITE)
 
 
-def check_xattr(who: Credentials, file: "Inode", name: bytes, wanted: int) -> None:
+def check_xattr(who: Credentials, file: "Inode", name: bytes, requested: int) -> None:
     """Check that a thread may READ or WRITE an extended attribute."""
     if name.startswith(b"user."):
         is_directory = stat.S_ISDIR(file.mode)
-        require(is_directory or stat.S_ISREG(file.mode), errno.EPERM if wanted == WRITE else errno.ENODATA)
-        require(not (wanted == WRITE and is_directory and file.mode & stat.S_ISVTX) or acts_as_owner(who, file))
-        check_access(who, file, wanted)
-    elif wanted == WRITE and name == b"security.capability":
+        require(is_directory or stat.S_ISREG(file.mode), errno.EPERM if requested == WRITE else errno.ENODATA)
+        require(not (requested == WRITE and is_directory and file.mode & stat.S_ISVTX) or acts_as_owner(who, file))
+        check_access(who, file, requested)
+    elif requested == WRITE and name == b"security.capability":
         require(who.effective & SETFCAP)
-    elif wanted == WRITE and name.startswith(b"system.posix_acl_"):
+    elif requested == WRITE and name.startswith(b"system.posix_acl_"):
         require(acts_as_owner(who, file))
 
 

@@ -7,16 +7,17 @@ On disk below ``root``::
     snapshots/<key>.json    chain id, diff id, bytes and inodes; written when the directory is durable
     snapshots/<key>.owners  the owners that a rootless node cannot set, if any (see layers/owners.py)
     snapshots/<key>.<ids>/  a copy with other owners, which the runtime creates for keep-id
-    snapshots/<key>.old-*/  what an older release unpacked wrongly; its containers may still have it mounted
+    snapshots/<key>.old-*/  a misread layer that has been replaced; containers may still have it mounted
     unpacking/<random>/     layers that are being unpacked; emptied at start
 
-A snapshot is synced and then renamed into place, so it is complete or absent even after a power failure. Older releases
-did not sync. Their snapshots are checked by the size of their files before the first use, and compared with their blobs
-by the next pull. A pull checks the sizes in other snapshots too, once per process. Damage is repaired from the blob.
+A snapshot is synced and then renamed into place, so it is complete or absent even after a power failure. If a
+snapshot's metadata lacks ``is_synced``, the size of its files is checked before the first use, and the next pull
+compares it with its blob. A pull checks the sizes in other snapshots too, once per process. Damage is repaired from the
+blob.
 
-Older releases also misread some tar headers. Before the first use of one of their snapshots, its blob is checked for
-such headers. A misread layer and the layers above it are unpacked again. Their old directories are renamed, which does
-not disturb a mounted overlay, and are removed together with the snapshot.
+If a snapshot's metadata lacks ``matches_go``, its tar headers may have been read differently than Go reads them. Its
+blob is checked for such headers before the first use. A misread layer and the layers above it are unpacked again. Their
+old directories are renamed, which does not disturb a mounted overlay, and are removed together with the snapshot.
 
 The store of a test run borrows the snapshots of the user's store instead of unpacking those layers again. It never
 changes them, and holds a shared lock on each directory. A sweep keeps the snapshots that are locked.

@@ -26,15 +26,15 @@ def _changeable(file: LayerFile) -> LayerFile:
     return file.writable()
 
 
-def faccessat(thread: Tracee, dirfd: int, path: int, wanted: int, flags: int, *_: int) -> int:
-    wanted &= INT
-    require(wanted <= 0o7, errno.EINVAL)
+def faccessat(thread: Tracee, dirfd: int, path: int, requested: int, flags: int, *_: int) -> int:
+    requested &= INT
+    require(requested <= 0o7, errno.EINVAL)
     who = thread.credentials if flags & status.AT_EACCESS else thread.credentials.for_access()
     file = layer_file(file_at(thread, dirfd, path, flags, who))
-    permissions.check_access(who, file, wanted)
-    if wanted & WRITE and stat.S_IFMT(file.mode) in (stat.S_IFREG, stat.S_IFDIR):
+    permissions.check_access(who, file, requested)
+    if requested & WRITE and stat.S_IFMT(file.mode) in (stat.S_IFREG, stat.S_IFDIR):
         require(not file.is_readonly, errno.EROFS)
-    require(file.keeps_owner or not wanted or os.access(file.path, wanted), errno.EACCES)
+    require(file.keeps_owner or not requested or os.access(file.path, requested), errno.EACCES)
     return 0
 
 
@@ -55,7 +55,7 @@ def statfs(thread: Tracee, path: int, result: int, *_: int) -> Steps:
 def add_watch(thread: Tracee, fd: int, path: int, mask: int, *_: int) -> Steps:
     file = layer_file(file_at(thread, CWD, path, AT_SYMLINK_NOFOLLOW if mask & IN_DONT_FOLLOW else 0))
     permissions.check_access(thread.credentials, file, READ)
-    if not file.is_readonly:  # changes happen to the copy
+    if not file.is_readonly:  # changes must go to the copy in the writable layer
         file = file.writable()
     return (yield "inotify_add_watch", fd, thread.scratch.put(file.node.host), mask)
 
@@ -94,13 +94,13 @@ def set_times(thread: Tracee, dirfd: int, path: int, address: int, flags: int, l
 
 def use_xattr(thread: Tracee, call: str, dirfd: int, path: int, flags: int, name: int, *more: int) -> Steps:
     """Handle a call that reads, sets or removes an extended attribute. ``call`` is the variant that takes a path."""
-    wanted = READ if call == "getxattr" else WRITE
-    shared.use_xattr(thread, dirfd, path, flags, name, wanted)
+    requested = READ if call == "getxattr" else WRITE
+    shared.use_xattr(thread, dirfd, path, flags, name, requested)
     file = layer_file(opened_file_at(thread, dirfd, path, flags))
     text = memory.read_string(thread.tid, name)
     # An ACL would change the mode on disk, and could not name the container's users.
     require(not (text.startswith(b"system.posix_acl_") and file.keeps_owner), errno.ENOTSUP)
-    if wanted == WRITE:
+    if requested == WRITE:
         file = _changeable(file)
     if text == b"security.capability" and file.keeps_owner:
         name = thread.scratch.put(owner_records.CAPABILITIES.encode())

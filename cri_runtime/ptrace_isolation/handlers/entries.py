@@ -28,7 +28,7 @@ _DT_UNKNOWN, _DT_DIR, _DT_REG, _DT_LNK = 0, 4, 8, 10
 
 
 class Creation:
-    """A new file, whose creation has been checked. ``host`` is where it must be created."""
+    """A file that the thread is permitted to create. ``host`` is the path on the host at which to create it."""
 
     def __init__(self, thread: Tracee, place: Place, mode: int) -> None:
         require(place.file is None, errno.EEXIST)
@@ -44,14 +44,14 @@ class Creation:
         self.host = thread.mounts.union.prepare_entry(directory.node, place.name)
 
     def run(self, make: Callable[[bytes, int], object]) -> int:
-        """Create the file with ``make``, which gets the host path and the mode, and record its owner."""
+        """Create the file by calling ``make`` with the host path and the mode, and store the file's emulated owner."""
         make(self.host, self.mode_on_disk)
         with Held(os.open(self.host, O_PATH | os.O_NOFOLLOW)) as fd:
             self.record(str(fd))
         return 0
 
     def record(self, path: str) -> None:
-        """Record the owner of the file, which now exists at ``path``."""
+        """Store the emulated owner of the file, which now exists at ``path``."""
         if self.needs_record:
             mode = None if self.mode == self.mode_on_disk else self.mode
             owner_records.write(path, os.stat(path), self._owner, mode=mode)
@@ -149,7 +149,10 @@ def getdents(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps
 
 
 def _list(thread: Tracee, directory: LayerFile, fd: int, address: int, size: int) -> Steps:
-    """List a directory that the kernel cannot list. The descriptor's offset is the index of the next entry."""
+    """List a merged directory, or the processes in /proc. The kernel's own listing would be wrong for both.
+
+    The descriptor's offset holds the index of the next entry.
+    """
     listings = thread.mounts.listings
     key = thread.identity.pid, fd
     position = procfs.status(thread.tid, f"fdinfo/{fd}").get("pos")  # gVisor does not show it

@@ -84,7 +84,7 @@ def _create_unnamed(thread: Tracee, directory: LayerFile, flags: int, mode: int)
 
 
 def _substitute(file: LayerFile) -> NewDescriptor | None:
-    """Return the content of a file in /proc that would describe the host."""
+    """Return the container's version of a file in /proc whose real content would describe the host."""
     container = file.thread.mounts
     name = file.node.path.rpartition(b"/")[2]
     if name == b"status":

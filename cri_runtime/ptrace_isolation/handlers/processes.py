@@ -1,4 +1,4 @@
-"""The calls that name other processes, the host's name, or System V objects."""
+"""The calls that refer to other processes, to the hostname, or to System V objects."""
 
 import errno
 import os
@@ -27,7 +27,7 @@ _UNSUPPORTED = (
 
 
 def _target(thread: Tracee, pid: int, number: int = -1) -> Tracee:
-    """Return a thread of the same container, after checking that it may get the signal ``number``, if there is one."""
+    """Return the thread ``pid`` of the same container. If ``number`` is a signal, check that the caller may send it."""
     other = thread.relative(signed(pid))
     if other is None:
         raise OSError(errno.ESRCH, "no such process")
@@ -53,7 +53,7 @@ def kill(thread: Tracee, pid: int, number: int, *_: int) -> int | None:
     if len(allowed) == len(receivers) and abs(pid) != 1:
         return None  # a process group has no members outside of the container, which has sessions of its own
     for other in allowed:
-        with suppress(ProcessLookupError):  # its pid is not reused before the tracer has seen its exit
+        with suppress(ProcessLookupError):  # the process's pid is not reused before the tracer has seen it exit
             os.kill(other.tid, number & INT)
     return 0
 
@@ -132,7 +132,7 @@ def remove_ipc_objects(objects: set[tuple[str, int]]) -> None:
 
 
 def unsupported(call: str) -> Callable[..., None]:
-    """Return a handler that refuses a call, and that explains the reason once on the caller's standard error."""
+    """Return a handler that refuses a call. The first refusal also writes the reason to the caller's stderr."""
 
     def refuse(thread: Tracee, *_: int) -> None:
         if call not in thread.mounts.reported:

@@ -38,7 +38,7 @@ _MSG_WAITFORONE = 0x10000
 
 
 def _parse(data: bytes) -> Endpoint | None:
-    """Return the IP address and the port in a socket address. A mapped IPv4 address is returned as such."""
+    """Return the IP address and the port in a socket address. An IPv4-mapped IPv6 address is returned as IPv4."""
     port = int.from_bytes(data[2:4])
     if data.startswith(_INET) and len(data) >= 16:
         return socket.inet_ntoa(data[4:8]), port
@@ -121,7 +121,7 @@ def _short_address(stack: ExitStack, host: bytes) -> bytes:
 
 
 def _abstract(thread: Tracee, data: bytes) -> bytes:
-    """Return the host's form of an abstract address. Each pod has its own such addresses."""
+    """Translate the address of an abstract Unix socket for the host, so that each pod has its own set of names."""
     site = thread.mounts.network.site
     return _UNIX + b"\0%d" % site + data[3:] if site and len(data) > 2 else data
 
@@ -129,7 +129,7 @@ def _abstract(thread: Tracee, data: bytes) -> bytes:
 def _destination(
     thread: Tracee, fd: int, stack: ExitStack, data: bytes
 ) -> Generator[tuple[str | int, ...], int, bytes]:
-    """Return the host's form of an address to which the thread connects or sends."""
+    """Translate an address to which the thread connects or sends into the corresponding address on the host."""
     if data.startswith(_UNIX):
         if not (path := data[2:].partition(b"\0")[0]):
             return _abstract(thread, data)
@@ -274,18 +274,21 @@ def connect(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps:
         thread.table.peers.publish(thread.identity, CLIENT, thread.credentials)
     with ExitStack() as stack:
         translated = yield from _destination(thread, fd, stack, data)
-        wanted, on_host = _parse(data), _parse(translated)
-        if wanted and on_host and translated != data:
-            known.peer = _pack(data, LOCALHOST if wanted[0] in WILDCARDS else wanted[0], wanted[1])
+        requested, on_host = _parse(data), _parse(translated)
+        if requested and on_host and translated != data:
+            known.peer = _pack(data, LOCALHOST if requested[0] in WILDCARDS else requested[0], requested[1])
             if (known.is_bind_deferred or not known.local) and known.type == socket.SOCK_STREAM:
-                yield from _bind_source(thread, fd, known, data, wanted[0], on_host)
+                yield from _bind_source(thread, fd, known, data, requested[0], on_host)
         else:
             known.peer = data if data.startswith(_UNIX) else b""
         return (yield from _call(thread, "connect", fd, translated))
 
 
 def _bind_source(thread: Tracee, fd: int, known: Socket, like: bytes, ip: str, destination: Endpoint) -> Steps:
-    """Give a connection a source from which its server can tell the container, and whether it is the same one."""
+    """Bind a client's socket to a source address that identifies its container to the server.
+
+    The address also shows whether the client has connected to its own localhost.
+    """
     network = thread.mounts.network
     for _ in range(_BIND_TRIES):
         source = network.source_for(ip, destination)
@@ -307,7 +310,8 @@ def report_name(thread: Tracee, call: str, fd: int, address: int, size: int) -> 
         data = memory.read(thread.tid, buffer, _LENGTH.unpack(memory.read(thread.tid, length, _LENGTH.size))[0])
         if call == "getpeername":
             data = known.peer or _shown(thread, data)
-        elif known.local and not (known.is_bind_deferred and any(data[2:4])):  # else connect has bound it
+        # Otherwise connect(2) has already bound the socket.
+        elif known.local and not (known.is_bind_deferred and any(data[2:4])):
             data = known.local
         elif (local := _parse(data)) and not thread.mounts.network.is_host:
             # The kernel has chosen a source on the host, but programs tell that address to other containers.
@@ -356,7 +360,7 @@ def _send(thread: Tracee, fd: int, header: bytes, flags: int) -> Steps:
 
 
 def sendmmsg(thread: Tracee, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
-    """Send only the first message, which callers must expect."""
+    """Handle sendmmsg(2) by sending only the first message. The call is allowed to send fewer than requested."""
     if not count & INT:
         return 0
     result = yield from _send(thread, fd, memory.read(thread.tid, messages, _MESSAGE_BYTES), flags)
@@ -388,7 +392,7 @@ def _receive(thread: Tracee, fd: int, message: int, flags: int) -> Steps:
 
 
 def recvmmsg(thread: Tracee, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
-    """Receive only one message."""
+    """Handle recvmmsg(2) by receiving only one message."""
     if not count & INT:
         return 0
     return _count_one(thread, messages, (yield from _receive(thread, fd, messages, flags & ~_MSG_WAITFORONE)))

@@ -1,4 +1,4 @@
-"""Keeps the host's other accounts away from the ports that ``ctl`` forwards without being asked."""
+"""Keeps the host's other accounts away from the ports that ``ctl`` forwards automatically."""
 
 import asyncio
 

@@ -1,7 +1,7 @@
 """Decides at startup which files define the application, and explains a surprising choice to the user.
 
-Version 0.2 ignored skaffold.yaml and deployed the manifests next to it. For compatibility, those manifests are still
-used if skaffold.yaml needs an unsupported feature, or if switching to it would delete deployed objects.
+A project's skaffold.yaml normally takes priority. The manifests next to that file are deployed instead if skaffold.yaml
+needs an unsupported feature, or if switching to it would delete deployed objects.
 """
 
 import io

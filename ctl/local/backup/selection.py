@@ -1,4 +1,4 @@
-"""Decides what a full backup archives: everything of knarr's in a state directory, except what is listed here.
+"""Decides what a full backup archives: all of knarr's files in a state directory, except those listed here.
 
 The patterns are relative to the state directory, and also apply to the directory of each additional node.
 """
@@ -31,10 +31,10 @@ LEFT_OUT = {
         "networks",
     ),
 }
-"""The entries that are not archived, by reason."""
+"""The patterns of the files and directories that are not archived, grouped by the reason."""
 _PATTERNS = [PurePosixPath("/", pattern) for patterns in LEFT_OUT.values() for pattern in patterns]
 _DIVIDED = {PurePosixPath("/kubelet/claims"), *(parent for pattern in _PATTERNS for parent in pattern.parents)}
-"""The directories whose entries are archived one by one."""
+"""The directories in which each entry gets a separate archive."""
 
 
 def find_archived(top: Path, below: str = "") -> Iterator[str]:
@@ -67,6 +67,6 @@ def _is_divided(name: str) -> bool:
 
 
 def _in_node(name: str) -> PurePosixPath:
-    """Return a path as an absolute path whose root is the directory of its node."""
+    """Convert a path in the state directory to an absolute path, with its node's directory as the root."""
     parts = name.split("/")
     return PurePosixPath("/", *(parts[2:] if parts[0] == "nodes" else parts))

@@ -1,4 +1,4 @@
-"""Updates the commands that knarr has written outside the state directory, so that they run the installed version."""
+"""Updates the systemd units and scripts that knarr has written, so that they run the installed version."""
 
 import os
 import re

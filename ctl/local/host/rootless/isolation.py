@@ -28,7 +28,7 @@ WITHOUT_PODS = "'ctl container', 'ctl compose', 'ctl image' and 'pytest --knarr-
 
 
 class Need(Enum):
-    """What a command requires of the node's isolation."""
+    """What a command needs to run on the node, which limits the choice between namespaces and ptrace."""
 
     NOTHING = auto()
     """The command starts no new node, so it uses the isolation that the node had last."""
@@ -45,7 +45,7 @@ def requested() -> str:
 
 
 def is_active() -> bool:
-    """Return whether this process is acting for a node without namespaces."""
+    """Return whether this process works with a node that uses ptrace instead of namespaces."""
     return bool(os.environ.get(PTRACE_VARIABLE))
 
 
@@ -85,14 +85,14 @@ def _runs_with_ptrace(layout: Layout) -> bool:
 
 
 def _host_run() -> str:
-    """Return a text that changes when the host reboots, or when the container around knarr restarts."""
+    """Return an identifier that changes when the host reboots, or when the container around knarr restarts."""
     with suppress(OSError):
         return f"{Path('/proc/sys/kernel/random/boot_id').read_text().strip()} {processes.identify(1)}\n"
     return "\n"
 
 
 def _is_only_choice(layout: Layout) -> bool:
-    """Return whether namespaces cannot work, and ptrace may replace them although the user has not asked."""
+    """Return whether namespaces cannot work here, and knarr may fall back to ptrace without being asked."""
     if compat.IS_GVISOR or (os.geteuid() == 0 and not may_isolate()) or is_on_overlayfs(layout.state_dir):
         return may_choose_ptrace()
     if os.environ.get("KNARR_CHECK_HOST") == "no" or not sandbox.may_be_restricted():
@@ -111,7 +111,7 @@ def may_choose_ptrace() -> bool:
 
 
 def alternative() -> str:
-    """Return the sentences that tell what works on a host that denies namespaces, and how to get it."""
+    """Return the message that explains what works on a host that denies namespaces, and how to use it."""
     if may_choose_ptrace() and os.environ.get(SETTING) != NAMESPACES:
         return f"Pods need namespaces, but {WITHOUT_PODS} work without them."
     return (
@@ -122,7 +122,7 @@ def alternative() -> str:
 
 @contextmanager
 def acting_with_ptrace() -> Iterator[None]:
-    """Mark the processes that the block starts as those of a node without namespaces."""
+    """Tell the processes that are started inside this block that their node uses ptrace instead of namespaces."""
     was_active = is_active()
     os.environ[PTRACE_VARIABLE] = "1"
     try:

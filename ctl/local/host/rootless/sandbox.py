@@ -43,7 +43,10 @@ def has_seccomp_filter() -> bool:
 
 
 def masked_paths() -> list[str]:
-    """Return the covered parts of /proc and /sys. If there are any, a user namespace may not mount its own copies."""
+    """Return the parts of /proc and /sys that are hidden by mounts.
+
+    If there are any, the kernel does not let a user namespace mount its own /proc or /sys.
+    """
     targets = (mount.target for mount in procfs.mounts())
     return [
         path for path in targets if path.startswith(("/proc/", "/sys/")) and not path.startswith(_EMPTY_MOUNT_POINTS)
@@ -51,7 +54,10 @@ def masked_paths() -> list[str]:
 
 
 def may_be_restricted() -> bool:
-    """Return whether something may deny a step of a container's start. This is quick, unlike trying the steps."""
+    """Return whether there are signs of a sandbox that may stop containers from starting.
+
+    This check is much faster than :func:`try_namespaces`.
+    """
     version = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
     limits = [_text(file).strip() for file in Path("/proc/sys/user").glob("max_*_namespaces")]
     is_unprivileged = bool(os.geteuid())
@@ -68,7 +74,10 @@ def may_be_restricted() -> bool:
 
 
 def try_namespaces() -> tuple[str, str] | None:
-    """Try the steps of a container's start, and return the one that fails with its error. Raises ChildProcessError."""
+    """Try the system calls that start a container, and return the step that fails, with its error.
+
+    Raises ChildProcessError.
+    """
     argv = [*launcher(), sys.executable, "-P", "-m", "knarr.ctl.local.doctor.facts.container_check"]
     result = subprocess.run(argv, capture_output=True, text=True, check=False)
     if result.returncode:
