@@ -2,9 +2,9 @@
 
 In such a layer, a file has a stored owner only if that owner differs from the one that these rules give:
 
-1. A file of the image has its owner in the image, also after overlayfs has copied it to the writable layer. 2. Any
-other file belongs to the container's user. In a directory with the setgid bit, it has the directory's group. 3. If the
-directory ``owners`` has a file ``unobserved-*`` for a user, that user owns new files in their directories.
+1. A file of the image has its owner in the image, also after overlayfs has copied it to the writable layer.
+2. Any other file belongs to the container's user. In a directory with the setgid bit, it has the directory's group.
+3. If the directory ``owners`` has a file ``unobserved-*`` for a user, that user owns new files in their directories.
 
 The owner is stored in an extended attribute that overlayfs hides, or else in a link in the directory ``owners`` beside
 the layer, named after the file's handle. File modes were not enforced in these containers, so the conversion marks each
