@@ -10,7 +10,7 @@ FORCE_WARNING = (
 
 
 class Refusal(Exception):
-    """A change is not made, for the reason in the message. Both ``ctl`` and the web UI show that message."""
+    """Raised if a requested change is refused. Both ``ctl`` and the web UI show the message, which has the reason."""
 
 
 def format_name(kind: Kind, name: str) -> str:

@@ -19,7 +19,7 @@ MAX = 100
 IMAGE_BYTES_MIN = 23 << 20
 """The size up to which a pod's images earn a node no points."""
 IMAGE_BYTES_MAX = 1000 << 20
-"""The size per container and image volume at which a pod's images earn a node all points."""
+"""The image size, per container and image volume, at which a node gets the highest score for having the images."""
 Score = Callable[[core.Pod, PodRecord, Sequence[NodeInfo]], list[int]]
 """A function that scores all candidate nodes at once, because some scores are relative to the best node."""
 

@@ -27,7 +27,7 @@ class Candidate:
 def rank_victims(candidates: Iterable[Candidate], limit_bytes: int) -> list[Candidate]:
     """Return the processes in the order in which the kernel would kill them.
 
-    An adjustment of 1000 counts as much as the whole limit.
+    An ``oom_score_adj`` of 1000 counts as much as the whole limit.
     """
     killable = [candidate for candidate in candidates if candidate.adjustment != IMMUNE]
     return sorted(killable, key=lambda one: one.resident_bytes + one.adjustment * limit_bytes // 1000, reverse=True)

@@ -19,7 +19,7 @@ from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.signals import signal_every
 
 TRACER_NAME = "knarr-tracer"
-"""The process name of a container's tracer. Its standard input is the container's directory."""
+"""The process name of a container's tracer. That process has the container's directory as its standard input."""
 
 
 def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, list[int]]:

@@ -22,7 +22,8 @@ SYSCALL_STOP = 0x85
 ERESTARTSYS, ERESTARTNOINTR, ERESTARTNOHAND = 512, 513, 514
 """The kernel's internal errors for a call that a signal has interrupted.
 
-The call is repeated if the signal's handler has SA_RESTART, in any case, or only if no handler runs, respectively.
+With ERESTARTSYS, the call is repeated if the signal's handler has SA_RESTART. With ERESTARTNOINTR, it is always
+repeated. With ERESTARTNOHAND, it is repeated only if no handler runs.
 """
 ALL_SIGNALS = 2**64 - 1
 
@@ -131,7 +132,7 @@ class Registers:
         return word.value & 0xFFFFFFFF == _SVC_INSTRUCTION
 
     def rewind(self) -> None:
-        """Move a thread that SYSEMU has stopped at a call back to just before that call."""
+        """Move a thread that PTRACE_SYSEMU has stopped at a system call back, so that it will repeat the call."""
         self._values[_COUNTER] -= _CALL_INSTRUCTION_BYTES
         if IS_X86:
             self._values[_RESULT] = self._values[_NUMBER]
@@ -139,12 +140,12 @@ class Registers:
         self._save()
 
     def skip_call(self, result: int) -> None:
-        """Make the call at whose start the thread has stopped return ``result`` without any effect."""
+        """Skip the system call that the thread is about to enter, and make the call return ``result``."""
         self._set_number(self._values, -1)
         self.set_result(result)
 
     def replace_call(self, number: int, args: "Sequence[int]") -> None:
-        """Replace the call at whose start the thread has stopped. This object keeps the former registers."""
+        """Replace the system call that the thread is about to enter. This object keeps the former registers."""
         values = self._with_arguments(args)
         self._set_number(values, number)
         self._save(values)

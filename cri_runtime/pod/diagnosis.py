@@ -199,7 +199,7 @@ def _stat(spec: Spec, path: str) -> os.stat_result | None:
 
 
 def _is_recorded(spec: Spec, path: str) -> bool:
-    """Return whether a file without a record belongs to root, instead of to the caller."""
+    """Return whether a file at this path belongs to root if it has no stored owner, instead of to the caller."""
     kinds = spec["emulation"]["mounts"] if "emulation" in spec else {}
     targets = [target for target in kinds if f"{path}/".startswith(f"{target.rstrip('/')}/")]
     return bool(targets) and kinds[max(targets, key=len)] == RECORDED

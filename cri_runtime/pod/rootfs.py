@@ -82,7 +82,7 @@ def _copy_aside(root: int, target: str, volume: Path) -> None:
 
 
 def _copy_records(source: int, copy: Path) -> None:
-    """Record the owner of each copied file. In a volume, the files of root need a record too."""
+    """Store the emulated owner of each copied file. In a volume, that is necessary even for the files of root."""
     with Tree(Path(), source) as original, Tree(copy) as tree:
         for rel, _, parent in walk(tree):
             _copy_record(rel[-1], original.cached_fd(rel[:-1]), rel[-1], parent)

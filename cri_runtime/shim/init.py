@@ -125,7 +125,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
         set_limit(name, soft, hard)
 
     # 6. The user. The capabilities outlast this change, because the next steps need them.
-    # An emulated user is root to the kernel, which must leave the decisions about files to the emulator.
+    # With emulated users, the process gets DAC_OVERRIDE, so that only the emulator decides about access to files.
     extra = DAC_OVERRIDE if is_emulated else 0
     step("drop capabilities from the bounding set")
     this.keep_in_bounding_set(process["bounding"] | extra)

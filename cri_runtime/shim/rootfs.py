@@ -161,9 +161,9 @@ def _mount_cgroups(root: int, spec: "Spec") -> None:
 def _show_limits(root: int, files: "LimitFiles") -> None:
     """Put files that show an emulated cgroup's limits where programs look for them.
 
-    Java and Go believe only a real cgroup file system, so the user's own cgroup is mounted read-only, and its files are
-    covered one by one. If it lacks the first file, the whole directory is covered. That is the second choice, because
-    Java 25 also checks the type of the directory's file system.
+    Java and Go read limits only from a real cgroup file system. The user's own cgroup is therefore mounted read-only,
+    and each replacement is mounted over the real file. If that cgroup lacks the first file, the whole directory is
+    replaced. This is only a fallback, because Java 25 also checks the type of the directory's file system.
     """
     target = files["target"]
     with suppress(OSError), Held(ensure(root, target)) as point:  # the kernel may lack this file system

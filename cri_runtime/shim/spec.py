@@ -43,7 +43,7 @@ class Mount(TypedDict):
     sub_path: NotRequired[str]
     """The part of the image to mount."""
     shows: NotRequired[list[str]]
-    """If ``source`` shows a part of a build stage, its layers, whose files need records of their owners."""
+    """If ``source`` is part of a build stage, the layers of that stage, whose files need their owners stored."""
 
 
 class LimitFiles(TypedDict):

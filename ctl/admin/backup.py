@@ -108,7 +108,7 @@ def _write_automatic(context: Context, settings: Settings) -> None:
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     file = layout.backups / time.strftime("auto-%Y%m%d-%H%M%SZ.tar", time.gmtime())
-    _write(context, settings, file, file, allow_readable=True)  # it is no more exposed than the keys beside it
+    _write(context, settings, file, file, allow_readable=True)  # the backup is no more exposed than the keys beside it
     for old in sorted(layout.backups.glob("auto-????????-??????Z.tar"))[:-BACKUPS_MAX]:
         old.unlink(missing_ok=True)
 

@@ -54,7 +54,7 @@ def start(layout: Layout) -> None:
 
 
 def start_api(layout: Layout) -> None:
-    """Start a cluster without a node, in which ``ctl dev`` keeps its records on a host that denies namespaces."""
+    """Start a cluster without a node, in which ``ctl dev`` stores its state on a host that denies namespaces."""
     with exclusive(layout):
         finish_interrupted_stop(layout, print)
         settings = replace(resolve_settings(layout, **choice.choose(layout, {})), has_node=False)

@@ -23,7 +23,7 @@ _ACL = rf"(setfacl|posix_acl|setting permissions).*({_INVALID})"
 _ID_MAP = rf"\b(new)?[ug]id_?map\b.*({_INVALID}|not permitted|not allowed|EPERM)"
 """A nested user namespace can map only the IDs that the kernel has, so emulated users do not help."""
 _CHANGE = r"chown|chgrp|ownership|set(res|re|e)?[ug]id|switching to"
-"""The kernel calls an unmapped ID invalid. These calls reach it only with ``--no-id-emulation``."""
+"""The errors of calls that change to an unmapped ID. The kernel gets such calls only with ``--no-id-emulation``."""
 _FAILURE = re.compile(rf"{_ACL}|{_ID_MAP}|^(?=.*({_CHANGE}))(?=.*({_INVALID}))", re.IGNORECASE)
 
 

@@ -30,7 +30,7 @@ ANY_LINK = bytes(16)
 
 
 class Layout(NamedTuple):
-    """The subnets of some bridges, each with its bridge's name, and the names of all other bridges' ports."""
+    """The subnets and names of some bridges, together with the names of the ports of all other bridges."""
 
     subnets: dict[IPv4Network, str]
     other_ports: list[str]

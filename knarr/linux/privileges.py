@@ -39,7 +39,7 @@ class Privileges:
         """The prefix of the extended attributes of overlayfs."""
 
     def from_disk(self, uid: int, gid: int) -> tuple[int, int]:
-        """Return the IDs of a file on disk as the node sees them. Without namespaces, its own user stands for root."""
+        """Convert a file's IDs on disk to those that the node sees. Without namespaces, the user counts as root."""
         return (0, 0) if self.uses_ptrace else (uid, gid)
 
     def owner(self, uid: int, gid: int) -> tuple[int, int]:

@@ -21,7 +21,7 @@ OTHER_USER_ADDRESS = "127.255.255.254"
 Their sockets are not visible in the cluster's network namespace.
 """
 GUEST_ADDRESS = "127.255.255.252"
-"""The source address that marks the clients of a rootless cluster who are let in, but do not act as its owner."""
+"""The source address given to clients that may connect to a rootless cluster, but lack its owner's permissions."""
 BYPASS_ADDRESS = "127.255.255.253"
 """The source address for connections that must bypass knarr's redirects of host ports.
 

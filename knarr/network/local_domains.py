@@ -7,7 +7,7 @@ import re
 
 DOMAINS = ("localhost", "test")
 UNREGISTERED = (*DOMAINS, "example", "invalid")
-"""The domains in which no real server has a name."""
+"""The reserved domains, in which no real server can have a name."""
 PRIVATE = ("local", "internal", "home.arpa")
 """The domains that are not public, but that the user's own network may use."""
 NAME_LENGTH_MAX = 253

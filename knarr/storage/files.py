@@ -56,7 +56,8 @@ def replace_file(
 def writing_privately(path: Path) -> Iterator[BinaryIO]:
     """Open an output file that may contain secrets, so that only its owner can read it. Raises OSError.
 
-    A regular file is replaced if the block succeeds. A symbolic link, a pipe or a device such as /dev/null stays.
+    A regular file is replaced if the block succeeds. A symbolic link, a pipe or a device such as /dev/null is written
+    to instead.
     """
     if not path.exists() or (path.is_file() and not path.is_symlink()):
         with replacing(path, 0o600, shared=True) as draft:
@@ -64,7 +65,7 @@ def writing_privately(path: Path) -> Iterator[BinaryIO]:
         return
     with full_disk.writing_to(path), path.open("wb") as file:
         if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-            with suppress(PermissionError):  # it is another user's file, who decides about its mode
+            with suppress(PermissionError):  # the file belongs to another user, who decides about its mode
                 os.fchmod(file.fileno(), 0o600)
         yield file
 

@@ -88,7 +88,8 @@ class Reader:
         if not portable.LINUX or (record := owner_records.record_of(path, dir_fd)) is None:
             return
         owner = record.owner
-        if not self._keep.recorded_owners:  # an archive has no access times, so it gets the record as an attribute
+        # An archive has no access times, so an owner that is stored in one becomes an extended attribute.
+        if not self._keep.recorded_owners:
             if self._keep.xattrs and self._keep.xattrs(owner_records.XATTR):
                 entry.xattrs = {**entry.xattrs, owner_records.XATTR: b"%d:%d" % owner}
         elif (entry.uid, entry.gid) in (owner_records.ROOT, PRIVILEGES.owner(*owner)):  # else chown(2) has changed it

@@ -294,6 +294,6 @@ class Unpacker:
 
 
 def _restore_record(entry: Entry, parent: int, name: str) -> None:
-    """Restore the recorded owner of a file that cannot have extended attributes."""
+    """Restore the emulated owner of a file that cannot have extended attributes."""
     if record := owner_records.parse(entry.xattrs.get(owner_records.XATTR, b"")):
         owner_records.record_owner(name, record.owner, parent)

@@ -29,7 +29,7 @@ class PacketFilter:
         self.table = table
         self._written: list[Request] | None = None
         self._detour = Detour(detour_table)
-        self._may_have_detour = True  # an earlier process may have left one
+        self._may_have_detour = True  # an earlier process may have left such a table
         self._bridge_error = ""
         self._table_error = ""
 

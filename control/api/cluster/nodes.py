@@ -21,7 +21,7 @@ A controller then deletes the Node, because a node may not delete itself.
 POLICY_OBSTACLE = "knarr.dev/policy-obstacle"
 """The node annotation in which the kubelet says why its host cannot enforce NetworkPolicies."""
 ALLOW_UNENFORCED = "knarr.dev/allow-unenforced-policies"
-"""The node annotation with which the user accepts new NetworkPolicies despite such an obstacle."""
+"""The node annotation with which the user accepts new NetworkPolicies although the node cannot enforce them."""
 ROOTLESS = "knarr.dev/rootless"
 """The label of a rootless node. Its host cannot route pod traffic, so other nodes reach its pods through a tunnel."""
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"

@@ -478,7 +478,7 @@ def update_resource_claim_status(new: Any, old: Any, now: Time) -> None:
 
 
 def update_taint_rule(new: DeviceTaintRule, old: DeviceTaintRule) -> None:
-    """Restart the taint's clock if its effect changes, unless the client supplied a time."""
+    """Reset the time at which a taint was added if its effect changes, unless the client supplied a time."""
     if new.spec.taint.effect != old.spec.taint.effect and new.spec.taint.timeAdded == old.spec.taint.timeAdded:
         new.spec.taint.timeAdded.CopyFrom(times.now())
 

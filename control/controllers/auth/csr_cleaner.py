@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 DECIDED_S, PENDING_S = 3600, 24 * 3600
 """The seconds for which a CSR is kept once it is signed or refused, and while it waits for an approver or a signer."""
 POD_REQUEST_S = 15 * 60
-"""The seconds for which a PodCertificateRequest is kept. If it got no answer, the node then makes a new one."""
+"""How long a PodCertificateRequest is kept, in seconds. If no signer has answered by then, the node asks again."""
 
 
 def expires_at(request: CertificateSigningRequest | PodCertificateRequest) -> int:

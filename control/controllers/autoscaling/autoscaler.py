@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 SYNC_S = 15.0
 """How often each autoscaler is evaluated, seconds."""
 SCALED_TO_ZERO = "ScaledToZero"
-"""The condition that tells a target which the autoscaler has scaled to zero from one which a user has stopped."""
+"""The condition which shows that the autoscaler, and not a user, has scaled the target to zero."""
 
 
 class Decision(NamedTuple):
@@ -194,7 +194,8 @@ class AutoscalerController(Controller):
         if decision.replicas != before:
             _set_scaled_to_zero(status, not decision.replicas)
             if not decision.replicas:
-                # The condition is stored first, because a target that has no replicas without it is never scaled again.
+                # The condition is stored before the scale, because a target with no replicas and no condition is never
+                # scaled again.
                 _set_scaled_to_zero(autoscaler.status, True)
                 autoscaler.CopyFrom(await self.client.update_status(autoscaler))
             scale.spec.replicas = decision.replicas

@@ -48,7 +48,8 @@ class Ownership:
 
     def apply(self, path: Path, mode: int, user: int = -1) -> None:
         """Set the owner and the mode of a file."""
-        if self.ids(user) != (-1, -1) or PRIVILEGES.has_one_id:  # there, root's files need a record too
+        # With a single ID, the owner must be stored even for root's files.
+        if self.ids(user) != (-1, -1) or PRIVILEGES.has_one_id:
             owner_records.chown(path, *self.ids(user))
         path.chmod(mode)
 

@@ -64,7 +64,7 @@ class Bridges:
         """Raise Unsupported if this node cannot apply an endpoint's settings. A bridge can apply all of them."""
 
     def lock(self) -> AbstractAsyncContextManager[None]:
-        """Return the lock under which a network is placed and set up."""
+        """Return the lock to hold while choosing a network's subnet and setting the network up."""
         return allocation_lock()
 
     def get(self, network: Network) -> Bridge | None:

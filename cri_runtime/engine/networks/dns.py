@@ -96,7 +96,7 @@ def _is_for_local_cluster(query: bytes, cluster_dns: str) -> bool:
 
 
 class ContainerUpstream(Upstream):
-    """A DNS client that queries ``servers`` on behalf of a container. Subclasses know the way to those servers."""
+    """A DNS client that queries ``servers`` on behalf of a container. Subclasses decide how to reach them."""
 
     def __init__(self, servers: Sequence[str]) -> None:
         super().__init__(resolver.NODE)

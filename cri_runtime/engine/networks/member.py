@@ -100,7 +100,7 @@ class Member:
         return ""
 
     def hop_to(self, port: int) -> Hop:
-        """Return the way from the engine to one of the container's ports. Raises OSError."""
+        """Return how the engine can connect to one of the container's ports. Raises OSError."""
         if not self.gateway:
             raise ConnectionRefusedError
         return Hop(_HERE, (self.ips(self.gateway)[0], port))

@@ -275,7 +275,7 @@ class Networks:
             container.save_state()
 
     def _hop_to(self, container_id: str, port: int) -> Hop:
-        """Return the way to a published port of a container. Raises OSError."""
+        """Return how the engine can connect to a container's port. Raises OSError."""
         if not (member := self._members.get(container_id)):
             raise ConnectionRefusedError
         return member.hop_to(port)

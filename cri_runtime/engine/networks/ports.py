@@ -142,7 +142,7 @@ async def wait_until_forwarded(container: Container, state_dir: Path) -> None:
 class Reservations:
     """Reserves the host ports that containers publish, by holding sockets open on them.
 
-    ``hop_to`` returns the way to a port of the container with the given ID, or raises OSError.
+    ``hop_to`` returns how to connect to a port of the container with the given ID, or raises OSError.
     """
 
     def __init__(self, hop_to: Callable[[str, int], Hop]) -> None:
@@ -156,7 +156,7 @@ class Reservations:
         return any(self._held.values())
 
     def lowest_port(self) -> int:
-        """Return the lowest host port that can be published without a shift. Raises OSError."""
+        """Return the lowest host port that can be published without being shifted by 20000. Raises OSError."""
         return host_access.lowest_host_port()
 
     def choose(self, owner: str, requests: list[tuple[Port, range]], lowest: int = 0) -> list[Port]:

@@ -84,7 +84,10 @@ def unpack_archive(
 
 
 def _record(root: int, requested: dict[Rel, tuple[Owner, int]]) -> None:
-    """Record the owners of unpacked files, except among the user's own files. ``requested`` also has their modes."""
+    """Store the emulated owners of unpacked files, except in bind mounts of the user's own files.
+
+    ``requested`` has the owner and the mode of each file.
+    """
     root_mount = procfs.mount_id(root)
     for rel, (owner, mode) in requested.items():
         with (
@@ -94,7 +97,7 @@ def _record(root: int, requested: dict[Rel, tuple[Owner, int]]) -> None:
         ):
             is_in_volume = owner_records.is_volume(fd_path(parent)) and procfs.mount_id(parent) == procfs.mount_id(fd)
             if is_in_volume or procfs.mount_id(fd) == root_mount:
-                if stat.S_ISREG(os.fstat(fd).st_mode) and mode & _SET_IDS:  # it has lost these bits with its owner
+                if stat.S_ISREG(os.fstat(fd).st_mode) and mode & _SET_IDS:  # changing the owner has cleared these bits
                     Path(fd_path(fd)).chmod(mode)
                 owner_records.record_owner(rel[-1], owner, parent)
 

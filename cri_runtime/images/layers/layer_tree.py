@@ -42,7 +42,10 @@ class LayerTree(Tree):
 
 
 class RecordedTree(Tree):
-    """An unpacked build context. On a node without namespaces, the true mode of a read-only file is in its record."""
+    """An unpacked build context.
+
+    On a node without namespaces, the true mode of a read-only file is stored in an extended attribute.
+    """
 
     def lstat_in(self, parent: int, rel: Rel) -> os.stat_result:
         st = super().lstat_in(parent, rel)

@@ -160,7 +160,10 @@ class _LayerUnpacker(ParallelUnpacker):
         self.inodes = 0
         self.has_replaced = False
         self.keeps_modes_in_files = False
-        """Whether a file whose mode on disk has to differ gets a record, which ``RecordedTree`` reads."""
+        """Whether a file's true mode is stored in an extended attribute if the mode on disk has to differ.
+
+        ``RecordedTree`` reads that attribute.
+        """
 
     def _add(self, entry: Entry, rel: Rel) -> None:
         if self._is_layer and rel[-1].startswith(WHITEOUT_PREFIX):

@@ -79,7 +79,7 @@ class Snapshot:
     matches_go: bool = False
     """Whether the layer's tar headers are known to have been read as Go reads them."""
     uses_ptrace: bool = False
-    """Whether a node without namespaces has unpacked the layer, with other whiteouts and modes than overlayfs needs."""
+    """Whether the layer was unpacked by a node without namespaces, so that overlayfs cannot use its whiteouts."""
 
     @property
     def has_wrong_owners(self) -> bool:

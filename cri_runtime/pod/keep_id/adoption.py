@@ -28,9 +28,9 @@ from knarr.trees.walk import list_tree
 def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping: Ids) -> list[str]:
     """Set the owners in a volume that was written with a single user ID. Return any warnings.
 
-    ``lower`` holds the layers of the container's image, and ``mapping`` is its keep-id mapping. Files without a record
-    go to the user who probably wrote them. If no file has one, and this container does not tell who that user is, the
-    decision is left to a later container.
+    ``lower`` holds the layers of the container's image, and ``mapping`` is its keep-id mapping. Files without a stored
+    owner go to the user who probably wrote them. If no file has a stored owner, and that user cannot be inferred from
+    this container, the decision is left to a later container.
     """
     path = Path(volume.path)
     mount_point = owner_of(open_in_layers(lower, volume.target.strip("/"))) if volume.target else None
@@ -76,7 +76,7 @@ def adopt_layer(upper: Path, user: Ids) -> None:
 
 
 def _apply(top: Path, mapping: Ids, owners: dict[str, Ids], default: Ids) -> None:
-    """Give the files of the node's root the ``owners`` that are listed for their paths, and remove the records."""
+    """Change the owner of each file that belongs to root on disk as ``owners`` says, and remove its stored owner."""
 
     def choose(path: str, info: os.stat_result) -> Ids:
         if info.st_uid or stat.S_ISCHR(info.st_mode):  # in a layer, a device marks a deleted file
@@ -94,7 +94,10 @@ def _records_in(top: Path) -> dict[str, owner_records.Record]:
 
 
 def _files_in(top: Path) -> Iterator[tuple[str, int]]:
-    """Yield the relative path and a descriptor of each file. The top comes last, because its record marks the rest."""
+    """Yield the relative path and a descriptor of each file.
+
+    The top directory comes last, because its stored owner shows that the other files still need to be converted.
+    """
     for path in (*(path for path, _ in list_tree(top)), "."):
         if (fd := open_in_layer(str(top), path)) is not None:
             with Held(fd):

@@ -50,7 +50,7 @@ class Contents:
     @property
     def summary(self) -> str:
         """A short description for messages, such as "the images and 2 volumes"."""
-        paths = map(Path, self.archives)  # beside a claim's volume, a name with a suffix is the kubelet's own record
+        paths = map(Path, self.archives)  # next to a claim's volume, a name with a suffix is the kubelet's metadata
         count = sum(path.match("volumes/*") or (path.match("claims/*") and not path.suffix) for path in paths)
         return f"the images and {count} volume{'' if count == 1 else 's'}"
 

@@ -25,10 +25,11 @@ def create_state_dir(path: Path) -> None:
 
 
 def make_private(layout: Layout) -> None:
-    """Close the files of a rootless cluster to other accounts, even if its directory existed before. Raises OSError.
+    """Deny other accounts access to a rootless cluster's files, even in an existing directory. Raises OSError.
 
-    If the state directory also contains the user's own files, it keeps its mode, and only knarr's entries are closed.
-    The Docker socket relies on this, because its own mode must admit a group for the containers that mount it.
+    If the state directory also contains the user's own files, the directory keeps its mode, and only knarr's entries
+    become private. The Docker socket relies on this protection, because its mode must grant a group access for the sake
+    of containers that mount it.
     """
     if not rootless_user():
         return

@@ -8,7 +8,7 @@ from knarr.ctl.local.state.errors import LocalClusterError
 
 
 def is_on_overlayfs(path: Path) -> bool:
-    """Return whether a directory is, or would be created, on overlayfs, which cannot hold another one's layers."""
+    """Return whether a directory is, or would be created, on overlayfs. Such a directory cannot hold image layers."""
     from knarr.linux import procfs
 
     resolved = path.resolve()

@@ -24,7 +24,7 @@ class Disk(NamedTuple):
     free_inodes: int
     total_inodes: int
     has_xattrs: bool = True
-    """Whether it stores the extended attributes that overlayfs needs for this user."""
+    """Whether the file system stores the extended attributes that overlayfs needs for this user."""
 
 
 def _supports_xattrs(path: Path, namespace: str) -> bool:
