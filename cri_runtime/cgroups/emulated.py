@@ -106,24 +106,27 @@ class EmulatedCgroups:
         used = resident = _memory(_live_threads(members).values(), "status", "Rss")
         if resident > 0.9 * limit:
             used = _used_bytes(list(members))
-        # A process that exits during the measurement leaves its share of the pages to the others, who are read later.
-        if used > limit and (used := _used_bytes(list(members))) > limit:
-            self._kill_excess(members, used - limit, limit)
+        if used > limit:
+            self._kill_excess(members, limit)
         with suppress(FileNotFoundError):  # another thread has removed the cgroup
             _write_files(directory, limit_files.usage_files(min(used, limit), limit))
         growth = resident - watch.resident_bytes
         watch.resident_bytes = resident
         return oom.next_check_s(now - watch.started_at, growth, used, limit)
 
-    def _kill_excess(self, members: dict[int, Path], excess_bytes: int, limit: int) -> None:
-        """Kill the processes that the kernel would choose, until their memory adds up to ``excess_bytes``.
+    def _kill_excess(self, members: dict[int, Path], limit: int) -> None:
+        """Kill the processes that the kernel would choose, until the others fit into the limit.
 
         If ``memory.oom.group`` is set, a victim's whole container is killed.
         """
         threads = _live_threads(members)
+        victims = oom.rank_victims(filter(None, map(_candidate, threads, threads.values())), limit)
+        # Measure again, because a process that exited during the first measurement left its share of the pages to the
+        # others, who were read later. All decisions use this one result, since a victim may free memory at any moment.
+        surviving = _bytes_by_process(list(members))
         chosen: dict[Path, list[int]] = {}
-        for victim in oom.rank_victims(filter(None, map(_candidate, threads, threads.values())), limit):
-            if excess_bytes <= 0:
+        for victim in victims:
+            if _total(surviving) <= limit:
                 break
             if victim.pid in self._killed:
                 continue
@@ -132,7 +135,8 @@ class EmulatedCgroups:
                 pids = [pid for pid in members if members[pid] == cgroup]
             else:
                 pids = [pid for pid in threads if pid == victim.pid or _share_memory(threads[pid], threads[victim.pid])]
-            excess_bytes -= _used_bytes(pids)
+            for pid in pids:
+                surviving.pop(pid, None)
             self._killed.update(pids)
             chosen.setdefault(cgroup, []).extend(pids)
         for cgroup, pids in chosen.items():
@@ -246,16 +250,25 @@ def _write_files(directory: Path, contents: dict[str, str]) -> None:
 
 def _used_bytes(pids: list[int]) -> int:
     """Return the memory of the processes, counting each page once."""
-    if compat.IS_GVISOR:  # it does not show which pages are shared, so a sum could kill a container below its limit
-        return max(map(_anonymous_bytes, pids), default=0)
+    return _total(_bytes_by_process(pids))
+
+
+def _total(bytes_by_process: dict[int, int]) -> int:
+    # gVisor does not show which pages are shared, so a sum could kill a container below its limit.
+    return max(bytes_by_process.values(), default=0) if compat.IS_GVISOR else sum(bytes_by_process.values())
+
+
+def _bytes_by_process(pids: list[int]) -> dict[int, int]:
+    """Return each process's share of the memory that the processes use."""
+    if compat.IS_GVISOR:
+        return {pid: _anonymous_bytes(pid) for pid in pids}
     # Between vfork(2) and exec, a child has its parent's address space, and each of them reports all of it.
     threads = _live_threads(pids)
-    owners = [
-        thread
-        for thread in threads.values()
+    return {
+        pid: _memory([thread], "smaps_rollup", "Pss_")
+        for pid, thread in threads.items()
         if not ((parent := _parent_of(thread)) in threads and _share_memory(thread, threads[parent]))
-    ]
-    return _memory(owners, "smaps_rollup", "Pss_")
+    }
 
 
 def _anonymous_bytes(pid: int) -> int:

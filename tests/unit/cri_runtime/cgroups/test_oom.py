@@ -56,6 +56,31 @@ def test_one_check_kills_as_many_as_it_takes_or_the_whole_container(tmp_path, mo
     assert [process.returncode == -9 for process in processes] == killed
 
 
+@pytest.mark.parametrize("change", ["del data", "sys.exit()"])
+def test_a_small_process_is_spared_if_the_large_one_shrinks_or_exits_during_a_check(tmp_path, monkeypatch, change):
+    large = f"import sys; data = b'x' * (60 << 20); print(flush=True); input(); {change}; print(flush=True)"
+    programs = (f"{large}; sys.stdin.read()", "import sys; print(flush=True); sys.stdin.read()")
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    rank_victims = oom.rank_victims
+
+    def rank_after_the_change(candidates, limit):
+        processes[0].stdin.write(b"\n")
+        if not processes[0].stdout.readline():
+            processes[0].wait()
+        return rank_victims(candidates, limit)
+
+    with ExitStack() as stack:
+        processes = [stack.enter_context(subprocess.Popen([sys.executable, "-c", text], **pipes)) for text in programs]
+        assert all(process.stdout.readline() for process in processes)
+        for module in (emulated, container_pids):
+            monkeypatch.setattr(module, "pids_by_container", lambda *_: {"c": [process.pid for process in processes]})
+        monkeypatch.setattr(oom, "rank_victims", rank_after_the_change)
+        cgroups = emulated.EmulatedCgroups(tmp_path)
+        cgroups.create("/c", Limits(memory_bytes=30 * MIB))
+        cgroups._check_due_limits()
+    assert [process.returncode for process in processes] == [0, 0]
+
+
 def test_a_victim_that_no_longer_belongs_to_the_container_is_spared(tmp_path, monkeypatch):
     program = "import sys; print(flush=True); sys.stdin.read()"
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
