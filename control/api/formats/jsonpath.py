@@ -311,8 +311,20 @@ def _condition(text: str) -> Callable[[object], bool]:
         path = _parse_path(text)
         return lambda item: _exists(path, item)
     left = _parse_path(match[1])
-    right = _parse_path(match[3])
-    return lambda item: _compare(left([item]), match[2], right([item]))
+    right = _parse_operand(match[3])
+    return lambda item: bool(lefts := left([item])) and _compare(lefts, match[2], right([item]))
+
+
+def _parse_operand(text: str) -> Step:
+    """Parse the right side of a comparison. As in kubectl, an unquoted word is an error only once it is compared."""
+    word = text.strip()
+    if not re.fullmatch(r"(?!true$|false$)[A-Za-z_][\w-]*", word):
+        return _parse_path(text)
+
+    def fail(values: list[Any]) -> list[Any]:
+        raise JSONPathError(f'jsonpath: unrecognized identifier {word}: write "{word}" in quotes')
+
+    return fail
 
 
 def _exists(path: Step, item: object) -> bool:
@@ -323,7 +335,7 @@ def _exists(path: Step, item: object) -> bool:
 
 
 def _compare(lefts: list[Any], relation: str, rights: list[Any]) -> bool:
-    if not lefts or not rights:
+    if not rights:
         return False
     if len(lefts) > 1 or len(rights) > 1:
         raise JSONPathError("jsonpath: a filter can only compare one element at a time")

@@ -86,6 +86,12 @@ def test_an_invalid_template_reports_the_error(template: str, message: str) -> N
     assert message in str(caught.value)
 
 
+def test_an_unquoted_word_in_a_filter_is_an_error_only_when_it_is_compared() -> None:
+    assert render("{.users[?(@.absent == myself)].name}", DOCUMENT) == ""
+    with pytest.raises(JSONPathError, match='write "myself" in quotes'):
+        render("{.users[?(@.name == myself)].name}", DOCUMENT)
+
+
 @pytest.mark.parametrize("expression", [".users[0].name", "{.users[0].name}", "users[0].name"])
 def test_an_expression_needs_neither_braces_nor_leading_dot(expression: str) -> None:
     assert find(expression, DOCUMENT) == ["myself"]
