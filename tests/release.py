@@ -24,7 +24,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package
 
 from run import PROJECT, Results, compile_packages, summarize
-from support import retries, scheduling, stopping
+from support import retries, scheduling, seeds, stopping
 from support.release_sample import sample
 
 from knarr.installation.release import VERSION
@@ -80,7 +80,7 @@ class Job:
         self.file("xml").unlink(missing_ok=True)
         # With -rP, the log also has the output of passed tests, in which the comparisons print their figures.
         command = [sys.executable, "-m", "pytest", "-v", "-raP", "-m", self.markers, f"--junitxml={self.file('xml')}"]
-        environment = os.environ | SHORT_RUNS | {"KNARR_TEST_CAMPAIGN_SEED": str(seed)}
+        environment = environment_for(seed)
         environment[retries.VARIABLE] = str(self.file("retries").absolute())
         self.file("retries").write_text("")
         with self.file("log").open("w") as log:
@@ -103,7 +103,7 @@ def main() -> int:
     directory.mkdir(parents=True, exist_ok=True)
     print(f"The seed is {seed}, and the logs are in {directory}.", flush=True)
 
-    tests = {test: markers for markers in PHASES for test in collect(markers, options.paths)}
+    tests = {test: markers for markers in PHASES for test in collect(markers, options.paths, seed)}
     if not tests:
         sys.exit(f"there is no long test in {' '.join(options.paths)}")
     chosen = {test: tests[test] for test in sample(list(tests), seed)}
@@ -123,10 +123,15 @@ def digest(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()[:8]
 
 
-def collect(markers: str, paths: list[str]) -> list[str]:
-    """The IDs of the tests with these markers."""
+def environment_for(seed: int) -> dict[str, str]:
+    """The environment of pytest, from which the randomized tests take their size and their seed."""
+    return os.environ | SHORT_RUNS | {seeds.VARIABLE: str(seed)}
+
+
+def collect(markers: str, paths: list[str], seed: int) -> list[str]:
+    """The IDs of the tests with these markers. The IDs of generated cases depend on the seed."""
     command = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", "-m", markers, *paths]
-    result = subprocess.run(command, stdout=subprocess.PIPE, text=True)
+    result = subprocess.run(command, env=environment_for(seed), stdout=subprocess.PIPE, text=True)
     if result.returncode not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):
         sys.exit(result.stdout)
     return re.findall(r"^tests/\S+\.py::.*", result.stdout, re.MULTILINE)
@@ -140,7 +145,9 @@ def plan_jobs(tests: dict[str, str], directory: Path) -> list[Job]:
         groups[name, markers].append(test)
     jobs = [Job(name, markers, tuple(ids), directory) for (name, markers), ids in groups.items()]
     jobs.sort(key=lambda job: scheduling.rank(Path(job.name).relative_to("tests")))
-    return sorted(jobs, key=lambda job: (job.name not in FIRST, list(PHASES).index(job.markers)))
+    jobs.sort(key=lambda job: list(PHASES).index(job.markers))
+    # A guest takes longest, so it must not wait for its phase.
+    return sorted(jobs, key=lambda job: (job.name not in FIRST, not job.name.startswith("tests/guest/")))
 
 
 def may_start(job: Job, running: Collection[Job]) -> bool:

@@ -4,7 +4,6 @@
 """
 
 import json
-import os
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -19,6 +18,7 @@ from support.carried_trees.files import Node, Tree
 from support.carried_trees.generation import conflicts, destinations, sources, without
 from support.carried_trees.rules import Promise, find_faults
 from support.rootless_host import PROJECT, USER
+from support.seeds import chosen_seeds
 from support.waiting import until
 
 from knarr.control.api.pods.annotations import FILL_VOLUMES
@@ -26,7 +26,7 @@ from knarr.control.api.pods.annotations import FILL_VOLUMES
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1200), pytest.mark.needs("newuidmap", "busybox", "docker")]
 
 FILE = Node("file", 0o644)
-SEEDS = range(*map(int, os.environ.get("KNARR_TEST_SEEDS", "0:6").split(":")))
+SEEDS = chosen_seeds(range(6))
 DOCKERFILE = """FROM tools
 COPY files.py /
 RUN mkdir -m 777 /trees

@@ -3,8 +3,9 @@
 import pytest
 from e2e import test_dev
 from e2e.test_dev import Host
-from support.dev_histories.model import History, seeds
+from support.dev_histories.model import History
 from support.dev_histories.real import RealDriver
+from support.seeds import chosen_seeds
 from support.waiting import until
 
 pytestmark = [
@@ -15,7 +16,7 @@ pytestmark = [
 ]
 host = test_dev.host
 
-LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in seeds(range(100, 200))]
+LONG = [pytest.param(seed, marks=pytest.mark.long) for seed in chosen_seeds(range(100, 200))]
 
 
 @pytest.mark.parametrize("seed", [1, 2, *LONG])

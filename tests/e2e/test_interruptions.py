@@ -11,6 +11,7 @@ from signal import Signals
 
 import pytest
 from support.host_shell import Shell, host_shell
+from support.seeds import chosen_seed
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(3600)]
 
@@ -137,8 +138,7 @@ def steps(request: pytest.FixtureRequest, signal: str) -> Iterator[int]:
     if not os.environ.get("KNARR_TEST_SHORT"):
         return itertools.count()
     variant = 2 * (signal == "SIGKILL") + (request.node.callspec.params["sh"] == "root")
-    seed = int(os.environ.get("KNARR_TEST_CAMPAIGN_SEED", "0"))
-    return itertools.count((variant + seed) % 4, 4)
+    return itertools.count((variant + chosen_seed(0)) % 4, 4)
 
 
 def interrupt(sh: Shell, signal: str, step: int, words: str, where: str = "") -> dict[str, object]:

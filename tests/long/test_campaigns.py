@@ -9,10 +9,11 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from typing import TypeVar
 
 import pytest
 from run import Results
-from support import isolation, skips, stopping
+from support import isolation, seeds, skips, stopping
 
 PROJECT = Path(__file__).parents[2]
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
@@ -24,12 +25,18 @@ KERNEL_TESTS = """
     tests/contract/engine/test_isolation.py
 """
 CGROUP_TESTS = "tests/unit/cri_runtime/cgroups tests/contract/engine/test_cgroups.py"
-SEED = int(os.environ.get("KNARR_TEST_CAMPAIGN_SEED", time.time()))
+SEED = seeds.chosen_seed(int(time.time()))
+Size = TypeVar("Size")
 
 
-def size(full: object, short: object) -> object:
+def size(full: Size, short: Size) -> Size:
     """``make release-check`` sets the variable that selects the short runs."""
     return short if os.environ.get("KNARR_TEST_SHORT") else full
+
+
+def seed_range(count: int) -> str:
+    """The first and the last of ``count`` seeds that no other value of ``SEED`` selects."""
+    return f"{SEED * count}-{(SEED + 1) * count - 1}"
 
 
 CAMPAIGNS = {
@@ -39,11 +46,13 @@ CAMPAIGNS = {
     "sim-cluster": f"python -m tests.sim cluster --from {SEED} --seeds {size(2500, 200)}",
     "hypothesis": f"{PYTEST} -m hypothesis --hypothesis-seed={SEED} tests/unit",
     "bad-input": f"KNARR_TEST_BAD_INPUT={SEED}:{size(30, 3)} {PYTEST} -n 2 tests/unit/test_bad_input.py",
-    "differential-store": f"KNARR_ETCD_SEEDS={size(1000, 20)} {PYTEST} -n 2 tests/contract/etcd/test_differential.py",
-    "differential-runtime": f"KNARR_CRI_SEEDS={size(1000, 10)} {PYTEST} tests/contract/cri/test_differential.py",
-    "differential-compose": f"KNARR_TEST_SEQUENCES=0-{size(499, 9)} {PYTEST} "
+    "differential-store": f"KNARR_TEST_SEED={SEED} KNARR_ETCD_SEEDS={size(1000, 20)} {PYTEST} -n 2 "
+    "tests/contract/etcd/test_differential.py",
+    "differential-runtime": f"KNARR_TEST_SEED={SEED} KNARR_CRI_SEEDS={size(1000, 10)} {PYTEST} "
+    "tests/contract/cri/test_differential.py",
+    "differential-compose": f"KNARR_TEST_SEQUENCES={seed_range(size(500, 10))} {PYTEST} "
     "tests/contract/engine/test_compose_sequences.py",
-    "differential-config": f"KNARR_TEST_COMPOSE_SEEDS=0-{size(2999, 999)} {PYTEST} -rP "
+    "differential-config": f"KNARR_TEST_COMPOSE_SEEDS={seed_range(size(3000, 1000))} {PYTEST} -rP "
     "tests/contract/ctl/test_compose_files.py",
     "carried-trees": f"KNARR_TEST_SEEDS={SEED}:{SEED + size(60, 6)} {PYTEST} tests/e2e/test_carried_trees.py",
     "chaos-store": f"python -m tests.chaos --seed {SEED} --seconds {size(300, 60)}",
@@ -81,7 +90,8 @@ def test_campaign(name: str, tmp_path: Path) -> None:
     has_report = PYTEST in CAMPAIGNS[name] and not name.startswith("guest")  # a guest cannot write to this host
     if has_report:
         words.append(f"--junitxml={tmp_path / 'report.xml'}")
-    assert stopping.call(["env", *words], cwd=PROJECT, env=isolation.with_proxies()) == 0, CAMPAIGNS[name]
+    command = ["env", f"--unset={seeds.VARIABLE}", *words]  # a campaign that needs the seed has it in its command
+    assert stopping.call(command, cwd=PROJECT, env=isolation.with_proxies()) == 0, CAMPAIGNS[name]
 
     # Otherwise, a campaign would pass although it has skipped its tests for lack of a program.
     results = Results()

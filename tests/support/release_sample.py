@@ -13,7 +13,8 @@ GROUPS = {
     r"tests/e2e/test_upstream.py::\w+\[(oldest|root)\b": 1,  # the tests of one version share a cluster
     # CI has run the same tests with knarr in place of etcd or containerd.
     r"tests/(?:contract/(?:cri|etcd|kubelet)|unit)/(.*\.py)::\w+\[.*(?:etcd|containerd)": 6,
-    r"tests/guest/(?!test_aarch64.py)|tests/long/.*\[guest-": 0,  # each takes a CPU for at least ten minutes
+    # Each guest takes a CPU for at least ten minutes. The desktop is an x86-64 guest with systemd.
+    r"tests/guest/(?!test_(?:aarch64|desktop).py)|tests/long/.*\[guest-": 0,
     r"tests/sim/(cluster|engine)/": 0,  # the campaigns run the same simulations with new seeds
     r"tests/e2e/cluster/test_address_changes.py::\w+": 4,
     r"tests/long/.*\[host-(container|no-userns)": 0,  # host-runner runs, because it resembles the GitHub workflow
@@ -25,6 +26,8 @@ GROUPS = {
 first parenthesis, is the same text."""
 
 VARIANTS = {
+    r"tests/guest/test_desktop.py": 1,
+    r"tests/contract/engine/test_without_namespaces.py|tests/e2e/test_single_id_load.py": 1000,
     r"tests/long/|tests/e2e/test_rootless.py|tests/e2e/cluster/test_releases.py|tests/guest/": 1000,
     r"tests/contract/ctl/test_kubectl_templates.py|tests/contract/engine/test_docker_templates.py": 200,
     r"tests/contract/control/differential/|tests/contract/engine/test_run_options.py": 50,

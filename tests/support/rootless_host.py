@@ -109,3 +109,8 @@ class Computer:
     def ctl(self, *words: str) -> str:
         """The output of a ``ctl`` command. It must succeed."""
         return self.run("ctl", *words).stdout
+
+    def restarted_components(self) -> list[str]:
+        """The rows of ``ctl status`` for the components that have exited at least once, even if they run again."""
+        header, *rows = self.run("ctl", "status", check=False).stdout.partition("\n\n")[0].splitlines()
+        return [row for row in rows if row[header.index("RESTARTS") :].strip() not in ("0", "-")]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 import release
-from support import retries
+from support import retries, seeds
 from support.release_sample import sample
 
 
@@ -41,11 +41,35 @@ def test_the_tests_without_root_always_run_on_the_debian_that_ci_lacks():
     assert all(sample(tests_on("bookworm", "trixie"), seed) == tests_on("trixie") for seed in range(20))
 
 
+def test_every_sample_has_the_single_id_all_of_ptrace_and_one_guest_with_systemd():
+    always = [f"tests/contract/engine/test_without_namespaces.py::test_x[{number}]" for number in range(20)]
+    always += [f"tests/e2e/test_single_id_load.py::test_x[{isolation}]" for isolation in ("namespaces", "ptrace")]
+    always += ["tests/guest/test_desktop.py::test_login", "tests/guest/test_desktop.py::test_logout"]
+    rotating = [f"tests/guest/test_desktop.py::test_container[{user}]" for user in ("root", "ada")]
+    never = ["tests/guest/test_lima.py::test_x", "tests/long/test_campaigns.py::test_campaign[guest-systemd]"]
+    assert all((release.PROJECT / test.partition("::")[0]).exists() for test in always)
+    samples = {tuple(sample([*always, *rotating, *never], seed)) for seed in range(20)}
+    assert samples == {(*always, test) for test in rotating}
+
+
+def test_two_releases_share_no_seed_of_a_generated_case(monkeypatch):
+    monkeypatch.delenv("KNARR_TEST_SEEDS", raising=False)
+    monkeypatch.delenv(seeds.VARIABLE, raising=False)
+    drawn = [*seeds.chosen_seeds(range(2, 8))]
+    assert drawn == [*range(2, 8)] and seeds.chosen_seed(2) == 2
+    for seed in (7, 8):
+        monkeypatch.setenv(seeds.VARIABLE, release.environment_for(seed)[seeds.VARIABLE])
+        assert seeds.chosen_seed(2) == seed
+        drawn += seeds.chosen_seeds(range(2, 8))
+    assert len(drawn) == len(set(drawn)) == 18
+
+
 def test_a_job_that_needs_a_quiet_host_runs_first_beside_only_one_guest(tmp_path):
-    files = {"tests/e2e/test_guides.py": "long and serial", "tests/guest/test_lima.py": "long and not serial"}
-    files |= dict.fromkeys(release.FIRST, "long and not serial")
+    files = {"tests/e2e/test_guides.py": "long and serial", "tests/e2e/test_dev.py": "long and not serial"}
+    files |= dict.fromkeys(("tests/guest/test_desktop.py", *release.FIRST), "long and not serial")
     tests = {f"{file}::test": markers for file, markers in files.items()}
-    guest, quiet, serial, other = release.plan_jobs(tests, tmp_path)
+    guest, quiet, desktop, serial, other = release.plan_jobs(tests, tmp_path)
+    assert desktop.name == "tests/guest/test_desktop.py" and not release.may_start(desktop, [guest, quiet])
     assert quiet.name == release.NEEDS_QUIET and all((release.PROJECT / name).exists() for name in release.FIRST)
     assert release.may_start(quiet, [guest]) and release.may_start(serial, [guest])
     assert not release.may_start(serial, [quiet])
@@ -104,3 +128,11 @@ def test_retries_and_skips_are_counted_and_an_undeclared_skip_fails(check, monke
     _, third = check("--minutes=0")
     seeds = [output.partition(",")[0] for output in (first, second, third)]
     assert seeds[0] == seeds[1] != seeds[2]
+
+
+@pytest.mark.slow
+def test_cases_are_collected_and_run_with_the_same_seed(check):
+    seed = f"os.environ['{seeds.VARIABLE}']"
+    generated = f"@pytest.mark.long\n@pytest.mark.parametrize('n', [{seed}])\ndef test_case(n): assert n == '7'"
+    status, output = check("--seed=7", generated=f"pass\n{generated}")
+    assert status == 0 and "2 passed, 0 failed" in output

@@ -13,6 +13,7 @@ from typing import Any
 import grpc
 import pytest
 from google.protobuf.json_format import MessageToDict
+from support.seeds import chosen_seeds
 
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -183,7 +184,7 @@ def normalize(value: Any) -> Any:
     return sorted(map(normalize, value), key=repr) if isinstance(value, list) else value
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", chosen_seeds(range(SEEDS)))
 def test_every_response_matches_containerd(knarr: Any, containerd: Any, tmp_path: Path, seed: int) -> None:
     calls = Calls(seed)
     actual_side = Side(knarr, tmp_path / "ours")

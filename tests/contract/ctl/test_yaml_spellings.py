@@ -11,6 +11,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from support.seeds import chosen_seeds
 from support.yaml_spellings import SCALARS, TEXTS, any_data, spell
 
 from knarr.control.api.codec import yaml_documents
@@ -25,7 +26,7 @@ from knarr.ctl.projects.compose import loader
 
 KUBECTL = Path(sys.executable).with_name("kubectl")
 COMPOSE = Path(os.environ.get("KNARR_TEST_PLUGINS", "/usr/libexec/docker/cli-plugins"), "docker-compose")
-SEEDS = [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 100))]
+SEEDS = [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in chosen_seeds(range(8, 100)))]
 
 pytestmark = pytest.mark.parametrize("seed", SEEDS)
 

@@ -14,6 +14,7 @@ from support import dockerd
 from support.command_sequences.differences import DIVERGENCES, DOCUMENTED, unexplained
 from support.command_sequences.generator import generate
 from support.command_sequences.runner import Runner
+from support.seeds import chosen_seed
 
 DOCKERD_VERSION = 28
 SEED, _, COUNT = os.environ.get("KNARR_TEST_COMMANDS", "").partition(":")
@@ -42,7 +43,8 @@ RARE = [
     "docker stop web && docker network rm front && docker start job",
 ]
 """Commands that have differed, and that a small sample is unlikely to have."""
-CASES = [RARE, *generate(1, 4), *(pytest.param(case, marks=pytest.mark.long) for case in generate(1, 60)[4:])]
+LONG_SAMPLE = generate(chosen_seed(1), 60)[4:]
+CASES = [RARE, *generate(1, 4), *(pytest.param(case, marks=pytest.mark.long) for case in LONG_SAMPLE)]
 if SEED:
     CASES = generate(int(SEED), int(COUNT))
 

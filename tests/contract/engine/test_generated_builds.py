@@ -2,7 +2,7 @@
 
 The images are read by containerd and by a second dockerd, which uses overlay2. KNARR_TEST_BUILDS=SEED:COUNT selects
 other cases than the sample, and SEED:COUNT:with_one_id delivers all images from that one of ``ACCOUNTS``.
-The account ``with_ptrace`` has no namespaces, and otherwise delivers only ``PTRACE_CASES``.
+The account ``with_ptrace`` has no namespaces. In CI, it delivers only ``PTRACE_CASES``.
 """
 
 import itertools
@@ -22,6 +22,7 @@ from support.builds.generator import Build, case_of, generate, generate_layers
 from support.builds.readers import registry, running_readers
 from support.builds.runner import BUILDX, ROUTES, Runner, downloads, new_image_name
 from support.rootless_host import Computer
+from support.seeds import chosen_seed
 
 pytestmark = [
     pytest.mark.timeout(300),
@@ -70,7 +71,7 @@ def sample(make_rows, in_ci):
     """Return the test parameters that ``make_rows(seed, count)`` generates. All but the first ``in_ci`` are long."""
     if SEED:
         return list(make_rows(int(SEED), int(COUNT)))
-    rows = list(make_rows(2, 250))
+    rows = list(make_rows(chosen_seed(2), 250))
     return [*rows[:in_ci], *(pytest.param(*row, marks=pytest.mark.long) for row in rows[in_ci:])]
 
 
@@ -84,8 +85,8 @@ def deliveries(seed, count):
         yield case_of("rare-layers", RARE_LAYERS), "save", "with_one_id"
         for number, route in PTRACE_CASES.items():
             yield generate_layers(f"layers-7-{number}"), route, "with_ptrace"
-    accounts = [ACCOUNT] if ACCOUNT else ACCOUNTS
-    combinations = itertools.cycle(itertools.product(ROUTES, accounts))
+    groups = [[ACCOUNT]] if ACCOUNT else [ACCOUNTS, ["with_ptrace"]]  # CI runs only the first group
+    combinations = itertools.cycle(pair for accounts in groups for pair in itertools.product(ROUTES, accounts))
     for number, (route, account) in enumerate(itertools.islice(combinations, count)):
         yield generate_layers(f"layers-{seed}-{number}"), route, account
 
@@ -184,6 +185,7 @@ def without_root(prepared, has_ids, isolation=""):
         computer.ctl(*(("image", "from-host", "true", "--tag=first") if isolation else ("up",)))  # starts the engine
         host = computer.run("sh", "-c", 'eval "$(ctl env)"; printf %s "${DOCKER_HOST:?}"').stdout
         yield stack.enter_context(prepared(host, computer.pid))
+        assert computer.restarted_components() == []
 
 
 @pytest.mark.parametrize(("case",), sample(dockerfiles, len(RARE) + 25), ids=name_of)

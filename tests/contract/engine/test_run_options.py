@@ -16,6 +16,7 @@ from support import dockerd
 from support.run_options.differences import DOCUMENTED, unexplained
 from support.run_options.generator import generate
 from support.run_options.runner import Runner, image_archive
+from support.seeds import chosen_seed
 
 from knarr.cri_runtime.cgroups import detect
 
@@ -31,7 +32,7 @@ RARE = (
 )
 """Combinations that have differed or had unclear errors, and that a small sample is unlikely to have."""
 SAMPLE = [*map(shlex.split, RARE), *generate(1, 25)]
-LONG_SAMPLE = generate(2, 300)
+LONG_SAMPLE = generate(chosen_seed(2), 300)
 CASES = [*SAMPLE, *(pytest.param(case, marks=pytest.mark.long) for case in LONG_SAMPLE)]
 if SEED:
     CASES = generate(int(SEED), int(COUNT))

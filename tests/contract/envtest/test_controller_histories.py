@@ -19,6 +19,7 @@ from support.controller_histories.families import FAMILIES, family_of
 from support.controller_histories.mirror import Mirror
 from support.controller_histories.planes import both_planes
 from support.readable import check_readable
+from support.seeds import chosen_seeds
 
 from knarr.control.api.codec import from_json
 
@@ -29,11 +30,8 @@ SAMPLE = (5000, 5004, 5008, 5011, 5014, 5017, 5020, 5021, 5039)
 
 
 def long_seeds() -> range:
-    """The release check sets a campaign seed, which selects new histories for each version."""
-    if text := os.environ.get("KNARR_TEST_SEEDS"):
-        return range(*map(int, text.split(":")))
-    first = 1000 * int(os.environ.get("KNARR_TEST_CAMPAIGN_SEED", "1"))
-    return range(first, first + (2 * len(FAMILIES) if os.environ.get("KNARR_TEST_SHORT") else 200))
+    count = 2 * len(FAMILIES) if os.environ.get("KNARR_TEST_SHORT") else 200
+    return chosen_seeds(range(1000, 1000 + count))
 
 
 def check(mirrors: Sequence[Mirror], seeds: Iterable[int]) -> None:

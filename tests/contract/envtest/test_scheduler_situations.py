@@ -17,6 +17,7 @@ from support.controller_scenarios.planes import knarr_cluster, kubernetes_cluste
 from support.known_differences import unexpected
 from support.scheduler_situations import families, volumes
 from support.scheduler_situations.situation import Diverged, Situation, Twins, prepare
+from support.seeds import chosen_seed
 
 pytestmark = [pytest.mark.needs("kube-apiserver"), pytest.mark.timeout(400)]
 
@@ -82,5 +83,5 @@ def test_a_situation_has_only_known_differences(seed: int, twins: Twins) -> None
 def test_many_situations_have_only_known_differences(twins: Twins) -> None:
     """The seeds are new in each run. The release check derives them from its own seed."""
     count = 100 if os.environ.get("KNARR_TEST_SHORT") else 400
-    first = count * int(os.environ.get("KNARR_TEST_CAMPAIGN_SEED", time.time()))
+    first = count * chosen_seed(int(time.time()))
     assert not [problem for seed in range(first, first + count) for problem in new_differences(seed, twins)]

@@ -11,6 +11,7 @@ import pytest
 import yaml
 from support.envtest import ControlPlane, reference_plane
 from support.random_objects import random_autoscaler, random_json
+from support.seeds import chosen_seeds
 from support.waiting import until
 
 from knarr.control.api.codec import from_envelope, to_json, yaml_documents
@@ -28,7 +29,8 @@ DECODERS = {
 }
 ZERO_TARGET = 'object.target.value: Invalid value: "0"'
 """Kubernetes 1.34 refuses its own v1 form of an Object metric that has only an average value. Version 1.36 does not."""
-SEEDS = pytest.mark.parametrize("seeds", [range(20, 40), pytest.param(range(40, 200), marks=pytest.mark.long)])
+LONG_SEEDS = chosen_seeds(range(40, 200))
+SEEDS = pytest.mark.parametrize("seeds", [range(20, 40), pytest.param(LONG_SEEDS, marks=pytest.mark.long)])
 
 
 @pytest.fixture(scope="module")

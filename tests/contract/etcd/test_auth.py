@@ -12,6 +12,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from etcd_members import PATIENT
+from support.seeds import chosen_seeds
 
 from knarr.protos.etcd import auth_pb2, rpc_pb2_grpc
 from knarr.protos.etcd import rpc_pb2 as pb
@@ -129,7 +130,7 @@ def step(dice: random.Random) -> tuple[str, Any, str]:
 
 
 SEEDS = int(os.environ.get("KNARR_ETCD_SEEDS", "0"))
-SAMPLE = (0, pytest.param(1, marks=pytest.mark.long), pytest.param(2, marks=pytest.mark.long))
+SAMPLE = (0, *(pytest.param(seed, marks=pytest.mark.long) for seed in chosen_seeds(range(1, 3))))
 
 
 @pytest.mark.parametrize("seed", range(SEEDS) or SAMPLE)

@@ -13,6 +13,7 @@ from typing import Any
 
 import grpc
 import pytest
+from support.seeds import chosen_seeds
 
 from knarr.protos.etcd import rpc_pb2 as pb
 from knarr.protos.etcd import rpc_pb2_grpc as rpc
@@ -236,7 +237,7 @@ SEEDS = int(os.environ.get("KNARR_ETCD_SEEDS", "0"))
 """More seeds for a long run, say 200; each is 150 requests."""
 
 
-@pytest.mark.parametrize("seed", range(SEEDS or 6))
+@pytest.mark.parametrize("seed", chosen_seeds(range(SEEDS or 6)))
 def test_every_response_matches_etcd(pair: tuple[Stubs, Stubs], seed: int) -> None:
     knarr_store, reference = pair
     requests = Requests(seed, reference)
@@ -249,7 +250,7 @@ def test_every_response_matches_etcd(pair: tuple[Stubs, Stubs], seed: int) -> No
         requests.revision = current_revision(reference)
 
 
-@pytest.mark.parametrize("seed", range(SEEDS or 3))
+@pytest.mark.parametrize("seed", chosen_seeds(range(SEEDS or 3)))
 def test_every_watch_sees_etcds_events(pair: tuple[Stubs, Stubs], seed: int) -> None:
     knarr_store, reference = pair
     requests = Requests(1000 + seed, reference)

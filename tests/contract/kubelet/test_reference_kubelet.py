@@ -15,6 +15,7 @@ from support import kubelet_runtimes
 from support.pod_twin import charts, generator, reference
 from support.pod_twin.comparison import Comparison, Side, describe
 from support.reservations import free_port
+from support.seeds import chosen_seed
 
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -78,7 +79,7 @@ async def test_many_pods(comparison):
     if manifests := os.environ.get("KNARR_TEST_MANIFESTS"):
         cases = await asyncio.to_thread(charts.read_cases, Path(manifests))
     else:
-        cases = generator.generate(os.environ.get("KNARR_TEST_SEED", "2"), 1000)
+        cases = generator.generate(chosen_seed(2), 1000)
     cases = cases[: int(selection)] if selection.isdigit() else [c for c in cases if c.name in selection.split(",")]
     found = await comparison.run(cases, at_once=25, attempts=4)
     print(f"Kubernetes' own result varies for: {comparison.excused}")

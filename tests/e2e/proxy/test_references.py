@@ -21,6 +21,7 @@ from typing import Any
 import pytest
 from support.envtest import ControlPlane
 from support.known_differences import unexpected
+from support.seeds import chosen_seeds
 from support.traffic_twin import connections, names, objects
 from support.traffic_twin.connections import Probe, responding
 from support.traffic_twin.objects import CLIENT, LOCAL_PODS, NODES, OPEN_PORTS, REMOTE_PODS, STARTING_POD, ZONE, Case
@@ -29,7 +30,7 @@ from support.waiting import until
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
 
 KNOWN = Path(__file__).with_name("known_differences.yaml")
-SEEDS = range(*map(int, os.environ.get("KNARR_TEST_SEEDS", "2:8").split(":")))
+SEEDS = chosen_seeds(range(2, 8))
 SAMPLES = [pytest.param([1], id="sample"), pytest.param(SEEDS, id="many", marks=pytest.mark.long)]
 SERVICES = "/api/v1/namespaces/default/services"
 SLICES = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"

@@ -46,7 +46,7 @@ class Runner:
         self._api = docker.APIClient(host, version="1.45", timeout=90 * TIMEOUT_FACTOR)
         self._api.trust_env = False  # looking for proxies is most of the cost of a request
         self._aliases: dict[str, str] = {}
-        _write_files(directory, busybox)
+        write_files(directory, busybox)
 
     def close(self) -> None:
         self._api.close()
@@ -155,7 +155,8 @@ class Runner:
         return f"<{alias}:{len(match[0])}>"
 
 
-def _write_files(directory: Path, busybox: bytes) -> None:
+def write_files(directory: Path, busybox: bytes) -> None:
+    """Write the files that the commands refer to, among them the archive of the image ``base``."""
     (directory / "tree/sub").mkdir(parents=True)
     (directory / "tree/sub/leaf").write_text("leaf\n")
     (directory / "tree/up").symlink_to("sub/leaf")

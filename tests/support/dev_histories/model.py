@@ -4,7 +4,6 @@ The model does not read the labels of ``ctl dev``. An object belongs to whoever 
 a ``--take-over`` names the directory from which it was deployed.
 """
 
-import os
 import random
 import re
 import shutil
@@ -81,12 +80,6 @@ class State:
 
     def volume_of(self, project: Project) -> Key | None:
         return next((key for key, data in self.data.items() if data.version == project.version), None)
-
-
-def seeds(default: range) -> range:
-    """The seeds of a long test. KNARR_TEST_SEEDS=100:200 selects others."""
-    text = os.environ.get("KNARR_TEST_SEEDS")
-    return range(*map(int, text.split(":"))) if text else default
 
 
 def owner_of(project: Project) -> tuple[int, str]:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
+from support.seeds import chosen_seed
 from support.templates.generator import Case, generate
 
 
@@ -23,7 +24,7 @@ def select(grammars: dict, idioms: list[Case]) -> list:
         return [case for case in json.loads(Path(setting).read_text()) if case[0] in grammars]
     if setting:
         return generate(grammars, *map(int, setting.split(":")))
-    long_sample = [pytest.param(*case, marks=pytest.mark.long) for case in generate(grammars, 2, 400)]
+    long_sample = [pytest.param(*case, marks=pytest.mark.long) for case in generate(grammars, chosen_seed(2), 400)]
     return [*idioms, *generate(grammars, 1, 60), *long_sample]
 
 

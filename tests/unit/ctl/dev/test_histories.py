@@ -6,9 +6,10 @@ from collections import Counter
 
 import pytest
 from support.dev_histories.memory import MemoryDriver
-from support.dev_histories.model import STEPS, History, seeds
+from support.dev_histories.model import STEPS, History
+from support.seeds import chosen_seeds
 
-MANY = seeds(range(1000, 1300 if os.environ.get("KNARR_TEST_SHORT") else 3000))
+MANY = chosen_seeds(range(1000, 1300 if os.environ.get("KNARR_TEST_SHORT") else 3000))
 
 
 @pytest.mark.slow
