@@ -1,12 +1,14 @@
 """Commands that run in a container alongside its main program (exec)."""
 
+import errno
 import os
 import signal
 
-from knarr.cri_runtime.shim.failures import complete_error
+from knarr.cri_runtime.shim.failures import Failure, complete_error
 from knarr.cri_runtime.shim.loop import Loop
 from knarr.cri_runtime.shim.spawn import kill
 from knarr.cri_runtime.shim.status_pipe import StatusPipe
+from knarr.linux import procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,6 +16,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from knarr.cri_runtime.shim.messages import Message
+
+KILLED = "the process was killed before its program started; the container may have stopped or run out of memory"
 
 
 class Exec:
@@ -51,27 +55,43 @@ class Exec:
             kill(self.pid, os.killpg)
 
     def _on_status_eof(self) -> None:
+        if self._status_pipe.error is None and _exited_before_exec(self.pid):  # dying closes the socket too
+            self._status_pipe.error = Failure("begin", errno.ESRCH, "", KILLED).to_dict()
         if self._status_pipe.error is None:
             self._send({"seq": self._seq, "ok": {"pid": self.pid}}, self._terminal)
 
+    def ends_with(self, pid: int) -> bool:
+        """Return whether the exit of the child ``pid`` ends the command. If so, read the command's last reports.
+
+        Call this before the child is reaped, because only /proc can tell whether its program had started.
+        """
+        self._status_pipe.read_reports()
+        if pid != self.pid and (pid != self._first or _is_child(self.pid)):  # another process may have posed as it
+            return False
+        self._status_pipe.finish()
+        return True
+
     def on_child_exit(self, pid: int, code: int) -> bool:
         """Handle the exit of the child ``pid``. Returns whether the command has finished."""
-        self._status_pipe.read_reports()
-        if pid in (self._first, self.pid):  # the first one exits after all reports
-            self._status_pipe.finish()
-        if pid != self.pid and (pid != self._first or _is_child(self.pid)):  # another process may have posed as it
+        if not self.ends_with(pid):
             return False
         # Without namespaces, the first process reports itself. gVisor shows a sender that has been reaped as 0.
         is_replaced = pid == self._first and self._status_pipe.child_pid not in (0, pid)
         if is_replaced and code == 0:  # the process that replaced it was killed before it could report itself
             code = 128 + signal.SIGKILL
-        if self._status_pipe.error is None:
-            self._send({"event": "exec_exited", "exec": self.name, "exit_code": code})
-            return True
-        for fd in self._terminal:
-            os.close(fd)
-        self._send({"seq": self._seq, "error": complete_error(self._status_pipe.error, code)})
+        if self._status_pipe.error is not None:
+            for fd in self._terminal:
+                os.close(fd)
+            self._send({"seq": self._seq, "error": complete_error(self._status_pipe.error, code)})
+        self._send({"event": "exec_exited", "exec": self.name, "exit_code": code})
         return True
+
+
+def _exited_before_exec(pid: int) -> bool:
+    try:
+        return procfs.Stat(pid).exited_before_exec
+    except OSError:
+        return False
 
 
 def _is_child(pid: int) -> bool:

@@ -24,7 +24,7 @@ class StatusPipe:
     """
 
     def __init__(self, loop: Loop, sock: socket.socket, on_end: Callable[[], None]) -> None:
-        self.error: dict[str, str] | None = None
+        self.error: Message | None = None
         self.child_pid = -1
         self._loop = loop
         self._socket = sock

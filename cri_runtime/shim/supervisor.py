@@ -464,14 +464,18 @@ class Supervisor:
     def _reap(self) -> None:
         while True:
             try:
-                pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED)
+                child = os.waitid(os.P_ALL, 0, os.WEXITED | os.WSTOPPED | os.WNOHANG | os.WNOWAIT)
             except ChildProcessError:
                 return
-            if pid == 0:
+            if child is None:
                 return
+            if child.si_code != os.CLD_STOPPED:
+                for running in self._execs:
+                    running.ends_with(child.si_pid)
+            pid, status = os.waitpid(child.si_pid, os.WNOHANG | os.WUNTRACED)
             if os.WIFSTOPPED(status):
                 self._on_child_stop(pid)
-            else:
+            elif pid:  # otherwise a stopped child has continued meanwhile
                 self._on_child_exit(pid, _exit_code(status))
 
     def _on_child_stop(self, pid: int) -> None:

@@ -97,6 +97,10 @@ def open_files(pid: int) -> "Iterator[str]":
                 continue
 
 
+_EXITING_FORK = 0x04 | 0x40
+"""The kernel's process flags PF_EXITING and PF_FORKNOEXEC."""
+
+
 class Stat:
     """The parsed fields of /proc/PID/stat. ``started_ticks`` can be used to detect that a pid was reused."""
 
@@ -109,6 +113,8 @@ class Stat:
         self.session = int(fields[6])
         self.terminal = int(fields[7])
         self.has_exited = self.state in "ZX"
+        self.exited_before_exec = int(fields[9]) & _EXITING_FORK == _EXITING_FORK
+        """Whether the process is exiting, or has exited, without having executed a program. gVisor never says so."""
         self.cpu_ticks = int(fields[14]) + int(fields[15])
         self.reaped_cpu_ticks = int(fields[16]) + int(fields[17])
         self.started_ticks = int(fields[22])

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import signal
 import socket
 from collections.abc import Iterator
 from contextlib import closing
@@ -77,6 +78,39 @@ def test_an_exec_that_is_killed_before_it_reports_its_pid_counts_as_exited(writt
     assert not running.on_child_exit(OTHER, 137)
     assert running.on_child_exit(FIRST, 0)
     assert reports[1:] == [{"event": "exec_exited", "exec": "x", "exit_code": 137}]
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.parametrize("stage", ["forked", "announced", "executed"])
+@pytest.mark.parametrize("is_exit_seen_first", [False, True])
+def test_a_killed_exec_is_an_error_unless_its_program_has_started(
+    supervisor: Supervisor, monkeypatch: pytest.MonkeyPatch, stage: str, is_exit_seen_first: bool
+) -> None:
+    local, peer = status_socket()
+    if (pid := os.fork()) == 0:
+        try:
+            if stage != "forked":
+                peer.send(messages.BORN)
+            if stage == "executed":
+                os.execv("/bin/sh", ["sh", "-c", "kill -9 $$"])
+        finally:
+            os.kill(os.getpid(), signal.SIGKILL)
+    peer.close()
+    reports: list[dict] = []
+    running = Exec(Loop(), {"exec": "x", "seq": 1}, (pid, local), lambda message, *_: reports.append(message), ())
+    supervisor._execs.append(running)
+    waitid = os.waitid
+    waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+    monkeypatch.setattr(os, "waitid", lambda _, __, flags: waitid(os.P_PID, pid, flags))  # spare pytest's children
+    if not is_exit_seen_first:
+        running._status_pipe.read_reports()
+    supervisor._reap()
+    response, event = reports
+    if stage == "executed":
+        assert response == {"seq": 1, "ok": {"pid": pid}}
+    else:
+        assert "killed before its program started" in response["error"]["text"]
+    assert event == {"event": "exec_exited", "exec": "x", "exit_code": 137}  # whoever killed it waits for this
 
 
 @pytest.mark.parametrize(
