@@ -11,6 +11,7 @@ from grpc_health.v1 import health_pb2
 
 from knarr.concurrency.tasks import TaskGroup
 from knarr.control.client import Client
+from knarr.control.client.informer import current_refusal
 from knarr.dns.upstream import Upstream
 from knarr.protos.knarr import proxy_pb2_grpc
 from knarr.proxy.dns.kind_names import KindUpstream
@@ -137,6 +138,7 @@ async def serve(
                 for name in ("", SERVICE):
                     await health.set(name, health_pb2.HealthCheckResponse.NOT_SERVING)
                 ready = asyncio.Event()
+                health.refusal = lambda: "" if ready.is_set() else current_refusal()
                 if services is not None:
                     executors.place(pods, ())
                     source = _watch_file(services, node, executors, first, ready)

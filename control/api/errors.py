@@ -251,3 +251,8 @@ def invalid(kind: Kind, name: str, causes: Sequence[Cause]) -> Invalid:
     details = Details(name=name, group=kind.group, kind=kind.kind, causes=tuple(causes))
     qualified_kind = f"{kind.kind}.{kind.group}" if kind.group else kind.kind
     return Invalid(f'{qualified_kind} "{name}" is invalid: {message}', details)
+
+
+def refusal_of(err: ApiError) -> str:
+    """Return the error's message if the server has rejected the client or its request, or else an empty string."""
+    return err.message if isinstance(err, Unauthorized | Forbidden | BadRequest | Invalid) else ""

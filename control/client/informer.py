@@ -28,6 +28,14 @@ PAGE = 500
 BACKOFF = Backoff(0.1, 5.0)
 """The delays before a failed list or watch request is retried."""
 
+_refusals: dict[object, str] = {}
+"""For each running informer that has never synced, the message with which the API server last refused it, if any."""
+
+
+def current_refusal() -> str:
+    """Return why the API server refuses the first list of an informer of this process, or an empty string."""
+    return next(filter(None, _refusals.values()), "")
+
 
 class Informer(Generic[T]):
     """Keeps an up-to-date local cache of the objects that match the selectors.
@@ -105,6 +113,12 @@ class Informer(Generic[T]):
 
     async def run(self) -> None:
         """List and watch until canceled, and retry after server errors. An exception in a handler propagates."""
+        try:
+            await self._run()
+        finally:
+            _refusals.pop(self, None)
+
+    async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         backoff_s = BACKOFF.first_s
         short_watches = 0
@@ -122,6 +136,8 @@ class Informer(Generic[T]):
                     backoff_s = BACKOFF.first_s
                     self._logged_failure = ""
                 self._log(err, backoff_s)
+                if not self.has_synced:
+                    _refusals[self] = errors.refusal_of(err)
                 await asyncio.sleep(backoff_s * random.uniform(0.5, 1.0))
                 backoff_s = BACKOFF.after(backoff_s)
                 continue
@@ -156,6 +172,7 @@ class Informer(Generic[T]):
         self._replace(objects)
         self.resource_version = version
         self._synced.set()
+        _refusals.pop(self, None)
 
     def _replace(self, objects: dict[str, T]) -> None:
         for key in sorted(self._store.keys() - set(objects)):

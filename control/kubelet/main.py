@@ -172,7 +172,8 @@ async def serve(args: argparse.Namespace) -> None:
         tls = _server_tls(args)
         server = shared_server(_http_loader(args, kubelet, secure=tls is not None))
         add_NodeServicer_to_server(NodeService(kubelet, shared.http, tls is not None, args.apiservers_file), server)
-        async with running(server, [args.listen], tls, services=[SERVICE]):
+        async with running(server, [args.listen], tls, services=[SERVICE]) as health:
+            health.refusal = lambda: reporter.refusal
             log.info("kubelet started", extra={"node": args.node_name, "runtime": args.runtime_endpoint})
             async with TaskGroup() as tasks:
                 for certificate in rotated:

@@ -1,5 +1,6 @@
 """The gRPC health service of every component."""
 
+from collections.abc import Callable
 from typing import Any
 
 from grpc_health.v1 import health, health_pb2
@@ -7,14 +8,24 @@ from grpc_health.v1 import health, health_pb2
 from knarr.concurrency import progress
 
 HEALTH_PROBLEM = "knarr-problem"
+HEALTH_REFUSAL = "knarr-refusal-bin"
+REFUSAL_BYTES_MAX = 2000
 
 
 class HealthService(health.aio.HealthServicer):  # type: ignore[misc]
     """Reports the status that the component has set, unless one of its main loops has stalled."""
 
+    refusal: Callable[[], str] = str
+    """A callback that returns why the API server refuses a request that the component needs for its start, if so."""
+
     async def Check(self, request: health_pb2.HealthCheckRequest, context: Any) -> Any:
-        """Respond with the status. If a loop has stalled, the trailing metadata says which one."""
+        """Respond with the status. If a loop has stalled, the trailing metadata says which one.
+
+        Otherwise, the trailing metadata contains the refusal, if there is one.
+        """
         if problem := progress.problem():
             context.set_trailing_metadata([(HEALTH_PROBLEM, problem)])
             return health_pb2.HealthCheckResponse(status=health_pb2.HealthCheckResponse.NOT_SERVING)
+        if refusal := self.refusal():
+            context.set_trailing_metadata([(HEALTH_REFUSAL, refusal.encode()[:REFUSAL_BYTES_MAX])])
         return await super().Check(request, context)

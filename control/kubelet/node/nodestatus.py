@@ -299,6 +299,8 @@ class NodeReporter:
         self.on_registered: Callable[[], None] = lambda: None
         """A callback that runs whenever the node registers, including after an error or the deletion of its Node."""
         self.node: core.Node | None = None
+        self.refusal = ""
+        """The message with which the API server has refused the last report, or an empty string."""
         self._reported_at = 0.0
         self._last_report: tuple[str | None, core.NodeStatus] = None, core.NodeStatus()
         self._lease: Lease | None = None
@@ -325,11 +327,13 @@ class NodeReporter:
             try:
                 with progress.Step("the node status loop"):
                     await self._report()
+                self.refusal = ""
                 if not self._runtime_cidr and (age_s := self.now() - self._registered_at) < HEARTBEAT_S:
                     # The first pod waits for the CIDR. The pause grows, because a cluster may never allocate one.
                     wait_s = min(max(age_s / 2, POD_CIDR_POLL_S), RETRY_S)
             except errors.ApiError as err:
                 log.info("cannot report node status", extra={"node": self.identity.name, "cause": err.message})
+                self.refusal = errors.refusal_of(err)
                 self.node = None
                 wait_s = RETRY_S
             try:

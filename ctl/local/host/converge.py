@@ -233,7 +233,7 @@ async def _wait_healthy_or_exited(running: processes.Running, layout: Layout, lo
 
 async def _wait_healthy(component: Component, layout: Layout, log: Path, since: int) -> None:
     try:
-        healthy = health.wait_until_healthy(component, layout)
+        healthy = race(health.wait_until_healthy(component, layout), health.fail_if_refused(component, layout))
         with waiting_for(f"{component.name} to become healthy", log):
             await wait_adjusted_for_load(healthy, lambda: processes.find(component, layout), HEALTH_DEADLINE_S)
     except TimeoutError:

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from typing import Any
 
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
@@ -9,8 +10,9 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from knarr.containers.engine_ping import ping
 from knarr.ctl.local.host.clients import store_tls
 from knarr.ctl.local.state.components import Component, Probe
+from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
-from knarr.rpc.health import HEALTH_PROBLEM
+from knarr.rpc.health import HEALTH_PROBLEM, HEALTH_REFUSAL
 from knarr.rpc.serving import TLS, open_channel
 from knarr.streams.transport import send_nowait
 
@@ -22,6 +24,12 @@ LISTEN_POLL_S, LISTEN_WAIT_S = 0.01, 2.0
 
 CHECK_TIMEOUT_S = 10.0
 """The timeout of a health check. A slow host needs seconds for a TLS connection."""
+
+REFUSAL_POLL_S, REFUSALS_MAX = 2.0, 10
+"""How often to ask a starting component whether the API server refuses it, and how many times in a row it may say so.
+
+A refusal may pass by itself, for example while the API server loads its roles.
+"""
 
 FAST_RECONNECT = [("grpc.max_reconnect_backoff_ms", 200)]
 SERVING = health_pb2.HealthCheckResponse.SERVING
@@ -66,6 +74,23 @@ async def _watch_until_serving(stub: health_pb2_grpc.HealthStub) -> bool:
     return False
 
 
+async def fail_if_refused(component: Component, layout: Layout) -> None:
+    """Run until canceled. Raises LocalClusterError if the API server keeps refusing a component that is starting."""
+    refusals = 0
+    while refusals < REFUSALS_MAX:
+        await asyncio.sleep(REFUSAL_POLL_S)
+        reason = b""
+        if component.probe not in (Probe.HTTP, Probe.HTTPS):
+            with suppress(grpc.aio.AioRpcError):
+                _, trailers = await _call_check(component, layout, CHECK_TIMEOUT_S)
+                reason = trailers.get(HEALTH_REFUSAL, b"")
+        refusals = refusals + 1 if reason else 0
+    raise LocalClusterError(
+        f"the API server refuses {component.name}: {reason.decode(errors='replace')}\n"
+        f"Correct the role, credentials or admission rule that causes this. The log is {layout.log(component.name)}"
+    )
+
+
 async def is_healthy(component: Component, layout: Layout, timeout_s: float = CHECK_TIMEOUT_S) -> bool:
     """Whether ``component`` is serving now."""
     is_serving, _ = await check(component, layout, timeout_s)
@@ -76,14 +101,19 @@ async def check(component: Component, layout: Layout, timeout_s: float = CHECK_T
     """Return whether ``component`` is serving now, and the reason why it is not, if that is known."""
     if component.probe in (Probe.HTTP, Probe.HTTPS):
         return await _http_ok(component, layout, timeout_s), ""
+    try:
+        is_serving, trailers = await _call_check(component, layout, timeout_s)
+    except grpc.aio.AioRpcError as err:
+        return False, _no_response(timeout_s) if err.code() is grpc.StatusCode.DEADLINE_EXCEEDED else ""
+    return is_serving, trailers.get(HEALTH_PROBLEM, "")
+
+
+async def _call_check(component: Component, layout: Layout, timeout_s: float) -> tuple[bool, dict[str, Any]]:
+    """Return whether ``component`` is serving, and the trailing metadata of its response. Raises AioRpcError."""
     async with open_channel(component.address, _tls(component, layout)) as channel:
-        try:
-            call = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=timeout_s)
-            response = await call
-        except grpc.aio.AioRpcError as err:
-            return False, _no_response(timeout_s) if err.code() is grpc.StatusCode.DEADLINE_EXCEEDED else ""
-        trailers = dict(tuple(await call.trailing_metadata()))
-        return response.status == SERVING, trailers.get(HEALTH_PROBLEM, "")
+        call = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=timeout_s)
+        response = await call
+        return response.status == SERVING, dict(tuple(await call.trailing_metadata()))
 
 
 async def engine_problem(path: str, timeout_s: float = CHECK_TIMEOUT_S) -> str:

@@ -4,7 +4,9 @@ from contextlib import aclosing
 from ipaddress import IPv4Network
 from typing import TYPE_CHECKING
 
+from knarr.concurrency.tasks import race
 from knarr.ctl.local.host.converge import HEALTH_DEADLINE_S
+from knarr.ctl.local.host.health import fail_if_refused
 from knarr.ctl.local.host.processes import find, log_tail
 from knarr.ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -24,12 +26,13 @@ async def wait_for_node(client: "Client", cluster: LocalCluster, node: Node, sin
     """Return when ``node`` reports that it is Ready, with a heartbeat after ``since_s``.
 
     Raises LocalClusterError after the deadline, or at once for a route conflict or a runtime that cannot start pods.
+    The wait also ends early if the API server keeps refusing the kubelet.
     """
     from knarr.control.client import errors
 
     try:
         agent = kubelet(cluster, node)
-        ready = _until_ready(client, node, since_s)
+        ready = race(_until_ready(client, node, since_s), fail_if_refused(agent, cluster.layout))
         with waiting_for(f"node {node.name} to become Ready", cluster.layout.log(node.kubelet)):
             await wait_adjusted_for_load(ready, lambda: find(agent, cluster.layout), HEALTH_DEADLINE_S)
     except (TimeoutError, errors.ApiError) as err:
