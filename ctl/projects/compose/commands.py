@@ -13,11 +13,13 @@ import re
 
 from knarr.ctl.projects.compose.scalars import Warned
 
+_NEVER = "(?!)"
+"""A last alternative for a possessive group. Without it, Python before 3.11.5 keeps a part of a failed repetition."""
 _QUOTED = r"""'[^']*+'|"(?:\\.|[^\\"])*+\""""
 _SUBSTITUTION = r"\\?\$\((?:\\.|[^\\()])*+\)"
-_BACKTICKS = rf"""`(?:{_QUOTED}|\\.|[^\\`'"])*+`"""
+_BACKTICKS = rf"""`(?:{_QUOTED}|\\.|[^\\`'"]|{_NEVER})*+`"""
 _PART = re.compile(rf"""{_QUOTED}|{_SUBSTITUTION}|{_BACKTICKS}|\\.|[^ \t\r\n\\'"`();&|<>]""", re.DOTALL)
-_TOKEN = re.compile(rf"(?P<word>(?:{_PART.pattern})++)|(?P<operator>[;&|<>]+)|[^ \t\r\n]", re.DOTALL)
+_TOKEN = re.compile(rf"(?P<word>(?:{_PART.pattern}|{_NEVER})++)|(?P<operator>[;&|<>]+)|[^ \t\r\n]", re.DOTALL)
 _USE_SHELL = "to run it in a shell, write sh -c '...'"
 
 

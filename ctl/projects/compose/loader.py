@@ -14,10 +14,10 @@ from knarr.ctl.lib.errors import fail
 from knarr.ctl.projects.compose import scalars
 from knarr.ctl.projects.compose.interpolation import Warn, interpolate, parse_env_file
 from knarr.ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
-from knarr.ctl.projects.compose.merge import KeyPath, merge
+from knarr.ctl.projects.compose.merge import KeyPath, merge, plain
 from knarr.ctl.projects.compose.portability import portability_warnings
 from knarr.ctl.projects.compose.project import RESOURCES, Project, apply_defaults, check, is_true
-from knarr.ctl.projects.compose.schema import FILE, Data, Expander, SpelledPath
+from knarr.ctl.projects.compose.schema import FILE, Data, Expander, Item, SpelledPath
 from knarr.formats import yaml_reader
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
@@ -337,7 +337,8 @@ class _Reader:
                 if volume.get("driver") != "local" and not options["device"].startswith(("/", "$")):
                     self.warn(f"volumes.{key}: add 'driver: local', or Docker Compose will not resolve the device")
                 options["device"] = self._expander(self.warn).expand(options["device"], scalars.path)
-        return {key: value for key, value in model.items() if key not in ("name", "version")}
+        model = {key: value for key, value in model.items() if key not in ("name", "version")}
+        return model if self.including else cast(Data, plain(model))
 
     def _expander(self, warn: Warn) -> Expander:
         base = None
@@ -354,7 +355,13 @@ class _Reader:
         resets: list[KeyPath] = []
         with _error_context(file):
             interpolated = self._interpolate(document, (), resets)
-            return self._expander(partial(self._warn_about, file)).expand(interpolated, FILE), resets
+            model = self._expander(partial(self._warn_about, file)).expand(interpolated, FILE)
+        if self.project_directory:  # Compose rewrites the paths of an included or extended file before it merges
+            for service in model.get("services", {}).values():
+                for item in service.get("env_file", ()):
+                    if isinstance(item, Item) and "path" in item:
+                        item.written = os.path.relpath(item["path"], self.project_directory)
+        return model, resets
 
     def _interpolate(self, value: object, at: KeyPath, resets: list[KeyPath]) -> object:
         if isinstance(value, _Tagged):

@@ -11,15 +11,15 @@ from collections.abc import Callable, Iterable
 from copy import deepcopy
 from typing import Any
 
-from knarr.ctl.projects.compose.schema import Data
+from knarr.ctl.projects.compose.schema import Data, Item
 from knarr.ctl.projects.compose.short_syntax import clean_path
 
 KeyPath = tuple[str, ...]
 """The path to a value in a Compose file, such as ``("services", "web", "ports")``."""
 
 _REPLACED = ("services.command", "services.entrypoint", "services.healthcheck.test")
-_MAY_REPEAT = ("services.post_start", "services.pre_start", "services.pre_stop", "services.develop.watch")
-"""The Compose lists in which a single file may contain duplicate items."""
+_HOOKS = ("services.post_start", "services.pre_start", "services.pre_stop")
+"""The lists from which a merge drops a later item only if an earlier file has written that item the same way."""
 _IDENTITIES: dict[str, Callable[[Data], object]] = {
     "services.volumes": lambda mount: clean_path(mount["target"]),
     "services.devices": lambda device: device["target"],
@@ -29,7 +29,7 @@ _IDENTITIES: dict[str, Callable[[Data], object]] = {
         port.get("host_ip", "0.0.0.0"),
         *map(port.get, ("published", "target", "protocol")),
     ),
-    "services.env_file": lambda file: file.get("path"),
+    "services.env_file": lambda file: (file.get("path"), _written_path(file)),
 }
 
 
@@ -46,6 +46,22 @@ def merge(base: Data, later: Data, resets: Iterable[KeyPath] = (), at: KeyPath =
         if isinstance(parent, dict):
             parent.pop(last, None)
     return dict(_merge_values(at, base, later))
+
+
+def plain(value: Any) -> Any:
+    """Return a copy of a merged model in which each Item is an ordinary dict."""
+    if isinstance(value, dict):
+        return {key: plain(item) for key, item in value.items()}
+    return [plain(item) for item in value] if isinstance(value, list) else value
+
+
+def _written(item: object) -> object:
+    return item.written if isinstance(item, Item) else item
+
+
+def _written_path(file: Data) -> str:
+    written = _written(file)
+    return str(written.get("path") if isinstance(written, dict) else written)
 
 
 def _merge_values(at: KeyPath, base: object, later: object) -> Any:
@@ -65,8 +81,11 @@ def _has_other_driver(base: Data, later: Data) -> bool:
 
 
 def _merge_lists(field: str, base: list[Any], later: list[Any]) -> list[Any]:
-    if field in _MAY_REPEAT or any(key.startswith("x-") for key in field.split(".")):
+    if field == "services.develop.watch" or any(key.startswith("x-") for key in field.split(".")):
         return [*base, *(item for item in later if item not in base)]
+    if field in _HOOKS:
+        known = [(item, _written(item)) for item in base]
+        return [*base, *(item for item in later if (item, _written(item)) not in known)]
     if field == "networks.ipam.config":
         # The later file decides which subnets there are, but each subnet keeps its earlier settings.
         earlier = {pool.get("subnet"): pool for pool in base if isinstance(pool, dict)}

@@ -49,6 +49,12 @@ class SpelledPath(str):
     spelling: str
 
 
+class Item(dict[str, Any]):
+    """A list item in its long form that remembers how it was written, because Compose merges some lists by that."""
+
+    written: object
+
+
 @dataclass(frozen=True)
 class Expander:
     """Converts the content of a Compose file to its long form. Relative paths are resolved against ``directory``."""
@@ -121,6 +127,9 @@ class Expander:
             if item is None:
                 raise ValueError(f"{at}[{index}] is empty: remove the item")
             expanded = item if self._is_kept(item) else self.expand(item, item_shape, f"{at}[{index}]")
+            if isinstance(expanded, dict):
+                expanded = Item(expanded)
+                expanded.written = item
             result += expanded if isinstance(expanded, Several) else [expanded]
         return result
 

@@ -3,6 +3,7 @@
 import pytest
 
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.projects.compose.commands import split_command
 from knarr.ctl.projects.compose.loader import Options, load
 
 
@@ -218,3 +219,31 @@ def test_an_alias_means_the_latest_definition_of_its_anchor(project):
 def test_compatibility_joins_names_with_underscores(project, flags, image, container):
     loaded = project("services: {app: {build: .}}", **flags)
     assert (loaded.image_of("app"), loaded.container_name_of("app", 2)) == (image, container)
+
+
+@pytest.mark.parametrize("kind", ["post_start", "pre_start", "pre_stop"])
+@pytest.mark.parametrize(("command", "count"), [("a", 1), ("[a]", 2)])
+def test_a_merge_drops_a_hook_only_if_it_is_written_the_same_way(project, kind, command, count):
+    later = {"compose.override.yaml": f"services: {{app: {{{kind}: [{{command: {command}}}]}}}}"}
+    hooks = project(app(f"{kind}: [{{command: a}}]"), later).services["app"][kind]
+    assert [(type(hook), hook["command"]) for hook in hooks] == [(dict, ["a"])] * count
+
+
+@pytest.mark.parametrize(("item", "value"), [("a.env", "b"), ("{path: a.env}", "b"), ("./a.env", "a")])
+def test_a_merge_reads_an_env_file_again_if_its_path_is_written_differently(project, item, value):
+    files = {"a.env": "X=a", "b.env": "X=b", "compose.override.yaml": f"services: {{app: {{env_file: [{item}]}}}}"}
+    assert project(app("env_file: [a.env, b.env]"), files).services["app"]["environment"] == {"X": value}
+
+
+def test_items_of_an_included_file_are_also_merged_as_they_are_written(project):
+    files = {"sub/a.env": "X=a", "sub/b.env": "X=b"}
+    files["sub/c.yaml"] = app("env_file: [a.env, b.env], pre_stop: [{command: a}]")
+    text = "include: [sub/c.yaml]\n" + app("env_file: sub/a.env, pre_stop: [{command: a}]")
+    service = project(text, files).services["app"]
+    assert (service["environment"], service["pre_stop"]) == ({"X": "b"}, [{"command": ["a"]}])
+
+
+@pytest.mark.parametrize("command", ["a`", "a`b c", "a'b", 'a"b', "`a'b`"])
+def test_a_quote_that_opens_inside_a_word_must_be_closed(command):
+    with pytest.raises(ValueError, match="is not closed"):
+        split_command(command)
