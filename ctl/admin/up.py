@@ -47,7 +47,8 @@ from knarr.ctl.local.host.proxy_settings import changed_proxy_warning
 from knarr.ctl.local.host.relocation import check_move
 from knarr.ctl.local.host.restart import find_outdated, restart_components
 from knarr.ctl.local.host.rootless import isolation
-from knarr.ctl.local.host.rootless.namespaces import as_root, print_limitations
+from knarr.ctl.local.host.rootless.limitations import print_limitations
+from knarr.ctl.local.host.rootless.namespaces import as_root
 from knarr.ctl.local.host.stored_commands import update_stored_commands
 from knarr.ctl.local.membership import kubeadm, members, registry_hosting
 from knarr.ctl.local.membership.pod_ranges import check_ranges

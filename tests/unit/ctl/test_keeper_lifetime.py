@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from knarr.ctl.testkit import keeper
+from knarr.ctl.testkit import keeper, keeper_process
 
 
 @pytest.mark.parametrize(
@@ -22,13 +22,13 @@ def test_a_cluster_outlives_its_owner_only_if_it_is_kept(tmp_path, monkeypatch, 
         (directory / keeper.STOP).touch()
 
     # The keeper would otherwise take over the streams, the signals and the working directory of this process.
-    monkeypatch.setattr(keeper, "os", Mock(spec=os))
-    monkeypatch.setattr(keeper, "signal", Mock())
-    monkeypatch.setattr(keeper, "time", SimpleNamespace(sleep=stop_while_it_sleeps))
-    monkeypatch.setattr(keeper.portable, "has_exited", lambda _: has_exited)
-    monkeypatch.setattr(keeper, "_remove_adopted", lambda *_: events.append("removed"))
+    monkeypatch.setattr(keeper_process, "os", Mock(spec=os))
+    monkeypatch.setattr(keeper_process, "signal", Mock())
+    monkeypatch.setattr(keeper_process, "time", SimpleNamespace(sleep=stop_while_it_sleeps))
+    monkeypatch.setattr(keeper_process.portable, "has_exited", lambda _: has_exited)
+    monkeypatch.setattr(keeper_process, "_remove_adopted", lambda *_: events.append("removed"))
     if is_kept:
         keeper.Keeper(directory, owner=1).keep()
-    keeper.main(directory, {"owner": 1, "adopted": str(directory), "machines": 0})
+    keeper_process.main(directory, {"owner": 1, "adopted": str(directory), "machines": 0})
     assert events == (["stopped", "removed"] if waits else ["removed"])
     assert not directory.exists()

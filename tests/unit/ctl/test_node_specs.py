@@ -18,7 +18,7 @@ from knarr.ctl.local.state.node_specs import NodeSpec, normalize, spec_of
 from knarr.ctl.local.state.resolution import check, resolve_settings
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import write_settings
-from knarr.ctl.testkit.keeper import _check_node_specs
+from knarr.ctl.testkit.keeper_process import _check_node_specs
 from knarr.ctl.testkit.options import Options
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core

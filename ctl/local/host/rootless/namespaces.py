@@ -40,17 +40,14 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from knarr.concurrency.tasks import gather
-from knarr.containers import stop_plan
 from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
 from knarr.cri_runtime.linux.namespace import loopback_up, setns
-from knarr.ctl.lib.console.details import shows_details
 from knarr.ctl.lib.defaults import UNFINISHED, USER_VARIABLE, rootless_user
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes, stop_unit, systemd
@@ -58,6 +55,7 @@ from knarr.ctl.local.host.port_forwarder import start as outside
 from knarr.ctl.local.host.processes import Process
 from knarr.ctl.local.host.rootless import cgroup, id_mapping, isolation, restrictions, sandbox
 from knarr.ctl.local.host.rootless.isolation import Need
+from knarr.ctl.local.host.rootless.teardown import destroy_namespaces, hold_mount_namespace, stop_orphaned_pods
 from knarr.ctl.local.state import unfinished
 from knarr.ctl.local.state.directory import make_private
 from knarr.ctl.local.state.errors import LocalClusterError, NotRoot, NotWritable
@@ -66,9 +64,8 @@ from knarr.ctl.local.state.location import read_location
 from knarr.ctl.local.state.lock import acquire, rootless_records
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.userns_launcher import launcher
-from knarr.linux import compat, procfs
+from knarr.linux import compat
 from knarr.linux import constants as linux
-from knarr.linux.host_access import SHIFT
 from knarr.linux.host_profiles import SECURITYFS
 from knarr.linux.mount import mount, mount_sysfs, move_mount, open_tree
 from knarr.linux.paths import Held
@@ -80,8 +77,6 @@ from knarr.storage.files import is_at
 from knarr.storage.stored_records import from_stored
 
 KEEPER_SCRIPT = Path(__file__).with_name("holder.py")
-POD_PREFIX = "pod:"
-"""The prefix of the process name that identifies a pod's supervisor."""
 NAMESPACES = (
     linux.CLONE_NEWUSER
     | linux.CLONE_NEWNET
@@ -186,7 +181,7 @@ def inside(
         rootless_records[layout.state_dir] = file
         stack.callback(rootless_records.pop, layout.state_dir, None)
         record = read_record(layout)
-        namespace = _hold_mount_namespace(record.holder, stack)
+        namespace = hold_mount_namespace(record.holder, stack)
         try:
             if _is_alone(file) and not is_needed():  # a logout has removed the sockets of a cluster that ran
                 if namespace and layout.settings.exists():
@@ -195,13 +190,13 @@ def inside(
                         f"{record.run or layout.run} is gone, as after a logout: 'ctl up' starts it again",
                         err=True,
                     )
-                _destroy_namespaces(namespace)
+                destroy_namespaces(namespace)
             fcntl.flock(file, fcntl.LOCK_SH)
             keeper_input, confirmation = os.pipe()
             with Held(keeper_input), Held(confirmation):
                 before = record
                 record = _enter(layout, before, keeper_input)
-                namespace = _hold_mount_namespace(record.holder, stack)
+                namespace = hold_mount_namespace(record.holder, stack)
                 os.ftruncate(file, os.pwrite(file, json.dumps(asdict(record)).encode(), 0))
                 if record is not before:
                     os.fsync(file)  # the record tells with which IDs the cluster's data was written
@@ -215,7 +210,7 @@ def inside(
             fcntl.flock(directory, fcntl.LOCK_EX)
             is_replaced = layout.rootless.exists() and not is_at(file, layout.rootless)  # by a command after a purge
             if _is_alone(file) and (is_replaced or not is_needed()):
-                _destroy_namespaces(namespace)
+                destroy_namespaces(namespace)
                 if is_at(file, layout.rootless):
                     _clean_up(layout, is_new or is_used is not None)
 
@@ -249,7 +244,7 @@ def _enter(layout: Layout, before: Record, keeper_input: int) -> Record:
         member = 0 if is_copy else _surviving_component(layout)
         is_fresh = not member
         if is_fresh and not is_copy:
-            _stop_orphaned_pods(layout)
+            stop_orphaned_pods(layout)
         record = _start_keeper(layout, before, member, keeper_input)
     is_new_keeper = record is not before
     if record.has_cgroup and not record.has_stop_unit:
@@ -292,25 +287,6 @@ def read_record(layout: Layout) -> Record:
 def _surviving_component(layout: Layout) -> int:
     """Return the pid of any component that is still running, or 0 if there is none."""
     return next((process.pid for file in layout.run.glob("*.pid") if (process := processes.read_pid_file(file))), 0)
-
-
-def _stop_orphaned_pods(layout: Layout) -> None:
-    """Stop pods that are left in the cluster's previous namespaces, where they have no network."""
-    pod_dirs = [*layout.run.glob("cri/pods/*"), *layout.state_dir.glob("nodes/*/run/cri/pods/*")]
-    if names := {f"{POD_PREFIX}{pod_dir.name[:11]}" for pod_dir in pod_dirs}:
-        _stop_pods(filter(None, (processes.identify(pid) for pid in procfs.pids() if _name_of(pid) in names)))
-
-
-def _stop_pods(supervisors: Iterable[Process]) -> None:
-    """Send SIGTERM to the supervisors of pods, and wait while they stop their containers."""
-    grace_s = stop_plan.TIMEOUT_S + 2 * stop_plan.MIN_GRACE_S
-    asyncio.run(gather([subprocesses.stop(process, grace_s) for process in supervisors]))
-
-
-def _name_of(pid: int) -> str:
-    with suppress(OSError):
-        return procfs.name(pid)
-    return ""
 
 
 def keeper_command(label: str, flags: int, member: int = 0) -> list[str]:
@@ -428,40 +404,6 @@ def without_keeper(layout: Layout) -> Iterator[None]:
         yield
 
 
-def _hold_mount_namespace(keeper: Process, stack: ExitStack) -> os.stat_result | None:
-    """Keep a process's mount namespace open until ``stack`` closes, so that its inode number is not reused.
-
-    Returns the namespace's stat result, or None if the process has exited.
-    """
-    with suppress(OSError):
-        held = os.open(f"/proc/{keeper.pid}/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
-        stack.callback(os.close, held)
-        if keeper.alive():  # checked afterwards, since another process may have got its pid
-            return os.fstat(held)
-    return None
-
-
-def _destroy_namespaces(namespace: os.stat_result | None) -> None:
-    """Kill all other processes in a mount namespace. Pods are stopped last, and gracefully."""
-    if namespace is None:
-        return
-    while left := list(_members_of(namespace)):  # the supervisor restarts others until it is killed
-        pods = [process for process in left if _name_of(process.pid).startswith(POD_PREFIX)]
-        others = [process for process in left if process not in pods]
-        for process in others:
-            asyncio.run(subprocesses.stop(process))
-        if not others:  # no kubelet is left to restart them
-            _stop_pods(pods)
-
-
-def _members_of(namespace: os.stat_result) -> Iterator[Process]:
-    for pid in procfs.pids():
-        with suppress(OSError):
-            process = processes.identify(pid)
-            if process and pid != os.getpid() and os.path.samestat(Path(f"/proc/{pid}/ns/mnt").stat(), namespace):
-                yield process
-
-
 def _clean_up(layout: Layout, owns_directory: bool) -> None:
     """If no cluster was created, remove the files that :func:`inside` created."""
     if not layout.settings.exists():
@@ -475,33 +417,3 @@ def _clean_up(layout: Layout, owns_directory: bool) -> None:
         for directory in (layout.logs, *([layout.state_dir] if owns_directory else [])):
             with suppress(OSError):  # it contains the user's files
                 directory.rmdir()
-
-
-def print_limitations(layout: Layout, emulates_ids: bool = True) -> None:
-    """Print the limitations of a rootless cluster, and how to lift them. Print nothing for other clusters."""
-    if not layout.rootless.exists():
-        return
-    record = read_record(layout)
-    if not shows_details():
-        users = "the users of containers are emulated" if emulates_ids else "all containers share one user ID"
-        limitations = [] if record.ranges else [users]
-        if not record.has_cgroup:
-            limitations.append("CPU limits are not enforced")
-        if limitations:
-            cli.echo(f"note: Without root, {' and '.join(limitations)}. 'ctl doctor' has the fix.", err=True)
-        return
-    lines = ["This cluster runs without root, in its own network (docs/operate/rootless.md)."]
-    lines.append(
-        f"Load balancers are published on localhost. If this host reserves a port for root, it is shifted by {SHIFT}, "
-        f"so port 80 is published as {SHIFT + 80}."
-    )
-    if not record.ranges:
-        lines.append(f"On this host, all containers and their files have one user ID. For more, {id_mapping.remedy()}.")
-    if not record.ranges and emulates_ids:
-        lines.append(
-            "knarr emulates the users of containers, which slows down file access and does not confine hostile code. "
-            "With 'ctl up --no-id-emulation', changes of users and owners fail instead."
-        )
-    if not record.has_cgroup:
-        lines.append(f"Limits are best effort: memory is monitored, CPU is not limited. For cgroups, {cgroup.REMEDY}.")
-    cli.echo("\n".join(f"note: {line}" for line in lines), err=True)

@@ -101,7 +101,7 @@ async def test_a_pull_that_waits_for_another_reports_the_same_progress(
 
     async def delay(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method == "GET" and request.path.endswith(layer):
-            await until_async(lambda: puller._locks._locks[layer][1] == 2)  # both pulls need the layer
+            await until_async(lambda: puller._fetch._locks._locks[layer][1] == 2)  # both pulls need the layer
         return await handler(request)
 
     async with faulty(tmp_path / "r", delay) as address, Session() as session:

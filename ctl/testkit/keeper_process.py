@@ -1,0 +1,214 @@
+"""The process that owns a test cluster: ``python -m knarr.ctl.testkit.keeper_process DIRECTORY ARGUMENTS``.
+
+It starts the cluster, adopts a ``Cluster`` that its owner starts, or serves only Docker's API on the socket that is its
+standard input. It removes the cluster and DIRECTORY when the file ``STOP`` appears there, after SIGTERM, or when the
+owner has exited and there is no file ``KEEP``. It runs in a session of its own, so neither Ctrl-C nor the owner's death
+interrupts the cleanup. ``keeper.py`` is the owner's side.
+
+Its standard output and error are files that were locked for it, so other processes can wait by taking the locks:
+
+| file | content | unlocked when |
+| --- | --- | --- |
+| standard output | ``READY``, or why the start failed | the start is over |
+| standard error | why the cleanup failed | this process exits |
+
+Many imports are inside functions, because a run that never uses its Docker engine must cost almost nothing.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.state.directory import create_state_dir
+from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.own_disk import is_on_overlayfs
+from knarr.ctl.testkit.keeper import CHECKED, KEEP, POLL_S, READY, STATE, STOP, WARNINGS
+from knarr.installation import portable
+
+if TYPE_CHECKING:
+    from knarr.ctl.testkit.options import Options
+
+
+def main(directory: Path, arguments: Mapping[str, Any]) -> None:
+    """Start or adopt a test cluster, and remove it on request or when the owning process exits."""
+    signals: list[int] = []
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, lambda received, _: signals.append(received))
+
+    def is_stopped() -> bool:
+        return bool(signals) or (directory / STOP).exists()
+
+    os.chdir("/")
+    status = os.fdopen(os.dup(1), "w")
+    os.dup2(2, 1)  # a child must not inherit the lock
+    with ExitStack() as stack:
+        try:
+            if "adopted" in arguments:
+                stack.callback(_remove_adopted, Path(arguments["adopted"]), arguments["machines"])
+            elif "docker_images" in arguments:
+                _serve_docker(stack, directory, Path(arguments["docker_images"]))
+            else:
+                from knarr.ctl.testkit.options import Options
+
+                _start(stack, directory, Options(**arguments["options"]), Path(arguments["images"]), is_stopped)
+            status.write(READY)
+        except (CtlError, OSError) as err:
+            status.write(str(err))
+        status.close()
+        while (not portable.has_exited(arguments["owner"]) or (directory / KEEP).exists()) and not is_stopped():
+            time.sleep(POLL_S)
+    shutil.rmtree(directory)
+
+
+def _avoid_overlayfs(stack: ExitStack, state_dir: Path) -> None:
+    """If the state directory would be on overlayfs and this process may mount, keep it in memory instead."""
+    if not is_on_overlayfs(state_dir):
+        return
+    from knarr.linux.mount import mount
+    from knarr.linux.unmounting import unmount
+
+    create_state_dir(state_dir)
+    with suppress(PermissionError):  # containers then use ptrace, which needs no mounts
+        mount("knarr-test", str(state_dir), "tmpfs", 0, f"mode={state_dir.stat().st_mode & 0o777:o}")
+        stack.callback(unmount, state_dir)
+
+
+def _serve_docker(stack: ExitStack, directory: Path, images: Path) -> None:
+    """Serve Docker's API on standard input, until ``stack`` is closed."""
+    from knarr.ctl.testkit.on_demand import OnDemandEngine
+
+    def warn(text: str) -> None:
+        with (directory / WARNINGS).open("a") as file:
+            print(text, file=file)
+
+    _avoid_overlayfs(stack, directory / STATE)
+    stack.callback(OnDemandEngine(socket.socket(fileno=0), Layout(directory / STATE), images, warn).close)
+
+
+def _start(stack: ExitStack, directory: Path, options: Options, images: Path, is_stopped: Callable[[], bool]) -> None:
+    """Start a cluster, which is removed when ``stack`` is closed. Raises CtlError, OSError."""
+    from knarr.ctl.testkit.control_plane import control_plane
+    from knarr.ctl.testkit.rest import RestClient
+    from knarr.ctl.testkit.snapshots.metadata import read_metadata
+    from knarr.ctl.testkit.snapshots.readiness import wait_for
+    from knarr.ctl.testkit.snapshots.verify import verify_snapshot
+
+    layout = Layout(directory / STATE)
+    warnings: list[str] = []
+    options = _check_node_specs(options)
+    if options.snapshot:
+        verify_snapshot(Path(options.snapshot), read_metadata(Path(options.snapshot)), images)
+    (directory / CHECKED).touch()
+    if options.containers:
+        _avoid_overlayfs(stack, layout.state_dir)
+        stack.enter_context(_with_containers(layout, options, images, warnings.append))
+    else:
+        stack.enter_context(control_plane(layout, options, is_stopped, warnings.append))
+    if options.snapshot:
+        wait_for(RestClient(layout), read_metadata(Path(options.snapshot)).ready, is_stopped)
+    (directory / WARNINGS).write_text("\n".join(warnings))
+
+
+def _remove_adopted(state_dir: Path, machines: int) -> None:
+    if not state_dir.exists():  # its owner has closed it
+        return
+    from knarr.ctl.lab.cluster import Cluster
+
+    Cluster(state_dir=state_dir, machines=machines).close()
+    shutil.rmtree(state_dir, ignore_errors=True)
+
+
+def _check_node_specs(options: Options) -> Options:
+    """Validate and normalize the node specs. This runs here because the test process must not import ``control``."""
+    from knarr.ctl.local.state.node_specs import check_numbers, normalize, spec_of
+
+    try:
+        specs = [normalize(text) for text in options.node_specs]
+        check_numbers(specs, options.nodes)
+        for spec in (spec_of(specs, number) for number in range(1, options.nodes + 1)):
+            if spec.name or spec.mounts or spec.ports or spec.pods_max:
+                raise ValueError("a test cluster takes only cpu, memory, label and taint")
+    except ValueError as err:
+        raise CtlError(f"invalid node spec: {err}") from err
+    return replace(options, node_specs=specs)
+
+
+@contextmanager
+def _with_containers(layout: Layout, options: Options, images: Path, warn: Callable[[str], None]) -> Iterator[None]:
+    from knarr.ctl.lab.cluster import Cluster
+    from knarr.ctl.local.state.nodes import nodes
+    from knarr.ctl.local.state.resolution import node_name_of
+    from knarr.ctl.local.state.settings import Settings
+    from knarr.ctl.local.state.settings_file import read_settings
+    from knarr.ctl.testkit.images import USER_IMAGES, add_snapshot_images, add_user_images
+    from knarr.ctl.testkit.snapshots.metadata import read_metadata
+    from knarr.linux.privileges import NO_CONTAINERS
+
+    create_state_dir(layout.state_dir)
+    layout.lock.touch()  # marks the directory as knarr's
+    layout.logs.mkdir(mode=0o700)
+    cluster = Cluster(
+        options.nodes,
+        rest=True,
+        state_dir=layout.state_dir,
+        restart=True,
+        node_specs=options.node_specs,
+        kubernetes=options.kubernetes_dir,
+    )
+    settings = Settings(node_name_of(os.uname().nodename), "", nodes=options.nodes)
+    try:
+        if options.snapshot:
+            for warning in _restore(layout, options):
+                warn(warning)
+            settings = read_settings(layout)
+        targets = [node.files(layout).state_dir for node in nodes(settings)]
+        layout.state_dir.with_name(USER_IMAGES).write_text(json.dumps(add_user_images(images, targets, warn)))
+        if options.snapshot:
+            directory = Path(options.snapshot)
+            add_snapshot_images(directory, read_metadata(directory).user_images, targets, warn)
+    except BaseException:
+        if layout.settings.exists():  # without root, only 'ctl down' can remove the files of containers' users
+            cluster.close()
+        raise
+    with cluster:
+        if not read_settings(layout).has_node:
+            raise CtlError(NO_CONTAINERS)
+        yield
+
+
+def _restore(layout: Layout, options: Options) -> list[str]:
+    """Create a stopped cluster from the snapshot, with address ranges that are free on this host. Returns warnings."""
+    from knarr.ctl.local.backup import volume_archives
+    from knarr.ctl.local.state.resolution import check, resolve_settings
+    from knarr.ctl.local.state.settings import Settings
+    from knarr.ctl.local.state.settings_file import write_settings
+    from knarr.ctl.testkit.snapshots.metadata import read_metadata
+    from knarr.ctl.testkit.snapshots.restore import restore_objects
+
+    def choose(original: Settings) -> Settings:
+        fresh = resolve_settings(layout)
+        return check(replace(original, nodes=options.nodes, node_ip=fresh.node_ip, network=fresh.network))
+
+    directory = Path(options.snapshot)
+    settings, archives = restore_objects(directory, read_metadata(directory), layout, choose)
+    write_settings(layout, settings)
+    return volume_archives.transfer(volume_archives.UNPACK, layout, archives)
+
+
+if __name__ == "__main__":
+    try:
+        main(Path(sys.argv[1]), json.loads(sys.argv[2]))
+    except CtlError as error:
+        sys.exit(str(error))
