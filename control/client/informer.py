@@ -29,11 +29,11 @@ BACKOFF = Backoff(0.1, 5.0)
 """The delays before a failed list or watch request is retried."""
 
 _refusals: dict[object, str] = {}
-"""For each running informer that has never synced, the message with which the API server last refused it, if any."""
+"""The API server's last error message for each running informer that it has refused before the first sync."""
 
 
 def current_refusal() -> str:
-    """Return why the API server refuses the first list of an informer of this process, or an empty string."""
+    """Return the error with which the API server refuses an informer's first list request, or "" if there is none."""
     return next(filter(None, _refusals.values()), "")
 
 

@@ -239,7 +239,7 @@ class EmulatedCgroups:
 
 
 def _write_files(directory: Path, contents: dict[str, str]) -> None:
-    """Write files in place, because a container has mounted them. A reader never finds one empty."""
+    """Overwrite files in place, because a container has mounted them. A reader never sees an empty file."""
     for name, text in contents.items():
         data = f"{text}\n".encode()
         with Held(os.open(directory / name, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC)) as fd:

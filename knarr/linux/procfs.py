@@ -114,7 +114,7 @@ class Stat:
         self.terminal = int(fields[7])
         self.has_exited = self.state in "ZX"
         self.exited_before_exec = int(fields[9]) & _EXITING_FORK == _EXITING_FORK
-        """Whether the process is exiting, or has exited, without having executed a program. gVisor never says so."""
+        """Whether the process is exiting, or has exited, without having executed a program. Always false in gVisor."""
         self.cpu_ticks = int(fields[14]) + int(fields[15])
         self.reaped_cpu_ticks = int(fields[16]) + int(fields[17])
         self.started_ticks = int(fields[22])
@@ -199,7 +199,7 @@ def parse_mounts(mountinfo: str) -> list[Mount]:
 
 
 def mount_id(fd: int) -> int:
-    """The ID of the mount that an open file is on. gVisor shows none, so there it is that of the file system."""
+    """The ID of the mount that an open file is on. gVisor has no mount IDs, so the file system's ID is used there."""
     return int(status("self", f"fdinfo/{fd}").get("mnt_id") or os.fstat(fd).st_dev)
 
 

@@ -16,7 +16,7 @@ class HealthService(health.aio.HealthServicer):  # type: ignore[misc]
     """Reports the status that the component has set, unless one of its main loops has stalled."""
 
     refusal: Callable[[], str] = str
-    """A callback that returns why the API server refuses a request that the component needs for its start, if so."""
+    """A callback that returns the error with which the API server refuses the starting component, if any."""
 
     async def Check(self, request: health_pb2.HealthCheckRequest, context: Any) -> Any:
         """Respond with the status. If a loop has stalled, the trailing metadata says which one.

@@ -26,9 +26,9 @@ CHECK_TIMEOUT_S = 10.0
 """The timeout of a health check. A slow host needs seconds for a TLS connection."""
 
 REFUSAL_POLL_S, REFUSALS_MAX = 2.0, 10
-"""How often to ask a starting component whether the API server refuses it, and how many times in a row it may say so.
+"""How often to check if the API server refuses a starting component, and how many refusals in a row to allow.
 
-A refusal may pass by itself, for example while the API server loads its roles.
+A refusal can be temporary, for example while the API server loads its roles.
 """
 
 FAST_RECONNECT = [("grpc.max_reconnect_backoff_ms", 200)]

@@ -50,7 +50,7 @@ class SpelledPath(str):
 
 
 class Item(dict[str, Any]):
-    """A list item in its long form that remembers how it was written, because Compose merges some lists by that."""
+    """A list item in its long form that remembers its original spelling, which Compose uses to merge some lists."""
 
     written: object
 
