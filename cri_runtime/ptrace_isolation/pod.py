@@ -91,6 +91,8 @@ class TracedSupervisor(Supervisor):
             return
         mounts = union.mounts.values()
         readable = [host for mount in mounts for host in (mount.upper, *mount.lowers) if host]
+        if oom_file := spec["cgroup"]["oom_file"]:  # the runtime replaces this file, so the rule is for its directory
+            readable.append(os.fsencode(os.path.dirname(oom_file)))
         own = os.path.dirname(spec["upper"]), os.path.dirname(spec["log_path"]), self._state, self.netns
         node = spec["emulation"]["peers"], _table_of(spec)
         fence.restrict(

@@ -129,6 +129,13 @@ def test_a_program_finds_its_limits_where_it_finds_them_with_namespaces(host, ov
     assert seen.startswith(f"/\n{256 << 20}\n50000")
 
 
+def test_a_container_above_its_memory_limit_is_reported_as_killed_for_that(host):
+    greedy = ("python3", "-c", "import time; data = b'x' * 100_000_000; time.sleep(200)")
+    result = host.run("ctl", *RUN, "--name=greedy", "--memory=48m", "box", *greedy, check=False)
+    assert result.returncode == 137
+    assert host.ctl("container", "inspect", "--format={{.State.OOMKilled}}", "greedy") == "true\n"
+
+
 def test_a_mount_fails_with_an_error_that_names_the_isolation(host):
     result = host.run("ctl", *RUN, "--rm", "--privileged", "box", "mount", "-t", "tmpfs", "new", "/tmp", check=False)
     assert result.returncode and "isolates containers with ptrace" in result.stderr
