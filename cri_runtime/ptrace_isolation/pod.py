@@ -1,4 +1,4 @@
-"""A pod's supervisor and its containers, on a node without namespaces. ``../shim`` has everything that is the same."""
+"""A pod's supervisor and its containers, on a node without namespaces. The common code is in ``../shim``."""
 
 import errno
 import os
@@ -37,7 +37,11 @@ _SITE_TRIES = 100
 
 
 class TracedSupervisor(Supervisor):
-    """Holds a port of the host in place of a network namespace, and plain directories in place of mounts."""
+    """The supervisor of a pod without namespaces.
+
+    It reserves a port of the host instead of creating a network namespace, and uses plain directories instead of
+    mounts.
+    """
 
     netns = hostname = ""
     is_fenced = False
@@ -86,7 +90,7 @@ class TracedSupervisor(Supervisor):
         return container
 
     def fence_in(self, spec: "Spec", union: Union) -> None:
-        """Restrict the pod to the files of its first container. Raises OSError."""
+        """Use Landlock to restrict the pod to the files of its first container. Raises OSError."""
         if self.is_fenced:
             return
         mounts = union.mounts.values()
@@ -167,7 +171,7 @@ class _TracedContainer(Container):
         self.pid, self.pidfd = process.pid, process.pidfd
 
     def _close_watchdog(self) -> None:
-        """End the tracer, which takes the place of the watchdog."""
+        """Stop the tracer. Without namespaces, the tracer also serves as the container's watchdog."""
         if self._tracer:
             self._tracer.socket.close()
 
