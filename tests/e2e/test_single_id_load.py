@@ -8,6 +8,8 @@ entering a container that has a limit, and keeps exceeding that limit.
 import json
 import os
 import re
+import signal
+import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -150,3 +152,14 @@ def test_generated_docker_commands(isolation: str) -> None:
         succeeded = sum(result.returncode == 0 for result in results)
         print(f"{succeeded} of {len(results)} commands have succeeded.")
         assert succeeded > len(results) / 3, "only some of the generated commands are meant to fail"
+
+
+@pytest.mark.parametrize("module", ["knarr.cri_runtime", "knarr.cri_runtime.engine"])
+def test_a_component_that_was_killed_is_noticed(module: str) -> None:
+    with pytest.raises(AssertionError, match=r"SIGKILL|signal 9"), single_id("namespaces") as host:
+        assert host.restarted_components() == []
+        host.ctl("container", "ps")
+        processes = subprocess.check_output(["ps", "-ww", "-o", "pid=,args=", "-u", str(USER)], text=True)
+        (pid,) = re.findall(rf"(?m)^ *(\d+) .* -m {re.escape(module)} .*{re.escape(str(host.home))}/", processes)
+        os.kill(int(pid), signal.SIGKILL)
+        until(lambda: host.run("ctl", "container", "ps", check=False).returncode == 0, "the engine to respond again")
