@@ -56,6 +56,8 @@ POD_DIFFERENCES = (
     "The conditions of a deleted pod have the reason `PodFailed` or `PodCompleted`.",
     "The downward API does not add the annotations `kubernetes.io/config.seen` and `kubernetes.io/config.source`.",
     "Container statuses lack `allocatedResourcesStatus`.",
+    "If an optional ConfigMap or Secret is created while a pod is waiting, knarr fills its volume before a container "
+    "starts. In Kubernetes, the volume may still be empty then.",
 )
 """How knarr's kubelet differs from Kubernetes'. `tests/support/pod_twin/outcome.py` ignores these differences."""
 
@@ -224,10 +226,6 @@ def _pods() -> Iterator[str]:
     yield "\n".join(f"- {text}" for text in OMITTED_PODS)
     yield "The comparison ignores these deliberate differences:"
     yield "\n".join(f"- {text}" for text in POD_DIFFERENCES)
-    yield paragraph("""
-        The comparison does report one deliberate difference. If an optional ConfigMap is created while a pod is
-        waiting, knarr fills its volume before a container starts. In Kubernetes, the volume may still be empty then.
-    """)
 
 
 def _leniencies() -> Iterator[str]:
