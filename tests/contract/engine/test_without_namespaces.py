@@ -31,6 +31,7 @@ DIFFERENCES = {
     "test_a_bind_volume_is_removed_without_its_files[ro": "the volume needs a mount",
     "test_a_mount_that_fails_is_reported_without_its_options": "the volume needs a mount",
     "test_the_gateway_is_the_hosts_address": "it reads the routing table",
+    "test_a_project_starts_works_and_stops[ctl-edits": "it reads the routing table",
     "test_mounts_below_a_read_only_bind_mount": "a bind mount cannot hide its submounts",
     "test_32_bit_programs_run_and_are_filtered": "32-bit programs do not run",
     "test_a_privileged_container_keeps_a_profile_that_the_user_has_provided": "every container has the tracer's filter",
