@@ -124,7 +124,9 @@ class Threads:
         return thread
 
     def inherit(self, tid: int, default: Thread) -> Thread:
-        """Return an untraced thread. A new one inherits from its nearest known ancestor, or else from ``default``.
+        """Return the thread ``tid``, and register it if it is unknown because ptrace has not reported its creation.
+
+        Such a thread inherits the credentials of its nearest known ancestor, or those of ``default`` if there is none.
 
         Raises OSError.
         """

@@ -3,10 +3,11 @@
 Each container has its own mount namespace. The root mount is an overlay whose upper directory contains the container's
 ID in its path. A process belongs to the container if its root directory is on one of that namespace's mounts.
 
-A process can change its namespace between any two reads of /proc, so what one process shows proves nothing about
-another. A namespace is therefore only a hint of where to look, and each process is checked by itself.
+Processes are first grouped by mount namespace. A process can change its namespace while /proc is being read, so the
+groups are only candidates, and the root directory of each process is checked separately.
 
-On a node without namespaces, a process belongs to the container whose tracer traces it.
+On a node without namespaces, each container has a tracer process, and consists of the processes that it traces with
+ptrace(2).
 """
 
 import os

@@ -63,9 +63,9 @@ def _names_owners() -> bool:
 
 
 def _owner_of(protocol: int, first: Endpoint, second: Endpoint) -> int | None:
-    """Return the user that has a socket open, if the kernel finds one.
+    """Return the user ID that owns the socket with these two endpoints, or None if the kernel finds no such socket.
 
-    The socket's own address is ``first`` for TCP, but ``second`` for UDP.
+    For TCP, ``first`` is the socket's local address and ``second`` is its peer's. For UDP, the order is reversed.
     """
     ports = first[1].to_bytes(2), second[1].to_bytes(2)
     ips = socket.inet_aton(first[0]), socket.inet_aton(second[0])

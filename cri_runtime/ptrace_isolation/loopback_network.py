@@ -1,7 +1,8 @@
 """The pod network, or a user-defined network, of a node without namespaces. See also ``addresses.py``.
 
-Such a network consists only of the files that the tracers read. An address is allocated before anything else is
-written and is released last, so after a crash :meth:`LoopbackNetwork.reconcile` finds everything by its allocation.
+Such a network has no devices. It consists only of files, which are read by the processes that trace the containers.
+A pod's address is allocated before its files are written, and is released after they are removed. So after a crash,
+:meth:`LoopbackNetwork.reconcile` can find all leftover files by going through the allocated addresses.
 """
 
 import fcntl

@@ -1,8 +1,9 @@
 """Memory in a traced process for the arguments of its rewritten system calls.
 
-The arguments cannot go on the stack, because a Go program's stack may have only a few bytes to spare. So the loader
-maps a region into each process. Its threads and its children after vfork(2) share the region, so each call gets a slot
-that no other call of the container uses. The kernel allocates only the pages that are used.
+The arguments cannot go on the stack, because a Go program's stack may have only a few bytes to spare. So ``loader.py``
+maps a region of memory into each process. A process shares this region with its threads, and with its children after
+vfork(2). Each call therefore gets a slot in the region that no other call in the container uses. The kernel allocates
+only the pages that are used.
 """
 
 import errno

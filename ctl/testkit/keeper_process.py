@@ -1,9 +1,15 @@
-"""The process that owns a test cluster: ``python -m knarr.ctl.testkit.keeper_process DIRECTORY ARGUMENTS``.
+"""The keeper process of a test cluster: ``python -m knarr.ctl.testkit.keeper_process DIRECTORY ARGUMENTS``.
 
-It starts the cluster, adopts a ``Cluster`` that its owner starts, or serves only Docker's API on the socket that is its
-standard input. It removes the cluster and DIRECTORY when the file ``STOP`` appears there, after SIGTERM, or when the
-owner has exited and there is no file ``KEEP``. It runs in a session of its own, so neither Ctrl-C nor the owner's death
-interrupts the cleanup. ``keeper.py`` is the owner's side.
+The keeper cleans up after another process, its *owner*, which controls the keeper through ``keeper.py``. Depending on
+ARGUMENTS, the keeper does one of three things:
+
+- It starts the cluster.
+- It only takes over the cleanup of a ``Cluster`` that the owner starts.
+- It serves only Docker's API, on the socket that is its standard input.
+
+The keeper removes the cluster and DIRECTORY when the file ``STOP`` appears there, after SIGTERM, or when the owner has
+exited and there is no file ``KEEP``. It runs in a session of its own, so neither Ctrl-C nor the owner's death
+interrupts the cleanup.
 
 Its standard output and error are files that were locked for it, so other processes can wait by taking the locks:
 

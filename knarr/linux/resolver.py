@@ -87,7 +87,10 @@ def is_local(server: str) -> bool:
 
 
 def _is_unreachable(server: str) -> bool:
-    """Return whether a pod cannot reach a name server. A tracer passes on the queries for most loopback addresses."""
+    """Return whether a name server is local to the node, so that a pod cannot reach it.
+
+    On a node that isolates pods with ptrace, a pod can reach the node's 127.x.x.x addresses, except 127.0.0.1.
+    """
     return is_local(server) and not (PRIVILEGES.uses_ptrace and server.startswith("127.") and server != "127.0.0.1")
 
 

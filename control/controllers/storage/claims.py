@@ -239,7 +239,10 @@ class ClaimController(Controller):
 
 
 def set_unused(claim: core.PersistentVolumeClaim, pods: Iterable[core.Pod]) -> None:
-    """Set the claim's Unused condition. ``pods`` refer to the claim, and count even if they are not scheduled yet."""
+    """Set the claim's Unused condition.
+
+    ``pods`` are the pods that refer to the claim. Even a pod that is not scheduled yet counts as using the claim.
+    """
     conditions = claim.status.conditions
     if any(not meta.pod_is_finished(pod) and not claims.ownership_error(pod, claim) for pod in pods):
         meta.set_condition(conditions, "Unused", "False", "PodUsingPVC", "A pod is currently referencing this PVC")

@@ -50,7 +50,7 @@ class LoopbackBridges(Bridges):
         self._directory = self._table.with_name("user-defined")
 
     def check(self, endpoint: Endpoint) -> None:
-        """Raise Unsupported for the settings of a network device."""
+        """Raise Unsupported if the endpoint has a setting that needs a network device, such as a MAC address."""
         features = {
             "a MAC address": endpoint["MacAddress"],
             "a link-local address": endpoint["IPAMConfig"] and endpoint["IPAMConfig"]["LinkLocalIPs"],
@@ -68,7 +68,7 @@ class LoopbackBridges(Bridges):
         return (self._directory / network.bridge).exists()
 
     def place(self, network: Network, others: Iterable[Network], outside: Iterable[Prefix]) -> None:
-        """Allocate a network's subnet, unless the network needs namespaces. Raises EngineError."""
+        """Allocate a network's subnet. Raises EngineError, for example if the network's options need namespaces."""
         features = {
             "a network with IPv6": 6 in (*network.automatic, *(subnet.version for subnet in network.subnets)),
             f"{ICC}=false": not network.kernel.has_icc,
@@ -160,7 +160,7 @@ class _RoutedUpstream(dns.ContainerUpstream):
         return on_host or (server, PORT)
 
     def open_socket(self, family: int, kind: int) -> socket.socket:
-        """Return a socket for the server that has just been located."""
+        """Return a socket for querying the DNS server that was last passed to :meth:`locate`."""
         sock = super().open_socket(family, kind)
         if self._is_container and kind == socket.SOCK_DGRAM:
             sock.setsockopt(socket.IPPROTO_IP, accounts.IP_OPTIONS, self._router.password)

@@ -156,7 +156,10 @@ class Reservations:
         return any(self._held.values())
 
     def lowest_port(self) -> int:
-        """Return the lowest host port that can be published without being shifted by 20000. Raises OSError."""
+        """Return the lowest host port that can be published as requested. Raises OSError.
+
+        Lower ports need root, so 20000 is added to them. For example, port 80 is published as 20080.
+        """
         return host_access.lowest_host_port()
 
     def choose(self, owner: str, requests: list[tuple[Port, range]], lowest: int = 0) -> list[Port]:

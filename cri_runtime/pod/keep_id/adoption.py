@@ -1,7 +1,8 @@
 """Assigns owners to the files in volumes and writable layers that were written on a node with a single user ID.
 
-The files' records give the owners, or else ``id_emulation/lost_owners.py`` chooses them. ``volume_owners.py``
-applies them in a way that survives a crash. The functions block, and may raise OSError.
+Each file gets the owner that was stored for it (see ``knarr/linux/owner_records.py``). If no owner was stored,
+``id_emulation/lost_owners.py`` chooses one. ``volume_owners.py`` then changes the owners on disk in a way that survives
+a crash. The functions block, and may raise OSError.
 """
 
 import os

@@ -42,7 +42,10 @@ def ensure_runtime(layout: Layout) -> str:
 
 
 def start_runtime(layout: Layout) -> None:
-    """Start the runtime. The caller must be in ``inside``, and must hold the lock. Raises LocalClusterError."""
+    """Start the runtime. Raises LocalClusterError.
+
+    The caller must have entered the cluster with :func:`inside`, and locked it with :func:`exclusive`.
+    """
     settings = resolve_settings(layout)
     cluster = LocalCluster(layout, settings)
     runtime = _runtime(cluster)

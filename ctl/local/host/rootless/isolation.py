@@ -111,7 +111,7 @@ def may_choose_ptrace() -> bool:
 
 
 def alternative() -> str:
-    """Return the message that explains what works on a host that denies namespaces, and how to use it."""
+    """Return a message that lists the features that work without namespaces, and any setting that they need."""
     if may_choose_ptrace() and os.environ.get(SETTING) != NAMESPACES:
         return f"Pods need namespaces, but {WITHOUT_PODS} work without them."
     return (
