@@ -391,6 +391,11 @@ def test_what_needs_namespaces_names_the_isolation(node: Node) -> None:
             attempt()
 
 
+def test_port_zero_cannot_be_published(node: Node) -> None:
+    with pytest.raises(docker.errors.APIError, match="from 1 to 65535"):
+        node.client.containers.run("box", "true", ports={"0/tcp": 7001})
+
+
 @pytest.mark.long
 @pytest.mark.needs("redis-server")
 def test_redis_in_protected_mode_trusts_only_its_own_container(node: Node) -> None:

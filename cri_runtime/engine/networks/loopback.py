@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 from knarr.concurrency.tasks import TaskSet, in_thread
-from knarr.cri_runtime.engine.errors import Unsupported
+from knarr.cri_runtime.engine.errors import BadRequest, Unsupported
 from knarr.cri_runtime.engine.model.docker_types import Endpoint
 from knarr.cri_runtime.engine.model.record import Port
 from knarr.cri_runtime.engine.networks import dns, endpoints, ports
@@ -208,6 +208,8 @@ class RelayedPorts(ports.Reservations):
 
     def _reserve(self, owner: str, port: Port) -> tuple[Port, ExitStack]:
         _refuse({"an SCTP port": port.protocol == "sctp"})
+        if not port.container_port:  # with namespaces, the runtime refuses it
+            raise BadRequest("a container's port 0 cannot be published: use a port from 1 to 65535")
         return super()._reserve(owner, port)
 
     def _open_ipv4(self, owner: str, port: Port, sockets: ExitStack) -> int:
