@@ -29,7 +29,7 @@ def workdir() -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def kubectl_path() -> str:
-    path = os.environ.get("KUBECTL") or shutil.which("kubectl")
+    path = os.environ.get("KUBECTL") or shutil.which("kubectl", path=Path(sys.executable).parent)
     if not path:
         pytest.skip("kubectl is not installed: set KUBECTL to its path")
     return path
