@@ -59,14 +59,19 @@ HEADLINES = (
         "Time to run a container (`docker run --rm IMAGE true`)",
     ),
     Headline(
-        "Time for the first two-stage `docker build` of 20,000 files",
-        "sizes",
+        "Time for the first two-stage `docker build` of 20,000 files, without root or subordinate IDs",
+        "rootless",
         "Time for the first two-stage build of 20,000 files",
     ),
     Headline(
         "Time to repeat that build after editing one file",
-        "sizes",
+        "rootless",
         "Time to repeat the two-stage build of 20,000 files after editing one",
+    ),
+    Headline(
+        "Time for ten Testcontainers tests that share two containers",
+        "suite",
+        "Time for ten tests that share two containers",
     ),
     Headline(
         "GET requests per second through an Ingress",

@@ -94,7 +94,7 @@ def test_the_readme_shows_the_figures_of_the_page() -> None:
 
 def test_the_readme_shows_the_first_build_and_the_rebuild_of_the_large_project() -> None:
     rows = [Row(step.label, "s", [2], [3], "dockerd", False) for step in section_sizes.STEPS]
-    text = page.with_section("", Section(section_sizes.NAME, "Sizes", rows), "--rounds 1", "2 cores.", ["sizes"])
+    text = page.with_section("", Section("rootless", "One ID", rows), "--rounds 1", "2 cores.", ["rootless"])
     assert page.with_headlines(README, text).count("| 2.0 s | dockerd: 3.0 s | 1.5 |") == 2
 
 
