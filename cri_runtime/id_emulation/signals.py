@@ -35,31 +35,41 @@ class Signals:
         self._waiting_calls = calls.HANDLERS if calls_can_wait else {}
         self._masks: dict[int, int] = {}
         """The original signal mask of each thread whose signals the tracer has temporarily blocked, by thread ID."""
+        self._released: set[int] = set()
+        """The threads that have got their masks back, and have not yet received a signal or repeated their call."""
         self._waits: dict[int, tuple[list[int], float]] = {}
         """The arguments and the deadline of the last epoll_wait(2) that was restarted for each thread."""
 
     def forget(self, tid: int) -> None:
         """Drop the state of a thread that has exited."""
         self._masks.pop(tid, None)
+        self._released.discard(tid)
         self._waits.pop(tid, None)
 
     def is_holding(self, tid: int) -> bool:
-        """Return whether the tracer has temporarily blocked a thread's signals.
+        """Return whether a thread's signal is being held back.
 
         Such a thread must be resumed with PTRACE_SYSEMU, and then be passed to :meth:`release`.
         """
-        return tid in self._masks
+        return tid in self._masks or tid in self._released
 
     def release(self, tid: int) -> None:
         """Unblock the signals that were held back for a thread, just before the thread repeats its interrupted call."""
         ptrace.Registers(tid).rewind()
-        ptrace.swap_signal_mask(tid, self._masks.pop(tid))
+        if tid in self._masks:
+            ptrace.swap_signal_mask(tid, self._masks.pop(tid))
+            self._released.add(tid)
+        else:  # another thread has taken the signal
+            self._released.discard(tid)
 
     def deliver(self, thread: Thread, number: int) -> int:
         """Prepare a thread that has stopped at a signal. Return the signal to pass on, or 0 to drop it."""
         tid = thread.tid
         if number == signal.SIGSTOP and thread.identity.inner_pid == 1 and ptrace.sender(tid):
             number = 0
+        if tid in self._released:  # on aarch64, its registers look as if the call had been interrupted again
+            self._released.remove(tid)
+            return number
         registers = ptrace.Registers(tid)
         if not registers.is_64_bit or tid in self._masks:
             return number

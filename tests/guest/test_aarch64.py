@@ -70,6 +70,16 @@ def test_a_build_records_owners_while_signals_arrive(shell: Shell) -> None:
     assert "failures: []" in output and "owners 5:6 7:8 5:6 7:8 0:0" in output
 
 
+def test_modes_and_set_user_id_programs_apply_to_a_containers_users(shell: Shell) -> None:
+    script = """
+        cp "$(command -v stat)" /stat; python3 -c 'import os; os.chmod("/stat", 0o4755); os.mkdir("/secret", 0o700)'
+        mkdir /secret/inner
+        setpriv --reuid 7 --regid 8 --groups 9 sh -c 'mkdir /new; stat /secret/inner; /stat -c found=%u /secret/inner'
+        setpriv --reuid 7 --regid 8 --groups 9 python3 -c 'import os; print("ids", os.getresuid(), os.getgroups())'"""
+    output = as_user(shell, f"ctl container run --rm --pull=never tools sh -c {shlex.quote(script)} 2>&1")
+    assert output.count("Permission denied") == 2 and "found=0" in output and "ids (7, 7, 7) [9]" in output
+
+
 def test_down_leaves_no_process(shell: Shell) -> None:
     shell.types(f"pgrep --uid {USER} --full app.py")
     as_user(shell, "ctl down")
