@@ -1,9 +1,11 @@
-"""Build steps that create files or set their owners, on knarr with a single user ID and on dockerd."""
+"""Build steps that use many files, on knarr with a single user ID and on dockerd."""
 
+import json
 import os
 import random
 import shutil
 import subprocess
+import tarfile
 import time
 import zipfile
 from contextlib import ExitStack
@@ -22,6 +24,17 @@ from versions.interpreters import Missing, bootstrap
 NAME = "owners"
 PACKAGES = ("git", "openssh-client", "redis-server")
 """Git has many files, and the scripts of the other two packages create accounts and give files to them."""
+TOOLS = ("gcc", "libc6-dev", "make", "git", "npm")
+C_FILES = 200
+C_SOURCE = """\
+#include <math.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+int print{0}(const char *text) {{ return printf("%f", sqrt(strlen(text) + atoi(text) + {0})); }}
+"""
+MAKEFILE = "all.so: $(patsubst %.c,%.o,$(wildcard *.c))\n\tgcc -shared -o $@ $^\n"
 WHEEL = "dependencies-1-py3-none-any.whl"
 WHEEL_METADATA = {
     "METADATA": "Metadata-Version: 2.1\nName: dependencies\nVersion: 1\n",
@@ -33,12 +46,21 @@ FROM debian:bench
 ENV DEBIAN_FRONTEND=noninteractive
 COPY {WHEEL} /
 COPY packages /app
+COPY c /c
+COPY node /node
+RUN cd /node && npm install --offline --package-lock-only && rm -r ~/.npm
+RUN cd /app && git init -q --separate-git-dir=/git && git add . && git -c user.name=a -c user.email=a@a commit -qm all
 """
 STEPS = {
     f"Time to build a step that installs {FILES:,} files with `pip install`, and sets no owner": (
         f"pip install --no-index --break-system-packages /{WHEEL}"
     ),
-    "Time to build a step that installs Debian packages with `dpkg -i`": "dpkg -i /debs/*.deb",
+    f"Time to build a step that installs {FILES:,} files with `npm ci`": "cd /node && npm ci --offline --no-audit",
+    "Time to build a step that installs Debian packages with `apt-get install`": "apt-get install -y /debs/*.deb",
+    f"Time to build a step that compiles {C_FILES} small C files": "make -s -j2 -C /c CC=gcc CFLAGS='-O2 -fPIC'",
+    f"Time to build a step that runs `git status` ten times on {FILES:,} files": (
+        "for run in $(seq 10); do git -C /app status; done"
+    ),
     f"Time to build a step that runs `chown -R` on {FILES:,} files of an earlier layer": "chown -R 1000:1000 /app",
 }
 """The command of each step, by the label of its row."""
@@ -72,15 +94,15 @@ def _describe_method(root: Path) -> str:
         "knarr runs with its default settings as a user without subordinate IDs, so it has to emulate the owners of "
         "files. dockerd runs as root with the overlay2 storage driver. Each figure is the time of a `docker build` "
         "with one RUN step on a Debian 12 image that the engine has already unpacked, and includes writing the new "
-        f"layer. pip installs a local wheel of generated text files. dpkg installs {count} local packages, "
-        f"which are {', '.join(PACKAGES)} and their dependencies. The client is `docker` "
+        f"layer. pip and npm each install one local package of generated text files. apt-get installs {count} local "
+        f"packages, which are {', '.join(PACKAGES)} and their dependencies. The client is `docker` "
         f"{version('docker', '--version')} with buildx {version('docker', 'buildx', 'version')}. The engines take "
         "turns at going first, and pending writes are flushed to disk before each measurement."
     )
 
 
 def _debian_root() -> Path:
-    """Return a Debian root that has pip, and the files of PACKAGES in /debs. It is built once in ``.cache``.
+    """Return a Debian root that has pip, TOOLS, and the files of PACKAGES in /debs. It is built once in ``.cache``.
 
     Raises Skip.
     """
@@ -92,15 +114,23 @@ def _debian_root() -> Path:
             except Missing as error:
                 raise Skip(str(error)) from error
         if not (root / "debs").exists():
-            _download_packages(root)
+            _download(root, PACKAGES, "debs")
+        if not (root / "usr/bin/npm").is_symlink():
+            # They are only unpacked, so that apt-get still has to install Git.
+            for package in _download(root, TOOLS, "tools").glob("*.deb"):
+                unpack = 'dpkg-deb --fsys-tarfile "$0" | tar -x --keep-directory-symlink -C "$1"'
+                subprocess.run(["sh", "-c", unpack, package, root], check=True)
+            shutil.rmtree(root / "tools")
     return root
 
 
-def _download_packages(root: Path) -> None:
-    """Download PACKAGES, and those of their dependencies that ``root`` lacks, to its /debs. Raises Skip."""
+def _download(root: Path, packages: tuple[str, ...], name: str) -> Path:
+    """Download packages, and the dependencies that ``root`` lacks, to a new directory in it. Raises Skip."""
+    for directory in ("var/lib/apt/lists/partial", "var/cache/apt/archives/partial"):
+        (root / directory).mkdir(parents=True, exist_ok=True)
     apt = ["apt-get", "-qq", "-o", f"Dir={root}", "-o", f"Dir::State::status={root}/var/lib/dpkg/status"]
     apt += ["-o", "APT::Sandbox::User=root"]
-    for words in (["clean"], ["update"], ["install", "--download-only", "--no-install-recommends", *PACKAGES]):
+    for words in (["clean"], ["update"], ["install", "--download-only", "--no-install-recommends", *packages]):
         result = subprocess.run([*apt, *words], capture_output=True, text=True)
         if result.returncode:
             raise Skip(f"apt-get {words[0]}: {result.stderr}")
@@ -108,7 +138,7 @@ def _download_packages(root: Path) -> None:
     policy = root / "usr/sbin/policy-rc.d"  # as in Debian's own image, no package may start a service
     policy.write_text("#!/bin/sh\nexit 101\n")
     policy.chmod(0o755)
-    (root / "var/cache/apt/archives").rename(root / "debs")
+    return (root / "var/cache/apt/archives").rename(root / name)
 
 
 def start_with_one_id(stack: ExitStack, base: Path) -> tuple[Daemon, Computer]:
@@ -129,6 +159,11 @@ def _create_base(root: Path, path: Path, daemons: tuple[Daemon, Daemon]) -> None
     context = path / "context"
     write_project(context, random.Random(0))
     _write_wheel(context / "packages", context / WHEEL)
+    _write_node_project(context / "packages", context / "node")
+    (context / "c").mkdir()
+    (context / "c/Makefile").write_text(MAKEFILE)
+    for number in range(C_FILES):
+        (context / f"c/file{number}.c").write_text(C_SOURCE.format(number))
     (context / "Dockerfile").write_text(BASE)
     for daemon in daemons:
         daemon.run("docker", "import", archive, "debian:bench")
@@ -142,6 +177,16 @@ def _write_wheel(directory: Path, destination: Path) -> None:
             wheel.write(file, file.relative_to(directory))
         for name, text in WHEEL_METADATA.items():
             wheel.writestr(f"dependencies-1.dist-info/{name}", text)
+
+
+def _write_node_project(directory: Path, project: Path) -> None:
+    project.mkdir()
+    manifest = project / "package.json"
+    manifest.write_text(json.dumps({"name": "dependencies", "version": "1.0.0"}))
+    with tarfile.open(project / "dependencies.tgz", "w:gz", compresslevel=1) as archive:
+        archive.add(manifest, "package/package.json")
+        archive.add(directory, "package/lib")
+    manifest.write_text(json.dumps({"name": "app", "dependencies": {"dependencies": "file:dependencies.tgz"}}))
 
 
 def _time_step(daemon: Daemon, command: str, number: int) -> float:
