@@ -63,7 +63,7 @@ def test_a_build_records_owners_while_signals_arrive(shell: Shell) -> None:
     program = (PROJECT / "tests/support/chown_with_signals.py").read_text()
     dockerfile = f"""FROM tools
         RUN {json.dumps(["python3", "-c", program])}
-        RUN mkdir /a && chown 5:6 /a && setpriv --reuid 7 --regid 8 --clear-groups mkdir /a/b && cp -a /a /c
+        RUN mkdir -m 777 /a && chown 5:6 /a && setpriv --reuid 7 --regid 8 --clear-groups mkdir /a/b && cp -a /a /c
         RUN echo owners $(stat -c %u:%g /a /a/b /c /c/b /)"""
     as_user(shell, "ctl image from-host python3 sh mkdir chown setpriv cp stat --tag tools")
     output = as_user(shell, f"printf %s {shlex.quote(dockerfile)} | ctl image build - 2>&1")
@@ -78,6 +78,17 @@ def test_modes_and_set_user_id_programs_apply_to_a_containers_users(shell: Shell
         setpriv --reuid 7 --regid 8 --groups 9 python3 -c 'import os; print("ids", os.getresuid(), os.getgroups())'"""
     output = as_user(shell, f"ctl container run --rm --pull=never tools sh -c {shlex.quote(script)} 2>&1")
     assert output.count("Permission denied") == 2 and "found=0" in output and "ids (7, 7, 7) [9]" in output
+
+
+def test_a_container_runs_without_namespaces(shell: Shell) -> None:
+    script = "mkdir /a && chown 5:6 /a && stat -c owner=%u:%g /a && echo piped | stat -L -c input=%F /dev/stdin"
+    commands = f"""
+        export KNARR_ISOLATION=ptrace KNARR_STATE_DIR={HOME}/traced
+        trap 'ctl down --purge' EXIT
+        ctl image from-host sh mkdir chown stat --tag small
+        ctl container run --rm --pull=never small sh -c {shlex.quote(script)} 2>&1"""
+    output = as_user(shell, commands)
+    assert "owner=5:6" in output and "input=fifo" in output
 
 
 def test_down_leaves_no_process(shell: Shell) -> None:
