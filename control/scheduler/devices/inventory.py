@@ -107,5 +107,5 @@ def _add(
 
 def _selects(rule: resource.DeviceTaintRuleSpec, key: Key) -> bool:
     """Return whether a rule applies to a device. A rule without a selector applies to none."""
-    wanted = (rule.deviceSelector.driver, rule.deviceSelector.pool, rule.deviceSelector.device)
-    return rule.HasField("deviceSelector") and all(want in ("", part) for want, part in zip(wanted, key, strict=True))
+    selected = (rule.deviceSelector.driver, rule.deviceSelector.pool, rule.deviceSelector.device)
+    return rule.HasField("deviceSelector") and all(name in ("", part) for name, part in zip(selected, key, strict=True))

@@ -110,7 +110,7 @@ def test_a_killed_exec_is_an_error_unless_its_program_has_started(
         assert response == {"seq": 1, "ok": {"pid": pid}}
     else:
         assert "killed before its program started" in response["error"]["text"]
-    assert event == {"event": "exec_exited", "exec": "x", "exit_code": 137}  # whoever killed it waits for this
+    assert event == {"event": "exec_exited", "exec": "x", "exit_code": 137}  # the caller of kill waits for this
 
 
 @pytest.mark.parametrize(
