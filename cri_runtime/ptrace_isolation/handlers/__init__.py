@@ -1,7 +1,11 @@
 """The handlers of the system calls that refer to files, addresses or processes. ``../calls.py`` lists them.
 
-A handler returns a result or raises OSError, like the handlers in ``id_emulation/handlers``, which it calls for the
-permission checks. A handler may also be a generator that makes the thread execute other calls instead (see ``Steps``).
-Returning None lets the kernel execute the call unchanged, which is right only if the arguments mean the same on the
-host.
+A handler can do one of three things:
+
+- It can return the call's result, or raise OSError. The kernel then skips the call.
+- It can be a generator that makes the thread execute other system calls instead (see ``Steps`` in ``../scratch.py``).
+- It can return None, which lets the kernel execute the call unchanged. This is correct only if the arguments need no
+  translation.
+
+For permission checks, these handlers call the handlers in ``id_emulation/handlers``.
 """

@@ -1,4 +1,4 @@
-"""The calls that read or change a file without opening it, and those for the working directory."""
+"""Handles the system calls that inspect or change a file without opening it, as well as chdir, getcwd and chroot."""
 
 import errno
 import os
@@ -55,7 +55,8 @@ def statfs(thread: Tracee, path: int, result: int, *_: int) -> Steps:
 def add_watch(thread: Tracee, fd: int, path: int, mask: int, *_: int) -> Steps:
     file = layer_file(file_at(thread, CWD, path, AT_SYMLINK_NOFOLLOW if mask & IN_DONT_FOLLOW else 0))
     permissions.check_access(thread.credentials, file, READ)
-    if not file.is_readonly:  # changes must go to the copy in the writable layer
+    # Watch the file's copy in the writable layer, because that is where any later changes happen.
+    if not file.is_readonly:
         file = file.writable()
     return (yield "inotify_add_watch", fd, thread.scratch.put(file.node.host), mask)
 
@@ -93,12 +94,15 @@ def set_times(thread: Tracee, dirfd: int, path: int, address: int, flags: int, l
 
 
 def use_xattr(thread: Tracee, call: str, dirfd: int, path: int, flags: int, name: int, *more: int) -> Steps:
-    """Handle a call that reads, sets or removes an extended attribute. ``call`` is the variant that takes a path."""
+    """Handle a system call that reads, sets or removes an extended attribute.
+
+    ``call`` is "getxattr", "setxattr" or "removexattr", even if the thread has called a variant such as fgetxattr(2).
+    """
     requested = READ if call == "getxattr" else WRITE
     shared.use_xattr(thread, dirfd, path, flags, name, requested)
     file = layer_file(opened_file_at(thread, dirfd, path, flags))
     text = memory.read_string(thread.tid, name)
-    # An ACL would change the mode on disk, and could not name the container's users.
+    # ACLs are refused, because an ACL would change the file's mode on disk, and cannot refer to emulated users.
     require(not (text.startswith(b"system.posix_acl_") and file.keeps_owner), errno.ENOTSUP)
     if requested == WRITE:
         file = _changeable(file)

@@ -1,4 +1,4 @@
-"""The calls that list, create, remove and rename the entries of directories."""
+"""Handles the system calls that list, create, remove and rename directory entries."""
 
 import errno
 import os
@@ -23,12 +23,15 @@ from knarr.linux.paths import Held
 
 _DOTS = (b".", b"..")
 _ENTRY = struct.Struct("=QqHB")
-"""``struct linux_dirent64`` without the name."""
+"""The layout of ``struct linux_dirent64``, without the file name at its end."""
 _DT_UNKNOWN, _DT_DIR, _DT_REG, _DT_LNK = 0, 4, 8, 10
 
 
 class Creation:
-    """A file that the thread is permitted to create. ``host`` is the path on the host at which to create it."""
+    """A file that a thread is about to create. The constructor checks the thread's permissions.
+
+    ``host`` is the path on the host at which the file must be created.
+    """
 
     def __init__(self, thread: Tracee, place: Place, mode: int) -> None:
         require(place.file is None, errno.EEXIST)
@@ -149,13 +152,15 @@ def getdents(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps
 
 
 def _list(thread: Tracee, directory: LayerFile, fd: int, address: int, size: int) -> Steps:
-    """List a merged directory, or the processes in /proc. The kernel's own listing would be wrong for both.
+    """Handle getdents64(2) for a directory that is merged from several layers, or for /proc.
 
-    The descriptor's offset holds the index of the next entry.
+    The kernel would list only one layer of a merged directory, and would list all of the host's processes in /proc. The
+    descriptor's file offset is used to store the index of the next entry.
     """
     listings = thread.mounts.listings
     key = thread.identity.pid, fd
-    position = procfs.status(thread.tid, f"fdinfo/{fd}").get("pos")  # gVisor does not show it
+    # The offset is read with lseek(2) in gVisor, whose fdinfo has no "pos" field.
+    position = procfs.status(thread.tid, f"fdinfo/{fd}").get("pos")
     first = last = int(position) if position else (yield "lseek", fd, 0, os.SEEK_CUR)
     require(first >= 0, -first)
     if not first or key not in listings:

@@ -1,4 +1,4 @@
-"""The calls that open a file or execute it."""
+"""Handles the system calls that open or execute a file."""
 
 import errno
 import os
@@ -55,7 +55,9 @@ def openat(thread: Tracee, dirfd: int, address: int, flags: int, mode: int, *_: 
         if flags & _WRITING and stat.S_ISREG(file.mode) and not flags & os.O_DIRECTORY:
             require(file.kind != PROC or file.process(), errno.EROFS)
             file = file.writable()
-            file.drop_capabilities()  # the kernel would do so at the first write, which the tracer does not see
+            # The kernel would clear the file's capabilities at the first write. The tracer does not see writes, so it
+            # clears them now.
+            file.drop_capabilities()
         elif file.kind == PROC and (copy := _substitute(file)):
             return (yield from _reopen(thread, copy.fd, flags))
     flags &= ~(0 if stat.S_ISLNK(file.mode) else os.O_NOFOLLOW) & ~os.O_CREAT
@@ -63,7 +65,7 @@ def openat(thread: Tracee, dirfd: int, address: int, flags: int, mode: int, *_: 
 
 
 def _reopen(thread: Tracee, fd: int, flags: int) -> Steps:
-    """Make the thread open one of the tracer's open files."""
+    """Make the thread open the file that the tracer itself has open as descriptor ``fd``."""
     return (yield "openat", AT_FDCWD, thread.scratch.put(b"/proc/%d/fd/%d" % (os.getpid(), fd)), flags & ~_CREATING, 0)
 
 
@@ -137,7 +139,7 @@ def _opened_program(file: LayerFile) -> Held:
 
 
 def _read_pointers(thread: Tracee, address: int) -> bytes:
-    """Read an array of pointers, without the null pointer at its end."""
+    """Read a null-terminated array of pointers from the thread's memory, and return it without the terminator."""
     data = b""
     while address:
         page = memory.read(thread.tid, address, -address % 4096 + 7 & ~7 or 4096)

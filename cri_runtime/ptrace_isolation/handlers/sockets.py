@@ -1,4 +1,4 @@
-"""The calls that pass the addresses of sockets. ``../network.py`` translates the addresses."""
+"""Handles the system calls that take or return socket addresses. ``../network.py`` translates the addresses."""
 
 import errno
 import os
@@ -28,7 +28,7 @@ _UNIX, _INET, _INET6 = (struct.pack("=H", family) for family in (socket.AF_UNIX,
 _MAPPED = bytes(10) + b"\xff\xff"
 _LENGTH = struct.Struct("=i")
 _NAME = struct.Struct("=QI")
-"""The start of ``struct msghdr``, which is the address of a socket address and its length."""
+"""The first two fields of ``struct msghdr``: a pointer to a socket address, and the length of that socket address."""
 _MESSAGE_BYTES = 56
 _PEER = struct.Struct("=iII")
 _BIND_TRIES = 20
@@ -49,7 +49,7 @@ def _parse(data: bytes) -> Endpoint | None:
 
 
 def _pack(like: bytes, ip: str, port: int) -> bytes:
-    """Return a socket address with the family of the address ``like``."""
+    """Encode an IP address and a port as a socket address that has the same address family as ``like``."""
     if like.startswith(_INET):
         return _INET + port.to_bytes(2) + socket.inet_aton(LOCALHOST if ip == LOCALHOST_6 else ip) + bytes(8)
     packed = socket.inet_pton(socket.AF_INET6, ip) if ":" in ip else _MAPPED + socket.inet_aton(ip)
@@ -95,7 +95,10 @@ def _call(thread: Tracee, name: str, fd: int, data: bytes) -> Steps:
 
 
 def _report(thread: Tracee, data: bytes, address: int, size: int) -> None:
-    """Write a socket address to a buffer whose length is at the address ``size``."""
+    """Write the socket address ``data`` to the thread's buffer at ``address``, as getsockname(2) does.
+
+    ``size`` points to the length of the buffer. That length is replaced with the length of ``data``.
+    """
     (room,) = _LENGTH.unpack(memory.read(thread.tid, size, _LENGTH.size))
     require(room >= 0, errno.EINVAL)
     memory.write(thread.tid, address, data[:room])
@@ -112,7 +115,11 @@ def _shown(thread: Tracee, data: bytes) -> bytes:
 
 
 def _short_address(stack: ExitStack, host: bytes) -> bytes:
-    """Return an address for a host path, which may be longer than the 108 bytes of an address."""
+    """Return a Unix socket address for the host path ``host``.
+
+    Such an address has room for only 108 bytes. A longer path is therefore shortened by opening its directory and
+    referring to the descriptor through /proc. ``stack`` closes the descriptor.
+    """
     directory, _, name = host.rpartition(b"/")
     if len(host) < 108:
         return _UNIX + host + b"\0"
@@ -121,7 +128,7 @@ def _short_address(stack: ExitStack, host: bytes) -> bytes:
 
 
 def _abstract(thread: Tracee, data: bytes) -> bytes:
-    """Translate the address of an abstract Unix socket for the host, so that each pod has its own set of names."""
+    """Prefix the name of an abstract Unix socket with the pod's host port, so that each pod has its own names."""
     site = thread.mounts.network.site
     return _UNIX + b"\0%d" % site + data[3:] if site and len(data) > 2 else data
 
@@ -129,7 +136,7 @@ def _abstract(thread: Tracee, data: bytes) -> bytes:
 def _destination(
     thread: Tracee, fd: int, stack: ExitStack, data: bytes
 ) -> Generator[tuple[str | int, ...], int, bytes]:
-    """Translate an address to which the thread connects or sends into the corresponding address on the host."""
+    """Translate the destination address of a connect or send call into the corresponding address on the host."""
     if data.startswith(_UNIX):
         if not (path := data[2:].partition(b"\0")[0]):
             return _abstract(thread, data)
@@ -142,12 +149,15 @@ def _destination(
         return data
     known = _known(thread, fd)
     kind = yield from _type_of(thread, fd, known)
-    # A sender may appear as the gateway, which an internal network cannot reach.
+    # A reply to a recent sender goes directly to the sender's real address. Routing could fail, because a sender on the
+    # host appears as the gateway, and the gateway is unreachable on an internal network.
     on_host = _parse(known.senders.get(_pack(data, *endpoint), b"")) or network.route(*endpoint, kind)
     scope = addresses.scope_of(on_host) if on_host else 0
     if on_host and scope and not accounts.may_reach(on_host, kind):
         require(kind == socket.SOCK_STREAM, errno.ECONNREFUSED)
-        return _pack(data, LOCALHOST, network.site)  # the supervisor holds this port, but does not listen on it
+        # Make the connection fail with ECONNREFUSED, by redirecting it to a port that the pod's supervisor has bound
+        # but does not listen on.
+        return _pack(data, LOCALHOST, network.site)
     options = network.password if scope else b""
     if kind == socket.SOCK_DGRAM and known.options != options:
         yield from _set_option(thread, fd, socket.IPPROTO_IP, accounts.IP_OPTIONS, options)
@@ -160,7 +170,11 @@ def _destination(
 
 
 def _require_password(thread: Tracee, fd: int, known: Socket) -> Steps:
-    """Make a UDP socket drop the datagrams of other accounts."""
+    """Attach a filter to a UDP socket, so that the socket drops datagrams from the host's other users.
+
+    The filter accepts datagrams that carry the node's password (see ``../accounts.py``), and replies from addresses to
+    which the socket has recently sent.
+    """
     program = accounts.socket_filter(thread.mounts.network.password, known.hosts)
     value = accounts.describe_filter(program, thread.scratch.put(program))
     return _set_option(thread, fd, socket.SOL_SOCKET, accounts.SO_ATTACH_FILTER, value)
@@ -189,7 +203,8 @@ def bind(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps:
         return result
     endpoint = _parse(data)
     kind = yield from _type_of(thread, fd, known)
-    # A client's UDP socket stays as it is, because it could not reach other hosts from a loopback address.
+    # The address of a UDP client is not translated, because a socket that is bound to a loopback address cannot reach
+    # other hosts.
     is_client = kind == socket.SOCK_DGRAM and endpoint and endpoint[0] in WILDCARDS and not endpoint[1]
     if endpoint is None or is_client or thread.mounts.network.is_host:
         return (yield "bind", fd, address, size)
@@ -225,7 +240,8 @@ def listen(thread: Tracee, fd: int, backlog: int, *_: int) -> Steps:
     thread.table.peers.publish(thread.identity, SERVER, thread.credentials)
     is_unbound = not (known.on_host or thread.mounts.network.is_host)
     family = (yield from _option(thread, fd, SO_DOMAIN)) if is_unbound else 0
-    if family in (socket.AF_INET, socket.AF_INET6):  # the kernel would bind it to all of the host's addresses
+    # Bind an unbound socket first, because listen(2) would otherwise bind it to all of the host's addresses.
+    if family in (socket.AF_INET, socket.AF_INET6):
         like, ip = (_INET6, "::") if family == socket.AF_INET6 else (_INET, "0.0.0.0")
         if result := (yield from _bind(thread, fd, known, like, *(_parse(known.local) or (ip, 0)))):
             return result
@@ -244,7 +260,7 @@ def accept(thread: Tracee, fd: int, address: int, size: int, flags: int, *_: int
         client = _parse(data)
         if not (client and listener.on_host) or network.admits(client, listener.on_host):
             break
-        yield "close", result  # the host's loopback is shared with other accounts
+        yield "close", result  # the client is another user of the host, so reject the connection
     accepted = _known(thread, result)
     accepted.local = listener.local
     if client and listener.on_host and (local := _parse(listener.local)):
@@ -257,7 +273,10 @@ def accept(thread: Tracee, fd: int, address: int, size: int, flags: int, *_: int
 
 
 def set_v6_only(thread: Tracee, fd: int, _level: int, _option: int, address: int, *_: int) -> int | None:
-    """Handle IPV6_V6ONLY. The socket must stay able to use IPv4, since it gets an IPv4 address of the host."""
+    """Handle setsockopt(2) for IPV6_V6ONLY by remembering the value, without setting it on the real socket.
+
+    The real socket must still be able to use IPv4, because the tracer binds it to an IPv4 address on the host.
+    """
     if thread.mounts.network.is_host:
         return None
     _known(thread, fd).is_v6_only = any(memory.read(thread.tid, address, _LENGTH.size))
@@ -285,9 +304,9 @@ def connect(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps:
 
 
 def _bind_source(thread: Tracee, fd: int, known: Socket, like: bytes, ip: str, destination: Endpoint) -> Steps:
-    """Bind a client's socket to a source address that identifies its container to the server.
+    """Bind a client's socket to a source address from which the server's tracer can identify the client's container.
 
-    The address also shows whether the client has connected to its own localhost.
+    The source address also encodes whether the client is connecting to its own container's localhost.
     """
     network = thread.mounts.network
     for _ in range(_BIND_TRIES):
@@ -310,11 +329,13 @@ def report_name(thread: Tracee, call: str, fd: int, address: int, size: int) -> 
         data = memory.read(thread.tid, buffer, _LENGTH.unpack(memory.read(thread.tid, length, _LENGTH.size))[0])
         if call == "getpeername":
             data = known.peer or _shown(thread, data)
-        # Otherwise connect(2) has already bound the socket.
+        # If bind(2) was deferred but the socket now has a port, then connect(2) has bound the socket, and
+        # ``known.local`` is out of date.
         elif known.local and not (known.is_bind_deferred and any(data[2:4])):
             data = known.local
         elif (local := _parse(data)) and not thread.mounts.network.is_host:
-            # The kernel has chosen a source on the host, but programs tell that address to other containers.
+            # The kernel has chosen one of the host's IP addresses as the source. Report the container's IP address
+            # instead, because programs advertise the result to other containers.
             peer = _parse(known.peer)
             if peer or not (":" in local[0] or local[0] in WILDCARDS):
                 data = _pack(data, thread.mounts.network.own_address((peer or local)[0]), local[1])
@@ -324,12 +345,14 @@ def report_name(thread: Tracee, call: str, fd: int, address: int, size: int) -> 
 
 def describe_peer(thread: Tracee, fd: int, level: int, option: int, address: int, size: int, *_: int) -> Steps:
     """Handle getsockopt(2) for SO_PEERCRED and SO_PEERGROUPS."""
-    require(option & INT == SO_PEERCRED, errno.ENOPROTOOPT)  # programs then look up the user's groups
+    # SO_PEERGROUPS is reported as unsupported. Programs then look up the groups of the peer's user themselves.
+    require(option & INT == SO_PEERCRED, errno.ENOPROTOOPT)
     role = SERVER if _known(thread, fd).peer else CLIENT
     result = yield "getsockopt", fd, level, option, address, size
     if result == 0 and _LENGTH.unpack(memory.read(thread.tid, size, _LENGTH.size))[0] == _PEER.size:
         pid, uid, _gid = _PEER.unpack(memory.read(thread.tid, address, _PEER.size))
-        # gVisor describes the caller itself, so a server would take every client for its own user.
+        # gVisor returns the caller's own credentials instead of the peer's. Fail in that case, because a server would
+        # otherwise believe that every client runs as the server's user.
         require(not (compat.IS_GVISOR and pid == thread.identity.pid), errno.ENOPROTOOPT)
         if pid and uid == os.geteuid():
             peer = thread.table.peers.look_up(pid, role, thread.identity) or (0, 0, 0)
@@ -360,7 +383,7 @@ def _send(thread: Tracee, fd: int, header: bytes, flags: int) -> Steps:
 
 
 def sendmmsg(thread: Tracee, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
-    """Handle sendmmsg(2) by sending only the first message. The call is allowed to send fewer than requested."""
+    """Handle sendmmsg(2) by sending only the first message. sendmmsg(2) may send fewer messages than requested."""
     if not count & INT:
         return 0
     result = yield from _send(thread, fd, memory.read(thread.tid, messages, _MESSAGE_BYTES), flags)
