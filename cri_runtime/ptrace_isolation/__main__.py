@@ -1,11 +1,14 @@
-"""Start the zygote of a node without namespaces, like ``../shim/__main__.py``."""
+"""Start the zygote (the process that forks the pods' supervisors) on a node without namespaces.
+
+``../shim/__main__.py`` does the same on a node with namespaces.
+"""
 
 import os
 import sys
 
-if os.path.exists(os.path.abspath(f"{__file__}/../../../__init__.py")):  # cri_runtime is inside the package knarr
+if os.path.exists(os.path.abspath(f"{__file__}/../../../__init__.py")):  # cri_runtime is inside the knarr package
     sys.path.append(os.path.abspath(f"{__file__}/../../../.."))
-else:  # in a checkout, it is beside that
+else:  # in a source checkout, cri_runtime is next to the knarr package
     sys.path.append(os.path.abspath(f"{__file__}/../../.."))
 
 from knarr.cri_runtime.ptrace_isolation.pod import TracedSupervisor

@@ -1,8 +1,8 @@
-"""Keeps the host's other accounts away from the ports of containers, although they share the loopback interface.
+"""Prevents the host's other users from reaching the ports of containers, which are on the shared loopback interface.
 
-For TCP, the kernel reports who owns the other end of a connection. For UDP, the sender may already have closed its
-socket when a datagram is read. Each datagram for a container therefore carries a secret of the node, the *password*, in
-its IP header. A socket filter drops datagrams without this password.
+For TCP, the kernel is asked which user owns the other end of a connection. That does not work for UDP, because the
+sender may have closed its socket by the time a datagram is read. Instead, each datagram for a container's server
+carries a secret, the node's *password*, in its IP header. A socket filter drops datagrams without this password.
 """
 
 import ctypes
@@ -22,7 +22,7 @@ SO_ATTACH_FILTER, IP_OPTIONS = 26, 4
 PASSWORD_BYTES = 16
 _NOBODY = "0.0.0.0", 0
 _CLIENT_STATES = "01", "04", "05"
-"""The states in /proc/net/tcp of a connection that is open, or in which the client has finished sending."""
+"""The possible states of a client's socket, as codes in /proc/net/tcp: ESTABLISHED, FIN_WAIT1 and FIN_WAIT2."""
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20
 _DIAG_REQUEST = struct.Struct("=IHHIIBBxxI2s2s16s16sIQ")
 _DIAG_ANSWER = struct.Struct("=4xH10x64xII")
@@ -30,16 +30,17 @@ _DIAG_ANSWER = struct.Struct("=4xH10x64xII")
 _INSTRUCTION = struct.Struct("=HBBI")
 _LOAD_WORD, _LOAD_HALF, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x28, 0x15, 0x06
 _IP_HEADER = 2**32 - 0x100000
-"""The offset at which a socket filter finds the IP header. The UDP header is at 0."""
+"""The offset at which a socket filter reads the IP header of a packet. The UDP header is at offset 0."""
 _Comparison = tuple[int, int, int]
-"""The instruction that loads a field of a packet, the field's offset, and the value that it must have."""
+"""One test in a socket filter: the BPF instruction that loads a field, the field's offset, and the expected value."""
 
 
 def is_own_client(client: Endpoint, server: Endpoint) -> bool:
     """Return whether the client's end of a TCP connection belongs to this user or to root."""
     if (owner := _owner_of(socket.IPPROTO_TCP, client, server)) is not None or _names_owners():
         return owner in (0, os.geteuid())
-    owners = set()  # the tables in /proc are slower
+    # Fall back to the tables in /proc, which are slower than sock_diag(7).
+    owners = set()
     for table, prefix in (("tcp", b""), ("tcp6", bytes(10) + b"\xff\xff")):
         source = prefix + socket.inet_aton(client[0]), client[1]
         for state in _CLIENT_STATES:
@@ -49,8 +50,12 @@ def is_own_client(client: Endpoint, server: Endpoint) -> bool:
 
 
 def may_reach(server: Endpoint, kind: int) -> bool:
-    """Return whether it is safe to send traffic to a container's port, which another account may have occupied."""
-    if kind == socket.SOCK_DGRAM:  # a client may connect before its server has started
+    """Return whether it is safe to send traffic to ``server``, the host address of a container's port.
+
+    It is not safe if another user of the host has bound that address. ``kind`` is the socket type, such as SOCK_STREAM.
+    """
+    # An unbound UDP port is allowed, because a client may call connect(2) before its server has started.
+    if kind == socket.SOCK_DGRAM:
         return _owner_of(socket.IPPROTO_UDP, _NOBODY, server) in (None, 0, os.geteuid())
     return _owner_of(socket.IPPROTO_TCP, server, _NOBODY) in (0, os.geteuid()) or not _names_owners()
 
@@ -81,17 +86,21 @@ def _owner_of(protocol: int, first: Endpoint, second: Endpoint) -> int | None:
 def read_password(table: str) -> bytes:
     """Return the value of IP_OPTIONS that puts the node's password into the IP header of each datagram.
 
-    The value is a "record route" option that is already full. Any user may send this option, and the kernel leaves it
-    unchanged.
+    The password is disguised as the addresses in a "record route" IP option. Sending this option needs no privileges.
+    The option is marked as full, so the kernel adds no address to it.
     """
     password = bytes.fromhex(addresses.read_link(f"{table}/{addresses.PASSWORD}"))
     return bytes((1, 7, 3 + PASSWORD_BYTES, 4 + PASSWORD_BYTES)) + password
 
 
 def socket_filter(password: bytes, peers: Sequence[Endpoint] = ()) -> bytes:
-    """Return a BPF program that accepts only packets that carry the node's password, or that come from ``peers``."""
+    """Return a BPF program that accepts a packet only if it carries the node's password or comes from one of ``peers``.
+
+    ``password`` is the result of :func:`read_password`.
+    """
     choices = [[(_LOAD_WORD, _IP_HEADER + 12, _word(ip)), (_LOAD_HALF, 0, port)] for ip, port in peers]
-    # This alternative comes last, because the kernel drops a short packet if the filter reads beyond its end.
+    # The password is checked after the peers, because a peer's packet may be too short for that check. The kernel drops
+    # a packet if the filter reads beyond the packet's end.
     words = enumerate(struct.iter_unpack("!I", password))
     choices.append([(_LOAD_WORD, _IP_HEADER + 20 + 4 * index, word) for index, (word,) in words])
     return b"".join(map(_accept_if, choices)) + _INSTRUCTION.pack(_RETURN, 0, 0, 0)
@@ -110,12 +119,15 @@ def _accept_if(comparisons: list[_Comparison]) -> bytes:
 
 
 def describe_filter(program: bytes, address: int) -> bytes:
-    """Return the value of SO_ATTACH_FILTER for a program that is stored at ``address``."""
+    """Return the value for the socket option SO_ATTACH_FILTER, given a BPF program and its address in memory."""
     return struct.pack("@HP", len(program) // _INSTRUCTION.size, address)
 
 
 def require_password(sock: socket.socket, password: bytes) -> None:
-    """Make a UDP socket drop datagrams that lack the node's password, and add it to its own. Raises OSError."""
+    """Make a UDP socket send the node's password with each datagram, and drop incoming datagrams that lack it.
+
+    Raises OSError.
+    """
     program = socket_filter(password)
     buffer = ctypes.create_string_buffer(program)
     sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, describe_filter(program, ctypes.addressof(buffer)))

@@ -1,17 +1,19 @@
-"""Places the ports of containers on the host's loopback interface, and tells which container has which IP address.
+"""Maps the ports of containers to addresses on the host's loopback interface, and looks up the IP addresses of pods.
 
 Instead of a network namespace, each pod gets one port number of the host, which this package calls the pod's *site*.
-The pod's supervisor binds that port on 127.0.0.1, so that no other program can listen on it with a wildcard address.
-All of the pod's sockets use this host port, and the container's own port number is encoded in the IP address. For
-example, the container's port 5432 (0x1538) becomes the address 127.1.21.56. So two containers can use the same port,
-and neither collides with a server of the host.
+All of the pod's servers bind this host port, each on a different loopback address. The last two bytes of that address
+encode the port that the container asked for. For example, the container's port 5432 (0x1538) becomes the address
+127.1.21.56. As a result, two containers can use the same port, and neither collides with a server of the host. The
+pod's supervisor binds the host port on 127.0.0.1, which prevents other programs from binding it on 0.0.0.0.
 
-The second byte of the address is called the *scope*. It encodes the address to which the container has bound the
-socket, such as localhost or all addresses.
+The second byte of the loopback address is called the *scope*. It encodes the IP address to which the container has
+bound the socket, such as localhost or 0.0.0.0.
 
-A pod's ``netns`` is a directory. Its file ``site`` has the port number, and its file ``addresses`` has a line for each
-network that the pod is on. The node's *address table* is a directory that serves as a key-value store. Each entry is a
-symbolic link, whose name is the key and whose target is the value.
+Each pod has a directory, called ``netns``, with two main files. The file ``site`` contains the pod's host port, and the
+file ``addresses`` has a line for each network that the pod is on.
+
+The node's *address table* is a directory that serves as a key-value store. Each entry is a symbolic link, whose name is
+the key and whose target is the value.
 """
 
 import os
@@ -21,8 +23,10 @@ Endpoint = tuple[str, int]
 ANY, LOOPBACK, IPV6, DNS = 1, 2, 3, 4
 """The values for the second byte of a server's address on the host (its *scope*).
 
-They mean that the container has bound the socket to all addresses or to its own, only to 127.0.0.1, or only to IPv6, or
-that the socket belongs to the embedded DNS server.
+- ANY: the container has bound the socket to all addresses, or to the container's own IP address.
+- LOOPBACK: the container has bound the socket to an IPv4 loopback address, such as 127.0.0.1.
+- IPV6: the container has bound the socket only to IPv6.
+- DNS: the socket belongs to the embedded DNS server.
 """
 CLIENTS = range(8, 256)
 """The values for the second byte of a TCP client's address on the host (its *scope*).
@@ -35,9 +39,9 @@ HAS_DNS = "dns"
 TABLE = "network/table"
 """The path of the node's address table, relative to the runtime's state directory."""
 HOST = "host"
-"""The entry of the address table that has the pod network's gateway. That address reaches the host from any network."""
+"""The key in the address table for the pod network's gateway address, at which containers can reach the host."""
 PASSWORD = "password"
-"""The entry of the address table that has the node's password for UDP datagrams (see ``accounts.py``)."""
+"""The key in the address table for the secret that authenticates UDP datagrams (see ``accounts.py``)."""
 NEEDS_NAMESPACES = "{} needs namespaces, but this node isolates containers with ptrace"
 
 
@@ -47,18 +51,18 @@ def endpoint(site: int, port: int, scope: int = ANY) -> Endpoint:
 
 
 def scope_of(on_host: Endpoint) -> int:
-    """Return the second byte of a loopback address, which encodes how a container has bound it. Otherwise return 0."""
+    """Return the *scope* (the second byte) of a loopback address, or 0 if the address is not a loopback address."""
     return int(on_host[0].split(".")[1]) if on_host[0].startswith("127.") else 0
 
 
 def read_site(netns: "str | os.PathLike[str]") -> int:
-    """Return the host port that all sockets of a pod use (its *site*). Raises OSError."""
+    """Return the host port that is reserved for a pod (its *site*). Raises OSError."""
     with open(f"{netns}/{SITE}", "rb") as file:
         return int(file.read())
 
 
 class Address:
-    """A pod's IPv4 address on one network. Pods on an internal network cannot reach anything else."""
+    """A pod's IPv4 address on one network. ``is_internal`` means that the network has no route to the outside."""
 
     def __init__(self, ip: str, prefix_length: int, gateway: str, is_internal: bool = False) -> None:
         self.ip = ip
@@ -67,7 +71,7 @@ class Address:
         self.is_internal = is_internal
 
     def is_neighbor(self, ip: str) -> bool:
-        """Return whether an IPv4 address is in the same subnet."""
+        """Return whether ``ip`` is in the same IPv4 subnet as this address."""
         first, second = (int.from_bytes(socket.inet_aton(text)) for text in (self.ip, ip))
         return not (first ^ second) >> 32 - self.prefix_length
 
@@ -83,13 +87,16 @@ def read_addresses(netns: "str | os.PathLike[str]") -> list[Address]:
 
 
 def format_addresses(addresses: list[Address]) -> str:
-    """Return the content of the file ``addresses``, which must be replaced atomically."""
+    """Format a pod's addresses as the content of its ``addresses`` file. The caller must write the file atomically."""
     kinds = ("external", "internal")
     return "".join(f"{row.ip} {row.prefix_length} {row.gateway} {kinds[row.is_internal]}\n" for row in addresses)
 
 
 def table_entries(site: int, address: Address) -> dict[str, str]:
-    """Return the entries of the node's address table for one address of a pod, as link targets by link name."""
+    """Return the two entries that the node's address table needs for one address of a pod.
+
+    The first entry maps the IP address to the pod's host port (``site``). The second is for the reverse lookup.
+    """
     return {address.ip: str(site), f"{site}@{address.gateway}": address.ip}
 
 

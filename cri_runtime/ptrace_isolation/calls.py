@@ -1,4 +1,7 @@
-"""The system calls that a container may make. Any other call fails with ENOSYS, and never reaches the kernel."""
+"""Lists the system calls that a container may make, and the handlers of those that the tracer must translate.
+
+``filters.py`` has separate rules for socket(2). Any other call fails with ENOSYS, and the kernel never executes it.
+"""
 
 import os
 from collections.abc import Callable
@@ -34,7 +37,10 @@ HARMLESS = """
     vmsplice wait4 waitid write writev
     clone fcntl ioctl getsockopt setsockopt prctl prlimit64 recvfrom sendto msgctl semctl shmctl
 """
-"""The calls that go straight to the kernel. ``filters.py`` may intercept those in the list's last line."""
+"""The system calls that the kernel executes without involving the tracer.
+
+The calls in the last line are an exception: ``filters.py`` intercepts them if they have certain arguments.
+"""
 
 _CREAT = os.O_CREAT | os.O_WRONLY | os.O_TRUNC
 _SHARED = """

@@ -1,4 +1,4 @@
-"""Builds the files that a container sees from its spec: the image, /proc, /sys, /dev and the volumes."""
+"""Builds a container's file tree from the container's spec. The tree has the image, /proc, /sys, /dev and volumes."""
 
 import errno
 import os
@@ -25,7 +25,10 @@ def _real(path: str) -> bytes:
 
 
 def build(spec: "Spec", terminal: str, step: "Steps") -> Union:
-    """Create the container's mount points and its /dev, and return its merged file tree. ``terminal`` may be empty."""
+    """Create the container's mount points and its /dev, and return its merged file tree.
+
+    ``terminal`` is the host path of the container's terminal, or "" if the container has no terminal.
+    """
     root = Mount(b"", _real(spec["upper"]), tuple(map(_real, spec["lower"])))
     union = Union(root)
     rows = sorted(spec["mounts"], key=lambda row: row["target"].rstrip("/").count("/"))
@@ -35,7 +38,7 @@ def build(spec: "Spec", terminal: str, step: "Steps") -> Union:
         step(f"bind {os.fsdecode(mount.upper or mount.lowers[0])} on {os.fsdecode(mount.target)}")
         union.mount(mount)
     if spec.get("mtab"):
-        with suppress(OSError):  # the image or an earlier start may have created it
+        with suppress(OSError):  # the container can start without /etc/mtab
             etc = union.resolve(b"/etc", creates=stat.S_IFDIR)
             if union.child(etc, b"mtab") is None:
                 os.symlink(b"/proc/mounts", union.prepare_entry(etc, b"mtab"))
@@ -51,7 +54,8 @@ def _system_mounts(spec: "Spec", terminal: str) -> list[Mount]:
     with suppress(FileExistsError):
         os.mkdir(dev, 0o755)
         for name, target in LINKS:
-            if name != "ptmx":  # the host's pts/ptmx may be unusable
+            # The usual link to pts/ptmx is left out, because the host's /dev/pts/ptmx may be unusable.
+            if name != "ptmx":
                 os.symlink(target, dev + b"/" + name.encode())
     devices = {name: f"/dev/{name}" for name in (*(node[0] for node in NODES), "ptmx", "pts")} | {"console": terminal}
     for name, kind, major, minor, *_ in spec["devices"]:
@@ -71,9 +75,10 @@ def _system_mounts(spec: "Spec", terminal: str) -> list[Mount]:
 
 
 def _limit_mounts(spec: "Spec") -> Iterator[Mount]:
-    """Cover the host's cgroup files with those that show the container's limits.
+    """Yield mounts that replace the host's cgroup files with files that show the container's CPU and memory limits.
 
-    A container without limits keeps the host's files, so that its programs find the limits of a surrounding container.
+    A container without limits sees the host's files. If knarr itself runs in a container, programs then find the limits
+    of that outer container.
     """
     for files in spec["cgroup"].get("limit_files", ()):
         source, target = files["source"], files["target"]
@@ -96,7 +101,7 @@ def _mount_of(row: "Row", kind: str) -> Mount:
 
 
 def mount_table(union: Union, has_ids: bool) -> bytes:
-    """Return the content of /proc/PID/mountinfo, or of /proc/PID/mounts unless ``has_ids``."""
+    """Return the container's version of /proc/PID/mountinfo if ``has_ids`` is true, or else of /proc/PID/mounts."""
     lines = []
     for number, (path, mount) in enumerate(union.mounts.items(), start=1):
         target = (path or b"/").replace(b"\\", b"\\134").replace(b" ", b"\\040")
@@ -112,7 +117,7 @@ def mount_table(union: Union, has_ids: bool) -> bytes:
 
 
 def cgroup_table(union: Union) -> bytes:
-    """Return the content of /proc/PID/cgroup, which leads programs to the files with their limits."""
+    """Return the container's version of /proc/PID/cgroup, which programs read to locate their cgroup limit files."""
     table = Path("/proc/self/cgroup").read_bytes()
     return re.sub(rb":/.*", b":/", table) if _shows_limits(union) else table
 

@@ -1,7 +1,8 @@
-"""Confines a pod's supervisor, tracer and container with Landlock, as a second safeguard. Source: landlock(7).
+"""Confines a pod's supervisor, tracer and container with Landlock, as a second safeguard. See landlock(7).
 
-If the tracer has a bug, the kernel still refuses to open the host's other files, and from Linux 6.12 also to signal
-the host's other processes. Landlock does not restrict chmod(2) or stat(2), so the tracer enforces everything itself.
+Even if the tracer has a bug, the kernel refuses to open files that the pod does not need. On Linux 6.12 and later, the
+kernel also blocks signals to processes outside the pod. Landlock cannot replace the tracer's own checks, because it
+does not restrict calls such as chmod(2) and stat(2).
 """
 
 import os
@@ -19,14 +20,14 @@ _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIRECTORY, _TRUNCATE = 1, 2, 4, 8, 1 <<
 _READING = _EXECUTE | _READ_FILE | _READ_DIRECTORY
 _FOR_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE
 _FIRST_USABLE = 2
-"""The first version of Landlock that can allow renaming a file to another directory. It came with Linux 5.19."""
+"""The first version of Landlock that can allow moving a file to another directory. Linux 5.19 introduced it."""
 _WITH_TRUNCATE, _WITH_SCOPES = 3, 6
 _SCOPE_SIGNAL = 2
 _PATH_BENEATH = 1
 
 
 def version() -> int:
-    """Return the kernel's version of Landlock, or 0 if it has none that is usable."""
+    """Return the kernel's Landlock ABI version, or 0 if Landlock is unavailable or too old to be used."""
     with suppress(OSError):
         found = syscall("landlock_create_ruleset", None, 0, 1)
         return found if found >= _FIRST_USABLE else 0
@@ -34,7 +35,10 @@ def version() -> int:
 
 
 def restrict(readable: Iterable[str | bytes], writable: Iterable[str | bytes]) -> None:
-    """Confine this process and its future children to these files and directories, if possible. Raises OSError."""
+    """Confine this process and its future children to the given files and directories. Raises OSError.
+
+    If Landlock is unavailable or too old, file access stays unrestricted.
+    """
     prctl(PR_SET_NO_NEW_PRIVS, 1)
     if not (found := version()):
         return

@@ -35,12 +35,16 @@ _CONDITIONS: dict[str, list[tuple[Arg, ...]]] = {
     "msgctl": [(equals(1, IPC_RMID, IPC_COMMAND),)],
     "semctl": [(equals(2, IPC_RMID, IPC_COMMAND),)],
 }
-"""The calls that the tracer sees only if their arguments meet one of these conditions."""
+"""The system calls that go to the tracer only for certain arguments, with the conditions on those arguments.
+
+A call goes to the tracer if it meets any one of its conditions.
+"""
 
 _SOCKETS = (
     *(Rule(("socket",), DENY, (equals(0, family), equals(1, socket.SOCK_RAW, _SOCKET_TYPE))) for family in _INTERNET),
     *(Rule(("socket",), bpf.ALLOW, (equals(0, family),)) for family in (socket.AF_UNIX, *_INTERNET)),
-    # Programs read the interfaces this way. They accept that the kernel lacks the other protocols, such as auditing.
+    # NETLINK_ROUTE is allowed, because programs use it to list the network interfaces. The other netlink protocols,
+    # such as auditing, are reported as unsupported, which programs tolerate.
     Rule(("socket",), bpf.ALLOW, (equals(0, AF_NETLINK), equals(2, NETLINK_ROUTE))),
     Rule(("socket",), bpf.ERRNO | errno.EPROTONOSUPPORT, (equals(0, AF_NETLINK),)),
     Rule(("socket",), bpf.ERRNO | errno.EAFNOSUPPORT),
@@ -49,7 +53,7 @@ _SOCKETS = (
 
 @functools.cache
 def program(machine: str) -> bytes:
-    """Return the filter as a BPF program. It kills a process that makes the calls of a 32-bit program."""
+    """Return the seccomp filter as a BPF program. The filter kills any process that makes a 32-bit system call."""
     rules = (
         *(Rule((name,), bpf.TRACE, args) for name, choices in _CONDITIONS.items() for args in choices),
         *IPC_OWNERS,

@@ -1,8 +1,9 @@
-"""Loads a dynamically linked program of the image. Source: elf(5), getauxval(3).
+"""Loads a dynamically linked program from a container's image. See elf(5) and getauxval(3).
 
-The kernel would look for the program's interpreter, such as /lib/ld-linux.so, on the host. So the thread executes the
-image's interpreter instead, with the program's own arguments. Before the first instruction runs, the tracer maps the
-program and corrects the auxiliary vector. The interpreter then finds everything as if the kernel had loaded both.
+The kernel cannot load such a program, because it would look for the program's interpreter (such as /lib/ld-linux.so) on
+the host. Instead, the thread executes the image's interpreter, with the program's arguments. Before the interpreter's
+first instruction runs, the tracer maps the program into memory and corrects the auxiliary vector. To the interpreter,
+the process then looks as if the kernel had loaded the program normally.
 """
 
 import errno
@@ -26,10 +27,13 @@ _PAGE_BYTES = os.sysconf("SC_PAGESIZE")
 
 
 class Elf:
-    """The headers of an executable file."""
+    """The ELF headers of an executable file."""
 
     def __init__(self, host: bytes, fd: int) -> None:
-        """Read the open file at the host path ``host``. Raises OSError, with ENOEXEC if this node cannot run it."""
+        """Read the headers from the descriptor ``fd``. ``host`` is the file's path on the host.
+
+        Raises OSError. The errno is ENOEXEC if the file is not an ELF executable for this node's architecture.
+        """
         self.host = host
         magic, width, kind, machine, self.entry, self.headers_offset, count = _HEADER.unpack(
             os.pread(fd, _HEADER.size, 0).ljust(_HEADER.size, b"\0")
@@ -46,7 +50,10 @@ class Elf:
 
 
 class Image:
-    """The program that a thread executes. ``name`` is the path from execve(2), and ``path`` is the resolved one."""
+    """The program that a thread executes.
+
+    ``name`` is the path that was passed to execve(2), and ``path`` is the resolved path of the executable file.
+    """
 
     def __init__(self, name: bytes, path: bytes, program: Elf, interpreter: Elf | None) -> None:
         self.name = name
@@ -62,7 +69,11 @@ def _checked(result: int) -> int:
 
 
 def load(tid: int, scratch: Scratch, image: Image, entry: int, vector: dict[int, int]) -> Steps:
-    """Finish an exec in a thread that is about to start at ``entry``. Add the new auxiliary values to ``vector``."""
+    """Complete an execve(2). Map the tracer's scratch memory, and also map the program if it is dynamically linked.
+
+    ``entry`` is the address of the first instruction that the thread will run. The entries of the auxiliary vector that
+    must be changed are added to ``vector``.
+    """
     flags = _PRIVATE | _ANONYMOUS | _NO_RESERVE
     scratch.address = _checked((yield "mmap", 0, REGION_BYTES, _PROT_READ | _PROT_WRITE, flags, -1, 0))
     memory.write(tid, scratch.address, image.name + b"\0")

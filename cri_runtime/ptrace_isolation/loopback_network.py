@@ -1,8 +1,11 @@
-"""The pod network, or a user-defined network, of a node without namespaces. See also ``addresses.py``.
+"""Implements the pod network and user-defined networks on a node without namespaces. See also ``addresses.py``.
 
-Such a network has no devices. It consists only of files, which are read by the processes that trace the containers.
-A pod's address is allocated before its files are written, and is released after they are removed. So after a crash,
-:meth:`LoopbackNetwork.reconcile` can find all leftover files by going through the allocated addresses.
+Such a network has no devices. It consists only of files, which tell the processes that trace the containers which pod
+has which IP address.
+
+A pod's IP address is allocated before the pod's files are written, and is released only after those files are removed.
+This order lets :meth:`LoopbackNetwork.reconcile` find all leftover files after a crash, by going through the allocated
+addresses.
 """
 
 import fcntl
@@ -24,9 +27,11 @@ from knarr.storage.files import replace_file
 
 
 class LoopbackNetwork:
-    """Implements ``Network``, and the part of ``BridgeNetwork`` that the engine uses. Methods raise NetworkError.
+    """One network, which allocates IP addresses to pods. Its methods raise NetworkError.
 
-    ``directory`` stores this network's allocated addresses, and ``table`` is the node's address table.
+    The class implements the ``Network`` protocol, and those methods of ``BridgeNetwork`` that the Docker engine uses.
+    ``directory`` stores the allocated addresses. ``table`` is the directory that maps the IP addresses of all networks
+    to their pods (see ``addresses.py``).
     """
 
     is_pod_independent = True
@@ -37,13 +42,14 @@ class LoopbackNetwork:
         self._is_internal = is_internal
         self._pool = AddressPool(directory / POOLS[0], subnet)
         self._gateway = str(self._pool.gateway.ip)
-        self._members = directory / "members"  # has a link to the netns of each owner
+        # This directory has a symbolic link to the ``netns`` directory of each pod on the network.
+        self._members = directory / "members"
 
     async def assign(self, pod_cidr: str) -> None:
         """Do nothing, because this network's subnet is fixed."""
 
     async def setup(self) -> None:
-        """Load the stored allocations."""
+        """Load the stored IP address allocations, and create the network's directories."""
         with _network_errors():
             self._pool.load()
             self._members.mkdir(exist_ok=True)
@@ -52,7 +58,7 @@ class LoopbackNetwork:
     async def attach(
         self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
     ) -> Attachment:
-        """Give a pod an address."""
+        """Allocate an IP address to a pod."""
         await self.publish(sandbox_id, port_mappings)
         return await self.join(sandbox_id, netns, lineage=pod.lineage)
 
@@ -80,14 +86,20 @@ class LoopbackNetwork:
         return Attachment([own.ip], "lo", mac_of(allocated.ip).hex(":"))
 
     def _write_address(self, netns: Path, own: list[addresses.Address]) -> None:
-        """Replace a pod's address on this network. The runtime and the engine both edit the file, so they lock it."""
+        """Update this network's line in a pod's ``addresses`` file. If ``own`` is empty, remove the line.
+
+        The pod's directory is locked meanwhile, because both the runtime daemon and the Docker engine edit the file.
+        """
         with Held(os.open(netns, os.O_RDONLY | os.O_DIRECTORY)) as directory:
             fcntl.flock(directory, fcntl.LOCK_EX)
             others = [address for address in addresses.read_addresses(netns) if address.gateway != self._gateway]
             replace_file(netns / addresses.ADDRESSES, addresses.format_addresses(others + own))
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
-        """Refuse the host ports of pods. The engine relays the ports of its containers itself."""
+        """Raise NetworkError if a pod requests a host port, because this network cannot forward ports.
+
+        ``docker run -p`` does not depend on this method, because the Docker engine relays those ports itself.
+        """
         if any(mapping.host_port for mapping in port_mappings):
             raise NetworkError(addresses.NEEDS_NAMESPACES.format("a pod's host port"))
 
@@ -103,19 +115,20 @@ class LoopbackNetwork:
                 site = addresses.site_of(str(self._table), ip)
                 own = addresses.Address(ip, self._pool.network.prefixlen, self._gateway)
                 for name, target in reversed(addresses.table_entries(site, own).items()):
-                    # If the pod's supervisor has died, a newer pod may already use the same host port.
+                    # Remove an entry only if it still refers to this pod. If the pod's supervisor has died, a newer pod
+                    # may have taken over the host port and overwritten the entry.
                     if addresses.read_link(f"{self._table}/{name}") == target:
                         (self._table / name).unlink()
             (self._members / sandbox_id).unlink(missing_ok=True)
             self._pool.release(sandbox_id)
 
     async def reconcile(self, live: set[str]) -> None:
-        """Free the addresses of the owners that are not in ``live``."""
+        """Release the IP addresses of all pods whose IDs are not in ``live``."""
         for owner in set(self._pool.owners().values()) - live:
             await self.detach(owner)
 
     def addresses_of(self, owner: str) -> list[str]:
-        """Return the IP addresses of ``owner``."""
+        """Return the IP addresses that are allocated to the pod with the ID ``owner``."""
         return [str(address)] if (address := self._pool.address_of(owner)) else []
 
     def ready(self) -> tuple[bool, str, str]:
@@ -123,7 +136,7 @@ class LoopbackNetwork:
         return True, "", ""
 
     async def keep(self) -> None:
-        """Return at once, because no other program changes this network."""
+        """Return immediately. This network never needs repairs, because no other program changes it."""
 
     async def teardown(self) -> None:
         """Remove the files that describe this network."""
@@ -132,22 +145,28 @@ class LoopbackNetwork:
             remove_tree(self._directory)
 
     async def aclose(self) -> None:
-        """Do nothing, because this object holds no descriptors."""
+        """Do nothing, because this object has no open file descriptors."""
 
 
 class PodNetwork(LoopbackNetwork):
-    """The node's pod network. Its directory also contains the node's address table and the user-defined networks."""
+    """The node's default network for pods.
+
+    Its directory also contains the user-defined networks, and the table of all IP addresses (see ``addresses.py``).
+    """
 
     def __init__(self, state: Path, pod_cidr: str) -> None:
         table = state / addresses.TABLE
         super().__init__(table.parent, table, pod_cidr)
 
     async def setup(self) -> None:
-        """Load the allocations, and let the gateway's address lead to the host from the other networks too."""
+        """Load the IP address allocations, and store two settings that all of the node's networks share.
+
+        These are the gateway address at which containers reach the host, and the password for UDP datagrams.
+        """
         await super().setup()
         with _network_errors():
             _link(self._table / addresses.HOST, self._gateway)
-            with suppress(FileExistsError):  # running containers keep their password
+            with suppress(FileExistsError):  # keep an existing password, because running containers use it
                 (self._table / addresses.PASSWORD).symlink_to(os.urandom(accounts.PASSWORD_BYTES).hex())
 
 

@@ -1,4 +1,8 @@
-"""Translates between the addresses that a container uses and those on the host. See ``addresses.py``."""
+"""Translates between the addresses that a container uses and the real addresses on the host's loopback interface.
+
+On the host, a container's socket has the address 127.SCOPE.X.Y. X and Y encode the container's port. The *scope*
+encodes the IP address to which a server is bound, or to which a client connects. ``addresses.py`` has the details.
+"""
 
 import errno
 import os
@@ -16,14 +20,17 @@ LOCALHOST, LOCALHOST_6, DNS_ADDRESS = "127.0.0.1", "::1", "127.0.0.11"
 WILDCARDS = ("0.0.0.0", "::")
 _EPHEMERAL = range(32768, 61000)
 _FROM_NETWORK, _FROM_LOCALHOST, _FROM_LOCALHOST_6 = 0, 1, 3
-"""Where a client has connected to: another address, its own 127.0.0.1, or its own ::1.
+"""Codes for the destination of a client's connection: a remote address, the container's 127.0.0.1, or its ::1.
 
-The value is the second byte of the client's address on the host, modulo four.
+The code is stored in the client's source address on the host, as the second byte modulo four.
 """
 _SOCKETS_MAX = 20_000
 
 _CONNECTION = struct.Struct("=4sH4sHI")
-"""An entry of the file ``connections``: the source, the destination and the time of a connection from a container."""
+"""An entry in the file ``connections``, in which containers register the TCP connections that they are about to make.
+
+The fields are the source address and port, the destination address and port, and the time of the registration.
+"""
 _CONNECTION_SLOTS = 1 << 17
 _CONNECTION_S = 30
 
@@ -43,10 +50,11 @@ class Socket:
         self.is_bind_deferred = False
         """Whether the container has bound the socket to port 0, and the tracer has postponed the real bind(2).
 
-        The socket may still connect to another host, which would be impossible from a loopback address.
+        The bind is postponed because the socket may yet connect to another host, which it could not reach from a
+        loopback address.
         """
         self.senders: dict[bytes, bytes] = {}
-        """The real host address of each recent sender of datagrams, by the address that was shown to the container."""
+        """Maps the address that the container saw for each recent datagram sender to the real address on the host."""
         self.hosts: list[Endpoint] = []
         """The addresses on the host to which a bound UDP socket has recently sent. Their replies are accepted."""
         self.options: bytes | None = None
@@ -54,7 +62,10 @@ class Socket:
 
 
 class Router:
-    """Finds the servers that a pod can reach. ``netns`` is the pod's directory, or "" for the host's network."""
+    """Translates the destination addresses that a pod uses into addresses on the host.
+
+    ``netns`` is the directory with the pod's network files, or "" if the pod uses the host's network.
+    """
 
     def __init__(self, netns: str, table: str) -> None:
         self.is_host = not netns
@@ -87,12 +98,15 @@ class Router:
         require(not all(address.is_internal for address in own), errno.ENETUNREACH)
         if ip == addresses.read_link(f"{self._table}/{addresses.HOST}"):
             return LOCALHOST, port
-        # The address belongs to a pod on another network.
+        # If the address belongs to a pod, that pod is on another network and is unreachable.
         require(not addresses.site_of(self._table, ip), errno.EHOSTUNREACH)
         return None
 
     def _scope_link(self, version: int, port: int, kind: int) -> str:
-        """Return the path of the link that stores how the server on a port of the pod's localhost was bound."""
+        """Return the path of the symbolic link that stores the scope of the server on ``port`` of the pod's localhost.
+
+        There is a separate link for each IP version and socket type.
+        """
         return f"{self._netns}/v{version}-{kind:d}-{port}"
 
 
@@ -107,14 +121,15 @@ class Network(Router):
         self._connections = _open_connections(table)
 
     def socket_of(self, inode: int) -> Socket:
-        """Return the state of a socket.
+        """Return what the tracer knows about the socket with this inode number. An unknown socket gets an empty entry.
 
-        The tracer does not see close(2), so it drops the least recently used states.
+        The tracer does not see close(2), so it limits the number of entries by evicting the least recently used ones.
         """
         known = self._sockets.pop(inode, None) or self._idle_servers.pop(inode, None) or Socket()
         if len(self._sockets) > _SOCKETS_MAX:
             oldest = next(iter(self._sockets))
-            if (idle := self._sockets.pop(oldest)).on_host:  # a flood of clients must not displace a server
+            # Server sockets move to a separate cache, so that a flood of client sockets cannot evict them.
+            if (idle := self._sockets.pop(oldest)).on_host:
                 self._idle_servers[oldest] = idle
         if len(self._idle_servers) > _SOCKETS_MAX:
             del self._idle_servers[next(iter(self._idle_servers))]
@@ -124,7 +139,7 @@ class Network(Router):
     # --- servers
 
     def ephemeral_port(self) -> int:
-        """Return a port of the container that is probably free."""
+        """Return an ephemeral port number that is probably not in use in the container."""
         self._counter += 1
         return _EPHEMERAL[self._counter % len(_EPHEMERAL)]
 
@@ -144,9 +159,10 @@ class Network(Router):
             os.symlink(str(scope), link)
 
     def require_free(self, ip: str, port: int, scope: int) -> None:
-        """Refuse a TCP port if another server of the pod already receives that port's connections to localhost.
+        """Raise EADDRINUSE if the new TCP server would share a port of the pod's localhost with an existing server.
 
-        The kernel cannot see this conflict if the two servers have different addresses on the host.
+        An example is one server on 127.0.0.1:80 and another on 0.0.0.0:80. The kernel cannot detect this conflict,
+        because the two servers have different addresses on the host.
         """
         for version in _localhost_versions(ip, scope):
             if (
@@ -157,7 +173,7 @@ class Network(Router):
                     probe.bind(addresses.endpoint(self.site, port, other))
 
     def admits(self, client: Endpoint, server: Endpoint) -> bool:
-        """Return whether a TCP connection comes from a container of this node, or from a program of the same user."""
+        """Return whether a TCP client is a container of this node, or a host process of this user or of root."""
         return _admits(self._connections, client, server)
 
     # --- clients
@@ -165,12 +181,12 @@ class Network(Router):
     def source_for(self, ip: str, destination: Endpoint) -> Endpoint:
         """Choose the source address on the host for a TCP connection to ``ip``.
 
-        The connection is also registered, so that the server's tracer will accept it.
+        The connection is also registered in a shared file, so that the tracer of the server's container accepts it.
         """
         origin = _FROM_NETWORK if not _is_local(ip) else _FROM_LOCALHOST_6 if ":" in ip else _FROM_LOCALHOST
         port = self.ephemeral_port()
-        # A closed connection blocks its source address for a minute, so the address's second byte changes each time
-        # that all ports have been used.
+        # A source address stays in TIME_WAIT for a minute after its connection is closed. To avoid reusing an address
+        # too soon, the second byte changes whenever the port numbers wrap around.
         scope = CLIENTS[self._counter // len(_EPHEMERAL) * 4 % len(CLIENTS)] + origin
         source = addresses.endpoint(self.site, port, scope)
         _record(self._connections, source, destination)
@@ -181,7 +197,7 @@ class Network(Router):
     def shown(self, ip: str, port: int) -> Endpoint:
         """Translate an address on the host into the address that the container must see.
 
-        Only the container's own sockets ever appear as localhost.
+        A socket of another pod or of the host is not shown as localhost, although it is on the loopback interface.
         """
         if not ip.startswith("127."):
             return ip, port
@@ -200,7 +216,7 @@ class Network(Router):
         return gateways[0] if gateways else "192.0.2.1", port
 
     def own_address(self, peer: str) -> str:
-        """Return the container's own address on the network through which it reaches ``peer``."""
+        """Return the container's IP address on the network that connects the container to ``peer``."""
         if _is_local(peer):
             return peer if peer not in WILDCARDS else LOCALHOST
         own = addresses.read_addresses(self._netns)
@@ -215,7 +231,10 @@ def vouch(table: str, source: Endpoint, destination: Endpoint) -> None:
 
 
 def admits(table: str, client: Endpoint, server: Endpoint) -> bool:
-    """Return whether a TCP client is a container of this node, or a program of the same user. Raises OSError."""
+    """Return whether a TCP client is a container of this node, or a host process of this user or of root.
+
+    Raises OSError.
+    """
     with Held(_open_connections(table)) as connections:
         return _admits(connections, client, server)
 
@@ -225,7 +244,8 @@ def _admits(connections: int, client: Endpoint, server: Endpoint) -> bool:
     entry = os.pread(connections, _CONNECTION.size, _slot_of(client)).ljust(_CONNECTION.size, b"\0")
     *known, started_s = _CONNECTION.unpack(entry)
     if tuple(known) == pair and time.monotonic() - started_s < _CONNECTION_S:
-        os.pwrite(connections, bytes(_CONNECTION.size), _slot_of(client))  # anyone could reuse the source
+        # Erase the registration, because another user could later connect from the same source address.
+        os.pwrite(connections, bytes(_CONNECTION.size), _slot_of(client))
         return True
     return accounts.is_own_client(client, server)
 
@@ -240,7 +260,10 @@ def _record(connections: int, source: Endpoint, destination: Endpoint) -> None:
 
 
 def _localhost_versions(ip: str, scope: int) -> list[int]:
-    """Return the IP versions (4, 6 or both) whose localhost address reaches a socket that is bound to ``ip``."""
+    """Return the IP versions over which a socket that is bound to ``ip`` is reachable as localhost.
+
+    The list contains 4 if connections to 127.0.0.1 reach the socket, and 6 if connections to ::1 do.
+    """
     return [6] if scope == IPV6 else [4, 6] if ip == "::" else [4] if ip in WILDCARDS or scope != ANY else []
 
 

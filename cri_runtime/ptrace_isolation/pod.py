@@ -1,4 +1,4 @@
-"""A pod's supervisor and its containers, on a node without namespaces. The common code is in ``../shim``."""
+"""Runs a pod and its containers on a node without namespaces, by subclassing the pod supervisor in ``../shim``."""
 
 import errno
 import os
@@ -32,7 +32,10 @@ if TYPE_CHECKING:
     from knarr.cri_runtime.shim.spec import Spec
 
 _KEPT_CAPABILITIES = 0b1010
-"""DAC_OVERRIDE and FOWNER. If knarr runs as root, they let a container use bind mounts that belong to other users."""
+"""The bit mask of the capabilities that the supervisor keeps: CAP_DAC_OVERRIDE and CAP_FOWNER.
+
+If knarr runs as root, these capabilities let a container use bind mounts that belong to other users.
+"""
 _SITE_TRIES = 100
 
 
@@ -95,7 +98,8 @@ class TracedSupervisor(Supervisor):
             return
         mounts = union.mounts.values()
         readable = [host for mount in mounts for host in (mount.upper, *mount.lowers) if host]
-        if oom_file := spec["cgroup"]["oom_file"]:  # the runtime replaces this file, so the rule is for its directory
+        # Allow the whole directory, because the runtime replaces this file, and a rule would cover only the old file.
+        if oom_file := spec["cgroup"]["oom_file"]:
             readable.append(os.fsencode(os.path.dirname(oom_file)))
         own = os.path.dirname(spec["upper"]), os.path.dirname(spec["log_path"]), self._state, self.netns
         node = spec["emulation"]["peers"], _table_of(spec)
@@ -114,7 +118,7 @@ def _reserve_site() -> tuple[socket.socket, socket.socket]:
     for _ in range(_SITE_TRIES):
         with ExitStack() as stack, suppress(OSError):
             stream, datagrams = (stack.enter_context(socket.socket(type=kind)) for kind in (1, 2))
-            stream.bind(("0.0.0.0", 0))  # this finds a port that no address uses
+            stream.bind(("0.0.0.0", 0))  # let the kernel pick a port that is free on all addresses
             port = stream.getsockname()[1]
             stream.close()
             stream = stack.enter_context(socket.socket())
@@ -171,7 +175,10 @@ class _TracedContainer(Container):
         self.pid, self.pidfd = process.pid, process.pidfd
 
     def _close_watchdog(self) -> None:
-        """Stop the tracer. Without namespaces, the tracer also serves as the container's watchdog."""
+        """Make the tracer exit, which kills all remaining processes of the container.
+
+        On a node with namespaces, this method stops a separate watchdog process. Here, the tracer has that role.
+        """
         if self._tracer:
             self._tracer.socket.close()
 
@@ -196,19 +203,23 @@ class _TracedContainer(Container):
 
 
 def _set_up(spec: "Spec", fds: init.InitDescriptors, step: Steps, tracer_pid: int) -> None:
-    """Turn this process into a container's first process or an exec, like ``init.run``."""
+    """Set up this newly forked process as a container's first process or as an exec, and execute its command.
+
+    This function replaces ``init.run``, which needs namespaces.
+    """
     process = spec["process"]
     is_exec = fds.container >= 0
     init.detach_from_supervisor(fds)
     this.close_all_but([fds.keeper, fds.emulator], above=REPORT_FD)
-    this.prctl(linux.PR_SET_DUMPABLE, 1)  # the tracer has no privilege with which it could read this process otherwise
+    # The tracer is unprivileged, so it can read this process's memory only if the process is dumpable.
+    this.prctl(linux.PR_SET_DUMPABLE, 1)
     warnings = init.set_oom_score(spec["oom_score_adj"])
     step("set resource limits")
     for name, soft, hard in process["rlimits"]:
         init.set_limit(name, soft, hard)
-    if is_exec:  # there is no PID namespace to join, so this process itself becomes the command
+    if is_exec:  # with no PID namespace to join, this process runs the command without forking again
         os.write(REPORT_FD, messages.BORN)
-    else:  # like process 1, it adopts the container's orphans
+    else:  # the first process adopts the container's orphaned processes, as PID 1 would
         this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
     if spec["tty"]:
         step("take the terminal")

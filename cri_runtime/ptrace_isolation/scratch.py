@@ -1,9 +1,11 @@
-"""Memory in a traced process for the arguments of its rewritten system calls.
+"""Memory in a traced process, into which the tracer writes the arguments of rewritten system calls.
 
-The arguments cannot go on the stack, because a Go program's stack may have only a few bytes to spare. So ``loader.py``
-maps a region of memory into each process. A process shares this region with its threads, and with its children after
-vfork(2). Each call therefore gets a slot in the region that no other call in the container uses. The kernel allocates
-only the pages that are used.
+The arguments cannot go on the stack, because a Go program's stack may have only a few bytes to spare. Instead,
+``loader.py`` maps a region of memory into each process. The region is large, but the kernel allocates only the pages
+that are used.
+
+The region is divided into slots. A process shares the region with its threads and with its vfork(2) children, so each
+system call gets a slot that no other call in the container is using.
 """
 
 import errno
@@ -13,26 +15,29 @@ from knarr.cri_runtime.id_emulation import memory
 from knarr.cri_runtime.id_emulation.model.credentials import require
 
 Steps = Generator[tuple[str | int, ...], int, int]
-"""A handler that makes a thread execute system calls.
+"""A generator that handles a thread's system call by making the thread execute other system calls.
 
-It yields the name and the arguments of each call, and receives the result or the negated errno. It returns the result
-of the thread's own call. Afterwards, the thread has its former registers again.
+The generator yields the name and the arguments of each call, and receives that call's result or negated errno. The
+generator's return value becomes the result of the original call. The tracer then restores the thread's registers.
 """
 
 _SMALL_BYTES, _SMALL_COUNT = 16 << 10, 2048
 _LARGE_BYTES, _LARGE_COUNT = 2 << 20, 4
-"""The size and the number of the large slots, which hold the arguments of a script that has thousands of them."""
+"""The size and the number of the large slots. One is needed when a script is executed with thousands of arguments."""
 _FIRST_LARGE = _SMALL_BYTES * _SMALL_COUNT
 REGION_BYTES = _FIRST_LARGE + _LARGE_BYTES * _LARGE_COUNT
 _free = {
-    # The first slot keeps the program's name for the whole life of the process.
+    # The slot at offset 0 is never handed out, because it stores the program's name for as long as the process runs.
     _SMALL_BYTES: [*range(_FIRST_LARGE - _SMALL_BYTES, 0, -_SMALL_BYTES)],
     _LARGE_BYTES: [*range(_FIRST_LARGE, REGION_BYTES, _LARGE_BYTES)],
 }
 
 
 class Scratch:
-    """The memory in a traced process that one thread's current call uses. ``address`` is the start of the region."""
+    """Allocates memory in a traced process for the arguments of one thread's current system call.
+
+    ``address`` is the start of the region that ``loader.py`` has mapped into the process.
+    """
 
     def __init__(self, tid: int, address: int) -> None:
         self._tid = tid
@@ -41,7 +46,7 @@ class Scratch:
         self._next = self._end = 0
 
     def put(self, data: bytes) -> int:
-        """Write data and a null byte to the thread's memory, and return their address. Raises OSError."""
+        """Write ``data`` and a terminating null byte to the thread's memory, and return the address. Raises OSError."""
         size = len(data) + 8 & ~7
         if self._next + size > self._end:
             slot_bytes = _SMALL_BYTES if size <= _SMALL_BYTES else _LARGE_BYTES
@@ -56,7 +61,7 @@ class Scratch:
         return address
 
     def release(self) -> None:
-        """Make this call's memory available to other calls, because the call has ended."""
+        """Free the slots of a system call that has finished, so that other calls can use them."""
         while self._slots:
             slot_bytes, offset = self._slots.pop()
             _free[slot_bytes].append(offset)

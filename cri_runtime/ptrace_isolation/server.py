@@ -1,4 +1,4 @@
-"""The process that traces a container, and the request with which a new process joins the container.
+"""Runs the process that traces a container, and lets new processes ask this tracer to attach to them.
 
 The pod's supervisor forks the tracer. If the tracer exits or dies, the kernel kills all processes of the container.
 """
@@ -41,7 +41,7 @@ class TracerProcess:
     """The object through which the pod's supervisor controls a container's tracer process."""
 
     def __init__(self, spec: "Spec", union: Union, network: "Callable[[], Network]", hostname: str) -> None:
-        """Start the process. Raises OSError."""
+        """Fork the tracer process. Raises OSError."""
         self.socket, other_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with other_end:
             other_end.setsockopt(socket.SOL_SOCKET, SO_PASSCRED, 1)
@@ -49,7 +49,8 @@ class TracerProcess:
             if self.pid == 0:
                 try:
                     emulator.detach(TRACER_NAME, other_end)
-                    # container_pids.py finds the container through this descriptor.
+                    # Open the container's directory as stdin. container_pids.py reads this descriptor's link in /proc
+                    # to find out which container the tracer belongs to.
                     os.dup2(os.open(os.path.dirname(spec["upper"]), O_PATH), 0)
                     _serve(other_end, Container(union, network(), hostname), Peers(spec["emulation"]["peers"]))
                 except BaseException:
@@ -59,8 +60,8 @@ class TracerProcess:
 
 
 def join(spec: "Spec", sock: int, tracer_pid: int) -> None:
-    """Move this process into the container, so that the tracer translates its paths from now on. Raises OSError."""
-    with suppress(OSError):  # the kernel may lack Yama
+    """Ask the container's tracer to attach to this process, and wait until it has done so. Raises OSError."""
+    with suppress(OSError):  # this call fails if the kernel lacks the Yama security module
         this.prctl(PR_SET_PTRACER, tracer_pid)
     scratch = syscall("mmap", 0, REGION_BYTES, 3, 0x4022, -1, 0)  # readable, writable, private and anonymous
     message = json.dumps({**emulator.describe_user(spec["process"]), "scratch": scratch}).encode()
@@ -73,7 +74,8 @@ def join(spec: "Spec", sock: int, tracer_pid: int) -> None:
 
 
 def _serve(sock: socket.socket, container: Container, peers: Peers) -> None:
-    this.prctl(PR_SET_DUMPABLE, 1)  # the container opens some files through this process's descriptors
+    # The container opens some files through the tracer's /proc/PID/fd, which requires the tracer to be dumpable.
+    this.prctl(PR_SET_DUMPABLE, 1)
     os.umask(0)
     threads = Threads(peers)
     tracer = Tracer(threads, container)
@@ -97,13 +99,17 @@ def _serve(sock: socket.socket, container: Container, peers: Peers) -> None:
 
 
 def _accept(sock: socket.socket, container: Container, threads: Threads, tracer: Tracer) -> bool:
-    """Receive the message that :func:`join` sends. Return False if the supervisor has closed the socket."""
+    """Receive a request from :func:`join`, and attach to the process that sent it.
+
+    Return False if the supervisor has closed the socket.
+    """
     if (request := emulator.receive(sock)) is None:
         return False
     pid, fd, fields = request
     thread = Tracee(pid, emulator.credentials_of(fields), container, threads)
     thread.scratch = Scratch(pid, fields["scratch"])
-    with Held(fd), suppress(OSError):  # the process reports that it got no answer
+    # If attaching fails, the requesting process gets no reply and reports the error itself.
+    with Held(fd), suppress(OSError):
         tracer.attach(thread)
         container.main_pid = container.main_pid or pid
         os.write(fd, b"+")

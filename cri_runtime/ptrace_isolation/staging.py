@@ -1,7 +1,8 @@
-"""Shows a part of a container's files as a real directory, for ``docker cp``, ``export`` and new volumes.
+"""Presents part of a container's file system as a real directory, for ``docker cp``, ``export`` and new volumes.
 
-Nothing can be mounted, so the files are linked or copied to a temporary tree. If the caller may change that tree, its
-new files are moved into the container afterwards. The functions block, and raise OSError.
+Without namespaces, the container's layers cannot be mounted. The files are therefore hard-linked or copied into a
+temporary tree. If the caller asks for a writable tree, the files that the caller adds are moved into the container
+afterwards. The functions block, and raise OSError.
 """
 
 import errno
@@ -27,9 +28,10 @@ from knarr.protos.knarr.pods_pb2 import ContainerLayout
 def stage(
     layout: ContainerLayout, binds: Sequence[tuple[str, str, bool]], path: str, has_contents: bool, writable: bool
 ) -> Iterator[int]:
-    """Yield the root of a temporary tree that contains ``path``, and the directories and links that lead to it.
+    """Build a temporary tree that contains the container's file ``path``, and yield a descriptor of the tree's root.
 
-    If ``has_contents`` is true, the tree also contains everything below ``path``.
+    The tree includes the directories and symbolic links that lead to ``path``. If ``has_contents`` is true, the tree
+    also includes the file's data, or everything below ``path`` if that is a directory.
     """
     union = Union(Mount(b"", os.fsencode(layout.upper_dir), tuple(map(os.fsencode, layout.lower_dirs))))
     for source, target, is_readonly in sorted(binds, key=lambda bind: bind[1].count("/")):
@@ -59,18 +61,21 @@ class _Tree:
         self._add(union.top(union.mounts[b""]))
 
     def add_way(self, path: bytes) -> Node | None:
-        """Add the directories and links that lead to a file, and return that file if it exists."""
+        """Add ``path`` to the temporary tree, with the directories and symbolic links that lead to it.
+
+        Return the file at ``path``, or None if the path cannot be resolved.
+        """
         seen: list[Node] = []
         try:
             return self._union.resolve(path, seen=seen)
-        except OSError:  # the caller finds the same error in the tree
+        except OSError:  # the caller gets the same error when it looks up the path in the temporary tree
             return None
         finally:
             for node in seen:
                 self._add(node, has_data=False)
 
     def add_contents(self, top: Node) -> None:
-        """Add a file's data, or everything below a directory."""
+        """Add the contents of ``top`` to the temporary tree: a regular file's data, or everything below a directory."""
         if stat.S_ISREG(top.st.st_mode):
             os.unlink(self.top + top.path)
             del self.staged[self.top + top.path]
@@ -85,21 +90,23 @@ class _Tree:
         kind = stat.S_IFMT(node.st.st_mode)
         if self.staged.setdefault(host, node) is not node or kind in (stat.S_IFSOCK, stat.S_IFCHR, stat.S_IFBLK):
             return
-        if kind == stat.S_IFREG and not has_data:  # only its status matters
+        if kind == stat.S_IFREG and not has_data:  # the caller needs only the file's metadata
             os.mknod(host, 0o600)
             os.truncate(host, node.st.st_size)
             return
-        if kind == stat.S_IFREG and node.mount.lowers:  # the user's own files must not get another link
-            with suppress(OSError):  # the image may be on another file system
+        # Only files in layers are hard-linked. Files in volumes and bind mounts are copied, because their link count
+        # must not change.
+        if kind == stat.S_IFREG and node.mount.lowers:
+            with suppress(OSError):  # if the image is on another file system, the file is copied below
                 return os.link(node.host, host)
-        with suppress(FileNotFoundError):  # the container has just removed it
+        with suppress(FileNotFoundError):  # the container may have just removed the file
             copy_file(node.host, host, node.st)
             if kind == stat.S_IFDIR:
                 os.chmod(host, 0o700)
         return
 
     def finish(self) -> None:
-        """Restore the modes and times that were changed while files were added to the tree."""
+        """Give the files in the temporary tree their original modes and timestamps, after all files have been added."""
         for host, node in reversed(self.staged.items()):
             is_plain = stat.S_IFMT(node.st.st_mode) in (stat.S_IFDIR, stat.S_IFREG) and os.path.lexists(host)
             if is_plain and not os.path.samestat(os.lstat(host), node.st):
@@ -115,7 +122,9 @@ def _merge(union: Union, source: bytes, directory: Node, staged: dict[bytes, Nod
         old = union.child(directory, name)
         if stat.S_ISDIR(st.st_mode):
             if old and stat.S_ISLNK(old.st.st_mode) and not owner_records.recorded_owner(os.fsdecode(host)):
-                old = union.resolve(old.path, creates=stat.S_IFDIR)  # the archive only has files below this name
+                # The extracted archive has files below this name, but no entry for the directory itself. Keep the
+                # container's symbolic link, and move the files into the link's target.
+                old = union.resolve(old.path, creates=stat.S_IFDIR)
             _merge_directory(union, host, directory, name, old, staged)
         elif not (host in staged and stat.S_ISLNK(st.st_mode) and old and read_link(host) == read_link(old.host)):
             _replace_file(union, host, directory, name, old)
@@ -134,7 +143,8 @@ def _merge_directory(
         union.make_directory(parent, name, 0o755)
     directory = old or union.resolve(parent.path + b"/" + name)
     _merge(union, host, directory, staged)
-    if record:  # otherwise the archive has no entry for it
+    # A directory has a stored owner only if the extracted archive has an entry for that directory.
+    if record:
         target = os.fsdecode(union.writable(directory).upper)
         has_records = directory.mount.has_records
         os.chmod(target, stat.S_IMODE(st.st_mode if has_records else record.mode_of(st.st_mode)))

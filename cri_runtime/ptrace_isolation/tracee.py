@@ -19,15 +19,18 @@ from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 
 _OTHER_DEVICE = 1 << 62
-"""A bit that is added to the inode numbers of layers on another file system, so that the numbers stay unique."""
+"""A bit that is set in the reported inode number of a file whose layer is on another file system.
+
+All layers appear to be on one device, so the inode numbers of different file systems could otherwise collide.
+"""
 _ELSEWHERE = Mount(b"", b"/", kind=SHARED)
 """A placeholder mount for files that have no path in the container, such as pipes."""
 _REMOVED = Mount(b"", b"", (b"/",))
-"""A placeholder mount for the image's files that the container has removed, but still has open."""
+"""A placeholder mount for files of the image that the container has removed but still has open."""
 
 
 class Container(Mounts):
-    """What all threads of a container share."""
+    """The state that all threads of a container share, such as the file tree, the network and the hostname."""
 
     def __init__(self, union: Union, network: Network, hostname: str) -> None:
         super().__init__(os.stat(union.mounts[b""].upper).st_dev, {}, [])
@@ -35,15 +38,15 @@ class Container(Mounts):
         self.network = network
         self.hostname = hostname
         self.main_pid = 0
-        """The pid of the container's first process. Calls that refer to the pid 1 also reach this process."""
+        """The pid of the container's first process. For kill(2) and in /proc, the pid 1 also means this process."""
         self.listings: dict[tuple[int, int], list[bytes]] = {}
         """The encoded entries of each merged directory that is being read, by the reader's pid and descriptor."""
         self.ipc_objects: set[tuple[str, int]] = set()
         self.reported: set[str] = set()
         """The unsupported calls that have already been reported in the container's log."""
         sources = [(host, mount) for mount in union.mounts.values() for host in (mount.upper, *mount.lowers) if host]
-        # If a directory is mounted twice, the tracer cannot tell through which mount a file was opened. It then refuses
-        # to write.
+        # If a directory is mounted twice, the tracer cannot tell through which mount a file was opened. To be safe, a
+        # read-only mount takes precedence over a writable one.
         self._sources = dict(sorted(sources, key=lambda source: source[1].is_readonly))
 
     def path_of(self, host: bytes) -> tuple[bytes, Mount, bool] | None:
@@ -75,7 +78,7 @@ class Container(Mounts):
 
 
 class Directories:
-    """The root directory and the umask, which the threads of a process share."""
+    """The root directory and the umask of a process. All threads of the process share this object."""
 
     def __init__(self, root: bytes = b"", umask: int = 0o022) -> None:
         self.root = root
@@ -83,7 +86,7 @@ class Directories:
 
 
 class Tracee(Caller):
-    """A thread whose paths the tracer resolves."""
+    """A traced thread of a container, with methods that resolve paths as this thread sees them."""
 
     mounts: Container
 
@@ -106,7 +109,7 @@ class Tracee(Caller):
         return child
 
     def relative(self, pid: int) -> "Tracee | None":
-        """Return the thread with this ID in the same container."""
+        """Return the container's thread whose ID is ``pid``, or None. The ID 1 means the container's first process."""
         thread = self.table.traced.get(self.mounts.main_pid if pid == 1 else pid)
         assert thread is None or isinstance(thread, Tracee)
         return thread
@@ -121,7 +124,8 @@ class Tracee(Caller):
         who = who or self.credentials
         walk = _Walk(self, who, root)
         start = root or (self.root(who) if path[0] == 0x2F else self.descriptor(dirfd, who))
-        # The container may have got a directory of the host from another process.
+        # Refuse to start from a directory outside the container. The thread may have received a descriptor of such a
+        # directory from another process.
         require(layer_file(start).node.mount is not _ELSEWHERE, errno.ENOTDIR)
         return walk.run(start, path, follows)
 
@@ -143,12 +147,12 @@ class Tracee(Caller):
         return LayerFile(node, self, who)
 
     def shown(self, path: bytes) -> bytes:
-        """Convert a path of the container to the path that this thread sees, which differs after chroot(2)."""
+        """Convert a path in the container to the path that this thread sees. The two differ only after chroot(2)."""
         return path.removeprefix(self.directories.root) or b"/"
 
 
 class LayerFile(File):
-    """A file of a container without namespaces. The file is opened only when a descriptor is needed."""
+    """A file in a container's file tree. The tracer opens the file only when it needs a descriptor."""
 
     __slots__ = ("_fd", "node")
     thread: Tracee
@@ -186,7 +190,8 @@ class LayerFile(File):
         node = self.node
         if not node.mount.lowers:
             return None
-        # Programs that walk a tree check that its directories keep their inode numbers.
+        # A file that was copied to the writable layer keeps the inode number of its original, because programs that
+        # walk a tree check that the inode numbers of directories do not change.
         st = self.thread.mounts.union.originals.get(node.st.st_ino, node.st) if node.in_upper else node.st
         device = self.thread.mounts.root_device
         return device, st.st_ino if st.st_dev == device else st.st_ino | _OTHER_DEVICE
@@ -210,7 +215,7 @@ class LayerFile(File):
 
     def drop_capabilities(self) -> None:
         if stat.S_ISREG(self.mode):
-            with suppress(OSError):  # it has none
+            with suppress(OSError):  # the file has no capabilities
                 os.removexattr(self.path, owner_records.CAPABILITIES)
 
     def is_in_mount_of(self, other: File) -> bool:
@@ -221,7 +226,7 @@ class LayerFile(File):
 
 
 def layer_file(file: File) -> LayerFile:
-    """Cast a file to :class:`LayerFile`, which is the type of every file that is looked up for a :class:`Tracee`."""
+    """Cast a file to :class:`LayerFile`. Every file that a :class:`Tracee` looks up already has this type."""
     assert isinstance(file, LayerFile)
     return file
 
@@ -249,7 +254,8 @@ class _Walk(Walk):
 
     def _is_top_of_proc(self, directory: File) -> bool:
         node = layer_file(directory).node
-        return node.path == node.mount.target  # in gVisor, its inode has no fixed number
+        # Compare paths, because /proc has no fixed inode number in gVisor.
+        return node.path == node.mount.target
 
     def _target(self, link: File, name: bytes) -> bytes:
         return read_link(layer_file(link))
@@ -267,7 +273,10 @@ class _Walk(Walk):
 
 
 def inspected(file: LayerFile) -> Tracee:
-    """Return the thread that a file in /proc describes, after checking that its links may be read."""
+    """Return the thread that a file under /proc/PID describes.
+
+    Raises EACCES if the calling thread may not read the links in that directory, such as ``cwd`` and ``exe``.
+    """
     process: Thread | None = file.process()
     if not isinstance(process, Tracee):
         raise OSError(errno.ENOENT, "no such process")

@@ -22,7 +22,7 @@ _FAULTS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.S
 
 
 class _Operation:
-    """A running handler that injects system calls into a thread, with the registers to restore afterwards."""
+    """The state of a handler that is injecting system calls into a thread, including the thread's saved registers."""
 
     __slots__ = ("instruction", "is_inside", "mask", "number", "registers", "steps")
 
@@ -36,7 +36,7 @@ class _Operation:
         self.mask: int | None = None
         """The thread's own signal mask, saved while signals are blocked between the injected calls."""
         self.instruction: int | None = None
-        """After an exec, the program's code that is temporarily replaced with a system call instruction."""
+        """The program's original code at the place where the tracer has put a system call instruction after an exec."""
 
 
 class Tracer(shared.Tracer):
@@ -55,7 +55,7 @@ class Tracer(shared.Tracer):
         """Whether the container's first process has exited."""
 
     def attach(self, thread: Thread) -> None:
-        """Start tracing the first process of the container or of an exec. Raises OSError."""
+        """Start tracing a container's first process, or a process that ``docker exec`` starts. Raises OSError."""
         ptrace.request(ptrace.SEIZE, thread.tid, shared.OPTIONS | ptrace.O_TRACESECCOMP)
         self._threads.traced[thread.tid] = thread
 
@@ -99,7 +99,11 @@ class Tracer(shared.Tracer):
         return ptrace.request(ptrace.SYSCALL if is_stepping else ptrace.CONT, tid, pending_signal)
 
     def _is_ignored_by_main(self, thread: Tracee, number: int) -> bool:
-        """Return whether process 1 of a PID namespace would ignore a signal, because it has no handler."""
+        """Return whether the tracer must drop a signal for the container's first process.
+
+        The kernel drops a signal for PID 1 of a PID namespace if that process has no handler for the signal. The tracer
+        imitates this behavior.
+        """
         if (
             number in (*_FAULTS, signal.SIGSTOP)
             or not thread.program
@@ -111,7 +115,7 @@ class Tracer(shared.Tracer):
     def _on_call(self, thread: Tracee) -> None:
         registers = ptrace.Registers(thread.tid)
         try:
-            # The program's own seccomp filter may also ask for a tracer.
+            # A call may have no handler, because the program's own seccomp filter can also send calls to the tracer.
             result = _HANDLERS[registers.number](thread, *registers.args) if registers.number in _HANDLERS else None
             if result is None:
                 return None
@@ -123,7 +127,7 @@ class Tracer(shared.Tracer):
             result = stop.value
         except OSError as err:
             result = -(err.errno or errno.EIO)
-        except Exception:  # a bug must not let the call reach the host
+        except Exception:  # if a handler has a bug, fail the call instead of running it untranslated
             sys.excepthook(*sys.exc_info())
             result = -errno.EIO
         thread.scratch.release()
@@ -139,15 +143,16 @@ class Tracer(shared.Tracer):
             return self._advance(thread, operation, None)
         operation = self._operations[tid]
         if self._stops_at_entry is None:
-            # A call's result register has this value before the call runs. The container's first rewritten call,
-            # chdir(2), never returns it.
+            # Find out whether this stop is before or after the call. Before a call runs, the result register contains
+            # -ENOSYS. That cannot be a real result here, because a container's first rewritten call is always chdir(2).
             self._stops_at_entry = ptrace.Registers(tid).result == -errno.ENOSYS
             operation.is_inside = not self._stops_at_entry
         if operation.is_inside:
             return self._advance(thread, operation, ptrace.Registers(tid).result)
         operation.is_inside = True
         if self._stops_at_entry and operation.number is not None:
-            # gVisor patches the program's instruction, which then always makes the call that it has made first.
+            # Set the call's number again. gVisor patches a program's system call instruction, so that the instruction
+            # always uses the number with which it was first executed.
             ptrace.Registers(tid).replace_call(operation.number, ())
         if operation.mask is not None and operation.instruction is None:
             ptrace.swap_signal_mask(tid, operation.mask)
@@ -155,7 +160,10 @@ class Tracer(shared.Tracer):
         return None
 
     def _advance(self, thread: Tracee, operation: _Operation, result: int | None) -> None:
-        """Pass the result of a call to the handler, and set up its next call or finish the operation."""
+        """Pass the result of an injected system call to the handler, and inject the next call that the handler yields.
+
+        If the handler has finished instead, restore the thread's registers and set the result of the original call.
+        """
         tid = thread.tid
         is_loading = operation.instruction is not None
         try:
@@ -164,7 +172,8 @@ class Tracer(shared.Tracer):
             result = stop.value
         except OSError as err:
             result = -(err.errno or errno.EIO)
-            if is_loading:  # the former program is gone, so the kernel would kill the process too
+            # The exec has failed after the old program was discarded. Kill the process, as the kernel would.
+            if is_loading:
                 with suppress(ProcessLookupError):
                     os.kill(tid, signal.SIGKILL)
         else:

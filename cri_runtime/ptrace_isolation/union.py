@@ -1,7 +1,7 @@
 """Merges an image's layers and a writable layer as overlayfs does, and combines the result with the container's mounts.
 
-All paths are bytes. A *host path* is where a file is on disk, and a plain *path* is where the container sees it. The
-path of the root is empty. The functions raise OSError.
+A *host path* is the location of a file on disk, whereas *path* alone means the location that the container sees. All
+paths are bytes, and the container's root directory has the empty path. The functions raise OSError.
 """
 
 import errno
@@ -24,7 +24,7 @@ _NOTHING: "tuple[tuple[bytes, ...], os.stat_result | None]" = (), None
 
 
 class Mount:
-    """A directory or file of the host, or several layers, as the container sees them at the path ``target``."""
+    """An emulated mount at the container's path ``target``. Its source is a host path or a stack of layers."""
 
     def __init__(
         self,
@@ -34,9 +34,11 @@ class Mount:
         kind: str = RECORDED,
         is_readonly: bool = False,
     ) -> None:
-        """``upper`` is the only host path that is written to, and may be empty.
+        """Describe a mount.
 
-        ``kind`` determines who owns the files (see ``id_emulation/mounts.py``).
+        ``upper`` is the host path of the writable layer or of a bind mount's source, or is empty if there is neither.
+        ``lowers`` are the host paths of the read-only layers, topmost first. ``kind`` determines which user appears to
+        own the files (see ``id_emulation/mounts.py``).
         """
         self.target = target
         self.upper = upper
@@ -68,7 +70,7 @@ class Node:
 
     @property
     def host(self) -> bytes:
-        """The host path of the topmost file."""
+        """The file's host path in the topmost layer that contains the file."""
         return self.upper if self.in_upper else self.lowers[0]
 
 
@@ -80,7 +82,7 @@ def _lstat(host: bytes) -> os.stat_result | None:
 
 
 class Union:
-    """The files of one container. Only one thread may use it at a time."""
+    """The merged file tree of one container. This class is not thread-safe."""
 
     def __init__(self, root: Mount) -> None:
         self.mounts = {b"": root}
@@ -91,7 +93,7 @@ class Union:
         self._lower_entries: dict[bytes, tuple[tuple[bytes, ...], os.stat_result | None]] = {}
 
     def mount(self, mount: Mount) -> None:
-        """Add a mount. Its target is resolved in the container, and is created if it is missing."""
+        """Add a mount. The mount point is resolved inside the container, and is created if it is missing."""
         is_directory = stat.S_ISDIR(os.stat(mount.upper or mount.lowers[0]).st_mode)
         point = self.resolve(mount.target, creates=stat.S_IFDIR if is_directory else stat.S_IFREG)
         require(stat.S_ISDIR(point.st.st_mode) == is_directory, errno.ENOTDIR)
@@ -107,7 +109,10 @@ class Union:
         return Node(mount.target, mount, mount.upper, bool(mount.upper), mount.lowers, st)
 
     def child(self, parent: Node, name: bytes) -> Node | None:
-        """Return an entry of a directory, or None if there is none. The name must not be "." or ".."."""
+        """Return the file ``name`` in the directory ``parent``, or None if there is no such file.
+
+        ``name`` must not be "." or "..".
+        """
         path = parent.path + b"/" + name
         if mount := self.mounts.get(path):
             return self.top(mount)
@@ -128,7 +133,10 @@ class Union:
         return Node(path, mount, upper, True, lowers, st)
 
     def _below(self, parent: Node, name: bytes) -> tuple[tuple[bytes, ...], os.stat_result | None]:
-        """Return the host paths and the status of a name in the lower layers, which never change."""
+        """Look up ``name`` in the lower layers of ``parent``. Return the file's host paths and its stat result.
+
+        The result is cached, because the lower layers never change.
+        """
         key = parent.lowers[0] + b"/" + name
         if (known := self._lower_entries.get(key)) is None:
             if len(self._lower_entries) > _CACHED_MAX:
@@ -137,7 +145,7 @@ class Union:
         return known
 
     def at(self, path: bytes) -> Node | None:
-        """Return the file at a path that has no symbolic links."""
+        """Return the file at ``path``, or None if it does not exist. Symbolic links are not followed."""
         node: Node | None = self.top(self.mounts[b""])
         for name in path.split(b"/")[1:]:
             node = self.child(node, name) if node and stat.S_ISDIR(node.st.st_mode) else None
@@ -150,9 +158,10 @@ class Union:
         raise OSError(errno.ENOENT, "the directory has been removed")
 
     def resolve(self, path: bytes, follows: bool = True, creates: int = 0, seen: list[Node] | None = None) -> Node:
-        """Resolve a path as the container's root would.
+        """Resolve a path inside the container, without checking permissions.
 
-        ``creates`` is the type of file to create if it is missing. ``seen`` gets each directory and link on the way.
+        If ``creates`` is a file type such as S_IFDIR, a missing file is created with that type, along with any missing
+        parent directories. If ``seen`` is a list, each file that the lookup passes through is appended to it.
         """
         node = root = self.top(self.mounts[b""])
         names = [name for name in reversed(path.split(b"/")) if name not in (b"", b".")]
@@ -185,7 +194,7 @@ class Union:
         return Node(parent.path + b"/" + name, parent.mount, host, True, (), os.lstat(host))
 
     def entries(self, directory: Node) -> dict[bytes, "os.DirEntry[bytes]"]:
-        """Return the entries of a directory by their names."""
+        """Return the entries of a directory, merged from all layers and keyed by name."""
         entries: dict[bytes, os.DirEntry[bytes]] = {}
         repeated = set()
         for host in (directory.upper, *directory.lowers) if directory.in_upper else directory.lowers:
@@ -193,7 +202,7 @@ class Union:
                 for entry in found:
                     if entries.setdefault(entry.name, entry) is not entry:
                         repeated.add(entry.name)
-        for name in repeated:  # only these can be whiteouts
+        for name in repeated:  # a whiteout hides a lower file, so its name occurs in several layers
             if is_whiteout(entries[name].stat(follow_symlinks=False)):
                 del entries[name]
         return entries
@@ -201,7 +210,7 @@ class Union:
     # --- changing
 
     def writable(self, node: Node) -> Node:
-        """Copy a file to the writable layer if it is not there yet, and return it."""
+        """Copy a file to the writable layer if it is not there yet, and return the updated ``node``."""
         require(not node.mount.is_readonly, errno.EROFS)
         if node.in_upper:
             return node
@@ -218,7 +227,10 @@ class Union:
         return node
 
     def prepare_entry(self, parent: Node, name: bytes) -> bytes:
-        """Return the host path at which a new entry of a directory must be created."""
+        """Prepare to create ``name`` in the directory ``parent``, and return the host path at which to create it.
+
+        The directory is copied to the writable layer, and any whiteout for ``name`` is removed.
+        """
         host = self.writable(parent).upper + b"/" + name
         if self._hides(parent, name) and (st := _lstat(host)) and is_whiteout(st):
             os.unlink(host)
@@ -228,7 +240,7 @@ class Union:
         return bool(parent.lowers and self._below(parent, name)[1])
 
     def make_directory(self, parent: Node, name: bytes, mode: int) -> None:
-        """Create a directory, after :meth:`prepare_entry`."""
+        """Create the directory ``name`` in ``parent``. Call :meth:`prepare_entry` first."""
         host = parent.upper + b"/" + name
         os.mkdir(host, mode)
         if self._hides(parent, name):
@@ -267,7 +279,8 @@ class Union:
         for node in (old, new) if new else (old,):
             self._check_movable(node)
         for node in (node for node in moved if stat.S_ISDIR(node.st.st_mode)):
-            require(not node.lowers, errno.EXDEV)  # as with overlayfs, programs then copy the directory
+            # Like overlayfs, refuse to rename a directory of a lower layer. Programs respond to EXDEV by copying.
+            require(not node.lowers, errno.EXDEV)
             require(not any(path.startswith(node.path + b"/") for path in self.mounts), errno.EBUSY)
         if new and len(moved) == 1 and stat.S_ISDIR(new.st.st_mode):
             self._clear(new)
@@ -278,7 +291,8 @@ class Union:
         old_name = old.path.rpartition(b"/")[2]
         places = [(parent, target), (old_parent, old.upper)]
         for node, (directory, host) in zip(moved, places, strict=False):
-            if stat.S_ISDIR(node.st.st_mode) and directory.lowers:  # as overlayfs does, also if nothing is hidden
+            # Like overlayfs, mark a moved directory as opaque, even if there is nothing below it to hide.
+            if stat.S_ISDIR(node.st.st_mode) and directory.lowers:
                 mark_opaque(host)
         if new and new.in_upper and len(moved) == 1:
             self.originals.pop(new.st.st_ino, None)
@@ -304,7 +318,10 @@ def _merge(directories: tuple[bytes, ...], name: bytes) -> tuple[tuple[bytes, ..
 
 
 def _made_usable(host: bytes, st: os.stat_result) -> os.stat_result:
-    """Make a file readable and writable on disk, if another program or a node with namespaces has written it."""
+    """Make a file readable and writable on disk, and return its new stat result.
+
+    This is needed for files that were written by a program outside the container, or while the node used namespaces.
+    """
     if owner_records.usable_mode(st.st_mode) == st.st_mode or st.st_uid != PRIVILEGES.root_on_disk[0]:
         return st
     owner_records.make_usable(os.fsdecode(host), st)
@@ -312,7 +329,7 @@ def _made_usable(host: bytes, st: os.stat_result) -> os.stat_result:
 
 
 def copy_file(source: bytes, target: bytes, st: os.stat_result) -> None:
-    """Copy a file of any type with its attributes, but without the entries of a directory."""
+    """Copy a file of any type with its attributes. For a directory, the copy is empty."""
     try:
         if stat.S_ISLNK(st.st_mode):
             os.symlink(owner_records.read_link(source), target)
@@ -331,7 +348,8 @@ def copy_file(source: bytes, target: bytes, st: os.stat_result) -> None:
             os.chmod(target, stat.S_IMODE(st.st_mode))
         os.utime(target, ns=(st.st_atime_ns, st.st_mtime_ns), follow_symlinks=False)
     except OSError as err:
-        if err.errno != errno.EEXIST:  # a partial copy would hide the original
+        # Remove a partial copy, because it would hide the original.
+        if err.errno != errno.EEXIST:
             with suppress(OSError):
                 (os.rmdir if stat.S_ISDIR(st.st_mode) else os.unlink)(target)
         raise
