@@ -1,6 +1,6 @@
 """Lists the system calls that a container may make, and the handlers of those that the tracer must translate.
 
-``filters.py`` has separate rules for socket(2). Any other call fails with ENOSYS, and the kernel never executes it.
+A call that is not listed here fails with ENOSYS. The exception is socket(2), whose rules are in ``filters.py``.
 """
 
 import os

@@ -69,7 +69,7 @@ def _checked(result: int) -> int:
 
 
 def load(tid: int, scratch: Scratch, image: Image, entry: int, vector: dict[int, int]) -> Steps:
-    """Complete an execve(2). Map the tracer's scratch memory, and also map the program if it is dynamically linked.
+    """Complete an execve(2) by mapping the scratch memory. If the program is dynamically linked, map it as well.
 
     ``entry`` is the address of the first instruction that the thread will run. The entries of the auxiliary vector that
     must be changed are added to ``vector``.

@@ -89,7 +89,7 @@ def signal_pidfd(thread: Tracee, pidfd: int, number: int, *_: int) -> None:
 
 
 def about_process(thread: Tracee, pid: int, *_: int) -> None:
-    """Allow a system call on the process ``pid`` only if the caller may signal that process. 0 means the caller."""
+    """Allow a system call on the process ``pid`` (0 means the caller) only if the caller may signal that process."""
     if pid & INT:
         signal_thread(thread, pid, 0)
 

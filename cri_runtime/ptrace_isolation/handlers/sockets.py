@@ -383,7 +383,7 @@ def _send(thread: Tracee, fd: int, header: bytes, flags: int) -> Steps:
 
 
 def sendmmsg(thread: Tracee, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
-    """Handle sendmmsg(2) by sending only the first message. sendmmsg(2) may send fewer messages than requested."""
+    """Handle sendmmsg(2) by sending only the first message. Callers must already expect a partial send."""
     if not count & INT:
         return 0
     result = yield from _send(thread, fd, memory.read(thread.tid, messages, _MESSAGE_BYTES), flags)
