@@ -1,1 +1,4 @@
-"""Linux's rules for users and permissions. The modules are pure, and a test compares them with the kernel."""
+"""Linux's rules for users and permissions.
+
+These modules do no I/O. A test compares their results with those of the real kernel.
+"""

@@ -12,10 +12,10 @@ import struct
 from knarr.linux.constants import CAPABILITIES
 
 Ids = tuple[int, int, int, int]
-"""The real, the effective, the saved and the file system ID."""
+"""A thread's four user IDs or four group IDs, in the order real, effective, saved and file system."""
 REAL, EFFECTIVE, SAVED, FILE_SYSTEM = range(4)
 UNCHANGED = 0xFFFFFFFF
-"""-1 as a uid_t."""
+"""The value -1 as an unsigned ID. Calls such as setresuid(2) and chown(2) take it to mean "keep the current ID"."""
 GROUPS_MAX = 65536
 
 
@@ -29,10 +29,13 @@ SETGID, SETUID, SETPCAP = (mask_of(name) for name in ("SETGID", "SETUID", "SETPC
 _FILE_CAPABILITIES = mask_of(
     "CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "LINUX_IMMUTABLE", "MAC_OVERRIDE", "MKNOD"
 )
-"""The capabilities that a thread loses or regains when its file system user ID changes from or to root."""
+"""The capabilities that a thread loses when its file system user ID changes from root to another user.
+
+The thread regains them when that ID changes back to root.
+"""
 
 NOROOT, NO_SETUID_FIXUP, KEEP_CAPS, NO_AMBIENT_RAISE = 0x1, 0x4, 0x10, 0x40
-"""The securebits flags of capabilities(7). Each flag is locked by setting the next higher bit."""
+"""The securebits flags of capabilities(7). For each flag, the next higher bit locks the flag against changes."""
 _ALL_BITS = NOROOT | NO_SETUID_FIXUP | KEEP_CAPS | NO_AMBIENT_RAISE
 _ALL_LOCKS = _ALL_BITS << 1
 
@@ -44,7 +47,10 @@ def require(is_met: object, error: int = errno.EPERM) -> None:
 
 
 class Program:
-    """The privileges of an executable file. ``capabilities`` is the value of its attribute security.capability."""
+    """The privileges that an executable file grants through its setuid bit, its setgid bit and its file capabilities.
+
+    ``capabilities`` is the value of the file's extended attribute ``security.capability``.
+    """
 
     def __init__(self, mode: int = 0, owner: tuple[int, int] = (0, 0), capabilities: bytes = b"") -> None:
         self.uid = owner[0] if mode & stat.S_ISUID else None
@@ -61,8 +67,8 @@ class Program:
 class Credentials:
     """The IDs and capabilities of a thread.
 
-    Threads share these objects, so a method never changes one. Instead, each method returns the credentials after a
-    system call, or raises OSError with the kernel's error.
+    These objects are never modified, because several threads may share one. A method that models a system call returns
+    the credentials that the thread has after the call, or raises OSError with the error that the kernel would return.
     """
 
     def __init__(self, uid: int, gid: int, groups: tuple[int, ...] = (), capabilities: int = 0) -> None:
@@ -74,7 +80,7 @@ class Credentials:
         self.no_new_privs = False
 
     def changed(self, **fields: object) -> "Credentials":
-        """Return a copy with other values in some fields."""
+        """Return a copy in which the given fields are replaced."""
         copy = Credentials(0, 0)
         vars(copy).update(vars(self), **fields)
         return copy
@@ -85,11 +91,11 @@ class Credentials:
         return self.uids[FILE_SYSTEM], self.gids[FILE_SYSTEM]
 
     def is_in_group(self, gid: int) -> bool:
-        """Return whether the thread has the permissions of a group."""
+        """Return whether ``gid`` is the thread's file system group ID or one of its supplementary groups."""
         return gid == self.gids[FILE_SYSTEM] or gid in self.groups
 
     def for_access(self) -> "Credentials":
-        """Return the credentials with which access(2) checks a file, which are those of the real user."""
+        """Return the credentials that access(2) uses for its check, which are based on the real user and group IDs."""
         uid, gid = self.uids[REAL], self.gids[REAL]
         effective = self.effective if self.securebits & NO_SETUID_FIXUP else 0 if uid else self.permitted
         if (uid, gid) == self.file_ids and effective == self.effective:
@@ -117,7 +123,7 @@ class Credentials:
         return self.changed(gids=_set_ids(self.gids, requested, bool(self.effective & SETGID)))
 
     def set_file_uid(self, uid: int) -> "Credentials":
-        """Apply setfsuid(2), which reports no errors."""
+        """Apply setfsuid(2). Like that call, silently ignore a change that is not permitted."""
         if uid == UNCHANGED or not (uid in self.uids or self.effective & SETUID):
             return self
         new = self.changed(uids=(*self.uids[:3], uid))
@@ -127,7 +133,7 @@ class Credentials:
         return new
 
     def set_file_gid(self, gid: int) -> "Credentials":
-        """Apply setfsgid(2), which reports no errors."""
+        """Apply setfsgid(2). Like that call, silently ignore a change that is not permitted."""
         if gid == UNCHANGED or not (gid in self.gids or self.effective & SETGID):
             return self
         return self.changed(gids=(*self.gids[:3], gid))
@@ -150,25 +156,25 @@ class Credentials:
         return self.changed(effective=effective, permitted=permitted, inheritable=inheritable, ambient=ambient)
 
     def drop_from_bounding_set(self, number: int) -> "Credentials":
-        """Apply PR_CAPBSET_DROP."""
+        """Apply the prctl(2) operation PR_CAPBSET_DROP, which removes a capability from the bounding set."""
         require(self.effective & SETPCAP)
         return self.changed(bounding=self.bounding & ~bit_of(number))
 
     def raise_ambient(self, number: int) -> "Credentials":
-        """Apply PR_CAP_AMBIENT_RAISE."""
+        """Apply the prctl(2) operation PR_CAP_AMBIENT_RAISE, which adds a capability to the ambient set."""
         bit = bit_of(number)
         require(bit & self.permitted & self.inheritable and not self.securebits & NO_AMBIENT_RAISE)
         return self.changed(ambient=self.ambient | bit)
 
     def set_securebits(self, bits: int) -> "Credentials":
-        """Apply PR_SET_SECUREBITS."""
+        """Apply the prctl(2) operation PR_SET_SECUREBITS, which replaces the securebits flags."""
         locks = self.securebits & _ALL_LOCKS
         require(not (bits ^ self.securebits) & (locks | locks >> 1))
         require(self.effective & SETPCAP and not bits & ~(_ALL_BITS | _ALL_LOCKS))
         return self.changed(securebits=bits)
 
     def keep_capabilities(self, value: int) -> "Credentials":
-        """Apply PR_SET_KEEPCAPS."""
+        """Apply the prctl(2) operation PR_SET_KEEPCAPS, which sets or clears the flag KEEP_CAPS."""
         require(value <= 1, errno.EINVAL)
         require(not self.securebits & KEEP_CAPS << 1)
         return self.changed(securebits=self.securebits & ~KEEP_CAPS | KEEP_CAPS * value)
@@ -176,14 +182,18 @@ class Credentials:
     # --- programs
 
     def execute(self, program: Program) -> tuple["Credentials", bool]:
-        """Apply execve(2). Also return whether the program must distrust its environment (AT_SECURE)."""
+        """Apply execve(2). Return the new credentials and the value of AT_SECURE.
+
+        AT_SECURE tells the new program not to trust its environment variables (see getauxval(3)).
+        """
         (uid, old_euid, _, _), (gid, old_egid, _, _) = self.uids, self.gids
         euid = old_euid if program.uid is None or self.no_new_privs else program.uid
         egid = old_egid if program.gid is None or self.no_new_privs else program.gid
         permitted = self.bounding & program.permitted | self.inheritable & program.inheritable
         is_effective = program.is_effective
         require(not (is_effective and program.permitted & ~permitted))
-        # A set-user-ID program of root that also has file capabilities gets only those.
+        # If a non-root user runs a setuid-root program that has file capabilities, the program gets only those
+        # capabilities, instead of all of root's.
         if not self.securebits & NOROOT and (uid == 0 or (euid == 0 and not program.has_capabilities)):
             permitted = self.bounding | self.inheritable
             is_effective = is_effective or euid == 0
@@ -212,7 +222,10 @@ def bit_of(number: int) -> int:
 
 
 def _set_ids(ids: Ids, requested: tuple[int, ...], is_privileged: bool) -> Ids:
-    """Apply the rules that the calls for user IDs and for group IDs have in common."""
+    """Return the user IDs or group IDs that a thread has after a call such as setuid(2), setreuid(2) or setresuid(2).
+
+    The length of ``requested`` selects the call. The rules are the same for user IDs and group IDs.
+    """
     real, effective, saved, file_system = ids
     new = [old if value == UNCHANGED else value for old, value in zip(ids, requested, strict=False)]
     if len(requested) == 1:

@@ -1,7 +1,9 @@
-"""What a thread may do with a file or with another process. Source: path_resolution(7), inode(7), xattr(7), kill(2).
+"""The rules for what a thread may do with a file or with another process.
 
-A function whose name starts with ``check`` raises OSError with the kernel's error. Reading a file's owner costs a
-system call, so the functions look at the mode and the capabilities first. This module is pure (it does no I/O).
+A function whose name starts with ``check`` raises OSError with the error that the kernel would return. Reading a file's
+owner costs a system call, so the functions first try to decide from the file's mode and the thread's capabilities.
+
+Source: path_resolution(7), inode(7), xattr(7), kill(2). This module is pure (it does no I/O).
 """
 
 import errno
@@ -24,7 +26,7 @@ if TYPE_CHECKING:
     from typing import Protocol
 
     class Inode(Protocol):
-        """A file's type and mode, as in ``st_mode``, and its user and group."""
+        """The properties of a file that permission checks need: its ``st_mode``, and the IDs of its user and group."""
 
         mode: int
 
@@ -70,7 +72,7 @@ def may_access(who: Credentials, file: "Inode", requested: int) -> bool:
             return True
     uid, gid = file.owner
     shift = 6 if uid == who.uids[FILE_SYSTEM] else 3 if who.is_in_group(gid) else 0
-    # File.mode is read again, because loading the owner may have corrected it.
+    # Read file.mode again, because reading file.owner may have replaced it with the mode that is stored with the owner.
     return file.mode >> shift & requested == requested
 
 
@@ -91,18 +93,24 @@ def check_following(who: Credentials, directory: "Inode", link: "Inode", protect
 
 
 def check_reopening(who: Credentials, directory: "Inode", file: "Inode", protections: Protections) -> None:
-    """Check that a thread may use O_CREAT on an existing file, which another user may have planted."""
+    """Check that a thread may open an existing file with O_CREAT.
+
+    Linux can forbid this in a sticky directory such as /tmp, where another user may have planted the file.
+    """
     level = protections.by_type.get(stat.S_IFMT(file.mode), 1)
     writers = stat.S_IWOTH | (stat.S_IWGRP if level > 1 else 0)
     if level and directory.mode & stat.S_ISVTX and directory.mode & writers:
         require(file.owner[0] in (who.uids[FILE_SYSTEM], directory.owner[0]), errno.EACCES)
 
 
-# --- changing directories
+# --- changing the entries of directories
 
 
 def new_file(who: Credentials, directory: "Inode", mode: int) -> tuple[Owner, int]:
-    """Check that a thread may create a file, and return the file's owner and its mode before the umask applies."""
+    """Check that a thread may create a file in ``directory``, and return the new file's owner and mode.
+
+    The umask has not yet been applied to that mode.
+    """
     check_access(who, directory, WRITE | EXECUTE)
     if not directory.mode & stat.S_ISGID:
         return who.file_ids, mode
@@ -130,7 +138,7 @@ def check_linking(who: Credentials, file: "Inode", protections: Protections) -> 
 
 
 def new_mode(who: Credentials, file: "Inode", mode: int) -> int:
-    """Check a call of chmod(2), and return the mode that the file gets."""
+    """Check that a thread may call chmod(2) on a file, and return the file's new mode."""
     require(acts_as_owner(who, file))
     if mode & stat.S_ISGID and not _keeps_setgid(who, file.owner[1]):
         mode &= ~stat.S_ISGID
@@ -138,7 +146,7 @@ def new_mode(who: Credentials, file: "Inode", mode: int) -> int:
 
 
 def new_owner(who: Credentials, file: "Inode", uid: int, gid: int) -> tuple[Owner, int]:
-    """Check a call of chown(2), and return the owner and the mode that the file gets."""
+    """Check that a thread may call chown(2) on a file, and return the file's new owner and mode."""
     old_uid, old_gid = file.owner
     if not who.effective & CHOWN and (uid, gid) != (UNCHANGED, UNCHANGED):
         require(old_uid == who.uids[FILE_SYSTEM] and uid in (UNCHANGED, old_uid))
@@ -149,7 +157,7 @@ def new_owner(who: Credentials, file: "Inode", uid: int, gid: int) -> tuple[Owne
         mode &= ~stat.S_ISUID
         if mode & stat.S_IXGRP or not _keeps_setgid(who, old_gid):
             mode &= ~stat.S_ISGID
-    if mode != old_mode:  # the kernel checks this like a call of chmod(2)
+    if mode != old_mode:  # clearing the setuid or setgid bit needs the same permission as chmod(2)
         require(acts_as_owner(who, file))
         mode &= ~(0 if _keeps_setgid(who, owner[1]) else stat.S_ISGID)
     return owner, mode
@@ -160,14 +168,17 @@ def _keeps_setgid(who: Credentials, gid: int) -> bool:
 
 
 def check_new_times(who: Credentials, file: "Inode", is_now: bool) -> None:
-    """Check that a thread may set a file's times. ``is_now`` means that both become the current time."""
+    """Check that a thread may set a file's access and modification times.
+
+    ``is_now`` is true if the call sets both times to the current time.
+    """
     if not acts_as_owner(who, file):
         require(is_now)
         check_access(who, file, WRITE)
 
 
 def check_xattr(who: Credentials, file: "Inode", name: bytes, requested: int) -> None:
-    """Check that a thread may READ or WRITE an extended attribute."""
+    """Check that a thread may access an extended attribute. ``requested`` is either READ or WRITE."""
     if name.startswith(b"user."):
         is_directory = stat.S_ISDIR(file.mode)
         require(is_directory or stat.S_ISREG(file.mode), errno.EPERM if requested == WRITE else errno.ENODATA)
@@ -189,7 +200,7 @@ def may_signal(who: Credentials, target: Credentials) -> bool:
 
 
 def may_inspect(who: Credentials, target: Credentials) -> bool:
-    """Return whether a thread may follow the links in another process's directory in /proc. See ptrace(2)."""
+    """Return whether a thread may follow another process's links in /proc, such as /proc/PID/cwd. See ptrace(2)."""
     uid, gid = who.file_ids
     is_same_user = set(target.uids[:3]) == {uid} and set(target.gids[:3]) == {gid}
     return bool(who.effective & SYS_PTRACE) or (is_same_user and not target.permitted & ~who.effective)
