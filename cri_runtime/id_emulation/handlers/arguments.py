@@ -12,7 +12,7 @@ from knarr.linux.constants import AT_EMPTY_PATH
 
 AT_SYMLINK_NOFOLLOW = 0x100
 DESCRIPTOR = 1 << 64
-"""A placeholder for the path argument, used for calls such as fchmod(2) that take a descriptor instead."""
+"""A placeholder for a handler's path argument, used for calls such as fchmod(2) that take a descriptor and no path."""
 
 
 def file_at(thread: Caller, dirfd: int, address: int, flags: int = 0, who: Credentials | None = None) -> File:
@@ -27,9 +27,10 @@ def file_at(thread: Caller, dirfd: int, address: int, flags: int = 0, who: Crede
 
 
 def opened_file_at(thread: Caller, dirfd: int, address: int, flags: int) -> File:
-    """Like :func:`file_at`, for the calls that refuse a descriptor which was opened with O_PATH."""
+    """Like :func:`file_at`, but fail with EBADF for a descriptor that was opened with O_PATH, as fchmod(2) does."""
     file = file_at(thread, dirfd, address, flags)
-    if address == DESCRIPTOR:  # the mode of the link in /proc shows whether the file is open for reading or writing
+    # The link in /proc/PID/fd has no permission bits if the descriptor was opened with O_PATH.
+    if address == DESCRIPTOR:
         require(stat.S_IMODE(os.lstat(f"/proc/{thread.tid}/fd/{dirfd & paths.INT}").st_mode), errno.EBADF)
     return file
 
@@ -40,9 +41,9 @@ def place_at(thread: Caller, dirfd: int, address: int) -> paths.Place:
 
 
 class Changing:
-    """A context manager for the permission checks before a change to a file.
+    """A context manager that wraps the permission checks for changing a file.
 
-    If a check fails on a read-only mount, the error becomes EROFS, which is what the kernel would report.
+    If a check fails and the file is on a read-only mount, the error is replaced with EROFS, as in the kernel.
     """
 
     __slots__ = ("_file",)

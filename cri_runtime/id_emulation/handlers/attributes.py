@@ -1,4 +1,4 @@
-"""The calls that change a file's mode, owner and times, and those for extended attributes."""
+"""Handlers for the system calls that change a file's mode, owner or timestamps, or use its extended attributes."""
 
 import errno
 import os
@@ -18,9 +18,10 @@ from knarr.linux.constants import AT_EMPTY_PATH
 
 UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
 TIMESPECS, TIMEVALS, SECONDS = ("=4q", 1), ("=4q", 1000), ("=2q", 0)
-"""The layouts in which calls pass their two timestamps.
+"""The memory layouts of the two timestamps that utimensat(2), utimes(2) and utime(2) take.
 
-Each consists of a struct format, and the number of nanoseconds in one unit of the fractional part.
+Each layout is a pair of a ``struct`` format and the unit of the fractional seconds, in nanoseconds. The unit is 0 if
+the timestamps are whole seconds.
 """
 TIMESPECS_32, TIMEVALS_32, SECONDS_32 = ("=4i", 1), ("=4i", 1000), ("=2i", 0)
 _FLAGS = AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH
@@ -44,12 +45,12 @@ def fchmodat(thread: Caller, dirfd: int, path: int, mode: int, flags: int, *_: i
 def fchownat(thread: Caller, dirfd: int, path: int, uid: int, gid: int, flags: int, *_: int) -> int:
     require(not flags & INT & ~_FLAGS, errno.EINVAL)
     file = opened_file_at(thread, dirfd, path, flags)
-    if not file.keeps_owner:  # the file already belongs to the caller
+    if not file.keeps_owner:  # no owner can be stored for this file, so report success and change nothing
         return 0
     with Changing(file):
         owner, mode = permissions.new_owner(thread.credentials, file, uid & INT, gid & INT)
     file = file.writable()
-    # This copies the file to the writable layer and removes its capabilities, as any chown does.
+    # A chown that keeps both IDs still copies the file to the writable layer and removes the file's capabilities.
     os.chown(file.path, -1, -1)
     file.drop_capabilities()
     if owner != file.record.owner or file.record.is_open:
@@ -80,13 +81,13 @@ def set_times(thread: Caller, dirfd: int, path: int, address: int, flags: int, l
         return None
     seconds, fraction = times[1]
     modified = {UTIME_NOW: time.time_ns(), UTIME_OMIT: file.st.st_mtime_ns}.get(fraction, seconds * 10**9 + fraction)
-    # This file's emulated owner is stored in its access time.
+    # Keep the access time, because this file's emulated owner is stored in it.
     os.utime(file.writable().path, ns=(file.st.st_atime_ns, modified))
     return 0
 
 
 def read_times(thread: Caller, address: int, layout: str, unit_ns: int) -> list[tuple[int, int]]:
-    """Return the access time and the modification time in a call, each as seconds and nanoseconds."""
+    """Read the access time and the modification time from the thread's memory, as pairs of seconds and nanoseconds."""
     numbers = struct.unpack(layout, memory.read(thread.tid, address, struct.calcsize(layout)))
     if not unit_ns:
         return [(seconds, 0) for seconds in numbers]
@@ -104,7 +105,7 @@ def use_xattr(thread: Caller, dirfd: int, path: int, flags: int, address: int, r
         return permissions.check_xattr(thread.credentials, file, name, requested)
     with Changing(file):
         permissions.check_xattr(thread.credentials, file, name, requested)
-    return _note_change(file)  # an ACL sets the mode
+    return _note_change(file)  # setting an ACL can change the mode
 
 
 def list_xattrs(thread: Caller, dirfd: int, path: int, flags: int, address: int, size: int) -> int:

@@ -1,7 +1,7 @@
-"""The calls that create, remove and rename the entries of directories.
+"""Handlers for the system calls that create, remove and rename directory entries.
 
 If an emulated owner must be stored for a new file, the emulator creates the file itself. That way, no thread can see
-the file before it has the right owner.
+the file before the file has the right owner.
 """
 
 import errno
@@ -24,14 +24,15 @@ from knarr.linux.paths import Held
 AT_REMOVEDIR, AT_SYMLINK_FOLLOW = 0x200, 0x400
 RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 _CHANGES_ALL = DAC_OVERRIDE | FOWNER
-"""With both of these capabilities, a thread may change every directory."""
+"""A thread that has both of these capabilities may create, remove and rename entries in any directory."""
 _DOTS = (b".", b"..")
 
 
 def plan_creation(thread: Caller, directory: File, mode: int) -> tuple[Owner, int] | None:
-    """Check that a thread may create a file, and return the file's owner and mode.
+    """Check that a thread may create a file in ``directory``, and return the owner and mode for the new file.
 
-    Return None if no owner needs to be stored for the file.
+    If no owner needs to be stored with the file, return None instead, so that the kernel creates the file. If an owner
+    is returned, the emulator is about to create the file, so this function also adopts the thread's umask.
     """
     with Changing(directory):
         owner, mode = permissions.new_file(thread.credentials, directory, mode)
@@ -43,7 +44,11 @@ def plan_creation(thread: Caller, directory: File, mode: int) -> tuple[Owner, in
 
 
 def create(thread: Caller, place: Place, mode: int, make: Callable[[int], object]) -> int | None:
-    """Create a file without opening it. ``make`` is the function that creates the file, and takes its mode."""
+    """Handle a system call that creates a file without opening it, such as mkdir(2).
+
+    If an owner must be stored for the file, create the file by calling ``make(mode)``, store the owner, and return 0.
+    Otherwise return None, so that the kernel creates the file.
+    """
     require(place.file is None, errno.EEXIST)
     require(stat.S_ISDIR(mode) or not place.has_slash, errno.ENOENT)
     if (plan := plan_creation(thread, place.directory, mode)) is None:
@@ -68,7 +73,7 @@ def mkdirat(thread: Caller, dirfd: int, path: int, mode: int, *_: int) -> int | 
 def mknodat(thread: Caller, dirfd: int, path: int, mode: int, device: int, *_: int) -> int | None:
     place = place_at(thread, dirfd, path)
     kind = stat.S_IFMT(mode & 0xFFFF)
-    if kind not in (0, stat.S_IFREG, stat.S_IFIFO, stat.S_IFSOCK):  # the kernel refuses devices in a user namespace
+    if kind not in (0, stat.S_IFREG, stat.S_IFIFO, stat.S_IFSOCK):  # the kernel creates no devices in a user namespace
         require(place.file is None, errno.EEXIST)
         plan_creation(thread, place.directory, 0)
         return None
@@ -114,11 +119,11 @@ def renameat(thread: Caller, old_dirfd: int, old_path: int, dirfd: int, path: in
     old = place_at(thread, old_dirfd, old_path)
     new = place_at(thread, dirfd, path)
     if old.file is None or old.name in _DOTS or new.name in _DOTS or not old.directory.is_in_mount_of(new.directory):
-        return None  # the kernel reports these errors first
+        return None  # the kernel rejects these cases before it checks permissions
     if flags & (RENAME_NOREPLACE if new.file else RENAME_EXCHANGE):
         return None
     if new.file and os.path.samestat(old.file.st, new.file.st):
-        return None  # this succeeds, and does nothing
+        return None  # both names refer to the same file, so the call succeeds and does nothing
     moved = [old.file, new.file] if new.file and flags & RENAME_EXCHANGE else [old.file]
     with Changing(old.directory):
         permissions.check_removal(who, old.directory, old.existing())
@@ -130,6 +135,7 @@ def renameat(thread: Caller, old_dirfd: int, old_path: int, dirfd: int, path: in
                 return None
         for directory in (file for file in moved if stat.S_ISDIR(file.mode)):
             paths.forget_directories()
-            if not os.path.samestat(old.directory.st, new.directory.st):  # moving a directory changes its entry ".."
+            # Moving a directory to another parent changes its ".." entry, which requires write permission.
+            if not os.path.samestat(old.directory.st, new.directory.st):
                 permissions.check_access(who, directory, WRITE)
     return None

@@ -1,4 +1,4 @@
-"""The calls that read or change a thread's IDs and capabilities."""
+"""Handlers for the system calls that read or change a thread's user IDs, group IDs and capabilities."""
 
 import errno
 import struct
@@ -27,7 +27,7 @@ PRCTL_OPTIONS = (
 """The options of prctl(2) that concern credentials."""
 _HEADER = struct.Struct("=Ii")
 _SET_BYTES = {0x19980330: 12, 0x20071026: 24, 0x20080522: 24}
-"""The size of the capability sets in each version of capget(2) and capset(2)."""
+"""The total size in bytes of the capability sets that capget(2) and capset(2) use, by API version."""
 
 
 def report_ids(thread: Thread, ids: Ids, *addresses: int) -> int:
@@ -105,7 +105,8 @@ def prctl(thread: Thread, option: int, value: int, *more: int) -> int | None:
     if option == linux.PR_SET_NO_NEW_PRIVS:
         if (value, *more[:3]) == (1, 0, 0, 0):
             thread.become(who.changed(no_new_privs=True))
-        return None  # the kernel must know too, or it refuses the program's seccomp filter
+        # The kernel must set this flag too. Otherwise it would not let the program install a seccomp filter.
+        return None
     if option == linux.PR_CAP_AMBIENT:
         return _use_ambient_set(thread, value, *more[:3])
     if option == PR_GET_KEEPCAPS:

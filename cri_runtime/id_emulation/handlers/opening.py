@@ -1,4 +1,4 @@
-"""The calls that open a file or execute it."""
+"""Handlers for the system calls that open or execute a file."""
 
 import errno
 import os
@@ -67,7 +67,7 @@ def _open(
         if place.file is None:
             try:
                 return _create(thread, place, flags, mode)
-            except FileExistsError:  # another pod or the kernel has just created it
+            except FileExistsError:  # another process has just created the file
                 return _open(thread, dirfd, path, flags, mode, root)
         file = place.file
         if flags & os.O_EXCL or stat.S_ISDIR(file.mode):
@@ -89,11 +89,11 @@ def _open(
 
 
 def check_opening(file: File, flags: int) -> None:
-    """Check that a thread may open an existing file with these flags."""
+    """Raise OSError unless the calling thread may open an existing file with the given open(2) ``flags``."""
     requested = _REQUIRED_PERMISSIONS[flags & _ACCESS_MODE] | (WRITE if flags & os.O_TRUNC else 0)
     is_directory = stat.S_ISDIR(file.mode)
     if stat.S_ISLNK(file.mode) or (requested & WRITE if is_directory else flags & os.O_DIRECTORY):
-        return  # the kernel reports these errors first
+        return  # the kernel rejects these cases before it checks permissions
     if requested & WRITE and stat.S_ISREG(file.mode):
         with Changing(file):
             permissions.check_access(file.who, file, requested)
@@ -119,7 +119,7 @@ def _create(thread: Caller, place: Place, flags: int, mode: int) -> NewDescripto
 
 
 def may_wait(thread: Caller, dirfd: int, address: int, flags: int, *_: int) -> bool:
-    """Return whether this call of openat(2) may block, because it opens a named pipe."""
+    """Return whether this openat(2) call may block, which is the case if it opens a named pipe without O_NONBLOCK."""
     return not flags & os.O_NONBLOCK and stat.S_ISFIFO(file_at(thread, dirfd, address).mode)
 
 
@@ -138,7 +138,7 @@ def execveat(thread: Caller, dirfd: int, path: int, flags: int) -> None:
 
 
 def privileges_of(file: File) -> Program:
-    """Return the privileges that executing a file grants."""
+    """Return the privileges that a thread gains by executing a file: setuid, setgid and file capabilities."""
     capabilities = b""
     if CAPABILITIES in file.xattrs():
         capabilities = os.getxattr(file.path, CAPABILITIES)

@@ -1,4 +1,4 @@
-"""The calls that concern other processes or the container's namespaces, and the file /proc/PID/status."""
+"""Handlers for the system calls that send signals or change namespaces and mounts, and for /proc/PID/status."""
 
 import errno
 import os
@@ -43,7 +43,7 @@ def signal_one(thread: Thread, target: int, number: int, *_: int) -> None:
 
 
 def signal_pidfd(thread: Thread, pidfd: int, number: int, *_: int) -> None:
-    with suppress(KeyError, FileNotFoundError):  # it is another kind of descriptor, or none
+    with suppress(KeyError, FileNotFoundError):  # the descriptor is not a pidfd, or is not open
         signal_one(thread, int(procfs.status(thread.tid, f"fdinfo/{pidfd & INT}")["NSpid"].split()[-1]), number)
 
 
@@ -59,20 +59,22 @@ def kill(thread: Thread, target: int, number: int, *_: int) -> int | None:
         return None
     require(allowed or target == -1)
     for other in allowed:
-        # Process 1 ignores these signals only if they come from its own namespace.
+        # The kernel protects process 1 from SIGKILL and SIGSTOP only if the sender is in the same PID namespace. The
+        # emulator is outside of that namespace, so it must not send these signals.
         if other.identity.inner_pid != 1 or number not in (signal.SIGKILL, signal.SIGSTOP):
-            with suppress(ProcessLookupError):  # the process's pid is not reused before the tracer has seen it exit
+            # The pid cannot belong to another process yet, because it is not reused until the tracer has seen the exit.
+            with suppress(ProcessLookupError):
                 os.kill(other.tid, number)
     return 0
 
 
 def _receivers(thread: Thread, target: int) -> list[Thread]:
-    """Return the processes that kill(2) selects with 0, -1 or the negated ID of a process group."""
+    """Return the processes that kill(2) would signal if ``target`` is 0, -1 or a negated process group ID."""
     own = thread.identity
     group = -target or _inner_group(thread)
     receivers = []
     for other in thread.table:
-        with suppress(OSError):  # it has exited
+        with suppress(OSError):  # the other thread has exited
             identity = other.identity
             if identity.pid != other.tid or identity.namespace != own.namespace:
                 continue
@@ -96,9 +98,9 @@ def may_signal_thread(thread: Thread, other: Thread, number: int) -> bool:
 
 
 def administer(thread: Thread, *_: int) -> None:
-    """Handle a call that needs CAP_SYS_ADMIN, by checking the thread's emulated capabilities.
+    """Handle a system call that needs CAP_SYS_ADMIN. Refuse the call if the emulated user lacks that capability.
 
-    If the container has that capability, the kernel would allow the call for all of the container's users.
+    Without this check, the kernel would allow the call for every user of a container that has CAP_SYS_ADMIN.
     """
     require(thread.credentials.effective & SYS_ADMIN)
 
@@ -110,7 +112,7 @@ def change_mounts(thread: Thread, *_: int) -> None:
 
 def mount(thread: Thread, _source: int, _target: int, filesystem: int, *_: int) -> None:
     change_mounts(thread)
-    with suppress(OSError):  # a bind mount has no type
+    with suppress(OSError):  # a bind mount may pass no file system type
         thread.mounts.has_foreign |= memory.read_string(thread.tid, filesystem).startswith(b"fuse")
 
 
@@ -128,7 +130,7 @@ def setns(thread: Thread, _fd: int, kind: int, *_: int) -> None:
 
 
 def refuse(*_: object) -> None:
-    """Handle a call that is not emulated."""
+    """Fail with ENOSYS. This is the handler for the system calls that the emulator does not support."""
     raise OSError(errno.ENOSYS, "not available with emulated users")
 
 
@@ -136,7 +138,10 @@ def refuse(*_: object) -> None:
 
 
 def open_status(file: File, closes_on_exec: bool) -> NewDescriptor | None:
-    """Return a copy of /proc/PID/status in which the thread's credentials are replaced by the emulated ones."""
+    """Return a copy of /proc/PID/status that shows the emulated IDs and capabilities instead of the kernel's.
+
+    Return None if the process that the file describes has no emulated user.
+    """
     process = file.process()
     if process is None or not process.is_emulated:
         return None
@@ -147,7 +152,7 @@ def open_status(file: File, closes_on_exec: bool) -> NewDescriptor | None:
 
 
 def open_text(text: bytes, closes_on_exec: bool) -> NewDescriptor:
-    """Return a read-only file with this content."""
+    """Return a read-only descriptor for an in-memory file that contains ``text``."""
     with Held(compat.memfd_create("text")) as copy:
         os.write(copy, text)
         return NewDescriptor(os.open(str(copy), os.O_RDONLY), closes_on_exec)

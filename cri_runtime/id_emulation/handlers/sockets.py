@@ -1,4 +1,8 @@
-"""The calls for sockets: the owners and permissions of Unix sockets, their peers' credentials, and raw sockets."""
+"""Handlers for socket system calls.
+
+They emulate the owners, permissions and peer credentials of Unix sockets. They also check the capabilities that raw
+sockets and privileged ports require.
+"""
 
 import errno
 import os
@@ -24,7 +28,7 @@ NET_BIND_SERVICE, NET_RAW = mask_of("NET_BIND_SERVICE"), mask_of("NET_RAW")
 _ADDRESS_BYTES_MAX = 128
 _FAMILY, _PORT, _LENGTH = struct.Struct("=H"), struct.Struct("!2xH"), struct.Struct("=i")
 _PEER = struct.Struct("=iII")
-"""``struct ucred``."""
+"""The layout of ``struct ucred``, which holds the pid, user ID and group ID that SO_PEERCRED returns."""
 _INTERNET = (socket.AF_INET, socket.AF_INET6)
 
 
@@ -42,7 +46,7 @@ def _read_address(thread: Caller, address: int, size: int) -> tuple[int, bytes]:
 
 
 def _path_in(address: bytes) -> bytes:
-    """Return the path in the address of a Unix socket. It is empty for an abstract address."""
+    """Return the path from a Unix socket's address, or empty bytes if the address is abstract."""
     return address[_FAMILY.size :].partition(b"\0")[0]
 
 
@@ -63,19 +67,20 @@ def bind(thread: Caller, fd: int, address: int, size: int, *_: int) -> int | Non
 
     def make(_: int) -> None:
         with _duplicate(thread, fd) as sock:
-            # The socket must get the address that the thread has named, because getsockname(2) reports it.
+            # First try the exact address that the thread has passed, because getsockname(2) will report it.
             with suppress(FileNotFoundError), _directories_of(thread):
                 syscall("bind", sock, data, len(data))
                 return
             short = data[: _FAMILY.size] + os.fsencode(place.directory.path) + b"/" + place.name
-            syscall("bind", sock, short, len(short))  # the path leads through /proc/self
+            # A path through /proc/self works only for the thread itself, so use the directory's descriptor instead.
+            syscall("bind", sock, short, len(short))
 
     return entries.create(thread, place, stat.S_IFSOCK, make)
 
 
 @contextmanager
 def _directories_of(thread: Caller) -> Iterator[None]:
-    """Use the thread's root and working directory for the duration of the block."""
+    """Switch the emulator to the thread's root directory and working directory for the duration of a ``with`` block."""
     with (
         Held(os.open("/", O_PATH)) as own_root,
         Held(os.open(".", O_PATH)) as own_directory,
@@ -118,7 +123,8 @@ def socketpair(thread: Caller, *_: int) -> None:
 
 def describe_peer(thread: Caller, fd: int, _level: int, option: int, address: int, size: int, *_: int) -> int | None:
     """Handle getsockopt(2) for SO_PEERCRED and SO_PEERGROUPS."""
-    require(option & INT == SO_PEERCRED, errno.ENOPROTOOPT)  # programs then look up the user's groups
+    # SO_PEERGROUPS is refused. Programs then fall back to looking up the groups of the peer's user.
+    require(option & INT == SO_PEERCRED, errno.ENOPROTOOPT)
     with _duplicate(thread, fd) as copy, socket.socket(fileno=os.dup(copy)) as sock:
         pid, uid, _gid = _PEER.unpack(sock.getsockopt(socket.SOL_SOCKET, SO_PEERCRED, _PEER.size))
         if not pid or uid:

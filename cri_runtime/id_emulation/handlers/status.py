@@ -1,4 +1,7 @@
-"""The calls that only look at a file, such as stat(2) and access(2)."""
+"""Handlers for the system calls that inspect a file, such as stat(2) and access(2).
+
+The module also checks the permissions for chdir(2), chroot(2) and truncate(2).
+"""
 
 import ctypes
 import errno
@@ -25,11 +28,11 @@ _SYS_CHROOT = mask_of("SYS_CHROOT")
 _OWNER = struct.Struct("=II")
 _TIME_BYTES = 16
 _STAT = (144, 28, 24, 72, 88) if MACHINE == "x86_64" else (128, 24, 16, 72, 88)
-"""The size of ``struct stat``, and the offsets of its owner, its mode, its access time and its modification time."""
+"""The size of ``struct stat``, followed by the offsets of ``st_uid``, ``st_mode``, ``st_atim`` and ``st_mtim``."""
 _STATX = (256, 20, 28, 64, 112)
 _MODE, _IDENTITY, _STATX_INODE, _STATX_DEVICE = map(struct.Struct, ("=H", "=QQ", "=Q", "=II"))
 _STAT64 = struct.Struct("<Q4x5IQ4xqIQ6IQ" if MACHINE == "x86_64" else "<Q4x5IQ8xqI4xQ6IQ")
-"""``struct stat64`` of this machine's 32-bit programs."""
+"""The layout of ``struct stat64`` that 32-bit programs use on this CPU architecture."""
 
 _fstat = prepared_syscall("fstat")
 _buffer = ctypes.create_string_buffer(256)
@@ -88,7 +91,7 @@ def faccessat(thread: Caller, dirfd: int, path: int, requested: int, flags: int,
 
 
 def look_up(thread: Caller, dirfd: int, path: int, flags: int = 0) -> None:
-    """Handle a call that needs no permission for the file itself, such as readlink(2)."""
+    """Handle a system call such as readlink(2), which needs permission only for the directories in a file's path."""
     if not thread.credentials.effective & SEARCHES_ALL:
         file = file_at(thread, dirfd, path, flags)
         if stat.S_ISLNK(file.mode) and file.kind == PROC and (process := file.process()):
