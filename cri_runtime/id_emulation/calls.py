@@ -1,7 +1,7 @@
-"""The system calls that the emulator intercepts, with their handlers. Source: their manual pages.
+"""The system calls that the emulator intercepts, with their handlers. Source: the calls' manual pages.
 
-An older call is expressed through the newest one of its family. The names that end in 32 or 64 belong to 32-bit
-programs.
+Related calls share the handler of the newest variant. For example, chmod(2) uses the handler of fchmodat2(2). Calls
+whose names end in 32 or 64 are made only by 32-bit programs.
 """
 
 import os
@@ -144,7 +144,7 @@ HANDLERS = _FILES | _IDS | _OTHERS
 _WITH_IDS = (*_IDS, "chown", "fchown", "lchown")
 HANDLERS_32 = HANDLERS | {
     **{f"{name}32": HANDLERS[name] for name in _WITH_IDS},
-    # These calls have 16-bit IDs in a 32-bit program. C libraries have not used them since 2001.
+    # These calls are refused in 32-bit programs, where they use 16-bit IDs. C libraries stopped making them in 2001.
     **dict.fromkeys((*_WITH_IDS, "stat", "lstat", "fstat"), processes.refuse),
     "utimensat": lambda t, fd, path, times, flags, *_: set_times(t, fd, path, times, flags, attributes.TIMESPECS_32),
     "futimesat": lambda t, dirfd, path, times, *_: set_times(t, dirfd, path, times, 0, attributes.TIMEVALS_32),
@@ -157,7 +157,8 @@ MAY_WAIT: dict[str, Callable[..., bool]] = {
     "open": lambda t, *args: opening.may_wait(t, CWD, *args),
     "connect": sockets.may_wait,
 }
-"""For each call that can block, a function that returns whether this invocation may block in the kernel.
+"""Maps the name of a call that can block to a function that tests whether it may block with the given arguments.
 
-Only such an invocation is allowed to fail with EINTR when a signal arrives.
+A signal may make an intercepted call fail with EINTR only if that function returns true. All other intercepted calls
+are restarted after the signal.
 """

@@ -1,12 +1,13 @@
-"""The result of an intercepted call that opens a file."""
+"""The result of an intercepted system call that opens a file."""
 
 import os
 
 
 class NewDescriptor:
-    """A file that the emulator has opened, and that the intercepted call returns to the thread as a new descriptor.
+    """A file that the emulator has opened on behalf of a thread.
 
-    ``fd`` is closed when this object is deleted.
+    The thread receives a duplicate of the descriptor ``fd`` as the result of its system call. The emulator's own ``fd``
+    is closed when this object is deleted.
     """
 
     def __init__(self, fd: int, closes_on_exec: bool) -> None:

@@ -1,8 +1,8 @@
-"""The process that answers the intercepted system calls of a pod's containers.
+"""The emulator, which is the process that handles the intercepted system calls of a pod's containers.
 
-The pod's supervisor forks this emulator when the first container starts. A separate process is needed because access to
-a volume may hang, and because the supervisor blocks while setting up a container. If the emulator dies, the kernel
-kills the traced threads.
+The pod's supervisor forks the emulator when the first container starts. The supervisor cannot handle the calls itself,
+because access to a volume may hang, and because the supervisor blocks while it sets up a container. If the emulator
+dies, the kernel kills all threads that the emulator was tracing.
 """
 
 import errno
@@ -53,13 +53,16 @@ _NUMBERS_32 = numbers_of("x86" if ptrace.IS_X86 else "arm")
 
 
 class Emulator:
-    """The object through which the pod's supervisor starts and reaches the emulator process."""
+    """The pod supervisor's handle for starting the emulator process and connecting to it."""
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
 
     def socket(self, peers: str) -> int:
-        """Return the socket for :func:`join`, after starting the emulator if necessary. Raises OSError."""
+        """Start the emulator if it is not running, and return the descriptor of a socket that is connected to it.
+
+        Pass that descriptor to :func:`join`. Raises OSError.
+        """
         if self._socket and select.select([self._socket], [], [], 0)[0]:  # the emulator has died
             self._socket.close()
             self._socket = None
@@ -74,7 +77,10 @@ class Emulator:
 
 
 def join(process: "Mapping[str, object]", settings: "Emulation", emulator: int) -> None:
-    """Make the emulator answer the calls of this process, which is setting up a container. Raises OSError."""
+    """Install the seccomp filter in the current process, and ask the emulator to handle the intercepted calls.
+
+    A process calls this function while it is setting up a container. Raises OSError.
+    """
     message = json.dumps({**describe_user(process), "mounts": settings["mounts"]}).encode()
     with socket.socket(fileno=os.dup(emulator)) as sock:
         try:
@@ -83,16 +89,17 @@ def join(process: "Mapping[str, object]", settings: "Emulation", emulator: int) 
             raise OSError(err.errno, _OTHER_LISTENER) if err.errno == errno.EBUSY else err from None
         with Held(listener):
             socket.send_fds(sock, [message], [listener])
-    os.getuid()  # this waits until the emulator traces the process, so that it also sees a fork
+    # This intercepted call blocks until the emulator has started tracing this process, so no later fork is missed.
+    os.getuid()
 
 
 def describe_user(process: "Mapping[str, object]") -> dict[str, object]:
-    """Return the fields of a spec's process that :func:`credentials_of` needs."""
+    """Return the user, the groups and the capabilities from the ``process`` section of a container's spec."""
     return {name: process[name] for name in ("uid", "gid", "groups", *_CAPABILITY_SETS)}
 
 
 def credentials_of(fields: "Mapping[str, Any]") -> Credentials:
-    """Return the credentials with which a process executes its first program."""
+    """Build the initial credentials of a container's process from the fields that :func:`describe_user` returns."""
     credentials = Credentials(fields["uid"], fields["gid"], fields["groups"])
     return credentials.changed(**{name: fields[name] for name in _CAPABILITY_SETS})
 
@@ -112,13 +119,17 @@ def receive(sock: socket.socket) -> "tuple[int, int, dict[str, Any]] | None":
 
 
 def detach(name: str, sock: socket.socket) -> None:
-    """Drop what this process has inherited from the supervisor, except for ``sock``. Raises OSError."""
+    """Set up a process that has just been forked from the pod's supervisor, and change its process name to ``name``.
+
+    All inherited file descriptors are closed, except for ``sock`` and the standard streams. Raises OSError.
+    """
     this.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     this.set_name(name)
     signal.set_wakeup_fd(-1)
     signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGCHLD, signal.SIGTERM))
     this.close_all_but([sock.fileno()], above=2)
-    gc.freeze()  # the supervisor's objects would close descriptors whose numbers have been reused
+    # If the supervisor's objects were garbage-collected, they would close descriptor numbers that have been reused.
+    gc.freeze()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     os.chdir("/proc/self/fd")
 
@@ -154,11 +165,11 @@ class _Server:
         }
         self._always = {self._tracer.give_way, calls.HANDLERS["execve"], calls.HANDLERS["execveat"]}
         """The handlers that run even while a container is still being set up."""
-        # Unlike epoll, poll(2) lets the kernel wake this process on the CPU of the caller.
+        # Unlike epoll, poll(2) lets the kernel wake the emulator on the same CPU as the thread that makes a call.
         self._poll = select.poll()
 
     def run(self) -> None:
-        """Serve until the supervisor has exited."""
+        """Handle intercepted calls and ptrace events until the pod's supervisor has exited."""
         children = watch_children()
         for fd in (children, self._socket.fileno()):
             self._poll.register(fd, select.POLLIN)
@@ -181,7 +192,7 @@ class _Server:
                 tracer.handle_events()
 
     def _accept(self) -> bool:
-        """Receive a message of :func:`join`. Return False if the supervisor has exited."""
+        """Register the process that has just called :func:`join`. Return False if the pod's supervisor has exited."""
         if (request := receive(self._socket)) is None:
             return False
         pid, fd, fields = request
@@ -217,7 +228,8 @@ class _Server:
         try:
             _answer(listener, call, result)
         except FileNotFoundError:
-            # Before Linux 5.19, a signal can cancel the call even now. The thread repeats it, but mkdir(2) would fail.
+            # Before Linux 5.19, a signal can cancel a call that the emulator has already executed. The thread then
+            # repeats the call. Save the result for that repetition, because a second mkdir(2) would fail.
             if thread and result is not None:
                 thread.unanswered = number, args, result
 
@@ -237,11 +249,14 @@ def _answer(listener: Listener, call: int, result: int | NewDescriptor | None) -
 
 
 def _repeated_result(thread: Thread, number: int, args: list[int]) -> int | NewDescriptor | None:
-    """If the thread is repeating a call that a signal canceled after it was executed, return that call's result."""
+    """Return the saved result of an earlier system call if the thread is now repeating that call, or else None.
+
+    A result is saved if a signal cancels the call after the emulator has executed it.
+    """
     assert thread.unanswered
     known_number, known_args, result = thread.unanswered
     if (known_number, known_args) != (number, args):
-        return None  # a signal handler makes this call
+        return None  # this is a different call, made by a signal handler
     thread.unanswered = None
     return result
 

@@ -24,15 +24,16 @@ _OF_ROOT = Record(ROOT)
 
 
 def mount_id(fd: int) -> int:
-    """Return the ID of an open file's mount, without asking its file system. Raises OSError."""
+    """Return the ID of the mount that contains an open file, without accessing the file system. Raises OSError."""
     check(statx(fd, b"", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_MNT_ID, _buffer), "statx")
     return int(_MOUNT_ID.unpack_from(_buffer)[0])
 
 
 class File:
-    """An open file, as ``thread`` sees it with the credentials ``who``. It implements the ``Inode`` protocol.
+    """An open file, as it appears to ``thread`` when that thread uses the credentials ``who``.
 
-    The descriptor is closed with the object. The methods raise OSError.
+    The class implements the protocol ``permissions.Inode``. The descriptor ``fd`` is closed when the object is deleted.
+    The methods raise OSError.
     """
 
     __slots__ = ("_kind", "_record", "fd", "mode", "st", "thread", "who")
@@ -51,24 +52,30 @@ class File:
 
     @property
     def path(self) -> str:
-        """A path that leads to the file. The emulator's working directory is /proc/self/fd."""
+        """A path by which the emulator can access the file.
+
+        The path is just the descriptor's number, because the emulator's working directory is /proc/self/fd.
+        """
         return str(self.fd)
 
     @property
     def kind(self) -> str:
-        """The category of the file's mount, which determines who owns its files (see ``mounts.py``)."""
+        """The category of the mount that contains the file, such as VOLUME or PROC (see ``mounts.py``)."""
         if not self._kind:
             self._kind = self.thread.mounts.kind_of(mount_id(self.fd), self.thread.tid)
         return self._kind
 
     @property
     def keeps_owner(self) -> bool:
-        """Whether an emulated owner may be stored for this file. That depends on the file's mount."""
+        """Whether an emulated owner may be stored for this file.
+
+        For example, this is false in /proc and in bind mounts of the host user's own files.
+        """
         return self.kind in (RECORDED, VOLUME) and self.st.st_uid == _OWN_UID
 
     @property
     def record(self) -> Record:
-        """The owner that stat(2) reports. This is the stored owner, or else the default for the file's mount."""
+        """The owner that stat(2) reports. If the file has no stored owner, the file's mount determines a default."""
         if self._record is None:
             self._record = record = self._read_record()
             if record.mode is not None:
@@ -77,14 +84,19 @@ class File:
 
     @property
     def owner(self) -> Owner:
-        """The owner that is used in permission checks."""
+        """The owner that is used in permission checks.
+
+        Some files, such as those in a bind mount, give every user the owner's permissions. For such a file, the result
+        is the thread's own user and group.
+        """
         record = self.record
         return self.who.file_ids if record.is_open else record.owner
 
     def _read_record(self) -> Record:
         st = self.st
         kind = self._kind or self.kind
-        if st.st_uid != _OWN_UID:  # the file belongs to another account of the host, so the kernel decides
+        # If the file belongs to another account on the host, leave the permission checks to the kernel.
+        if st.st_uid != _OWN_UID:
             return Record((st.st_uid, st.st_gid), is_open=True)
         if kind == PROC:
             process = self.process()
@@ -103,7 +115,7 @@ class File:
         return os.readlink(self.path)
 
     def process(self) -> Thread | None:
-        """Return the thread that a file in /proc describes, if it belongs to the pod."""
+        """Return the thread that this file in /proc describes, or None if the file describes no thread of the pod."""
         names = self.location().split("/")
         numbers = [name for above, name in pairwise(names) if name.isdigit() and above in ("proc", "task")]
         return self.thread.table.with_inner_id(self.thread, int(numbers[-1])) if numbers else None
@@ -116,15 +128,23 @@ class File:
     def set_mode(self, mode: int) -> None:
         """Change the file's permission bits."""
         os.chmod(self.path, mode)
-        # A node without namespaces has stored the former permission bits with the owner.
+        # A node that runs without namespaces may have stored the old permission bits with the owner. Remove them.
         if self.record.mode is not None:
             owner_records.write(self.path, self.st, self.record.owner, self.record.is_open)
 
     def drop_capabilities(self) -> None:
-        """Remove a program's capabilities after a chown(2), unless the kernel does that."""
+        """Remove the file's capabilities after a chown(2).
+
+        This base method does nothing, because the kernel removes them. A subclass that stores the capabilities in
+        another attribute overrides the method.
+        """
 
     def writable(self) -> "File":
-        """Return the file to which changes must be applied. A subclass may first copy it to the writable layer."""
+        """Return the file that must be modified in order to change this file.
+
+        This base method returns the file itself. A subclass may instead return a copy in the container's writable
+        layer.
+        """
         return self
 
     @property

@@ -31,20 +31,24 @@ _CONDITIONS: dict[str, list[tuple[Arg, ...]]] = {
     "socket": [(equals(0, AF_PACKET),), (equals(1, socket.SOCK_RAW, _SOCKET_TYPE),)],
     "getsockopt": [(equals(1, socket.SOL_SOCKET), equals(2, option)) for option in (SO_PEERCRED, SO_PEERGROUPS)],
 }
-"""The calls that are intercepted only if their arguments meet one of these conditions."""
+"""The system calls that are intercepted only for certain arguments.
+
+Each call has a list of alternatives, and is intercepted if its arguments meet all conditions of one alternative.
+"""
 
 IPC_OWNERS = (
     Rule(("shmctl", "msgctl"), bpf.ERRNO, (equals(1, IPC_SET, IPC_COMMAND),)),
     Rule(("semctl",), bpf.ERRNO, (equals(2, IPC_SET, IPC_COMMAND),)),
 )
-"""The System V IPC calls that can change an object's owner.
+"""The seccomp rules for the System V IPC calls that change an object's owner and mode (``IPC_SET``).
 
-Such a change succeeds but does nothing, because every emulated user may use every object.
+The rules make these calls succeed without doing anything, because every emulated user may use every IPC object.
 """
 _ANSWERED = (
-    # These calls would access files without passing through the emulator. Programs fall back to the usual calls.
+    # These calls would access files without passing through the emulator. If they fail with ENOSYS, programs fall back
+    # to the ordinary calls.
     Rule(("io_uring_setup", "setxattrat", "getxattrat", "listxattrat", "removexattrat"), bpf.ERRNO | errno.ENOSYS),
-    # A program's Landlock rules would not apply to the files that the emulator creates for it.
+    # Landlock is disabled, because a program's rules would not apply to the files that the emulator creates for it.
     Rule(("landlock_create_ruleset",), bpf.ERRNO | errno.EOPNOTSUPP),
     *IPC_OWNERS,
 )

@@ -1,11 +1,12 @@
-"""Remembers the owners that an unpacked layer cannot have on disk, because a rootless node lacks their IDs.
+"""Keeps track of who owns the files in an unpacked image layer, if a rootless node cannot set those owners on disk.
 
-Such files belong to root on disk. Their real owners are stored beside the layer's directory, in ``<directory>.owners``.
-That file is a JSON object that maps each path to its user, group and mode, and exists only if the layer needs it.
-Before a container first uses the layer, :func:`record_owners` stores each owner with its file, as
-``knarr/linux/owner_records.py`` describes.
+If the node lacks the ID of a file's owner, the file belongs to root on disk. The intended owners are listed in
+``<directory>.owners``, beside the layer's directory. This list is a JSON object that maps each path to its user, group
+and mode. The list exists only if the layer has such files. Before a container first uses the layer,
+:func:`record_owners` copies each owner from the list to the file itself, usually into an extended attribute (see
+``knarr/linux/owner_records.py``).
 
-Paths in this package are relative to the root of the image, as in ``etc/passwd``, and contain no symbolic links.
+Paths in this module are relative to the root of the image, as in ``etc/passwd``, and contain no symbolic links.
 """
 
 import errno
@@ -25,9 +26,9 @@ from knarr.linux.privileges import PRIVILEGES
 Owners = dict[str, list[int]]
 SUFFIX = ".owners"
 _RECORDED = f"{owner_records.PREFIX}recorded"
-"""The extended attribute on a layer's directory which shows that :func:`record_owners` has processed the layer."""
+"""The name of the extended attribute that :func:`record_owners` sets on a layer's directory when it has finished."""
 _NAMES_MAX = 15
-"""The number of file names of the maximum length that fit into the path argument of a system call."""
+"""The maximum number of path components that are passed to one system call, so that the path fits in PATH_MAX."""
 
 
 def read_owners(layer: str) -> Owners:
@@ -59,7 +60,7 @@ def open_in_layer(layer: str, path: str) -> int | None:
 
 
 def record_owners(layers: Iterable[Path]) -> None:
-    """Store the image's owner with each file whose owner could not be set on disk.
+    """Copy the intended owners from each layer's ``.owners`` list to the layer's files, as their emulated owners.
 
     Layers that have already been processed are skipped. Blocks, and raises OSError.
     """
@@ -75,13 +76,13 @@ def record_owners(layers: Iterable[Path]) -> None:
 
 
 def forget_records(layer: Path) -> None:
-    """Make :func:`record_owners` repeat its work, because some of the layer's files have been replaced."""
+    """Make :func:`record_owners` process a layer again. Call this after replacing some of the layer's files."""
     with suppress(OSError):  # the layer has not been processed yet
         os.removexattr(layer, _RECORDED)
 
 
 class ImageFile:
-    """A file of an image, with its owner in the image and its status on disk."""
+    """A file in an image. ``owner`` is the owner that the image specifies, and ``st`` is the stat(2) result on disk."""
 
     def __init__(self, owner: Owner, st: os.stat_result) -> None:
         self.owner = owner
@@ -89,7 +90,10 @@ class ImageFile:
 
 
 class ImageOwners:
-    """Finds the files of an image whose layers are ``lower``, topmost first. The methods raise OSError."""
+    """Looks up files and their intended owners in the layers of an image.
+
+    ``lower`` lists the directories of the layers, topmost first. The methods raise OSError.
+    """
 
     def __init__(self, lower: Sequence[str]) -> None:
         self._lower = lower
@@ -99,7 +103,7 @@ class ImageOwners:
         return [read_owners(layer) for layer in self._lower]
 
     def topmost(self, path: str) -> ImageFile | None:
-        """Return the topmost file at ``path``, or None if there is none."""
+        """Return the file at ``path`` from the highest layer that contains this path, or None if no layer does."""
         for layer, owners in zip(self._lower, self._owners, strict=True):
             if (fd := open_in_layer(layer, path)) is not None:
                 with Held(fd):
@@ -109,5 +113,5 @@ class ImageOwners:
         return None
 
     def paths(self) -> Iterator[str]:
-        """Yield each path whose owner could not be set on disk in some layer. A higher layer may replace that file."""
+        """Yield each path in the ``.owners`` list of any layer, even if a higher layer has replaced the file."""
         return iter({path: None for owners in self._owners for path in owners})

@@ -1,11 +1,12 @@
-"""Chooses owners for the files that knarr 0.8 and earlier have stored in volumes on a node with a single user ID.
+"""Chooses owners for volume files that were written by knarr 0.8 or earlier on a node with a single user ID.
 
-No owners were stored for these files, and every user of a container can use them. When the node gets subordinate IDs,
-the other users would lose that access, so an owner is inferred from the container and its image. Only files of root get
-a new owner, so a wrong choice cannot create a setuid-root program.
+Those releases stored no owners for such files, so every user of a container can access the files. When the node later
+gets subordinate IDs, the kernel starts to check permissions, and users other than root would lose that access. This
+module therefore infers an owner from the container and its image. Only files that belong to root get a new owner, so a
+wrong choice cannot create a setuid-root program.
 
-``ctl/local/host/rootless/id_changes.py`` marks the affected data. All IDs here are those inside the container. This
-module is pure (it does no I/O).
+``ctl/local/host/rootless/id_changes.py`` marks the volumes that need new owners. All IDs in this module are those that
+the container sees. This module is pure (it does no I/O).
 """
 
 Ids = tuple[int, int]

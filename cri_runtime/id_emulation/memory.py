@@ -1,6 +1,6 @@
 """Reads and writes the memory of another process. See process_vm_readv(2).
 
-Most intercepted calls pass through here twice, so the buffers are allocated only once.
+The buffers are allocated once and then reused, because most intercepted system calls need two memory accesses.
 """
 
 import ctypes
@@ -24,7 +24,7 @@ _ONE, _NO_FLAGS = ctypes.c_long(1), ctypes.c_long(0)
 
 
 def read(tid: int, address: int, size: int) -> bytes:
-    """Read ``size`` bytes. Raises OSError, with EFAULT for a wrong address."""
+    """Read ``size`` bytes from a thread's memory. Raises OSError with EFAULT if the address is invalid."""
     if size > _PAGE_BYTES:
         starts = range(0, size, _PAGE_BYTES)
         return b"".join(read(tid, address + start, min(size - start, _PAGE_BYTES)) for start in starts)
@@ -36,11 +36,14 @@ def read(tid: int, address: int, size: int) -> bytes:
 
 
 def read_string(tid: int, address: int) -> bytes:
-    """Read a string that is shorter than PATH_MAX. Raises OSError."""
+    """Read a NUL-terminated string from a thread's memory.
+
+    Raises OSError if the address is invalid, or if the string does not fit in PATH_MAX bytes.
+    """
     text = b""
     size = _SHORT_BYTES
     while True:
-        # The next page may not be mapped.
+        # Do not read across a page boundary, because the next page may not be mapped.
         piece, end, _ = read(tid, address, min(size, _PAGE_BYTES - address % _PAGE_BYTES)).partition(b"\0")
         text += piece
         require(len(text) < PATH_MAX, errno.ENAMETOOLONG)
@@ -51,7 +54,7 @@ def read_string(tid: int, address: int) -> bytes:
 
 
 def write(tid: int, address: int, data: bytes | bytearray | memoryview) -> None:
-    """Write ``data``. Raises OSError, with EFAULT for a wrong address."""
+    """Write ``data`` to a thread's memory. Raises OSError with EFAULT if the address is invalid."""
     size = len(data)
     if size > _PAGE_BYTES:
         for start in range(0, size, _PAGE_BYTES):

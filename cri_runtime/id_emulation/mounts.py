@@ -3,33 +3,42 @@
 from knarr.linux import procfs
 
 RECORDED = "recorded"
-"""A mount in which a file belongs to its stored owner, or to root if it has none. Used for the image and tmpfs."""
-VOLUME = "volume"
-"""A mount in which an owner is stored for every new file.
+"""The category of mounts in which a file belongs to the owner that is stored with it, or to root if none is stored.
 
-A file without a stored owner was written from outside or by knarr 0.8, and is treated as in a SHARED mount.
+It is used for the container's root file system and for tmpfs mounts.
+"""
+VOLUME = "volume"
+"""The category of mounts in which an owner is stored for every file that a container creates.
+
+A file that has no stored owner appears to belong to whichever user accesses it. Such a file was written from outside
+the containers, or by knarr 0.8.
 """
 SHARED = "shared"
-"""A mount in which every file appears to belong to the caller, and no owners are stored.
+"""The category of mounts in which no owners are stored, and every file appears to belong to whoever accesses it.
 
-This applies to bind mounts of the user's own files, and to terminals.
+It is used for bind mounts of the host user's own files, and for terminals.
 """
 PROC = "proc"
-"""A mount of /proc, in which the files that describe a process belong to that process's user."""
+"""The category of /proc mounts, in which the files that describe a process belong to that process's user."""
 FOREIGN = "foreign"
-"""A FUSE file system that the container has mounted.
+"""The category of FUSE file systems that the container itself has mounted.
 
-The emulator must not access these files, because the FUSE server may itself be waiting for the emulator.
+The emulator must not access files in these mounts. That could deadlock, because the FUSE server may be waiting for the
+emulator to handle a system call.
 """
 
 _KINDS_OF_FILESYSTEMS = {"proc": PROC, "devpts": SHARED, "mqueue": SHARED, "devtmpfs": SHARED}
 
 
 class Mounts:
-    """The category of each of a container's mounts, such as VOLUME or PROC, by mount ID."""
+    """Maps the ID of each of a container's mounts to a category, such as VOLUME or PROC."""
 
     def __init__(self, root_device: int, given: dict[int, str], table: list[procfs.Mount]) -> None:
-        """``given`` has the categories that the container's spec sets, and ``table`` lists its initial mounts."""
+        """Create the mapping for a new container, whose initial mounts are listed in ``table``.
+
+        ``given`` maps mount IDs to the categories that the container's spec assigns. The categories of all other mounts
+        are derived when they are needed.
+        """
         self.root_device = root_device
         self.has_foreign = False
         self._given = given
@@ -46,7 +55,7 @@ class Mounts:
         return kind
 
     def forget(self) -> None:
-        """Drop the cached categories, because the container is changing its mounts and their IDs may be reused."""
+        """Clear the cached categories. Call this when the container changes its mounts, as mount IDs may be reused."""
         self._kinds.clear()
 
     def _derive(self, mount_id: int, table: dict[int, procfs.Mount]) -> str:

@@ -1,14 +1,21 @@
-"""Converts the writable layer of a container that knarr 0.8 or earlier has run with a single ID.
+"""Converts the file owners in a writable layer that knarr 0.8 or earlier wrote on a node with a single ID.
 
-In such a layer, a file has a stored owner only if that owner differs from the one that these rules give:
+Those releases derived the owners of most files from these rules:
 
-1. A file of the image has its owner in the image, also after overlayfs has copied it to the writable layer.
-2. Any other file belongs to the container's user. In a directory with the setgid bit, it has the directory's group.
-3. If the directory ``owners`` has a file ``unobserved-*`` for a user, that user owns new files in their directories.
+1. A file from the image keeps the owner that it has in the image, even after overlayfs has copied the file to the
+   writable layer.
+2. Any other file belongs to the container's user. If the file's directory has the setgid bit, the file gets the
+   directory's group.
+3. As an exception to rule 2, a file belongs to the owner of its directory if there is a marker file
+   ``unobserved-UID:GID`` for that owner. The markers are in the directory ``owners`` beside the layer.
 
-The owner is stored in an extended attribute that overlayfs hides, or else in a link in the directory ``owners`` beside
-the layer, named after the file's handle. File modes were not enforced in these containers, so the conversion marks each
-file as *open*, which gives every user the owner's permissions. The functions block, and raise OSError.
+An owner was stored only if it differed from the result of these rules. For a regular file or a directory, the stored
+owner is in an extended attribute that overlayfs hides. For other files, the owner is the target of a symbolic link in
+the directory ``owners``, and the link is named after the file's handle (see name_to_handle_at(2)).
+
+The conversion stores an owner for every file, in the current format. The old releases did not enforce file modes, so
+the conversion also sets the flag ``is_open`` on regular files and directories. That flag gives every user the owner's
+permissions. The functions block, and raise OSError.
 """
 
 import ctypes
@@ -32,25 +39,38 @@ from knarr.trees.walk import list_tree
 
 XATTR = "user.overlay.knarr.owner"
 ORIGIN_XATTR = f"{PRIVILEGES.overlay_marks}origin"
-"""The xattr that overlayfs sets on a file or directory that it has copied from the image, unless it has hard links."""
+"""The extended attribute that overlayfs sets on a file or directory when copying it to the writable layer.
+
+A file that has several hard links does not get this attribute.
+"""
 _HANDLE_BYTES_MAX = 128
 
 
 def is_old(upper: Path) -> bool:
-    """Return whether a writable layer needs :func:`convert`, which is the case if its root has no stored owner."""
+    """Return whether a writable layer needs :func:`convert`.
+
+    This is the case if the layer was written on a node with a single ID, and the layer's root directory has no stored
+    owner in the current format.
+    """
     had_one_id = PRIVILEGES.has_one_id or (upper.parent / single_id.MARKER).exists()
     return had_one_id and owner_records.recorded_owner(upper) is None
 
 
 def prepare_export(upper: Path, lower: Sequence[Path], user: Owner) -> None:
-    """Make sure that the owners of a container's files are stored with them. The container may still be running."""
+    """Store the owner of each file in a container's layers in the current format, so that the files can be exported.
+
+    The container may still be running.
+    """
     record_owners(lower)
     if is_old(upper):
         convert(upper, lower, user)
 
 
 def convert(upper: Path, lower: Sequence[Path], user: Owner) -> None:
-    """Store the owner of each file in an old layer. ``user`` is the container's user. It is safe to repeat this."""
+    """Store the owner of each file of an old writable layer in the current format.
+
+    ``user`` is the container's user. It is safe to convert the same layer more than once.
+    """
     layer = _OldLayer(upper, lower, user)
     for path, fd, st in _files_of(upper):
         recorded = layer.recorded_owner(fd, st)
@@ -62,7 +82,7 @@ def convert(upper: Path, lower: Sequence[Path], user: Owner) -> None:
 
 def _files_of(upper: Path) -> Iterator[tuple[str, int, os.stat_result]]:
     for path, st in list_tree(upper):
-        if not stat.S_ISCHR(st.st_mode) and (fd := open_in_layer(str(upper), path)) is not None:  # not a whiteout
+        if not stat.S_ISCHR(st.st_mode) and (fd := open_in_layer(str(upper), path)) is not None:  # skip whiteouts
             with Held(fd):
                 yield path, fd, os.fstat(fd)
 
@@ -100,7 +120,8 @@ class _OldLayer:
             return self._by_size_and_time.get((st.st_size, st.st_mtime_ns), ROOT)
         (uid, gid), mode = self.directories.get(os.path.dirname(path), (ROOT, 0))
         creator = self._unobserved.get(uid, self._user)
-        if not self._has_records and self._user == ROOT:  # an entrypoint has probably switched to this user
+        # The container started as root, but its entrypoint has probably switched to the owner of the directory.
+        if not self._has_records and self._user == ROOT:
             creator = uid, gid
         return creator[0], gid if mode & stat.S_ISGID else creator[1]
 

@@ -1,7 +1,8 @@
-"""Resolves the paths in a thread's system calls, and checks that it may enter each directory. See path_resolution(7).
+"""Resolves the paths in a thread's system calls, and checks that the thread may enter each directory on the way.
 
-The emulator has more privileges than the container, so it follows symbolic links itself, from the thread's root. The
-functions raise OSError with the error of the system call.
+The emulator can access files outside the container. To keep a symbolic link from leading there, this module follows
+links itself, relative to the thread's root directory. The functions raise OSError with the error that the thread's
+system call should return. See path_resolution(7).
 """
 
 import ctypes
@@ -22,16 +23,16 @@ from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
 from knarr.linux.libc import prepared_syscall
 
 INT = 0xFFFFFFFF
-"""The mask for an argument of the type ``int``, because the upper half of its register may contain garbage."""
+"""The mask that extracts a C ``int`` argument from a 64-bit register, whose upper half may contain garbage."""
 CWD = -100 & INT
 """The value of AT_FDCWD, which makes a path relative to the working directory."""
 _LINKS_MAX = 40
 _NO_FOLLOW = O_PATH | os.O_NOFOLLOW
 _PROC_ROOT_INODE = 1
 _ENTERED_S = 1.0
-"""How long, in seconds, the permission to enter a path's directories is cached.
+"""How long, in seconds, the emulator remembers that a thread may enter all directories of a path.
 
-The cache is cleared at once if the pod itself changes a directory.
+The cache is cleared earlier if the pod moves or removes a directory, or changes a directory's mode or owner.
 """
 
 _openat2 = prepared_syscall("openat2")
@@ -43,7 +44,8 @@ _HOW_BYTES = ctypes.c_size_t(len(_RELATIVE))
 def _read_protections() -> Protections:
     try:
         return Protections(*(int(procfs.read("", f"sys/fs/protected_{name}")) for name in Protections.NAMES))
-    except OSError:  # older kernels let only the host's root read them; these are the values that systemd sets
+    except OSError:
+        # Older kernels let only the host's root read these settings. Assume the values that systemd sets.
         return Protections(hardlinks=1, symlinks=1, regular=1, fifos=1)
 
 
@@ -51,11 +53,18 @@ PROTECTIONS = _read_protections()
 
 
 class Unknown(Exception):
-    """Raised if the emulator must not follow a path, so that the kernel has to execute the call unchanged."""
+    """Raised if the emulator must not follow a path, for example into a FUSE mount.
+
+    The emulator then makes no checks, and lets the kernel execute the system call.
+    """
 
 
 class Place:
-    """The last name in a path, the directory that contains it, and the file that has this name, if there is one."""
+    """A directory entry that a path refers to, which need not exist yet.
+
+    ``name`` is the last component of the path, and ``directory`` is its parent. ``file`` is None if the entry does not
+    exist. ``has_slash`` is true if the path ends with a slash.
+    """
 
     __slots__ = ("directory", "file", "has_slash", "name")
 
@@ -66,7 +75,7 @@ class Place:
         self.has_slash = has_slash
 
     def existing(self) -> File:
-        """Return the file, which must exist."""
+        """Return the file, or raise OSError with ENOENT if it does not exist."""
         if self.file is None:
             raise OSError(errno.ENOENT, "no such file")
         require(not self.has_slash or stat.S_ISDIR(self.file.mode), errno.ENOTDIR)
@@ -74,9 +83,9 @@ class Place:
 
 
 class _Entered:
-    """A cache of the credentials that may enter all directories of a path.
+    """A cache of successful checks that a thread may enter all directories of a path.
 
-    Checking that permission again would take four system calls per directory.
+    Without the cache, each check would take four system calls per directory.
     """
 
     def __init__(self) -> None:
@@ -92,11 +101,14 @@ class _Entered:
 
 _entered = _Entered()
 forget_directories = _entered.keys.clear
-"""Call this if a directory is moved or removed, or gets another mode or owner."""
+"""Clears the cache of directory permissions. Call it if a directory is moved or removed, or changes mode or owner."""
 
 
 def open_descriptor(thread: Thread, fd: int) -> int:
-    """Open the file behind one of the thread's descriptors, or its working directory, with O_PATH."""
+    """Open the file that the thread's descriptor ``fd`` refers to, with O_PATH, and return the new descriptor.
+
+    If ``fd`` is CWD, the thread's working directory is opened.
+    """
     fd &= INT
     try:
         opened = os.open(f"/proc/{thread.tid}/cwd" if fd == CWD else f"/proc/{thread.tid}/fd/{fd}", O_PATH)
@@ -118,7 +130,7 @@ def _unless_foreign(thread: Thread, fd: int) -> int:
 
 
 def find(thread: Thread, dirfd: int, path: bytes, follows: bool = True, who: Credentials | None = None) -> File:
-    """Return the file at ``path``. ``who`` replaces the thread's credentials."""
+    """Return the file at ``path``. Permissions are checked for ``who``, which defaults to the thread's credentials."""
     who = who or thread.credentials
     if path and path[-1] != 0x2F and not thread.mounts.has_foreign:  # the path does not end with a slash
         start = open_root(thread) if path[0] == 0x2F else open_descriptor(thread, dirfd)
@@ -139,7 +151,10 @@ def _key(thread: Thread, who: Credentials, start: os.stat_result, path: bytes) -
 
 
 def _open_without_links(start: int, path: bytes) -> int:
-    """Let the kernel resolve a path in one step. Return -1 if the path must be resolved name by name."""
+    """Open a path with a single openat2(2) call, which works only if the path leads through no symbolic link.
+
+    Return the descriptor, or -1 if the caller must resolve the path one component at a time.
+    """
     if path[0] == 0x2F:
         fd: int = _openat2(start, path, _ABSOLUTE, _HOW_BYTES)
     elif b".." in path:  # the path might leave the thread's root
@@ -159,7 +174,10 @@ def locate(
     who: Credentials | None = None,
     root: File | None = None,
 ) -> Place:
-    """Resolve ``path`` up to its last name, which need not exist. ``root`` replaces the thread's root directory."""
+    """Resolve ``path`` to a directory entry. The last component of the path need not exist.
+
+    If ``root`` is given, the path is resolved as if that directory were the thread's root directory.
+    """
     require(path, errno.ENOENT)
     who = who or thread.credentials
     start = root or File(open_root(thread) if path[0] == 0x2F else open_descriptor(thread, dirfd), thread, who)
@@ -174,13 +192,13 @@ def locate(
             return walk.run(File(fd, thread, who), name, follows)
     place = walk.run(start, path, follows)
     if not who.effective & SEARCHES_ALL:
-        _entered.has(key)  # this bounds the set
+        _entered.has(key)  # called only to clear an expired cache, which would otherwise grow without limit
         _entered.keys.add(key)
     return place
 
 
 class Walk:
-    """Resolves a path name by name."""
+    """Resolves a path one component at a time, checking permissions and following symbolic links."""
 
     def __init__(self, thread: Thread, who: Credentials, root: File | None) -> None:
         self._thread = thread
@@ -232,20 +250,21 @@ class Walk:
         return directory.st.st_ino == _PROC_ROOT_INODE
 
     def _target(self, link: File, name: bytes) -> bytes:
-        # The kernel would resolve this link to the emulator's own process.
+        # The kernel would resolve /proc/self to the emulator's process instead of the calling thread's.
         if name in (b"self", b"thread-self") and link.kind == PROC:
             identity = self._thread.identity
             return b"%d" % identity.inner_pid + (b"" if name == b"self" else b"/task/%d" % identity.inner_tid)
         return os.readlink(b"", dir_fd=link.fd)
 
     def _jump(self, directory: File, name: bytes) -> File:
-        """Follow a link such as /proc/PID/fd/1, which leads to a file that may have no path."""
+        """Follow a magic link such as /proc/PID/fd/1, which leads directly to a file that may have no path."""
         process = directory.process()
         if process is None or not process.is_set_up:  # that process's files may be outside of the container
             raise Unknown
         is_own = process.identity.pid == self._thread.identity.pid
         require(is_own or permissions.may_inspect(self._who, process.credentials), errno.EACCES)
-        if process.mounts is not self._thread.mounts:  # the file's owner depends on the mounts of the other container
+        # If the process is in another container, that container's mounts determine the file's owner.
+        if process.mounts is not self._thread.mounts:
             return File(os.open(name, O_PATH, dir_fd=directory.fd), self._enter(process), self._who)
         return File(_unless_foreign(process, os.open(name, O_PATH, dir_fd=directory.fd)), self._thread, self._who)
 
@@ -256,13 +275,13 @@ class Walk:
 
 
 class Caller(Thread):
-    """A thread whose paths the kernel resolves, in the container's mount namespace."""
+    """A thread that makes an intercepted call, with methods that look up files in the thread's mount namespace."""
 
     find = find
     locate = locate
 
     def descriptor(self, fd: int, who: Credentials | None = None) -> File:
-        """Return the file behind a descriptor, or the working directory."""
+        """Return the file that the thread's descriptor ``fd`` refers to, or the working directory if ``fd`` is CWD."""
         return File(open_descriptor(self, fd), self, who or self.credentials)
 
 

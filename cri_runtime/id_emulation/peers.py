@@ -1,8 +1,9 @@
 """Lets a server find the emulated user at the other end of a Unix socket, even if that user is in another pod.
 
-The kernel tells a server only the pid of a client, which may be in another pod, or may already have exited. So an
-emulator writes a process's user to a file whenever the process connects or listens. The pid gives the position in that
-file, which is sparse and never grows beyond 8 MiB.
+The kernel tells a server the pid of its peer, but always reports the user as root. The server's emulator may not know
+that pid, because the peer may be in another pod, or may already have exited. All emulators on a node therefore share a
+file, to which they write a process's user whenever that process connects or listens. The pid determines the offset of
+the entry. The file is sparse, and never grows beyond 8 MiB.
 """
 
 import os
@@ -18,36 +19,45 @@ _ENTRY = struct.Struct("=4I2Q")
 
 
 class Identity:
-    """The IDs of a thread and of its process, on the node and in the thread's own PID namespace."""
+    """The numbers that identify a thread and its process.
+
+    ``pid`` is the process ID on the node. ``inner_pid`` and ``inner_tid`` are the process ID and the thread ID in the
+    thread's own PID namespace.
+    """
 
     def __init__(self, tid: int) -> None:
         """Read the thread's IDs from /proc. Raises OSError."""
         status = procfs.status(tid)
         self.pid = int(status["Tgid"])
-        self.inner_pid = int(status.get("NStgid", status["Tgid"]).split()[-1])  # gVisor lacks these two fields
+        self.inner_pid = int(status.get("NStgid", status["Tgid"]).split()[-1])  # gVisor lacks NStgid and NSpid
         self.inner_tid = int(status.get("NSpid", status["Pid"]).split()[-1])
         self.namespace = _pid_namespace(tid)
         self.started_ticks = procfs.Stat(self.pid).started_ticks
 
 
 class Peers:
-    """The node's shared file, which has the emulated users of processes with Unix sockets. Methods raise OSError."""
+    """The file in which a node's emulators store the emulated user of each process that uses a Unix socket.
+
+    The methods raise OSError.
+    """
 
     def __init__(self, path: str) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
         self._node_namespace = _pid_namespace("self")
 
     def publish(self, process: Identity, role: int, who: Credentials) -> None:
-        """Note the credentials with which a process acts as a CLIENT or as a SERVER."""
+        """Write a process's effective user and group to the shared file. ``role`` is either CLIENT or SERVER."""
         ids = process.pid, process.inner_pid, who.uids[EFFECTIVE], who.gids[EFFECTIVE]
         os.pwrite(self._fd, _ENTRY.pack(*ids, process.namespace, process.started_ticks), _offset(process.pid, role))
 
     def look_up(self, pid: int, role: int, viewer: Identity) -> tuple[int, int, int] | None:
-        """Return a process's pid as ``viewer`` sees it, and the process's emulated user and group.
+        """Return the pid, the emulated user ID and the emulated group ID of a socket's peer.
 
-        Return None if the process has no emulated user.
+        The argument ``pid`` is the peer's pid on the node. The returned pid is the one that ``viewer`` sees, or 0 if
+        the peer is not visible in the viewer's PID namespace. Return None if the file has no entry for the peer.
         """
-        for candidate in (role, 1 - role):  # a client may have an address, so the role is not certain
+        # Try both roles. The caller guesses the role from the socket's addresses, but a client can have an address too.
+        for candidate in (role, 1 - role):
             data = os.pread(self._fd, _ENTRY.size, _offset(pid, candidate)).ljust(_ENTRY.size, b"\0")
             known_pid, inner_pid, uid, gid, namespace, started_ticks = _ENTRY.unpack(data)
             if known_pid == pid and not _is_reused(pid, started_ticks):
@@ -57,9 +67,10 @@ class Peers:
 
 
 def _pid_namespace(process: int | str) -> int:
-    """Return the number of a process's PID namespace.
+    """Return the number that identifies a process's PID namespace.
 
-    The number is read from the link's target in /proc, because the link's inode number is different in gVisor.
+    The number is parsed from the target of the link /proc/PID/ns/pid. Calling stat(2) on that link would be simpler,
+    but gVisor reports a different inode number.
     """
     return int(procfs.namespace(process, "pid").strip("pid:[]"))
 
@@ -69,6 +80,6 @@ def _offset(pid: int, role: int) -> int:
 
 
 def _is_reused(pid: int, started_ticks: int) -> bool:
-    with suppress(OSError):  # it has exited
+    with suppress(OSError):  # the process has exited
         return procfs.Stat(pid).started_ticks != started_ticks
     return False

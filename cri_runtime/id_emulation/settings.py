@@ -1,16 +1,28 @@
-"""The settings of ID emulation in a container's ``spec.json``. The shim imports this module only for annotations."""
+"""The settings for ID emulation in a container's ``spec.json``.
+
+The package ``shim`` imports this module only for type annotations.
+"""
 
 from typing import TypedDict
 
 
 class Emulation(TypedDict):
-    """How the users of a container are emulated."""
+    """The settings that control how a container's users are emulated."""
 
     filter: str
     """The hex-encoded seccomp filter."""
     uses_ptrace: bool
-    """Whether the container is isolated with ptrace instead of namespaces. Its layer then has other whiteouts."""
+    """Whether the container is isolated with ptrace instead of namespaces.
+
+    The two kinds of isolation use different formats for whiteouts, which mark deleted files in the writable layer.
+    """
     mounts: dict[str, str]
-    """The category of each mount, which determines who owns its files (see ``mounts.py``), by container path."""
+    """Maps the path of each mount in the container to a category from ``mounts.py``, such as "volume".
+
+    The category determines who appears to own the files in that mount.
+    """
     peers: str
-    """The path of the file in which the node's emulators share the users of Unix sockets (see ``peers.py``)."""
+    """The path of the file in which the node's emulators note the user of each process that uses a Unix socket.
+
+    See ``peers.py``.
+    """

@@ -1,9 +1,11 @@
-"""Delivers the signals of traced threads so that programs notice neither the emulator nor the tracing.
+"""Delivers signals to traced threads in such a way that programs notice neither the emulator nor the tracing.
 
-- A signal can interrupt a call that waits for the emulator. Programs do not expect stat(2) to fail with EINTR, so the
-  signal is delivered as if it had arrived just before the call.
-- The kernel wakes a traced thread even for a signal that it ignores. A call that fails because of that is resumed.
-- The kernel's special rules for process 1 of a PID namespace do not apply under a tracer, so they are applied here.
+- A signal can interrupt a system call that is waiting for the emulator. Programs do not expect a call such as stat(2)
+  to fail with EINTR, so the signal is delivered as if it had arrived just before the call.
+- The kernel wakes a traced thread even for a signal that the thread ignores. If this makes a blocking call fail with
+  EINTR, the call is restarted.
+- The kernel normally protects process 1 of a PID namespace from most signals. That protection works differently for a
+  traced process, so this module restores the usual behavior.
 
 The methods raise OSError if the thread has been killed.
 """
@@ -28,10 +30,13 @@ _TIMEOUT_ARGUMENT = 3
 
 
 class Signals:
-    """The signals that are being delivered to the threads of a pod."""
+    """Tracks the delivery of signals to the traced threads of a pod."""
 
     def __init__(self, calls_can_wait: bool = True) -> None:
-        """``calls_can_wait`` is true if a signal can interrupt a thread while it waits for the emulator's answer."""
+        """Set ``calls_can_wait`` to false if system calls are intercepted with ptrace, and not with seccomp_unotify(2).
+
+        Only with seccomp_unotify(2) can a signal interrupt a thread that is waiting for its call to be handled.
+        """
         self._waiting_calls = calls.HANDLERS if calls_can_wait else {}
         self._masks: dict[int, int] = {}
         """The original signal mask of each thread whose signals the tracer has temporarily blocked, by thread ID."""
@@ -47,27 +52,35 @@ class Signals:
         self._waits.pop(tid, None)
 
     def is_holding(self, tid: int) -> bool:
-        """Return whether a thread's signal is being held back.
+        """Return whether the delivery of a signal to this thread has been postponed.
 
-        Such a thread must be resumed with PTRACE_SYSEMU, and then be passed to :meth:`release`.
+        If so, the caller must resume the thread with PTRACE_SYSEMU, and call :meth:`release` when the thread stops at
+        its next system call.
         """
         return tid in self._masks or tid in self._released
 
     def release(self, tid: int) -> None:
-        """Unblock the signals that were held back for a thread, just before the thread repeats its interrupted call."""
+        """Restore a thread's signal mask, and make the thread repeat the system call at which it has stopped.
+
+        The postponed signal is then delivered just before that call.
+        """
         ptrace.Registers(tid).rewind()
         if tid in self._masks:
             ptrace.swap_signal_mask(tid, self._masks.pop(tid))
             self._released.add(tid)
-        else:  # another thread has taken the signal
+        else:  # the signal was delivered to another thread of the process
             self._released.discard(tid)
 
     def deliver(self, thread: Thread, number: int) -> int:
-        """Prepare a thread that has stopped at a signal. Return the signal to pass on, or 0 to drop it."""
+        """Handle a thread that ptrace has stopped because it is about to receive the signal ``number``.
+
+        Return the signal with which the thread must be resumed, or 0 to discard the signal.
+        """
         tid = thread.tid
         if number == signal.SIGSTOP and thread.identity.inner_pid == 1 and ptrace.sender(tid):
             number = 0
-        if tid in self._released:  # on aarch64, its registers look as if the call had been interrupted again
+        # Do not postpone the signal twice. On aarch64, the registers look as if the call had been interrupted again.
+        if tid in self._released:
             self._released.remove(tid)
             return number
         registers = ptrace.Registers(tid)
@@ -76,7 +89,7 @@ class Signals:
         name = _NAMES.get(registers.number, "")
         if name in self._waiting_calls and registers.is_in_interrupted_call():
             if not _may_wait(thread, name, registers.args):
-                # The kernel queues a signal again if it is blocked when the thread resumes.
+                # Postpone the signal by blocking it. The kernel requeues a blocked signal when the thread resumes.
                 self._masks[tid] = ptrace.swap_signal_mask(tid, ptrace.ALL_SIGNALS)
         elif name and registers.result == -errno.EINTR and (not number or _is_ignored(thread, number)):
             self._resume_call(tid, name, registers)
@@ -85,7 +98,8 @@ class Signals:
     def _resume_call(self, tid: int, name: str, registers: ptrace.Registers) -> None:
         args = registers.args
         if name in _EPOLL_WAITS and (timeout_s := signed(args[_TIMEOUT_ARGUMENT]) / 1000) >= 0:
-            # The call starts again with its whole timeout, so frequent signals could postpone its end forever.
+            # A restarted call waits for its whole timeout again. Track the original deadline, because frequent signals
+            # could otherwise keep the call from ever timing out.
             now = time.monotonic()
             known_args, end = self._waits.get(tid, ([], 0.0))
             if known_args != args or now > end + timeout_s:
@@ -93,7 +107,7 @@ class Signals:
             if now >= end or not ptrace.IS_X86:
                 del self._waits[tid]
                 return registers.set_result(0)
-        if ptrace.IS_X86:  # on aarch64, the call's first argument is lost
+        if ptrace.IS_X86:  # aarch64 cannot restart the call, because the result has overwritten the first argument
             registers.set_result(-ptrace.ERESTARTNOHAND)
         return None
 
@@ -105,9 +119,9 @@ def _may_wait(thread: Thread, name: str, args: list[int]) -> bool:
 
 
 def may_catch(status: dict[str, str], number: int) -> bool:
-    """Return whether a process may have a handler for a signal, according to its /proc/PID/status.
+    """Return whether a process may have a handler for a signal. ``status`` holds the fields of its /proc/PID/status.
 
-    gVisor omits this information, so any process may have a handler there.
+    gVisor does not report signal handlers in that file, so the result is always true under gVisor.
     """
     return "SigCgt" not in status or _has_signal(status["SigCgt"], number)
 
@@ -124,9 +138,10 @@ def _is_ignored(thread: Thread, number: int) -> bool:
 
 
 def is_fatal_for_init(thread: Thread, number: int) -> bool:
-    """Return whether a thread of a container's process 1 has caused a fault, such as SIGSEGV, and has no handler.
+    """Return whether a container's process 1 is receiving a fault signal, such as SIGSEGV, for which it has no handler.
 
-    The kernel does not kill such a process while it is traced, so it would repeat the faulty instruction forever.
+    The tracer must then detach. The kernel does not kill process 1 while that process is traced, so the thread would
+    repeat the faulting instruction forever.
     """
     if number not in _FAULTS or thread.identity.inner_pid != 1:
         return False

@@ -12,11 +12,11 @@ from knarr.cri_runtime.id_emulation.peers import Identity, Peers
 from knarr.linux import procfs
 
 _UNTRACED_MAX = 2000
-"""The number of untraced threads above which those that have exited are forgotten."""
+"""If the table holds more untraced threads than this, the entries of threads that have exited are removed."""
 
 
 class Thread:
-    """A thread of a container. ``tid`` is its ID on the node."""
+    """A thread in a container. ``tid`` is its thread ID on the node, outside the container's PID namespace."""
 
     def __init__(self, tid: int, credentials: Credentials, mounts: Mounts, table: "Threads") -> None:
         self.tid = tid
@@ -40,29 +40,32 @@ class Thread:
 
     @cached_property
     def identity(self) -> Identity:
-        """The IDs of the thread and of its process. Raises OSError if the thread has exited."""
+        """The thread's ID and process ID, as read from /proc. Raises OSError if the thread has exited."""
         return Identity(self.tid)
 
     @cached_property
     def is_emulated(self) -> bool:
-        """Whether the thread's IDs are emulated. Raises OSError.
+        """Whether the thread's user and group IDs are emulated. Raises OSError.
 
-        They are not emulated in a user namespace that the container has created, where the kernel's IDs apply.
+        This is false if the thread is in a user namespace that the container has created. The kernel's IDs apply there.
         """
         return procfs.namespace(self.tid, "user") == self.table.user_namespace
 
     def forget_namespaces(self) -> None:
-        """Note that the thread may be about to enter another user namespace."""
+        """Drop the cached value of ``is_emulated``, because the thread may be about to enter another user namespace."""
         vars(self).pop("is_emulated", None)
 
     def child(self, tid: int) -> "Thread":
-        """Return the state of a thread or process that this thread has created."""
+        """Return a Thread for ``tid``, a new thread or child process that inherits this thread's credentials."""
         child = type(self)(tid, self.credentials, self.mounts, self.table)
         child.is_set_up = self.is_set_up
         return child
 
     def finish_exec(self) -> bool:
-        """Change the credentials after an execve(2) has succeeded. Return the value for AT_SECURE."""
+        """Update the thread's credentials after a successful execve(2).
+
+        Return the value of AT_SECURE, which tells the new program not to trust its environment variables.
+        """
         self.credentials, is_secure = self.after_exec or self.credentials.execute(Program())
         self.after_exec = None
         return is_secure
@@ -75,10 +78,11 @@ class Thread:
 
 
 class Threads:
-    """All threads of a pod.
+    """The table of all threads in a pod.
 
-    ``tracer.py`` reports when a thread is created, executes a program or exits. If a debugger has taken over a thread,
-    these events are not reported. The thread's state is then read from /proc at each of its calls, which is slower.
+    ``tracer.py`` updates the table when a thread is created, executes a program or exits. These events are not reported
+    for an *untraced* thread, such as one that a debugger has taken over. The emulator instead checks such a thread's
+    state in /proc at each intercepted call, which is slower.
     """
 
     def __init__(self, peers: Peers) -> None:
@@ -93,19 +97,19 @@ class Threads:
         yield from filter(None, map(self._find_untraced, [*self._untraced]))
 
     def remove(self, tid: int) -> Thread | None:
-        """Forget a thread that has exited or is no longer traced, and return its state."""
+        """Remove a traced thread from the table and return it. Call this if the thread exits or is no longer traced."""
         thread = self.traced.pop(tid, None)
         if thread and "identity" in vars(thread):
             self._by_inner_id.pop((thread.identity.namespace, thread.identity.inner_tid), None)
         return thread
 
     def with_inner_id(self, viewer: Thread, inner_tid: int) -> Thread | None:
-        """Return the thread that has this ID in the PID namespace of ``viewer``, if it is known. Raises OSError."""
+        """Return the thread whose ID is ``inner_tid`` in the PID namespace of ``viewer``, or None. Raises OSError."""
         key = viewer.identity.namespace, inner_tid
         if thread := self._by_inner_id.get(key):
             return thread
         for thread in self:
-            with suppress(OSError):  # it has exited
+            with suppress(OSError):  # the thread has exited
                 if (thread.identity.namespace, thread.identity.inner_tid) == key:
                     if thread.is_traced:
                         self._by_inner_id[key] = thread
@@ -115,7 +119,7 @@ class Threads:
     # --- threads without a tracer
 
     def add_untraced(self, thread: Thread) -> Thread:
-        """Keep the state of a thread that is not traced. Raises OSError."""
+        """Add a thread to the table, mark it as not traced with ptrace, and return it. Raises OSError."""
         if len(self._untraced) > _UNTRACED_MAX:
             self._untraced = {known.tid: known for known in self if not known.is_traced}
         thread.is_traced = False
@@ -124,22 +128,27 @@ class Threads:
         return thread
 
     def inherit(self, tid: int, default: Thread) -> Thread:
-        """Return the thread ``tid``, and register it if it is unknown because ptrace has not reported its creation.
+        """Return the thread ``tid``, adding it to the table first if it is not there.
 
-        Such a thread inherits the credentials of its nearest known ancestor, or those of ``default`` if there is none.
-
-        Raises OSError.
+        A thread is missing from the table if ptrace has not reported its creation. Such a thread inherits the
+        credentials of its nearest ancestor in the table, or those of ``default`` if there is no such ancestor. Raises
+        OSError.
         """
         if thread := self.traced.get(tid) or self._find_untraced(tid):
             return thread
         status = procfs.status(tid)
         creator = int(status["PPid"] if int(status["Tgid"]) == tid else status["Tgid"])
-        # The first process of a container or an exec is a child of the supervisor, like the emulator.
+        # Stop at the pod's supervisor, which is the parent of the emulator and also of the first process of each
+        # container and exec session.
         parent = default if creator in (0, 1, os.getppid()) else self.inherit(creator, default)
         return self.add_untraced(parent.child(tid))
 
     def adopt_relatives(self, thread: Thread) -> None:
-        """Copy an untraced process's credentials to its threads and children, before the process changes them."""
+        """Add the sibling threads and the child processes of ``thread`` to the table, if they are missing.
+
+        The new entries inherit the current credentials of ``thread``. Call this before the credentials of an untraced
+        thread change, because its existing siblings and children would otherwise inherit the new credentials later.
+        """
         with suppress(OSError):
             siblings = [int(name) for name in os.listdir(f"/proc/{thread.tid}/task")]
             for tid in (*siblings, *procfs.children(thread.tid)):
@@ -147,7 +156,7 @@ class Threads:
 
     def _find_untraced(self, tid: int) -> Thread | None:
         if thread := self._untraced.get(tid):
-            with suppress(OSError):  # it has exited
+            with suppress(OSError):  # the thread has exited
                 if procfs.Stat(tid).started_ticks == thread.started_ticks:
                     if thread.after_exec and procfs.read(tid, "auxv") != thread.image:
                         thread.finish_exec()

@@ -1,4 +1,7 @@
-"""Follows the threads of a pod through fork(2), execve(2) and their exits, and detaches if a debugger attaches."""
+"""Uses ptrace(2) to follow the threads of a pod as they fork, execute programs and exit.
+
+A thread can have only one tracer, so this tracer detaches from a thread when a debugger wants to attach to it.
+"""
 
 import os
 import signal
@@ -15,16 +18,19 @@ from knarr.linux import procfs
 
 STOP_SIGNALS = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 ORPHAN_TIMEOUT_S = 0.1
-"""How long the tracer waits for a new thread's fork event, before it checks whether the parent was killed."""
+"""How many seconds the tracer waits for a parent's fork event after a new thread has stopped for the first time.
+
+After that time, the tracer checks whether the parent was killed, in which case the event will never arrive.
+"""
 AT_UID, AT_EUID, AT_GID, AT_EGID, AT_SECURE = 11, 12, 13, 14, 23
 OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC | ptrace.O_CHILDREN | ptrace.O_EXITKILL
 _ALL_THREADS = 0x40000000
-"""The flag __WALL of waitpid(2), which also reports threads."""
+"""The flag __WALL, which makes waitpid(2) report threads as well as processes."""
 _PAGE_BYTES = 4096
 
 
 class Tracer:
-    """Keeps the table of a pod's threads up to date."""
+    """Traces the threads of a pod, and updates the thread table when they fork, execute a program or exit."""
 
     def __init__(self, threads: Threads) -> None:
         self._threads = threads
@@ -36,17 +42,23 @@ class Tracer:
         """The threads from which this tracer must detach, because a debugger is waiting to attach to them."""
 
     def attach(self, thread: Thread) -> None:
-        """Start tracing the first process of a container or an exec. Raises OSError if it has exited."""
+        """Start tracing the first process of a container or of an exec session.
+
+        Raises OSError if that process has already exited.
+        """
         try:
             ptrace.request(ptrace.SEIZE, thread.tid, OPTIONS)
-        except PermissionError:  # the host forbids ptrace(2), or a developer traces knarr
+        except PermissionError:  # the host forbids ptrace(2), or knarr itself runs under a debugger
             self._threads.add_untraced(thread)
         else:
             self._threads.traced[thread.tid] = thread
 
     @property
     def has_newborn(self) -> bool:
-        """Whether :meth:`handle_events` must be called again within ``ORPHAN_TIMEOUT_S``."""
+        """Whether a new thread has stopped, and its parent's fork event has not arrived yet.
+
+        If so, :meth:`handle_events` must be called again within ``ORPHAN_TIMEOUT_S``.
+        """
         return bool(self._newborn)
 
     def give_way(self, caller: Thread, kind: int, target: int, *_: int) -> int | None:
@@ -59,7 +71,7 @@ class Tracer:
         if not caller.is_traced:
             self._wait_until_gone(thread)
             return None
-        # The caller stops too, and then repeats its call, until the thread has been released.
+        # Interrupt the debugger too. It then repeats its ptrace call until this tracer has detached from the thread.
         ptrace.request(ptrace.INTERRUPT, caller.tid)
         return -ptrace.ERESTARTNOINTR
 
@@ -83,7 +95,8 @@ class Tracer:
         if not os.WIFSTOPPED(status):
             self._newborn.pop(tid, None)
             thread = self._forget(tid)
-            # A thread that is killed during fork(2) never reports its child. Other threads can kill it by exiting.
+            # A thread that is killed during fork(2) never reports its child, so remember this thread as a possible
+            # parent. A thread can also be killed without a signal, if another thread makes the process exit.
             if thread and (os.WIFSIGNALED(status) or self._last_killed is None):
                 self._last_killed = thread
         elif tid in self._threads.traced or event == ptrace.EVENT_EXEC:
@@ -130,7 +143,7 @@ class Tracer:
         self._threads.add_untraced(thread)
 
     def _follow_exec(self, tid: int) -> Thread:
-        # A thread that executes a program takes the ID of its process. The event has its former ID.
+        # When a thread executes a program, its thread ID changes to the process ID. The event reports the former ID.
         former = self._threads.traced[ptrace.event_message(tid)]
         if former.tid != tid:
             self._forget(tid)
@@ -148,7 +161,10 @@ class Tracer:
 
 
 def finish_exec(thread: Thread) -> dict[int, int]:
-    """Change a thread's credentials after an exec, and return the entries of the auxiliary vector that show them."""
+    """Update a thread's credentials after execve(2), and return the values for the new program's auxiliary vector.
+
+    The result maps AT_UID, AT_EUID, AT_GID, AT_EGID and AT_SECURE to their emulated values.
+    """
     is_secure = thread.finish_exec()
     uids, gids = thread.credentials.uids, thread.credentials.gids
     values = {AT_UID: uids[REAL], AT_EUID: uids[EFFECTIVE], AT_GID: gids[REAL], AT_EGID: gids[EFFECTIVE]}
@@ -156,8 +172,8 @@ def finish_exec(thread: Thread) -> dict[int, int]:
 
 
 def _is_orphan(tid: int) -> bool:
-    """Return whether the thread that created a new thread has died, so that no fork event will arrive."""
-    with suppress(OSError):  # one of them has just exited
+    """Return whether the creator of the new thread ``tid`` has died, in which case no fork event will arrive."""
+    with suppress(OSError):  # the new thread or its creator has just exited
         status = procfs.status(tid)
         creator = int(status["PPid"] if int(status["Tgid"]) == tid else status["Tgid"])
         return not any(procfs.Stat(thread).state in "RDt" for thread in procfs.threads(creator))
@@ -165,13 +181,16 @@ def _is_orphan(tid: int) -> bool:
 
 
 def set_auxiliary_values(tid: int, values: dict[int, int]) -> None:
-    """Change a new program's auxiliary vector, from which C libraries learn about setuid. See getauxval(3)."""
+    """Overwrite entries in the auxiliary vector of a program that has just been executed.
+
+    C libraries read this vector to find out whether the program is running setuid. See getauxval(3).
+    """
     address, word_bytes = ptrace.stack_of(tid)
     entry = struct.Struct("=QQ" if word_bytes == 8 else "=II")
     vector = os.fsencode(procfs.read(tid, "auxv")).rstrip(b"\0")
     vector += bytes(-len(vector) % entry.size)
     stack = b""
-    # The auxiliary vector follows the pointers to the arguments and the environment.
+    # On the stack, the auxiliary vector comes after the pointers to the arguments and the environment variables.
     while (offset := stack.find(vector)) < 0:
         end = address + len(stack)
         stack += memory.read(tid, end, _PAGE_BYTES - end % _PAGE_BYTES)
