@@ -29,7 +29,7 @@ BACKOFF = Backoff(0.1, 5.0)
 """The delays before a failed list or watch request is retried."""
 
 _refusals: dict[object, str] = {}
-"""The API server's last error message for each running informer that it has refused before the first sync."""
+"""Maps each running informer that has not synced yet to the error with which the API server last rejected it."""
 
 
 def current_refusal() -> str:

@@ -20,7 +20,7 @@ class SharedInformer(Informer[T]):
     def _log(self, err: errors.ApiError, backoff_s: float) -> None:
         kind = by_class(self._cls)
         if isinstance(err, errors.NotFound) and kind is not None and kind.native:
-            # An older server lacks this kind and so has no such objects. The controllers must not wait for them.
+            # An older API server does not serve this kind. Treat the list as empty, so that controllers can start.
             self._synced.set()
         else:
             super()._log(err, backoff_s)

@@ -10,7 +10,7 @@ FORCE_WARNING = (
 
 
 class Refusal(Exception):
-    """Raised if a requested change is refused. Both ``ctl`` and the web UI show the message, which has the reason."""
+    """Raised if a requested change is refused. The message gives the reason, and ``ctl`` or the web UI shows it."""
 
 
 def format_name(kind: Kind, name: str) -> str:

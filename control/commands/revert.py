@@ -14,7 +14,7 @@ USER_METADATA = ("labels", "annotations", "finalizers")
 """The metadata fields that users change. The server sets the others."""
 
 SUPPLIED = "knarr.dev/supplied"
-"""The annotation on missing dependencies, such as Secrets, that ``ctl dev`` created for a project."""
+"""The annotation on objects, such as Secrets, that ``ctl dev`` created because a project needed but lacked them."""
 
 ABSENT = object()
 
@@ -72,14 +72,15 @@ def for_recreation(data: Mapping[str, Any]) -> dict[str, Any]:
     keys = ("labels", "annotations", "name", "namespace", "ownerReferences")
     metadata = result["metadata"] = {key: value for key, value in result.get("metadata", {}).items() if key in keys}
     group = data.get("apiVersion", "").rpartition("/")[0]
-    # Users write the status of a custom resource unless it is a subresource, in which case the server ignores it here.
+    # Keep a custom resource's status, which users may have written. If the status is a subresource, the API server
+    # ignores it on creation anyway.
     if "." not in group or group.endswith(".k8s.io"):
         result.pop("status", None)
     kind = (group, data.get("kind"))
     spec = result.get("spec", {})
     if kind == ("", "Pod"):
         spec.pop("nodeName", None)
-        spec.pop("ephemeralContainers", None)  # a new pod must not have any
+        spec.pop("ephemeralContainers", None)  # a pod cannot be created with ephemeral containers
     if kind == ("batch", "Job") and not spec.get("manualSelector"):
         # The server generates these from the Job's UID, and rejects those of the previous Job.
         spec.pop("selector", None)
@@ -87,7 +88,7 @@ def for_recreation(data: Mapping[str, Any]) -> dict[str, Any]:
             metadata.get("labels", {}).pop(label, None)
             spec["template"].get("metadata", {}).get("labels", {}).pop(label, None)
     if kind == ("", "PersistentVolumeClaim"):
-        # A claim that still named its deleted volume would stay in the phase Lost.
+        # Unbind the claim. If it still referred to its deleted volume, it would stay in the phase Lost.
         annotations = metadata.get("annotations", {})
         annotations.pop("pv.kubernetes.io/bind-completed", None)
         if annotations.pop("pv.kubernetes.io/bound-by-controller", None):

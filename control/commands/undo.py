@@ -23,7 +23,7 @@ CONTAINING = {("v1", "Namespace"), ("apiextensions.k8s.io/v1", "CustomResourceDe
 
 
 class Undo(NamedTuple):
-    """The decision to replace ``current`` with ``desired``. None means that the object does not exist."""
+    """A plan to replace the object ``current`` with ``desired``. In both fields, None means that there is no object."""
 
     current: Document | None
     desired: Document | None
@@ -38,8 +38,8 @@ def decide_undo(
 ) -> Undo:
     """Decide how to revert the given resource versions of an object, or its last change if ``versions`` is empty.
 
-    ``past`` is the object's history, oldest first. ``states`` has the object after each of those writes, or None after
-    a deletion. Raises Refusal.
+    ``past`` lists the writes to the object, oldest first. ``states`` lists the object's content after each write, with
+    None for a deletion. Raises Refusal.
     """
     if versions:
         indexes = [at for at, version in enumerate(past) if version.resource_version in versions]
@@ -52,7 +52,7 @@ def decide_undo(
     after = states[indexes[-1]]
     now = states[-1]
     if now is None:
-        if after is not None and not _is_deleting(after):  # a later change has deleted it
+        if after is not None and not _is_deleting(after):  # a later change has deleted the object
             return Undo(None, None, reverted)
         last = next(state for state in reversed(states) if state is not None)
         return Undo(None, recreate(title, last), reverted)
@@ -69,7 +69,7 @@ def decide_undo(
 
 
 def revert_update(title: str, before: Document, after: Document, now: Document) -> Document:
-    """Return the object ``now`` without the change from ``before`` to ``after``. Raises Refusal."""
+    """Return the current object, ``now``, with the change from ``before`` to ``after`` reverted. Raises Refusal."""
     _require_same(title, after, now)
     if type_of(now) == CLAIM and _uid(before) != _uid(now):
         raise Refusal(f"{title} was replaced by an empty claim, and its data cannot be restored")
@@ -80,7 +80,10 @@ def revert_update(title: str, before: Document, after: Document, now: Document) 
 
 
 def _require_same(title: str, after: Document | None, now: Document) -> Document:
-    """Return ``after``. Raises Refusal unless ``now`` is the same object, and is not being deleted."""
+    """Check that ``now`` has the same UID as ``after`` and is not being deleted, and return ``after``.
+
+    Raises Refusal otherwise.
+    """
     if after is None or _uid(after) != _uid(now):
         raise Refusal(f"{title} was deleted, but there is a new one of this name: delete that first")
     if _is_deleting(now):
@@ -89,7 +92,7 @@ def _require_same(title: str, after: Document | None, now: Document) -> Document
 
 
 def _is_change(past: Sequence[pb.Version], states: Sequence[Document | None], at: int) -> bool:
-    """Whether a version is a change by a user, and not a change by a component or a status update."""
+    """Whether ``past[at]`` is a deletion or a user's change, as opposed to a status update or a component's write."""
     before, after = states[at - 1] if at else None, states[at]
     if past[at].verb == "delete":
         return True
@@ -130,12 +133,15 @@ def has_data(obj: Document) -> bool:
 
 
 def earlier_dev_images(current: object, desired: object) -> set[str]:
-    """Return the images of ``ctl dev`` that only ``desired`` uses. ``ctl dev`` may have removed them since."""
+    """Return the images built by ``ctl dev`` that ``desired`` uses but ``current`` does not.
+
+    These images may no longer exist, because ``ctl dev`` removes old builds.
+    """
     return set(DEV_IMAGE.findall(str(desired))) - set(DEV_IMAGE.findall(str(current)))
 
 
 def is_component(version: pb.Version) -> bool:
-    """Whether a cluster component wrote this version, and not a user. Users' commands carry a trace ID."""
+    """Whether a cluster component wrote this version. A write with a trace ID always counts as a user's command."""
     return version.user.startswith(COMPONENTS) and not version.trace_id
 
 

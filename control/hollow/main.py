@@ -55,7 +55,8 @@ async def serve(args: argparse.Namespace) -> None:
     """Simulate the nodes until canceled. The Node and Pod objects are not deleted on exit."""
     if not 1 <= args.nodes <= NODES_MAX:
         raise SystemExit(f"error: --nodes {args.nodes} is out of range: 1 to {NODES_MAX}")
-    server = metrics_server(lambda _: asyncio.sleep(0))  # like the other status ports, it refuses other accounts
+    # Like the other components' status ports, this server refuses connections from the host's other users.
+    server = metrics_server(lambda _: asyncio.sleep(0))
     async with client_of(args, "kubelet") as client, running(server, listen=[], insecure=[args.listen]):
         await simulate(client, args.nodes, args.lease_seconds, not args.no_taint, args.capacity)
 

@@ -38,12 +38,16 @@ def crash_log(pod: core.Pod, container: str, cluster: ClusterView, previous: boo
 
 
 def record_source(response: pb.WhyResponse, pod: core.Pod, container: str, previous: bool = False) -> None:
-    """Record which container and run wrote the log that ``response`` quotes, so that the web UI can link to it."""
+    """Store in ``response`` which container, and which run of it, the quoted log lines come from.
+
+    The web UI uses this information to link to the full log.
+    """
     for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
         if status.name == container and response.log_lines:
             response.log_container = container
             response.log_run = status.restartCount
-            if previous and not status.state.HasField("waiting"):  # during a back-off, the count has not risen yet
+            # While a container waits to be restarted, restartCount still refers to its previous run.
+            if previous and not status.state.HasField("waiting"):
                 response.log_run -= 1
 
 

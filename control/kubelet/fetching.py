@@ -38,7 +38,10 @@ async def fetch_claimed_volumes(client: Client, pod: core.Pod) -> dict[str, core
 
 
 async def fetch_trust_bundles(client: Client, volume: core.Volume) -> dict[int, bytes]:
-    """Fetch the PEM of each clusterTrustBundle source of a volume, by its index. Raises ApiError or ConfigError."""
+    """Fetch the PEM data for each clusterTrustBundle source of a projected volume, keyed by the source's index.
+
+    Raises ApiError or ConfigError.
+    """
     return {
         index: await _fetch_trust_anchors(client, source.clusterTrustBundle)
         for index, source in enumerate(volume.volumeSource.projected.sources)
@@ -50,7 +53,8 @@ async def _fetch_trust_anchors(client: Client, source: core.ClusterTrustBundlePr
     fields = f"metadata.name={source.name}" if source.name else f"spec.signerName={source.signerName}"
     selector = from_message(source.labelSelector)
     bundles = []
-    if source.name or source.HasField("labelSelector"):  # an empty selector matches all, but a missing one nothing
+    # An empty label selector matches all bundles, but a missing selector matches none.
+    if source.name or source.HasField("labelSelector"):
         page = await client.list(ClusterTrustBundle, field_selector=fields)
         bundles = [bundle for bundle in page.items if selector.matches(bundle.metadata.labels)]
     if bundles or source.optional:

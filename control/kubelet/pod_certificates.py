@@ -1,7 +1,7 @@
-"""The keys and certificates of a pod's podCertificate volumes, renewed at the time that their signer sets.
+"""Obtains the keys and certificates for a pod's podCertificate volumes, and renews them when the signer says to.
 
 A private key exists only in this process and in the volume's tmpfs. After a restart, the kubelet therefore requests new
-certificates, and the volume keeps its files until they are issued.
+certificates. The volume keeps its old files until the new certificates are issued.
 """
 
 import asyncio
@@ -17,7 +17,10 @@ from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.certificates_v1_pb2 import PodCertificateRequest
 
 ANSWER_DELAYS_S = (0.05, 0.15, 0.3, 0.5, 1.0)
-"""The delays between the first checks for a signer's answer. A later answer is found at the volume's next setup."""
+"""The delays between checks for the signer's response to a new request.
+
+If the signer takes longer, the kubelet checks again the next time that it syncs the volume.
+"""
 OVERDUE_S = 600
 """How long a renewal may take before the pod gets a warning. The old certificate stays in the volume in any case."""
 
@@ -30,10 +33,10 @@ class _Slot:
     refresh_at: float = 0.0
     expires_at: float = 0.0
     request_name: str = ""
-    """The name of the pending PodCertificateRequest, if there is one. ``next_key`` is its private key."""
+    """The name of the pending PodCertificateRequest, if there is one. ``next_key`` is that request's private key."""
     next_key: bytes = field(default=b"", repr=False)
     refusal: str = ""
-    """Why the signer has denied a request or failed. As in Kubernetes, this is final for the pod."""
+    """The signer's reason for denying or failing a request. As in Kubernetes, such a request is never retried."""
 
 
 class PodCertificates:
@@ -45,7 +48,10 @@ class PodCertificates:
         self._slots: dict[tuple[str, int], _Slot] = {}
 
     async def of(self, pod: core.Pod, volume: core.Volume) -> dict[int, Credential]:
-        """Return a volume's credentials by the index of their source. Raises ConfigError if one is not issued yet."""
+        """Return the credential for each podCertificate source of a volume, keyed by the source's index.
+
+        Raises ConfigError if a source's first certificate has not been issued yet.
+        """
         credentials = {}
         problems = []
         for index, source in enumerate(volume.volumeSource.projected.sources):
@@ -69,7 +75,7 @@ class PodCertificates:
         return credentials
 
     async def _renew(self, pod: core.Pod, source: core.PodCertificateProjection, slot: _Slot) -> None:
-        """Put a new credential into ``slot``. Raises ConfigError or ApiError if there is none yet."""
+        """Request a new credential and store it in ``slot``. Raises ConfigError or ApiError if it is not issued yet."""
         if slot.refusal:
             raise ConfigError(slot.refusal)
         request = await self._find(pod, slot.request_name) if slot.request_name else None
@@ -95,7 +101,7 @@ class PodCertificates:
         slot.request_name = ""
 
     async def _find(self, pod: core.Pod, name: str) -> PodCertificateRequest | None:
-        # A get would be answered with Forbidden if the request is gone.
+        # Use list instead of get, because a node gets Forbidden instead of NotFound if the request was deleted.
         fields = f"spec.nodeName={pod.spec.nodeName},metadata.name={name}"
         page = await self._services.client.list(PodCertificateRequest, pod.metadata.namespace, field_selector=fields)
         return next(iter(page.items), None)
@@ -105,7 +111,7 @@ class PodCertificates:
         account = await client.get(core.ServiceAccount, pod.spec.serviceAccountName, pod.metadata.namespace)
         node = await client.get(core.Node, pod.spec.nodeName)
         owner = meta.owner_reference(pod, controller=False)
-        owner.ClearField("blockOwnerDeletion")  # it would need a permission that nodes do not have
+        owner.ClearField("blockOwnerDeletion")  # nodes lack the permission to set this field
         request = PodCertificateRequest(
             metadata={"generateName": "req-", "namespace": pod.metadata.namespace, "ownerReferences": [owner]},
             spec={
@@ -126,7 +132,10 @@ class PodCertificates:
 
 
 def generate_key(key_type: str) -> tuple[bytes, bytes]:
-    """Return a new private key as PKCS #8 PEM, and an empty PKCS #10 request that it has signed. Raises ConfigError."""
+    """Generate a private key. Return it as PKCS #8 PEM, along with an empty PKCS #10 request signed with that key.
+
+    Raises ConfigError.
+    """
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa

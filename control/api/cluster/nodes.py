@@ -12,7 +12,10 @@ RELEASE = "knarr.dev/release"
 TUNNEL = "knarr.dev/wireguard"
 """The node annotation with the host's WireGuard public key and port, as ``KEY:PORT``, if traffic is encrypted."""
 RESTRICTED = "knarr.dev/restricted"
-"""The annotation that keeps an API server of knarr 0.8 from granting a node wider rights. The node cannot remove it."""
+"""The annotation that marks a node as needing only the node authorizer's permissions.
+
+An API server of knarr 0.8 grants wider permissions to a node without this annotation, so a node may not remove it.
+"""
 LEFT = "knarr.dev/left"
 """The annotation that marks a node whose host has left the cluster.
 
@@ -21,7 +24,7 @@ A controller then deletes the Node, because a node may not delete itself.
 POLICY_OBSTACLE = "knarr.dev/policy-obstacle"
 """The node annotation in which the kubelet says why its host cannot enforce NetworkPolicies."""
 ALLOW_UNENFORCED = "knarr.dev/allow-unenforced-policies"
-"""The node annotation with which the user accepts new NetworkPolicies although the node cannot enforce them."""
+"""The node annotation that a user sets to allow new NetworkPolicies even though the node cannot enforce them."""
 ROOTLESS = "knarr.dev/rootless"
 """The label of a rootless node. Its host cannot route pod traffic, so other nodes reach its pods through a tunnel."""
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"

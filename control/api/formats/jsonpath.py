@@ -316,7 +316,10 @@ def _condition(text: str) -> Callable[[object], bool]:
 
 
 def _parse_operand(text: str) -> Step:
-    """Parse the right side of a comparison. As in kubectl, an unquoted word is an error only once it is compared."""
+    """Parse the right side of a comparison.
+
+    As in kubectl, an unquoted word is accepted here, and causes an error only when the comparison is evaluated.
+    """
     word = text.strip()
     if not re.fullmatch(r"(?!true$|false$)[A-Za-z_][\w-]*", word):
         return _parse_path(text)

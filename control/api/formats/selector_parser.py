@@ -121,7 +121,7 @@ def field_terms(text: str) -> list[tuple[str, bool, str]]:
 
 
 def name_selector(name: str) -> str:
-    """Return the field selector for an object's name, which may contain "=" or "," for kinds such as ClusterRole."""
+    """Return a field selector that matches ``name``. It escapes "=" and ",", which a ClusterRole's name may contain."""
     return "metadata.name=" + re.sub(r"[\\,=]", r"\\\g<0>", name)
 
 

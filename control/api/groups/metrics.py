@@ -5,7 +5,7 @@ from knarr.control.api.kind import MEASURED
 
 NAME = "metrics.k8s.io"
 VERSIONS = ("v1beta1", "v1")
-"""The served versions. The first is the default, because older clusters serve it too."""
+"""The API versions that knarr serves. v1beta1 is the default, because older clusters serve it too."""
 
 KINDS = tuple(
     Group(NAME, version).kind(kind, plural, namespaced=plural == "pods", source=MEASURED)

@@ -20,7 +20,7 @@ def qos_class(pod: Pod) -> str:
 
 
 def assigned_qos_class(pod: Pod) -> str:
-    """Return the QoS class that the pod got when it was created, possibly by the rules of an earlier release."""
+    """Return the QoS class that the pod was assigned at creation. An earlier release may have used other rules."""
     return pod.status.qosClass or qos_class(pod)
 
 

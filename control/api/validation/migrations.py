@@ -23,7 +23,7 @@ def validate_migration_update(new: StorageVersionMigration, old: StorageVersionM
 
 
 def validate_migration_status(new: StorageVersionMigration, old: StorageVersionMigration, errors: FieldErrors) -> None:
-    """Check that the resource version is set only once, and that a migration has one final result."""
+    """Check that ``status.resourceVersion`` is set only once, and that a migration's success or failure is final."""
     version = new.status.resourceVersion
     if version and not re.fullmatch("[1-9][0-9]*", version):
         errors.invalid("status.resourceVersion", version, "resource version is not well formed")

@@ -1,4 +1,4 @@
-"""Validation of PodCertificateRequests, and of the answers that signers write into their status."""
+"""Validation of PodCertificateRequests, including the status in which a signer issues or denies the certificate."""
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -21,7 +21,7 @@ CHAIN = "status.certificateChain"
 SKEW_S = 300
 """The largest allowed difference, in seconds, between a new certificate's start time and the server's clock."""
 REFRESH_MARGIN_S = 600
-"""The least time between ``beginRefreshAt`` and either end of the certificate's lifetime."""
+"""The minimum number of seconds between ``beginRefreshAt`` and the start or the end of the certificate's lifetime."""
 
 
 def validate_request(request: PodCertificateRequest, errors: FieldErrors) -> None:
@@ -67,7 +67,11 @@ def validate_request_update(new: PodCertificateRequest, old: PodCertificateReque
 
 
 def validate_answer(new: PodCertificateRequest, old: PodCertificateRequest, errors: FieldErrors) -> None:
-    """Check a signer's update of the status. Only one is allowed, and it must issue a valid certificate or refuse."""
+    """Validate a signer's update of a request's status.
+
+    The status can be set only once. It must either contain a valid certificate, or mark the request as denied or
+    failed.
+    """
     conditions = new.status.conditions
     for index, condition in enumerate(conditions):
         path = f"status.conditions[{index}]"

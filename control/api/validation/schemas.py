@@ -72,7 +72,7 @@ def check_schema(schema: Schema, path: str, errors: FieldErrors, has_status: boo
 
 
 def schema_warnings(root: JSONSchemaProps) -> Iterator[str]:
-    """Yield a warning for each format that Kubernetes does not know, and for each set whose items are not scalars."""
+    """Yield warnings about a CRD's schema: for unknown formats, and for lists of type ``set`` with non-scalar items."""
     pending = [root]
     while pending:
         schema = pending.pop()

@@ -52,7 +52,7 @@ def longest_lifetime_s(signer: str) -> int:
 
 
 def validate_user_annotations(annotations: Mapping[str, str], path: str, errors: FieldErrors) -> None:
-    """Check the values that a pod passes to a signer. Each key needs a domain prefix."""
+    """Validate the ``userAnnotations`` that a pod passes to a signer. Each key needs a domain prefix."""
     for key in map(str.lower, sorted(annotations)):
         problems = names.qualified(key)
         if not problems and "/" not in key:

@@ -12,11 +12,11 @@ from knarr.protos.k8s.certificates_v1_pb2 import ClusterTrustBundle
 
 BUNDLE_BYTES_MAX = 1 << 20
 X509_ERRORS = (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
-"""The errors of parsing a certificate or its extensions."""
+"""The exceptions that parsing a certificate or its extensions can raise."""
 
 
 def validate_bundle(bundle: ClusterTrustBundle, errors: FieldErrors) -> None:
-    """Check that the name fits the signer, and that the bundle consists of different CA certificates."""
+    """Check that the bundle's name matches its signer, and that it contains only CA certificates, each only once."""
     spec = bundle.spec
     if name := bundle.metadata.name:
         errors.invalid_for_each("metadata.name", name, bundle_name_errors(name, spec.signerName))

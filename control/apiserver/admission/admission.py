@@ -265,7 +265,10 @@ def _default_class(native: str, request: Request, feed: Feed) -> None:
 
 
 def _annotated_class(request: Request, feed: Feed) -> None:
-    """Copy the storage class of a new claim or volume from its deprecated annotation, which knarr reads only here."""
+    """Set ``storageClassName`` of a new claim or volume from the deprecated storage class annotation.
+
+    The rest of knarr reads only the field, and ignores the annotation.
+    """
     if request.verb != "create" or request.obj is None or request.kind.native not in PROTECTION:
         return
     annotations = request.obj.metadata.annotations
@@ -282,7 +285,10 @@ def ingress_warnings(request: Request, feed: Feed) -> list[str]:
 
 
 def _enforceable_policy(request: Request, feed: Feed) -> None:
-    """Refuse a new NetworkPolicy if a node cannot enforce it. If the user has accepted that, only warn."""
+    """Reject a new NetworkPolicy if a node cannot enforce it.
+
+    If the user has annotated that node with ``ALLOW_UNENFORCED``, accept the policy with a warning instead.
+    """
     if request.kind.native != "NetworkPolicy" or request.verb != "create":
         return
     for entry in feed.cache(NODES).items(NODES.registry_prefix):

@@ -50,7 +50,7 @@ def authorize_signer(subresource: str, verb: str, request: Request, feed: Feed) 
 
 
 def authorize_pod_signer(request: Request, feed: Feed) -> None:
-    """Reject an answer to a PodCertificateRequest unless the user has the permission ``sign`` on its signer."""
+    """Reject a change to a PodCertificateRequest's status unless the user has the ``sign`` permission on the signer."""
     if (request.kind.native, request.subresource) != ("PodCertificateRequest", "status"):
         return
     signer = request.old.spec.signerName
@@ -74,7 +74,7 @@ def authorize_attester(request: Request, feed: Feed) -> None:
 
 
 def _differs_only_for_collector(new: meta.ApiObject, old: meta.ApiObject) -> bool:
-    """Whether an update changes at most the metadata that the garbage collector writes."""
+    """Whether an update changes nothing except the metadata fields that the garbage collector writes."""
     new, old = meta.copy_of(new), meta.copy_of(old)
     for name in ("ownerReferences", "finalizers", "managedFields"):
         new.metadata.ClearField(name)

@@ -42,7 +42,7 @@ OWN_LABELS = frozenset(
 OWN_DOMAINS = (".kubelet.kubernetes.io", ".node.kubernetes.io")
 """The subdomains of kubernetes.io in which a node may set any label on itself, in addition to ``OWN_LABELS``."""
 ANY_POD_VERB = "request-serviceaccounts-podcertificate-signer"
-"""The permission that lets a node request a signer's certificates for pods whose volumes do not ask for them."""
+"""The RBAC verb that lets a node request a certificate for a pod even if none of the pod's volumes uses that signer."""
 RESIZE_STATUS = ("capacity", "conditions", "allocatedResources", "allocatedResourceStatuses")
 """The fields of a claim's status that a node writes when it has enlarged the volume."""
 
@@ -180,7 +180,10 @@ def _certificate_request(node: str, request: Request, feed: Feed) -> Iterator[st
 
 
 def _pod_certificate_request(node: str, request: Request, feed: Feed) -> Iterator[str]:
-    """Yield the reasons to reject a PodCertificateRequest. Signers rely on the identities that are checked here."""
+    """Yield the reasons to reject a node's PodCertificateRequest.
+
+    Signers trust the pod, service account and node that a request names, so all three are verified here.
+    """
     if request.verb != "create":
         yield "may only create PodCertificateRequests"
         return

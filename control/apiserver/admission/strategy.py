@@ -204,7 +204,7 @@ def copy_metadata(new: ObjectMeta, source: ObjectMeta, fields: Iterable[str] = S
 
 
 def keep_metadata(new: Any, old: Any, now: Time) -> None:
-    """Discard what a status update has changed in the labels, annotations, finalizers and owners."""
+    """Discard any changes that a status update makes to the labels, annotations, finalizers and owner references."""
     copy_metadata(new.metadata, old.metadata)
 
 
@@ -478,7 +478,7 @@ def update_resource_claim_status(new: Any, old: Any, now: Time) -> None:
 
 
 def update_taint_rule(new: DeviceTaintRule, old: DeviceTaintRule) -> None:
-    """Reset the time at which a taint was added if its effect changes, unless the client supplied a time."""
+    """Set a taint's ``timeAdded`` to now if its effect changes, unless the client has also changed ``timeAdded``."""
     if new.spec.taint.effect != old.spec.taint.effect and new.spec.taint.timeAdded == old.spec.taint.timeAdded:
         new.spec.taint.timeAdded.CopyFrom(times.now())
 

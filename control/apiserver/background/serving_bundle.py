@@ -32,14 +32,15 @@ async def run_serving_bundle(registry: Registry, read_ca: Callable[[], str]) -> 
         with suppress(TimeoutError):
             async with asyncio.timeout(CHECK_S):
                 await registry.feed.cache(BUNDLES).changed()
-        await asyncio.sleep(1)  # servers with different CAs must not replace each other's bundle without a pause
+        # If two API servers have different CAs, each keeps replacing the other's bundle. This pause limits the rate.
+        await asyncio.sleep(1)
 
 
 async def publish(registry: Registry, ca: str) -> None:
-    """Make sure that the signer has exactly one bundle, which contains ``ca``. Raises ApiError."""
+    """Make sure that the API server's signer has exactly one ClusterTrustBundle, containing ``ca``. Raises ApiError."""
     bundles = [item.obj for item in registry.feed.cache(BUNDLES).items(BUNDLES.registry_prefix + PREFIX)]
-    # Each control plane renews the CA's certificate on its own, so the one that another server has published may be
-    # valid too.
+    # Each control plane host renews the CA certificate independently, so a different certificate that another API
+    # server has published may be valid too.
     name = next((bundle.metadata.name for bundle in bundles if covers(bundle.spec.trustBundle, ca)), "")
     if not name:
         name = PREFIX + hashlib.sha256(ca.encode()).hexdigest()[:24]

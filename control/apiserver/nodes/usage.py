@@ -60,7 +60,8 @@ class UsageCollector:
             objects = [self._node_metrics(node) for node in self._nodes() if node.metadata.name in self._responses]
         else:
             objects = [self._pod_metrics(pod) for response in self._responses.values() for pod in response.pods]
-        return [kind.message.FromString(obj.SerializeToString()) for obj in objects]  # in the requested version
+        # Convert the objects to the API version that the client has requested.
+        return [kind.message.FromString(obj.SerializeToString()) for obj in objects]
 
     async def _fetch(self, node: Node) -> pb.StatsResponse | None:
         try:

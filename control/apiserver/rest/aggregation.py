@@ -183,10 +183,10 @@ class Aggregator:
         return reply.checked().body
 
     async def measured(self, kind: Kind) -> list[Any] | None:
-        """Fetch all NodeMetrics or PodMetrics from an extension API server.
+        """Fetch all NodeMetrics or PodMetrics from an extension API server. Return None if no such server is available.
 
-        A server that has only the other version is used too, so that both versions agree. Return None if no such server
-        is available.
+        If the server provides only one of v1 and v1beta1, its metrics are converted to the version of ``kind``, so that
+        clients get the same values from both versions.
         """
         versions = [name for name in (kind.version, *metrics.VERSIONS) if f"{name}.{kind.group}" in self._resources]
         if not versions:

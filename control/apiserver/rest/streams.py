@@ -43,8 +43,9 @@ async def stream_channels(request: web.Request, message: type[Any], relay: Relay
 
 async def stream_log(request: web.Request, options: stream.LogRequest, open_log: OpenLog) -> web.WebSocketResponse:
     """Stream a container's log to the client over a WebSocket. Raises ApiError if the log is not available."""
-    # An error can be an HTTP response only before the upgrade. But the upgrade must not wait for the first line,
-    # because a browser opens no other WebSocket meanwhile. So the log is first opened without reading from it.
+    # Open the log once without reading any lines, because an error can be sent as an HTTP response only before the
+    # WebSocket upgrade. Waiting for the first line instead would delay the upgrade, and a browser opens no other
+    # WebSocket while an upgrade is pending.
     async for _ in open_log(stream.LogRequest(target=options.target, previous=options.previous, tail_lines=0)):
         pass
     socket = await accept(request, ("binary.k8s.io", BASE64))

@@ -1,14 +1,15 @@
 """The web UI's endpoints for information about the API server's host, under /ui/host/.
 
-- ``network`` returns a rootless cluster's forwarded ports, the open node ports and the names in /etc/hosts. Every
-  session may read it.
-- ``containers``, ``images`` and ``volumes`` return summaries of Docker objects. A container's summary includes the
-  verdict on its health, and the error from its log if it is failing.
-- ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given.
-  Over a WebSocket, it follows the log until the container stops.
+- ``network`` returns a rootless cluster's forwarded ports, the open node ports and the names in /etc/hosts. Any
+  signed-in user may read this endpoint.
+- ``containers``, ``images`` and ``volumes`` return summaries of Docker objects. A container's summary says whether the
+  container is healthy. For a failing container, it also quotes the error from the log.
+- ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given. Over a
+  WebSocket, it follows the log until the container stops.
 
-The Docker endpoints require a session whose user may open the engine's socket (see ``knarr.containers.engine_access``).
-The UI has no other access to the engine, so it cannot change a container or read its environment.
+The Docker endpoints require a session whose user may open the Docker engine's socket (see
+``knarr.containers.engine_access``). The UI has no other access to the engine, so it cannot change a container or read a
+container's environment variables.
 """
 
 import asyncio
@@ -221,7 +222,7 @@ async def _send_log(response: "ClientResponse", browser: "web.WebSocketResponse"
         while response.content_type == MULTIPLEXED:
             header = await response.content.readexactly(8)
             await browser.send_bytes(await response.content.readexactly(int.from_bytes(header[4:])))
-        async for chunk in response.content.iter_any():  # a container with a terminal has no frames
+        async for chunk in response.content.iter_any():  # the log of a container with a TTY has no frame headers
             await browser.send_bytes(chunk)
 
 

@@ -1,19 +1,21 @@
-"""Answers ``POST /ui/plan``, which tells the web UI what to write for an action, by the rules that ``ctl`` uses.
+"""Handles ``POST /ui/plan``, which computes the change that an action in the web UI should make to an object.
 
-The browser sends the objects that it has read, and makes the write itself, so the answer needs no permission. This
-module is pure (it does no I/O).
+The change is computed by the same code that ``ctl`` uses. The endpoint needs no authorization, because the browser
+supplies the objects, and afterwards writes the change to the API server itself. This module is pure (it does no I/O).
 
-A request has an ``action``, and the ``title`` by which messages refer to the object.
+Every request has an ``action``, and a ``title``, which is the object's name in messages. The other fields depend on the
+action:
 
 - "restart" takes the ``object``, and returns a merge ``patch``.
-- "delete" takes the ``object``. It returns the object to be ``recreated`` by Revert, a ``remark`` if a controller
-  replaces the object, or else a ``question``.
-- "undo" takes the ``versions`` of the object's history. It returns the ``current`` object and the ``desired`` one,
-  which is null for a deletion, and possibly a ``question``.
-- "revert" takes the ``object`` as it is now, and as it was ``before`` and ``after`` a change. It returns the
-  ``desired`` object.
+- "delete" takes the ``object``, and returns one of three fields. ``remark`` tells the user that a controller will
+  replace the object. ``question`` warns that the deletion cannot be reverted. ``recreated`` is the object to create if
+  the user later clicks Revert.
+- "undo" takes the object's history in ``versions``. It returns the ``current`` object, the ``desired`` object (null if
+  the object must be deleted), and possibly a ``question``.
+- "revert" takes the current ``object``, and its states ``before`` and ``after`` a change. It returns the ``desired``
+  object.
 
-If the answer has a ``question``, the user must confirm it before the browser writes anything.
+If the response has a ``question``, the user must confirm the action before the browser writes anything.
 """
 
 from typing import Any
@@ -29,11 +31,11 @@ from knarr.control.commands.undo import Document
 from knarr.protos.knarr import insight_pb2 as pb
 
 REPLACING_KINDS = ("ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
-"""The kinds that replace a running pod when it is deleted."""
+"""The kinds of controllers that create a replacement when one of their running pods is deleted."""
 
 
 def answer(body: bytes, now: float) -> Document:
-    """Return the response to ``POST /ui/plan``. Raises BadRequest, also if ``ctl`` would refuse the action."""
+    """Return the response to ``POST /ui/plan``. Raises BadRequest for an invalid request or a refused action."""
     try:
         request: Any = parse_json(body)
         title = request["title"]
@@ -65,7 +67,7 @@ def _plan_deletion(title: str, obj: Document) -> Document:
 
 
 def _loss_by_deletion(obj: Document) -> str:
-    """Return what would be lost even if the deleted object were created again, or "" if nothing would be lost."""
+    """Return the reason why deleting ``obj`` cannot be reverted by creating it again, or "" if it can be."""
     if undo.type_of(obj) in undo.CONTAINING:
         return "all of its objects are deleted with it"
     if undo.has_data(obj) or undo.type_of(obj) in (undo.CLAIM, ("v1", "PersistentVolume")):

@@ -186,7 +186,7 @@ class WebUI:
         return runner
 
     async def _disconnect_at_end(self, request: "web.Request", token: str) -> None:
-        """Close a request's connection when its session ends, because a terminal, log or watch could stay open."""
+        """Close a request's connection when the user's session ends, so that no terminal, log or watch outlives it."""
         await self._sessions.wait_for_end(token)
         if request.transport is not None:
             request.transport.abort()
@@ -240,7 +240,8 @@ class WebUI:
 
         port = self._runner.addresses[0][1] if self._runner is not None else 0
         if request.method == "DELETE":
-            self._session_of(token_of(request))  # with a token from before a restart, the browser renews it and retries
+            # Respond with 401 to a token from before a server restart, so that the browser renews it and retries.
+            self._session_of(token_of(request))
             self._sessions.leave(token_of(request))
             await self._save(port)
             return web.Response(status=204)

@@ -25,7 +25,10 @@ INVITATION_S = 60.0
 SESSION_S = 12 * 3600.0
 SESSIONS_MAX = 1000
 CLOCK_CHECK_S = 5.0
-"""How often an open stream checks whether its session has expired. A single timer would miss a suspend of the host."""
+"""The interval at which an open stream checks whether its session has expired.
+
+A single long timer would fire too late, because timers do not advance while the host is suspended.
+"""
 
 T = TypeVar("T")
 
@@ -120,7 +123,8 @@ class Sessions:
 
     async def wait_for_end(self, token: str) -> None:
         """Return when the session that a token belongs to has expired, or its user has signed out."""
-        key = self._find_token(token).ticket_hash  # the token itself may be evicted while its session goes on
+        # Watch the session instead of the token, which may be evicted while the session is still valid.
+        key = self._find_token(token).ticket_hash
         while (session := self._sessions.get(key)) and session.is_valid(self._clock(), SESSION_S):
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(CLOCK_CHECK_S, session.ends_at - self._clock())):

@@ -1,17 +1,20 @@
-"""Answers ``POST /ui/verdicts``, which tells the web UI whether the objects that it shows are ready or failing.
+"""Handles ``POST /ui/verdicts``, which tells the web UI whether the objects that it shows are ready or failing.
 
-The browser sends the objects instead of their names. The answer therefore needs no permission, and is also available
-for a past moment and for a cluster that runs Kubernetes' own API server. This module is pure (it does no I/O).
+The browser sends whole objects instead of their names, so the endpoint needs no authorization. For the same reason, it
+also works for past states of objects, and for a cluster that runs Kubernetes' own API server. This module is pure (it
+does no I/O).
 
-A request has a list of ``subjects``, and a ``time`` unless it is about the present. Each subject has an ``object`` with
-the ``apiVersion`` and ``plural`` of its kind. Some kinds need more facts:
+A request has a list of ``subjects``. A request about the past also has a ``time``. Each subject has an ``object``, and
+the ``apiVersion`` and ``plural`` of the object's kind. The subjects of some kinds have more fields:
 
-- A pod has ``isNodeDown``, and the time of its last BackOff event in ``backedOffAt`` if the events are known.
-- A failed pod has its owners and its siblings in ``related``, which maps plurals to lists of objects.
-  A Service without pods has the workloads there whose template it selects.
-- A workload or a Service has its ``pods``, each with an ``object`` and the ``verdict`` from an earlier request.
-- A Service has the number of its ``readyEndpoints``, and the ``projectHealth`` that ``ctl dev`` reports for it.
-  If the user may not list EndpointSlices or pods, ``refusal`` is the error that names the missing permission.
+- For a pod, ``isNodeDown`` says whether its node is down, and ``backedOffAt`` is the time of its last BackOff event, if
+  known.
+- ``related`` maps plural resource names to lists of objects. For a failed pod, these are its owners and their other
+  pods. For a Service without pods, they are the workloads whose pod template matches its selector.
+- For a workload or a Service, ``pods`` lists its pods, each with an ``object`` and the ``verdict`` from an earlier
+  request.
+- For a Service, ``readyEndpoints`` is the number of ready endpoints, and ``projectHealth`` is the health that
+  ``ctl dev`` reports. If the user may not list EndpointSlices or pods, ``refusal`` is the API server's error message.
 """
 
 from typing import Any

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 SYNC_S = 15.0
 """How often each autoscaler is evaluated, seconds."""
 SCALED_TO_ZERO = "ScaledToZero"
-"""The condition which shows that the autoscaler, and not a user, has scaled the target to zero."""
+"""The type of the condition that is true if the autoscaler, rather than a user, has scaled the target to zero."""
 
 
 class Decision(NamedTuple):
@@ -194,8 +194,8 @@ class AutoscalerController(Controller):
         if decision.replicas != before:
             _set_scaled_to_zero(status, not decision.replicas)
             if not decision.replicas:
-                # The condition is stored before the scale, because a target with no replicas and no condition is never
-                # scaled again.
+                # Store the ScaledToZero condition before scaling, because the autoscaler never scales up a target that
+                # has zero replicas unless this condition is set.
                 _set_scaled_to_zero(autoscaler.status, True)
                 autoscaler.CopyFrom(await self.client.update_status(autoscaler))
             scale.spec.replicas = decision.replicas

@@ -192,7 +192,8 @@ def _propose_for_total(
         proposed = replicas
     else:
         proposed = math.ceil(ratio * ready)
-    if value > 0 and not spec.minReplicas:  # while there is work, the first pod must get the time to become ready
+    # Do not scale back to zero while the metric is positive, because the first pod needs time to become ready.
+    if value > 0 and not spec.minReplicas:
         proposed = max(proposed, 1)
     status = autoscaling.MetricStatus(type=metric.type)
     part = _source_of(metric, status)

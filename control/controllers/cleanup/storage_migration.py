@@ -1,7 +1,8 @@
-"""The storage version migrator, which rewrites the objects that a StorageVersionMigration names.
+"""The storage version migrator, which rewrites all objects of the resource that a StorageVersionMigration specifies.
 
-Each object gets an empty patch. The API server stores an unchanged object again only if it is in an outdated version or
-encrypted with an outdated key, so an interrupted migration can cheaply start from the beginning.
+The migrator sends an empty patch for each object. The API server then writes the object again, but only if it is stored
+in an outdated version or encrypted with an outdated key. An interrupted migration therefore simply starts again,
+because patching objects that are already migrated is cheap.
 """
 
 from contextlib import suppress
@@ -19,7 +20,7 @@ from knarr.protos.k8s.storagemigration_v1_pb2 import StorageVersionMigration
 DEFINITION_WAIT_S = 60
 """How long a new migration waits for its resource to appear, because the CRD may be created at the same time."""
 REFUSALS = (errors.BadRequest, errors.Forbidden, errors.Invalid, errors.MethodNotAllowed, errors.TooLarge)
-"""The errors that make a migration fail for good. After any other error, the migration is tried again."""
+"""The errors that make a migration fail permanently. After any other error, the migration is retried."""
 
 
 class MigrationController(Controller):
@@ -35,7 +36,7 @@ class MigrationController(Controller):
         self._migrations.add_handler(self._on_change)
 
     def _on_change(self, old: StorageVersionMigration | None, new: StorageVersionMigration | None) -> None:
-        if old is None:  # the spec is immutable, and the status is written here
+        if old is None:  # ignore updates: the spec is immutable, and this controller writes the status
             self.enqueue_object(old, new)
 
     async def sync(self, key: str) -> None:
@@ -59,7 +60,7 @@ class MigrationController(Controller):
         if built_in is not None or definition is None:
             return built_in
         versions = kinds_of(definition)
-        if defined().get(resource) != versions:  # the client needs registered kinds
+        if defined().get(resource) != versions:  # the client can use only kinds that are registered
             define(resource, versions)
         stored = (kind for kind in versions if kind.custom and kind.version == kind.custom.storage)
         return next(stored, versions[0] if versions else None)
@@ -95,7 +96,8 @@ class MigrationController(Controller):
         while True:
             try:
                 page = await self.client.list(kind.message, limit=PAGE, continue_token=token)
-            except errors.Expired as err:  # objects that were written since the first page need no migration
+            except errors.Expired as err:
+                # Continue with the new token. Objects that were written after the listing began need no migration.
                 token = err.continue_token
                 continue
             for obj in page.items:

@@ -100,7 +100,10 @@ def _plan_without_volume(name: str, storage_class: StorageClass | None) -> Plan:
 
 
 class ClaimController(Controller):
-    """Binds PersistentVolumeClaims, reports whether pods use them, and releases a deleted claim once no pod does."""
+    """Binds PersistentVolumeClaims and reports whether they are in use.
+
+    When a claim is deleted, the controller removes its protection finalizer once no scheduled pod uses the claim.
+    """
 
     name = "persistentvolume"
 
@@ -216,7 +219,8 @@ class ClaimController(Controller):
             record_event = self.recorder.normal if actions.reason in NORMAL_REASONS else self.recorder.warning
             record_event(claim, actions.reason, actions.message)
         changed.status.phase = actions.phase
-        if claims.is_bound(changed):  # as in Kubernetes, so that these writes do not conflict with the binding
+        # As in Kubernetes, only bound claims get the Unused condition, so that setting it cannot conflict with binding.
+        if claims.is_bound(changed):
             set_unused(changed, self.env.informer(core.Pod).by_index("claim", meta.key(claim)))
         if changed.status != claim.status:
             await self.client.update_status(changed)

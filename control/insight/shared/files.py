@@ -171,7 +171,10 @@ def _empty_host_directory(subject: Subject, missing: Sequence[str]) -> Finding |
 
 
 def _single_id(subject: Subject, log: Sequence[str]) -> Finding | None:
-    """Explain a failure that the emulation of users cannot prevent, on a rootless node with one user ID."""
+    """Diagnose a container that probably failed because its rootless node has only one user ID.
+
+    Such a node emulates other users, but the emulation does not work for every program.
+    """
     facts = subject.facts() if single_id.has_id_failure(log) else None
     if facts is None or facts.user_ids != 1:
         return None

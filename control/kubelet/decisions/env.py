@@ -48,9 +48,9 @@ class Sources:
     """The PersistentVolume of each claim, by claim name. An unbound claim maps to None."""
     tokens: Mapping[TokenKey, str] = field(default_factory=dict)
     trust_bundles: Mapping[int, bytes] = field(default_factory=dict)
-    """The PEM of one volume's clusterTrustBundle sources, by the index of the source."""
+    """The PEM data for each clusterTrustBundle source of a projected volume, keyed by the source's index."""
     credentials: Mapping[int, Credential] = field(default_factory=dict)
-    """The content of one volume's podCertificate sources, by the index of the source."""
+    """The key and certificates for each podCertificate source of a projected volume, keyed by the source's index."""
     services: Iterable[core.Service] = ()
     host_ip: str = ""
     node_name: str = ""

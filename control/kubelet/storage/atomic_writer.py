@@ -31,7 +31,7 @@ class Ownership:
     shift: int = 0
 
     def ids(self, user: int = -1) -> tuple[int, int]:
-        """Return the host user and group IDs for a file of ``user``. -1 means unchanged."""
+        """Return the host UID and GID for a file that ``user`` owns. As in chown(2), -1 leaves an ID unchanged."""
         group = -1 if self.group is None else self.group
         if self.shift:
             user = max(user, 0) + self.shift
@@ -48,7 +48,7 @@ class Ownership:
 
     def apply(self, path: Path, mode: int, user: int = -1) -> None:
         """Set the owner and the mode of a file."""
-        # With a single ID, the owner must be stored even for root's files.
+        # A node with a single user ID emulates file ownership, and must record the owner even if it is root.
         if self.ids(user) != (-1, -1) or PRIVILEGES.has_one_id:
             owner_records.chown(path, *self.ids(user))
         path.chmod(mode)

@@ -30,7 +30,7 @@ class PoolDevice:
     selector: core.NodeSelector | None = None
     """Selects the nodes that can access the device. Without ``selector`` or ``node``, every node has access."""
     rule_taints: tuple[resource.DeviceTaint, ...] = ()
-    """The taints that DeviceTaintRules add to the device's own."""
+    """The taints that DeviceTaintRules apply to the device, in addition to those in its ResourceSlice."""
 
     def reachable(self, labels: Mapping[str, str], node: str) -> bool:
         """Whether a node can use the device."""
@@ -106,6 +106,6 @@ def _add(
 
 
 def _selects(rule: resource.DeviceTaintRuleSpec, key: Key) -> bool:
-    """Return whether a rule applies to a device. A rule without a selector applies to none."""
+    """Return whether a DeviceTaintRule applies to a device. A rule without a selector applies to no device."""
     selected = (rule.deviceSelector.driver, rule.deviceSelector.pool, rule.deviceSelector.device)
     return rule.HasField("deviceSelector") and all(name in ("", part) for name, part in zip(selected, key, strict=True))
