@@ -13,4 +13,5 @@ if sys.platform == "win32":
 
     sys.exit(NEEDS_LINUX)
 
-gc.set_threshold(100_000)  # startup creates no garbage, but collection took a tenth of its time
+# Collect garbage rarely. With the default threshold, collections took 10% of the startup time and freed nothing.
+gc.set_threshold(100_000)

@@ -42,7 +42,7 @@ def exec_plugin(command: Sequence[str]) -> None:
     if not environment and os.environ.get("KNARR_STATE_DIR") and not os.environ.get("KUBECONFIG"):
         cli.echo(f"Warning: cannot read {kubeconfig}, so the plugin uses kubectl's current context", err=True)
     environment |= os.environ
-    if os.access(sys.argv[0], os.X_OK):  # it is not executable after ``python -m``
+    if os.access(sys.argv[0], os.X_OK):  # argv[0] is not executable if ctl was started with "python -m"
         environment["KUBECTL_PATH"] = str(Path(sys.argv[0]).absolute())
     os.execve(command[0], [*command], environment)
 

@@ -108,7 +108,8 @@ def _write_automatic(context: Context, settings: Settings) -> None:
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     file = layout.backups / time.strftime("auto-%Y%m%d-%H%M%SZ.tar", time.gmtime())
-    _write(context, settings, file, file, allow_readable=True)  # the backup is no more exposed than the keys beside it
+    # File permissions are not required here, because the cluster's keys are on the same file system anyway.
+    _write(context, settings, file, file, allow_readable=True)
     for old in sorted(layout.backups.glob("auto-????????-??????Z.tar"))[:-BACKUPS_MAX]:
         old.unlink(missing_ok=True)
 
@@ -194,7 +195,7 @@ def _check_destination(layout: Layout, partial: Path, name: Path) -> None:
 
 
 def _require_private(scratch: Path, name: Path) -> None:
-    """Raise LocalClusterError if the file system of ``scratch`` cannot keep a backup from other users."""
+    """Raise LocalClusterError if ``scratch`` is on a file system, such as FAT, that cannot keep a backup private."""
     if not capacity.keeps_modes(scratch):
         raise LocalClusterError(
             f"{name} has no file permissions, so other users may be able to read all secrets: choose another disk, or "
@@ -233,7 +234,7 @@ def _is_up(running: set[str]) -> bool:
 def _stopped(cluster: LocalCluster) -> Iterator[None]:
     """Keep the cluster stopped during the block, so that objects and volumes are saved consistently.
 
-    Raises LocalClusterError before it stops anything if a workload could not start again.
+    If any workload would be unable to start again afterwards, raise LocalClusterError without stopping anything.
     """
     layout = cluster.layout
     running = _running(cluster)

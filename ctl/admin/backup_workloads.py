@@ -1,4 +1,4 @@
-"""Makes sure that the containers and pods that a full backup stops are running again afterwards."""
+"""Restarts the workloads that a full backup has to stop, and checks beforehand that they can be restarted."""
 
 import asyncio
 from collections.abc import Sequence
@@ -23,7 +23,7 @@ API_TIMEOUT_S = 30
 
 @dataclass(frozen=True)
 class RunningContainer:
-    """A Docker container that runs on the node whose paths are ``files``."""
+    """A running Docker container. ``files`` is the directory layout of the node that runs it."""
 
     files: Layout
     name: str
@@ -33,7 +33,7 @@ class RunningContainer:
 
 def check_stoppable(cluster: LocalCluster, has_pods: bool) -> list[RunningContainer]:
     """Return the running Docker containers. Raises LocalClusterError if a workload could not restart after a stop."""
-    if cluster.layout.stopping.exists():  # 'ctl down' has begun to stop them
+    if cluster.layout.stopping.exists():  # 'ctl down' is already stopping the workloads
         return []
     remedy = "To stop everything anyway, run 'ctl down' before the backup"
     try:
@@ -64,18 +64,18 @@ def describe_losses(containers: Sequence[RunningContainer], pods: Sequence[Pod])
 
 
 def start_again(containers: Sequence[RunningContainer]) -> None:
-    """Start Docker containers, and pause those that were paused.
+    """Start the Docker containers again, and pause those that were paused before the backup.
 
-    If any of them fails, raise LocalClusterError after trying the others.
+    If a container fails to start, the others are still started, and then LocalClusterError is raised.
     """
-    # A container that shares another's namespace can start only after that one, so failures get a second attempt.
+    # Retry each failure once, because a container that joins another container's namespace must start after it.
     failed = [container for container in containers if _start(container)]
     if problems := [problem for container in failed if (problem := _start(container))]:
         raise LocalClusterError("\n".join(("these containers did not start again after the backup:", *problems)))
 
 
 def _start(container: RunningContainer) -> str:
-    """Start a container unless its restart policy has done so. Return the cause of a failure, or ""."""
+    """Start a container unless its restart policy has already started it. Return an error message, or "" on success."""
     try:
         engine = _engine(container.files)
         engine.post(f"{path_of(container.name)}/start")
@@ -102,7 +102,7 @@ def _running_containers(cluster: LocalCluster) -> list[RunningContainer]:
             try:
                 all_details.append(engine.inspect_container(path_of(item["Id"])))
             except DaemonError as err:
-                if err.status != HTTPStatus.NOT_FOUND:  # it has just been removed
+                if err.status != HTTPStatus.NOT_FOUND:  # NOT_FOUND means that the container was just removed
                     raise
         for details in sorted(all_details, key=lambda details: details["State"]["StartedAt"]):
             name = details["Name"].removeprefix("/")

@@ -139,7 +139,8 @@ def join(
         if (read_settings(layout) if layout.settings.exists() else None) != before:
             raise LocalClusterError(f"another command has just changed {layout.state_dir}: run this command again")
         _check_name_is_free(cluster, settings)
-        login = _log_in(cluster, nodes(settings)[0].name)  # a token may not list the nodes
+        # Log in as the node, because a bootstrap token is not allowed to list the nodes.
+        login = _log_in(cluster, nodes(settings)[0].name)
         if shared:
             running_release.check_other_hosts(login.api)
         if before:

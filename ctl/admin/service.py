@@ -1,8 +1,13 @@
 """The program that systemd and the supervisor run: ``python -m knarr.ctl.admin.service ACTION DIR``.
 
-systemd passes the pid of the unit's main process, the supervisor, in MAINPID. A user's unit has no such process.
-The action ``runtime`` starts the node runtime alone, ``api`` adds a control plane but no node, and ``docker`` serves
-Docker's socket for systemd.
+In a system unit, the supervisor is the main process, and systemd passes its pid in MAINPID. A user unit has no main
+process.
+
+Most actions start, stop or maintain the whole cluster. Three run only a part of it:
+
+- ``runtime`` starts only the node's container runtime.
+- ``api`` starts a control plane without a node.
+- ``docker`` serves the Docker socket when systemd activates it.
 """
 
 import asyncio
@@ -54,7 +59,7 @@ def start(layout: Layout) -> None:
 
 
 def start_api(layout: Layout) -> None:
-    """Start a cluster without a node, in which ``ctl dev`` stores its state on a host that denies namespaces."""
+    """Start a control plane without a node. On a host that forbids namespaces, ``ctl dev`` stores its state there."""
     with exclusive(layout):
         finish_interrupted_stop(layout, print)
         settings = replace(resolve_settings(layout, **choice.choose(layout, {})), has_node=False)

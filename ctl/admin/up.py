@@ -312,7 +312,7 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
         prepare(cluster)
         with supervisor_client.ensure_running(layout):
             ensure_keys = partial(_ensure_keys, cluster, report, overdue.keys(), is_starting=bool(absent))
-            # Loading modules later would lengthen the pause while an old component is being replaced.
+            # When upgrading, import all modules in advance, to shorten the downtime while a component is replaced.
             supervisor_client.warm(layout, [*absent, *old], meanwhile=ensure_keys, loads_all=bool(old))
             if settings.store:
                 asyncio.run(register(cluster))

@@ -89,7 +89,7 @@ def _given_flags(context: Context) -> dict[str, list[str]]:
         value = getattr(context, name) if name in context.given_flags else None
         if isinstance(value, Path):  # some commands are to be run in another directory
             value = str(value.absolute())
-        if flag == "--proxy-url" and "@" in (value or ""):  # do not print its password
+        if flag == "--proxy-url" and "@" in (value or ""):  # do not print a URL that contains a password
             continue
         for item in [value] if isinstance(value, str) else value or ():
             flags.setdefault(flag, []).extend((flag, item))

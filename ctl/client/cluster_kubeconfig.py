@@ -146,15 +146,15 @@ def _with_extension(entry: Config, **fields: str) -> Config:
 def unset(config: Config, others: Config, state_dir: str, selected: str = "") -> str:
     """Deselect the current context if it belongs to this cluster. Return a message for the user, or "".
 
-    No other context takes its place, because a script that continues must not reach another cluster. ``selected`` is
-    the context that kubectl gets from all files in $KUBECONFIG together.
+    No other context is selected instead, because a script that keeps running must not act on a different cluster.
+    ``selected`` is the current context that kubectl sees after merging all files in $KUBECONFIG.
     """
     contexts = entries(others, "contexts") | entries(config, "contexts")
     current = str(config.get("current-context") or "")
     if not belongs_to(contexts.get(current, {}), state_dir):
         return ""
     fallback = str(others.get("current-context") or current)
-    if selected == current != fallback:  # kubectl takes the first current context that is not empty
+    if selected == current != fallback:  # kubectl uses the first file that sets a current context
         return (
             f"kubectl's current context stays {current}, so that kubectl does not fall back to another file's context: "
             f"'kubectl config use-context {shlex.quote(fallback)}' selects that one"

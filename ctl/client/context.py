@@ -176,7 +176,7 @@ class Context(GlobalFlags):
         if self.state_dir and os.environ.get(TEST_ENGINE_VARIABLE) == os.fspath(self.state_dir):
             from knarr.containers.engine_ping import ping
 
-            # The test run's keeper answers when it has started the runtime with the user's images.
+            # This waits until the test run's keeper process has started the runtime and added the user's images.
             ping(os.fspath(self.state_dir.with_name("docker.sock")))
             if is_listening(path):
                 return f"unix://{path}"

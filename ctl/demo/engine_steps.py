@@ -1,4 +1,4 @@
-"""The steps of the demo for hosts that deny namespaces. Real containers run there, but pods cannot."""
+"""The steps of the demo for hosts that forbid Linux namespaces. Such hosts can run Docker containers, but not pods."""
 
 from collections.abc import Sequence
 

@@ -110,13 +110,14 @@ class Cluster:
 
     def __enter__(self) -> Self:
         """Start the cluster. If that fails, remove it and raise CtlError."""
-        if not defaults.rootless_user():  # the docker group must reach the socket of root's engine
+        if not defaults.rootless_user():  # members of the docker group must be able to reach the engine's socket
             self.state_dir.chmod(0o755)
         try:
             self.port_offset = 0 if self._lab else free_offset(self.layout, OFFSETS)
             self.up()
         except BaseException:
-            # 'ctl down' refuses a directory that has only images, and that error must not hide the cause.
+            # If the start failed early, the directory contains only images, and 'ctl down' refuses to remove it. That
+            # second error must not hide the first.
             with nullcontext() if self._lab or self.layout.settings.exists() else suppress(CtlError):
                 self.close()
             raise

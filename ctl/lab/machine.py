@@ -109,7 +109,9 @@ class Machine:
     def signal(self, name: str) -> None:
         """Send a signal to all of the machine's processes except init. This is atomic, so no new child is missed."""
         with suppress(FileNotFoundError), Held(os.open(f"/proc/{self.process.pid}/ns/pid", os.O_RDONLY)) as namespace:
-            if self.is_on:  # checked after the open, because a later process with this pid would lead to the host
+            # Check this after opening the namespace. If the pid had been reused, the signal would go to the host's
+            # processes.
+            if self.is_on:
                 enter = ["nsenter", f"--pid=/proc/{os.getpid()}/fd/{namespace}"]
                 subprocess.run([*enter, "sh", "-c", f"kill -s {name} -- -1"], capture_output=True, check=False, cwd="/")
 

@@ -14,7 +14,7 @@ def user_cache() -> Path:
 
 
 def make_user_directory(path: Path) -> None:
-    """Create a directory and its missing parents. Unless the user is root, they are private. Raises OSError."""
+    """Create a directory and its missing parents, with mode 0700 (or 0755 for root). Raises OSError."""
     mode = 0o700 if rootless_user() else 0o755
     make_directory(path, mode, mode)
 

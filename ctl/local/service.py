@@ -1,4 +1,4 @@
-"""The name under which a running 0.8 cluster starts ``knarr.ctl.admin.service``, until it is upgraded."""
+"""The former name of ``knarr.ctl.admin.service``. A running 0.8 cluster uses this name until it is upgraded."""
 
 import runpy
 

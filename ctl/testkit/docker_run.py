@@ -25,7 +25,10 @@ CONTAINERS_MAX = 8
 
 
 class DockerRun:
-    """A Docker engine that starts when a client connects or is expected, and is removed with all that it holds."""
+    """A temporary Docker engine for a test run.
+
+    The engine starts on demand. At the end of the run, it is removed along with its containers, networks and volumes.
+    """
 
     def __init__(self, keeper: Keeper) -> None:
         self._keeper = keeper
@@ -64,9 +67,10 @@ class DockerRun:
             connection.sendall(PING)
 
     def release(self) -> None:
-        """Kill the containers, and let the keeper remove the rest in the background. Raises CtlError.
+        """Kill the containers, and let the keeper process remove everything else in the background. Raises CtlError.
 
-        If a test has started a cluster, or the engine or the keeper fails, this waits as :meth:`close` does.
+        If a test has started a cluster, or if the engine or the keeper has failed, this method instead calls
+        :meth:`close`, which waits for the removal.
         """
         layout = Layout(self._keeper.state_dir)
         try:
@@ -132,7 +136,7 @@ class DockerRun:
 
 
 def _kill_containers(engine: Path) -> bool:
-    """Ask an engine to kill all of its containers, and return whether it has. Raises OSError."""
+    """Ask an engine to kill all of its containers, and return whether that succeeded. Raises OSError."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(KILL_TIMEOUT_S)
         connection.connect(str(engine))

@@ -69,11 +69,11 @@ def selects_other_daemon() -> bool:
 
 
 def hide_other_daemon(directory: Path, cleanup: ExitStack) -> dict[str, str | None]:
-    """Return the variables that keep Testcontainers from using the daemon in its properties file, if there is one.
+    """Return environment variables that make Testcontainers ignore a Docker daemon configured in its properties file.
 
-    Testcontainers looks for that file only in the home directory. So this creates another home in ``directory``, with
-    an edited copy of the file, and with links to everything else. ``cleanup`` moves new files to the real home.
-    Raises CtlError.
+    Testcontainers looks for that file only in the home directory. This function therefore creates a temporary home in
+    ``directory``, with an edited copy of the file and symlinks to everything else in the real home. When ``cleanup`` is
+    closed, any new files are moved to the real home. Raises CtlError.
     """
     if not selects_other_daemon():
         return {}
@@ -100,7 +100,7 @@ def _keep_new_files(home: Path, original: Path) -> None:
         target = original / entry.name
         if entry.name == PROPERTIES or (entry.is_symlink() and entry.readlink() == target):
             continue
-        while os.path.lexists(target):  # a program has saved a file by replacing the link
+        while os.path.lexists(target):  # for example, a program has replaced the symlink with a new file
             target = target.with_name(f"{target.name}.new")
         shutil.move(entry, target)
 

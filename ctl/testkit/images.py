@@ -58,7 +58,7 @@ def _usable_registries(user_dir: Path, warn: Callable[[str], None]) -> str:
     try:
         path.open("rb").close()
     except FileNotFoundError:
-        pass  # there may still be a certs.d beside it
+        pass  # still return the path, because a certs.d directory may exist next to it
     except OSError as err:
         warn(f"the test run ignores your registry settings: cannot read {path}: {err.strerror}")
         return ""

@@ -1,6 +1,6 @@
-"""Starts the process that owns a test cluster, and asks it to keep or remove the cluster.
+"""Starts the keeper, a background process that cleans up a test cluster, and tells it to keep or remove the cluster.
 
-``keeper_process.py`` describes that process, and the files through which the two sides communicate.
+``keeper_process.py`` describes the keeper, and the files through which this module communicates with it.
 """
 
 from __future__ import annotations
@@ -89,7 +89,8 @@ class Keeper:
 
     def _create_directory(self) -> None:
         """Create the directory, or take over one that the same user has created. Raises CtlError, OSError."""
-        mode = 0o700 if rootless_user() else 0o711  # the docker group must reach the socket of root's engine
+        # Members of the docker group must be able to reach the socket of an engine that runs as root.
+        mode = 0o700 if rootless_user() else 0o711
         self.directory.mkdir(mode=mode, exist_ok=True)
         if self.directory.is_symlink() or self.directory.stat().st_uid != os.geteuid():
             raise CtlError(f"{self.directory} is a link or belongs to another account: set TMPDIR to another directory")
@@ -138,7 +139,7 @@ class Keeper:
             with self.log.open() as log:
                 fcntl.flock(log, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
-            with suppress(OSError):  # without this file, the keeper begins when its owner has exited
+            with suppress(OSError):  # if this fails, the keeper still cleans up when the test process exits
                 (self.directory / STOP).touch()
             return True
         except FileNotFoundError:

@@ -1,24 +1,26 @@
-"""The keeper process of a test cluster: ``python -m knarr.ctl.testkit.keeper_process DIRECTORY ARGUMENTS``.
+"""The keeper, a background process that removes a test cluster even if the test process crashes.
 
-The keeper cleans up after another process, its *owner*, which controls the keeper through ``keeper.py``. Depending on
-ARGUMENTS, the keeper does one of three things:
+The test process, called the *owner*, uses ``keeper.py`` to run
+``python -m knarr.ctl.testkit.keeper_process DIRECTORY ARGUMENTS``. Depending on ARGUMENTS, the keeper does one of three
+things:
 
-- It starts the cluster.
-- It only takes over the cleanup of a ``Cluster`` that the owner starts.
-- It serves only Docker's API, on the socket that is its standard input.
+- It starts the cluster itself.
+- It starts nothing, and only cleans up a ``Cluster`` that the owner starts.
+- It serves only Docker's API, on a socket that it receives as standard input.
 
-The keeper removes the cluster and DIRECTORY when the file ``STOP`` appears there, after SIGTERM, or when the owner has
-exited and there is no file ``KEEP``. It runs in a session of its own, so neither Ctrl-C nor the owner's death
-interrupts the cleanup.
+The keeper removes the cluster and DIRECTORY when it receives SIGTERM, or when the file ``STOP`` appears in DIRECTORY.
+It also removes them when the owner exits, unless the file ``KEEP`` exists. The keeper runs in its own session, so
+neither Ctrl-C nor the owner's death interrupts the cleanup.
 
-Its standard output and error are files that were locked for it, so other processes can wait by taking the locks:
+The keeper's standard output and standard error are files on which it holds a lock. Another process can wait for the
+startup or the cleanup by acquiring the corresponding lock:
 
-| file | content | unlocked when |
+| file | content | when the lock is released |
 | --- | --- | --- |
-| standard output | ``READY``, or why the start failed | the start is over |
-| standard error | why the cleanup failed | this process exits |
+| standard output | ``READY``, or why the startup failed | when the startup has succeeded or failed |
+| standard error | why the cleanup failed | when the keeper exits |
 
-Many imports are inside functions, because a run that never uses its Docker engine must cost almost nothing.
+Many imports are inside functions, so that a test run that never uses its Docker engine has almost no overhead.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ if TYPE_CHECKING:
 
 
 def main(directory: Path, arguments: Mapping[str, Any]) -> None:
-    """Start or adopt a test cluster, and remove it on request or when the owning process exits."""
+    """Run the keeper: start what ``arguments`` asks for, wait for a stop request or the owner's exit, and clean up."""
     signals: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda received, _: signals.append(received))
@@ -58,7 +60,7 @@ def main(directory: Path, arguments: Mapping[str, Any]) -> None:
 
     os.chdir("/")
     status = os.fdopen(os.dup(1), "w")
-    os.dup2(2, 1)  # a child must not inherit the lock
+    os.dup2(2, 1)  # child processes must not inherit the lock on standard output
     with ExitStack() as stack:
         try:
             if "adopted" in arguments:
@@ -79,7 +81,7 @@ def main(directory: Path, arguments: Mapping[str, Any]) -> None:
 
 
 def _avoid_overlayfs(stack: ExitStack, state_dir: Path) -> None:
-    """If the state directory would be on overlayfs and this process may mount, keep it in memory instead."""
+    """Mount a tmpfs on the state directory if it is on overlayfs. Do nothing if this process may not mount."""
     if not is_on_overlayfs(state_dir):
         return
     from knarr.linux.mount import mount
@@ -128,7 +130,7 @@ def _start(stack: ExitStack, directory: Path, options: Options, images: Path, is
 
 
 def _remove_adopted(state_dir: Path, machines: int) -> None:
-    if not state_dir.exists():  # its owner has closed it
+    if not state_dir.exists():  # the test process has already removed the cluster
         return
     from knarr.ctl.lab.cluster import Cluster
 

@@ -121,11 +121,11 @@ def _copy(source: socket.socket, target: socket.socket) -> None:
 
 
 def _refuse(client: socket.socket, reason: str) -> None:
-    """Answer one request with the reason why the engine did not start.
+    """Respond to one request with an error that explains why the engine did not start.
 
-    Testcontainers tries the host's other Docker sockets if its probe fails. The probe is a ping for .NET, and
-    ``GET /info`` for Java, Go and Node.js. Both therefore succeed, so that the client stays with this socket and fails
-    at its next request.
+    Testcontainers first sends a probe (a ping in .NET, and ``GET /info`` in Java, Go and Node.js), and falls back to
+    the host's other Docker sockets if the probe fails. To prevent that fallback, probes get a successful response, and
+    the client sees the error at its next request.
     """
     with client, suppress(OSError):
         with client.makefile("rb") as request:

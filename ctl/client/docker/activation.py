@@ -38,7 +38,8 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
         log = layout.log("engine").open("ab")
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
-    from knarr.ctl.local.host.rootless.isolation import environment  # late, because an engine usually responds
+    # This import is deferred because it is needed only if no engine is running yet.
+    from knarr.ctl.local.host.rootless.isolation import environment
 
     with log:
         argv = python_command(arguments(endpoint, layout.state_dir))

@@ -152,7 +152,7 @@ def read_config_or_warn(path: str) -> dict[str, Any]:
 
 
 def _parse_config(path: str, text: bytes | str) -> dict[str, Any]:
-    # Most users have no such file, and save the time of these imports.
+    # These imports are deferred to save time, because most users have no Docker configuration file.
     from knarr.formats.go_json import Map, loads
     from knarr.formats.text import decode_verbatim
 

@@ -1,4 +1,4 @@
-"""Keeps the host's other accounts away from the ports that ``ctl`` forwards automatically."""
+"""Prevents the host's other users from connecting to the ports that ``ctl`` forwards automatically."""
 
 import asyncio
 
@@ -7,7 +7,7 @@ from knarr.linux.socket_owner import is_other_account
 
 
 def for_owner(serve: Handler) -> Handler:
-    """Return a connection handler that calls ``serve``, unless the client is another account of the host."""
+    """Wrap the connection handler ``serve`` so that it refuses connections from the host's other users."""
 
     async def guarded(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         client, server = writer.get_extra_info("peername"), writer.get_extra_info("sockname")

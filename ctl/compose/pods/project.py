@@ -117,7 +117,10 @@ class PodProject:
         run_blocking(self.client.patch(Deployment, name, {"spec": {"replicas": replicas}}, self.copy.namespace))
 
     def require_no_containers(self, deployments: Sequence[Deployment], starts_again: bool) -> None:
-        """Raise CtlError if these services have containers, because a pod cannot keep a stopped container's files."""
+        """Refuse to stop or restart services whose Deployments have any replicas, by raising CtlError.
+
+        Unlike a stopped Docker container, a stopped pod would lose the files outside its volumes.
+        """
         if names := " ".join(item.spec.template.spec.containers[0].name for item in deployments if item.spec.replicas):
             start = f" && ctl compose start {names}" if starts_again else ""
             command = suggest(f"ctl compose rm --stop --force {names}{start}")
@@ -127,7 +130,7 @@ class PodProject:
             )
 
     def exited(self, deployments: Sequence[Deployment]) -> list[Deployment]:
-        """Return the Deployments whose container has exited for good."""
+        """Return the Deployments whose container has exited and will not be restarted."""
         return [item for item in deployments if any(map(has_completed, self.pods_of(item.metadata.name)))]
 
     def remove_pods(self, deployments: Sequence[Deployment]) -> None:

@@ -1,11 +1,11 @@
-"""A full backup: a directory that also has the images and the volumes of this host, like a test cluster's snapshot.
+"""A full backup, which is a directory with this host's images and volumes in addition to the cluster's objects.
 
 | entry | content |
 | --- | --- |
 | ``contents.json`` | the version of the format, and the fields of :class:`Contents` |
 | ``backup.tar`` | the objects, keys and settings (``archive.py``); absent if the host has only run Docker containers |
 | ``cri/images/``, ``nodes/NAME/cri/images/`` | each node's images and build cache, as in a state directory |
-| ``volumes/*.tar`` | each volume, the local registry, and whatever else ``selection.py`` does not leave out |
+| ``volumes/*.tar`` | the volumes, the local registry, and the other files that ``selection.py`` selects |
 """
 
 import json
@@ -50,7 +50,8 @@ class Contents:
     @property
     def summary(self) -> str:
         """A short description for messages, such as "the images and 2 volumes"."""
-        paths = map(Path, self.archives)  # next to a claim's volume, a name with a suffix is the kubelet's metadata
+        # In claims/, an entry with a suffix is the kubelet's metadata and not a volume.
+        paths = map(Path, self.archives)
         count = sum(path.match("volumes/*") or (path.match("claims/*") and not path.suffix) for path in paths)
         return f"the images and {count} volume{'' if count == 1 else 's'}"
 
@@ -134,21 +135,24 @@ def verify(directory: Path, contents: Contents) -> None:
 
 
 def restore_data(directory: Path, contents: Contents, layout: Layout, target: Path) -> list[str]:
-    """Put the images and volumes into ``layout``, from which they will move to the state directory ``target``.
+    """Restore a backup's images and volumes into ``layout``, and return any warnings.
 
-    Returns warnings. Raises CtlError, OSError.
+    ``layout`` is a staging directory, whose content the caller later moves to the state directory ``target``. Raises
+    CtlError, OSError.
     """
     for node in _node_directories(directory):
         node_files = Layout(layout.state_dir / node)
         for private in (node_files.runtime_root, node_files.kubelet, node_files.volumes):
             make_directory(private, 0o700)
         share_images(directory / node, layout.state_dir / node, is_independent=True)
-    kept = [name for name in contents.archives if (target / name).is_file()]  # the user may prepare registries.toml
+    # Do not overwrite files that the user has created in advance, such as registries.toml.
+    kept = [name for name in contents.archives if (target / name).is_file()]
     files = {layout.state_dir / name: directory / file for name, file in contents.archives.items() if name not in kept}
     warnings = [f"{target / name} exists, so the backup's copy of it was not restored" for name in kept]
     warnings += volume_archives.transfer(volume_archives.UNPACK, layout, files)
     old, new = (os.fsencode(f'"{path}/') for path in (contents.state_dir, target.absolute()))
-    for file in filter(Path.is_file, files if contents.state_dir else ()):  # such as the settings of a kubelet
+    # Replace the old state directory's path in restored files, such as a kubelet's settings.
+    for file in filter(Path.is_file, files if contents.state_dir else ()):
         rewrite(file, lambda text: text.replace(old, new))
     sync_tree(layout.state_dir)
     if names := anonymous_volumes.find_names(layout):
@@ -158,7 +162,7 @@ def restore_data(directory: Path, contents: Contents, layout: Layout, target: Pa
 
 def _archived_names(layout: Layout) -> list[str]:
     names = list(selection.find_archived(layout.state_dir))
-    # An unedited registries.toml is written again, with the port of the new cluster's registry.
+    # Skip registries.toml unless the user has edited it. The restored cluster generates one with its own registry port.
     if layout.registries.name in names and mirror.is_generated(LocalCluster.load(layout)):
         names.remove(layout.registries.name)
     return names

@@ -34,11 +34,11 @@ LEFT_OUT = {
 """The patterns of the files and directories that are not archived, grouped by the reason."""
 _PATTERNS = [PurePosixPath("/", pattern) for patterns in LEFT_OUT.values() for pattern in patterns]
 _DIVIDED = {PurePosixPath("/kubelet/claims"), *(parent for pattern in _PATTERNS for parent in pattern.parents)}
-"""The directories in which each entry gets a separate archive."""
+"""The directories that are not archived as a whole. Instead, each of their entries is archived separately."""
 
 
 def find_archived(top: Path, below: str = "") -> Iterator[str]:
-    """Yield the relative path of each directory or file in the state directory ``top`` that gets an archive."""
+    """Yield the relative paths in the state directory ``top`` that are each saved as a separate archive."""
     for path in sorted((top / below).iterdir()):
         name = str(path.relative_to(top))
         if _is_divided(name) and path.is_dir():
@@ -48,9 +48,9 @@ def find_archived(top: Path, below: str = "") -> Iterator[str]:
 
 
 def is_archived(name: str) -> bool:
-    """Return whether this relative path gets an archive of its own. A restore accepts archives for no other paths."""
+    """Return whether this relative path is saved as a separate archive. A restore rejects archives of other paths."""
     parts = name.split("/")
-    # Files that knarr has not created stay in the state directory when the cluster is purged.
+    # Files that knarr has not created need no backup, because purging the cluster does not delete them.
     if {"", ".", ".."} & {*parts} or not is_owned(Path(parts[0])):
         return False
     return _is_divided(name.rpartition("/")[0]) and not _is_divided(name) and not is_left_out(name)
@@ -67,6 +67,6 @@ def _is_divided(name: str) -> bool:
 
 
 def _in_node(name: str) -> PurePosixPath:
-    """Convert a path in the state directory to an absolute path, with its node's directory as the root."""
+    """Strip any ``nodes/NAME/`` prefix from a path in the state directory, and add a leading slash."""
     parts = name.split("/")
     return PurePosixPath("/", *(parts[2:] if parts[0] == "nodes" else parts))

@@ -75,7 +75,7 @@ def warnings(results: Sequence[Result]) -> str:
 
 
 def obstacles(results: Sequence[Result]) -> str:
-    """Explain why this host cannot run pods, with the fix under each cause."""
+    """Return a message that lists the reasons why this host cannot run pods, each followed by its fix."""
     lines = ["this host cannot run pods:"]
     for _, finding in results:
         lines.append(f"  - {finding.text}")

@@ -104,7 +104,7 @@ def _hierarchies() -> list[Path]:
 def leftovers(cluster: LocalCluster) -> Iterator[str]:
     """Yield a description of each mount, cgroup, route and bridge that the cluster has left behind."""
     yield from (f"mount {point}" for point in leftover_mounts(cluster))
-    if isolation.is_active():  # whatever else the kernel has belongs to another cluster
+    if isolation.is_active():  # a node that uses ptrace creates no cgroups, routes or bridges
         return
     all_nodes = nodes(cluster.settings)
     yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(cluster.layout)))

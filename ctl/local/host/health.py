@@ -26,9 +26,9 @@ CHECK_TIMEOUT_S = 10.0
 """The timeout of a health check. A slow host needs seconds for a TLS connection."""
 
 REFUSAL_POLL_S, REFUSALS_MAX = 2.0, 10
-"""How often to check if the API server refuses a starting component, and how many refusals in a row to allow.
+"""How often to check whether the API server rejects a starting component, and after how many rejections to fail.
 
-A refusal can be temporary, for example while the API server loads its roles.
+Only rejections in a row count. A single one can be temporary, for example while the API server loads its RBAC roles.
 """
 
 FAST_RECONNECT = [("grpc.max_reconnect_backoff_ms", 200)]
@@ -75,7 +75,7 @@ async def _watch_until_serving(stub: health_pb2_grpc.HealthStub) -> bool:
 
 
 async def fail_if_refused(component: Component, layout: Layout) -> None:
-    """Run until canceled. Raises LocalClusterError if the API server keeps refusing a component that is starting."""
+    """Monitor a starting component until canceled, and raise LocalClusterError if the API server keeps rejecting it."""
     refusals = 0
     while refusals < REFUSALS_MAX:
         await asyncio.sleep(REFUSAL_POLL_S)
@@ -119,7 +119,7 @@ async def _call_check(component: Component, layout: Layout, timeout_s: float) ->
 async def engine_problem(path: str, timeout_s: float = CHECK_TIMEOUT_S) -> str:
     """Ping the container engine at the socket ``path``. Return what is wrong with it, or an empty string."""
     response = b""
-    for _ in range(2):  # an idle engine may exit just as the first ping arrives
+    for _ in range(2):  # try twice, because an idle engine may exit just as the first ping arrives
         try:
             response = response or await asyncio.to_thread(ping, path, timeout_s)
         except TimeoutError:

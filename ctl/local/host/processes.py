@@ -114,7 +114,8 @@ def environment() -> dict[str, str]:
 
     Proxy settings and PYTHONPATH are kept.
     """
-    from knarr.linux.privileges import PTRACE_VARIABLE  # late, because reading a pid file does not need it
+    # This import is deferred so that commands that only read a pid file do not pay for it.
+    from knarr.linux.privileges import PTRACE_VARIABLE
 
     kept = {key: value for key, value in os.environ.items() if key == PTRACE_VARIABLE or not key.startswith("KNARR_")}
     return kept | ENVIRONMENT
@@ -183,7 +184,10 @@ def find_all(components: Sequence[Component], layout: Layout) -> dict[str, Proce
 
 
 def _uses_state_dir(pid: int, layout: Layout) -> bool:
-    """Return whether a process sees this state directory. A cluster in a container can have the same command lines."""
+    """Return whether process ``pid`` sees the same directory at the state directory's path as this process does.
+
+    Comparing command lines is not enough, because another cluster inside a container can use the same paths.
+    """
     path = layout.state_dir.resolve()
     try:
         return path.samefile(f"/proc/{pid}/root{path}")

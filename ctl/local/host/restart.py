@@ -56,7 +56,7 @@ def find_superseded(layout: Layout, desired: Sequence[Component]) -> list[Compon
 
 def _changed_at() -> float:
     """Return when the installed code last changed. This uses ctime, because moving a file here keeps its mtime."""
-    walk = os.walk(packages.DIRECTORY, followlinks=True)  # in a checkout, the packages are links
+    walk = os.walk(packages.DIRECTORY, followlinks=True)  # in a source checkout, the subpackages are symlinks
     change_times = []
     for directory, _, names in walk:
         sources = [Path(directory, name) for name in names if name.endswith(".py")]

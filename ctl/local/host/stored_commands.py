@@ -22,13 +22,18 @@ def update_stored_commands(layout: Layout) -> None:
 
 
 def _update_envtest_scripts() -> None:
-    """Add the ``knarr.`` prefix to the modules in this Python's cached scripts, whose paths an IDE may have saved."""
+    """Update the cached envtest scripts that run this Python, by adding the ``knarr.`` prefix to their module names.
+
+    The scripts are edited in place, because an IDE may have saved their paths.
+    """
     start = f"\nexec {shlex.quote(sys.executable)} -P -m "
     short_name = re.compile(re.escape(os.fsencode(start)) + rb"(?=(raftstore|control|ctl)[. ])")
-    with suppress(OSError, RuntimeError):  # the cluster needs neither these scripts nor a home directory
+    # Ignore errors, because the cluster works without these scripts, and even without a home directory.
+    with suppress(OSError, RuntimeError):
         for path in user_cache().glob("envtest/*/*"):
             script, count = short_name.subn(lambda match: match[0] + b"knarr.", path.read_bytes())
             if count:
                 before = path.stat()
                 replace_file(path, script, 0o755, shared=True)
-                os.utime(path, (before.st_atime, before.st_mtime))  # make replaces a setup-envtest that looks old
+                # Keep the modification time, which make uses to decide whether to replace setup-envtest.
+                os.utime(path, (before.st_atime, before.st_mtime))

@@ -293,7 +293,8 @@ def expect(cluster: LocalCluster, is_due: bool) -> None:
 def renewal_failure(layout: Layout) -> str:
     """Return the error from the supervisor's last certificate renewal, or an empty string."""
     if (connection := _connect(layout)) is not None:
-        with closing(connection), suppress(LocalClusterError):  # 'ctl status' reports a supervisor that hangs
+        # Ignore a supervisor that does not respond, because 'ctl status' reports that separately.
+        with closing(connection), suppress(LocalClusterError):
             return str(connection.request({"do": "renewal"})["failure"])
     return ""
 
@@ -304,7 +305,7 @@ def interrupt(layout: Layout) -> None:
 
 
 def _notify(layout: Layout, request: Mapping[str, Any]) -> None:
-    """Send a request to the supervisor and ignore errors, which must not keep ``ctl down`` from stopping it."""
+    """Send a request to the supervisor. Errors are ignored, so that ``ctl down`` can still stop a broken supervisor."""
     if (connection := _connect(layout)) is not None:
         with suppress(LocalClusterError):
             connection.request(request)

@@ -31,7 +31,7 @@ STOP_TIMEOUT_S = 15.0
 
 SERVICE_MODULE = "knarr.ctl.admin.service"
 FORMER_MODULES = re.compile(r"(?<= -m )(knarr\.)?ctl\.(local|lab)\.service(?= )")
-"""The names under which installed units may still run ``SERVICE_MODULE``."""
+"""Matches the former names of ``SERVICE_MODULE``, which units installed by earlier releases may still contain."""
 DOCKER_UNIT = "knarr-docker"
 """The name of the socket unit and the service unit that ``docker_socket.py`` installs."""
 

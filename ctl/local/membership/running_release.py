@@ -1,4 +1,4 @@
-"""Finds out which release of knarr a running cluster has, and refuses one that cannot run beside this release."""
+"""Checks that the knarr release of a running cluster is compatible with the installed release."""
 
 from contextlib import suppress
 
@@ -13,9 +13,9 @@ from knarr.rpc.blocking_client import CallFailed, Service, methods_of, run_block
 
 
 def check_this_host(cluster: LocalCluster) -> None:
-    """Raise LocalClusterError if the components on this host are of a release that cannot run beside this one.
+    """Raise LocalClusterError if this host's components run a release that is incompatible with the installed one.
 
-    Components that do not respond pass the check, because restarting them may be the fix.
+    Components that do not respond pass the check, because the user may be restarting them in order to fix that.
     """
     running = _runtime_release(cluster) or _api_server_release(cluster)
     if running and not are_compatible(VERSION, running):
@@ -57,7 +57,10 @@ def _api_server_release(cluster: LocalCluster) -> str:
 
 
 def check_other_hosts(api: ClusterApi) -> None:
-    """Raise LocalClusterError if a ready node cannot run beside this release. ``api`` must be allowed to list nodes."""
+    """Raise LocalClusterError if a ready node runs a release that is incompatible with the installed one.
+
+    ``api`` must have permission to list nodes.
+    """
     from knarr.control.api import meta
     from knarr.control.api.cluster.nodes import HOLLOW, release_of, runs_knarr_kubelet
     from knarr.control.api.codec import from_json

@@ -25,11 +25,13 @@ def create_state_dir(path: Path) -> None:
 
 
 def make_private(layout: Layout) -> None:
-    """Deny other accounts access to a rootless cluster's files, even in an existing directory. Raises OSError.
+    """Make a rootless cluster's state directory inaccessible to other users, even if it already existed.
 
-    If the state directory also contains the user's own files, the directory keeps its mode, and only knarr's entries
-    become private. The Docker socket relies on this protection, because its mode must grant a group access for the sake
-    of containers that mount it.
+    If the directory also contains files that knarr has not created, it keeps its mode, and only knarr's files and
+    subdirectories are made private.
+
+    This also protects the Docker socket, whose own mode has to allow group access so that containers can use it. Raises
+    OSError.
     """
     if not rootless_user():
         return

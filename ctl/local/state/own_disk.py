@@ -1,4 +1,4 @@
-"""Recognizes the file systems that cannot hold a state directory with the files of containers."""
+"""Detects file systems on which a state directory cannot store image layers and containers."""
 
 import os
 from contextlib import suppress

@@ -375,9 +375,10 @@ class Settings:
 
     @property
     def has_registry(self) -> bool:
-        """Whether this host runs the local image registry. A ``ctl kind`` cluster runs it only as a mirror.
+        """Whether this host runs the local image registry.
 
-        Without root or a node, it would listen on the host's own network, where other accounts could pull from it.
+        A ``ctl kind`` cluster runs the registry only as a mirror. A rootless cluster without a node does not run it,
+        because the registry would listen on the host's network, where other users could pull images from it.
         """
         if not self.has_node and rootless_user():
             return False

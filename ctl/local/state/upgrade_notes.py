@@ -47,7 +47,7 @@ def _has_rootless_images(layout: Layout) -> bool:
 
 
 def _has_single_id_images(layout: Layout) -> bool:
-    with suppress(OSError, ValueError):  # the cluster is not rootless, or its record is damaged
+    with suppress(OSError, ValueError):  # the cluster is not rootless, or rootless.json is damaged
         return _has_images(layout) and not json.loads(layout.rootless.read_bytes()).get("ranges")
     return False
 

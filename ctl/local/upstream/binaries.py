@@ -15,7 +15,7 @@ PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 DIRECTORY_FORM = "a directory that has kube-apiserver, kube-controller-manager and kube-scheduler"
 OLDEST = (1, 31)
 NEWEST_TESTED = (1, 36)
-"""The newest control plane that has been run with knarr's nodes."""
+"""The newest version of Kubernetes' own control plane that has been tested with knarr's nodes."""
 NEWEST = (1, int(KUBERNETES_MINOR.removeprefix("1.")) + 3)
 """The newest supported Kubernetes. Its skew policy lets a control plane be three minor versions ahead of its nodes."""
 VERSION_TIMEOUT_S = 30

@@ -113,7 +113,7 @@ async def write_stream(stream: AsyncIterable[pb.Chunk], path: str) -> None:
 
 
 async def write_layout(stream: AsyncIterable[pb.Chunk], target: Path) -> None:
-    """Write the files of an archive into the new private directory ``target``, which appears when it is complete."""
+    """Unpack an archive into a new private directory, and rename that directory to ``target`` once it is complete."""
     _check_parent(target)
     scratch = target.with_name(f".{target.name}.{os.getpid()}")
     scratch.mkdir(0o700)

@@ -14,7 +14,10 @@ import re
 from knarr.ctl.projects.compose.scalars import Warned
 
 _NEVER = "(?!)"
-"""A last alternative for a possessive group. Without it, Python before 3.11.5 keeps a part of a failed repetition."""
+"""A regular expression that never matches, used as the last alternative in possessive groups.
+
+It works around a bug in Python before 3.11.5, where such a group keeps text that a failed repetition has consumed.
+"""
 _QUOTED = r"""'[^']*+'|"(?:\\.|[^\\"])*+\""""
 _SUBSTITUTION = r"\\?\$\((?:\\.|[^\\()])*+\)"
 _BACKTICKS = rf"""`(?:{_QUOTED}|\\.|[^\\`'"]|{_NEVER})*+`"""

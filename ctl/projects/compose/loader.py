@@ -356,7 +356,8 @@ class _Reader:
         with _error_context(file):
             interpolated = self._interpolate(document, (), resets)
             model = self._expander(partial(self._warn_about, file)).expand(interpolated, FILE)
-        if self.project_directory:  # Compose rewrites the paths of an included or extended file before it merges
+        # Docker Compose rewrites the paths in an included or extended file before it merges that file.
+        if self.project_directory:
             for service in model.get("services", {}).values():
                 for item in service.get("env_file", ()):
                     if isinstance(item, Item) and "path" in item:

@@ -111,7 +111,7 @@ class LocalConversion(Conversion):
         for port in service.get("ports", ()):
             manifest = self.objects["Service", service_name(object_name(name), is_public(port))]
             manifest["spec"]["publishNotReadyAddresses"] = True
-            if is_public(port):  # Compose opens only the ports that the file names
+            if is_public(port):  # like Docker Compose, open only the ports in the file, and no node ports
                 manifest["spec"]["allocateLoadBalancerNodePorts"] = False
             if not (number := int(port.get("published", "").partition("-")[0] or 0)):
                 continue

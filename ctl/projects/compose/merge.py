@@ -19,7 +19,7 @@ KeyPath = tuple[str, ...]
 
 _REPLACED = ("services.command", "services.entrypoint", "services.healthcheck.test")
 _HOOKS = ("services.post_start", "services.pre_start", "services.pre_stop")
-"""The lists from which a merge drops a later item only if an earlier file has written that item the same way."""
+"""The lists of lifecycle hooks. When files are merged, a hook is a duplicate only if it is written identically."""
 _IDENTITIES: dict[str, Callable[[Data], object]] = {
     "services.volumes": lambda mount: clean_path(mount["target"]),
     "services.devices": lambda device: device["target"],

@@ -50,7 +50,10 @@ class SpelledPath(str):
 
 
 class Item(dict[str, Any]):
-    """A list item in its long form that remembers its original spelling, which Compose uses to merge some lists."""
+    """A list item that was expanded to the long syntax, together with the form in which the file has written it.
+
+    Docker Compose compares the written forms when it merges certain lists.
+    """
 
     written: object
 

@@ -62,9 +62,10 @@ def network_policy(project: Project, name: str, label_of: Callable[[str], str]) 
 
 
 def separation_policy(project: Project, name: str, label_of: Callable[[str], str]) -> Document | None:
-    """Return a NetworkPolicy spec that keeps out the services that share no network with a service, or None.
+    """Return the spec of a NetworkPolicy that protects the service ``name``, or None if it needs no policy.
 
-    Every other pod may still connect, and every client may use the published ports.
+    The policy blocks connections from the project's services that share no network with this service. All other pods
+    may still connect, and any client may use the published ports.
     """
     service = project.services[name]
     own = service.get("networks", {}).keys()

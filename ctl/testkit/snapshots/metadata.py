@@ -25,7 +25,7 @@ METADATA = "snapshot.json"
 BACKUP = "backup.tar"
 VOLUMES = "volumes"
 HOST_PATHS = "+host-paths.tar"
-"""The archive of the substitutes for hostPath volumes. No PersistentVolume can have such a name."""
+"""The file name of the archive of ``Layout.host_paths``. The "+" prevents a clash with a PersistentVolume's name."""
 
 
 @dataclass(frozen=True)

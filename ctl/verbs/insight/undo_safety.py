@@ -1,6 +1,6 @@
 """Finds the objects that would be lost if ``ctl undo`` deleted a namespace or a CRD.
 
-An undo never deletes a namespace or a CRD that contains the objects of other commands.
+An undo never deletes a namespace or a CRD that contains objects which other commands have created.
 """
 
 from collections.abc import Sequence

@@ -54,7 +54,7 @@ IMAGE_ERRORS = ("ErrImageNeverPull", "InvalidImageName", "ErrImagePull", "ImageP
 START_ERRORS = ("CreateContainerConfigError", "CreateContainerError", FAILED_MOUNT)
 CONTROLLERS = ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job")
 NEEDS_PODS = (("HorizontalPodAutoscaler", "ScalingActive=False"),)
-"""The kinds and reasons that are not waited for, because they may last until a pod has reported metrics."""
+"""The pairs of kind and reason that count as ready, because they can persist until a pod has reported metrics."""
 FIRST_CONSUMER = "WaitForFirstConsumer"
 
 
@@ -207,7 +207,7 @@ async def _check_service(client: Client, service: "Service") -> Verdict:
 
 
 async def _check_pending_claim(client: Client, claim: "PersistentVolumeClaim") -> Verdict:
-    """Check a claim that is not bound. It counts as ready only if it waits for its first pod."""
+    """Check an unbound claim. It is ready only if its binding mode is WaitForFirstConsumer and no pod uses it."""
     namespace = claim.metadata.namespace
     class_name = claim.spec.storageClassName
     if claim.spec.volumeName or not class_name:
@@ -216,7 +216,7 @@ async def _check_pending_claim(client: Client, claim: "PersistentVolumeClaim") -
         storage_class = await client.get(StorageClass, class_name)
     except errors.NotFound:
         return Verdict(State.PROGRESSING, f"its storage class {class_name} does not exist")
-    except errors.Forbidden:  # the volume controller's events give the same information
+    except errors.Forbidden:  # the claim's events also reveal the binding mode
         events = await client.list(Event, namespace, field_selector=f"involvedObject.uid={claim.metadata.uid}")
         waits_for_pod = any(event.reason == FIRST_CONSUMER for event in events.items)
     else:

@@ -126,7 +126,7 @@ async def pods(
         metrics = [await _get_metrics(client, PodMetrics, core.Pod, name, namespace)]
     else:
         metrics = await _list_metrics(list_usage(client, PodMetrics, namespace, labels))
-        if fields:  # the metrics API knows only the fields of the metadata
+        if fields:  # the metrics API supports field selectors only for metadata, so filter by listing the pods
             pods = await client.list(core.Pod, namespace, label_selector=labels, field_selector=fields)
             selected = {meta.key(pod) for pod in pods.items}
             metrics = [item for item in metrics if meta.key(item) in selected]

@@ -50,7 +50,7 @@ class Forward(NamedTuple):
     address: str
     local_port: int
     is_private: bool = False
-    """Whether the port refuses the host's other accounts. This is true for the forwards that ``ctl dev`` adds."""
+    """Whether the port refuses connections from the host's other users. ``ctl dev`` sets this for its own forwards."""
 
 
 @dataclass(frozen=True)

@@ -28,7 +28,7 @@ class Disk(NamedTuple):
 
 
 def _supports_xattrs(path: Path, namespace: str) -> bool:
-    """Return whether the file system of ``path`` knows a namespace of extended attributes. This writes nothing."""
+    """Return whether the file system of ``path`` supports extended attributes in ``namespace``, without writing any."""
     try:
         os.getxattr(path, f"{namespace}.knarr")
     except OSError as err:

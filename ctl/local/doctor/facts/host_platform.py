@@ -66,7 +66,7 @@ class Platform(Kernel):
 
     @cached_property
     def ptrace_refusal(self) -> str:
-        """The error with which this host refuses ptrace(2), or an empty string."""
+        """The error message from trying ptrace(2) on this host, or an empty string if ptrace works."""
         return sandbox.ptrace_refusal()
 
     @cached_property

@@ -1,6 +1,6 @@
-"""Decides how to treat each of the host's users when they connect to a rootless cluster's port on localhost.
+"""Identifies the local user who connects to a rootless cluster's port on localhost, and decides how to treat them.
 
-Source: sock_diag(7). Unlike reading /proc/net/tcp, its lookups do not slow down as the host gets more connections.
+The user is looked up with sock_diag(7), which, unlike /proc/net/tcp, stays fast on a host with many connections.
 """
 
 import os
@@ -19,11 +19,14 @@ NO_COOKIE = b"\xff" * 8
 
 
 def mark_for(user: int | None, owner: int, has_relay: bool) -> str:
-    """Return the source address that marks a connection from ``user``, or "" if it counts as the owner's.
+    """Return the source address that tells servers in the cluster what kind of local user has connected.
 
-    ``user`` is None if it is unknown. ``has_relay`` is true under Lima and WSL, where root relays the connections of
-    the owner's Mac or Windows programs. Elsewhere, root is only a guest, because a proxy that runs as root may relay
+    The result is "" for the cluster's ``owner``, ``GUEST_ADDRESS`` for root, and ``OTHER_USER_ADDRESS`` for any other
+    or unknown (None) user. Root does not get the owner's permissions, because a proxy that runs as root may relay
     connections from anyone.
+
+    The exception is Lima and WSL, where ``has_relay`` is true. There, a root process relays the connections from the
+    owner's macOS or Windows programs, so root is treated as the owner.
     """
     if user == owner or (has_relay and user == 0):
         return ""
@@ -33,14 +36,15 @@ def mark_for(user: int | None, owner: int, has_relay: bool) -> str:
 class _Socket(NamedTuple):
     user: int
     inode: int
-    """This is 0 once the socket's program has closed it. The kernel may then report root as its user."""
+    """The socket's inode number, or 0 if the socket has been closed. In that case, ``user`` may wrongly be root."""
 
 
 class LocalClients:
-    """Looks up the users of the host's TCP connections.
+    """Looks up which user owns a TCP connection on the host.
 
-    Create this object before entering the cluster's user namespace. The kernel translates user IDs for the namespace
-    that opened the netlink socket. In the cluster's namespace, the host's root would look like any other user.
+    Create this object before entering the cluster's user namespace, because the kernel reports user IDs as they appear
+    in the namespace that opened the netlink socket. Inside the cluster's namespace, the host's root could not be
+    distinguished from other users.
     """
 
     def __init__(self) -> None:

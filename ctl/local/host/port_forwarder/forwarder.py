@@ -152,7 +152,8 @@ class Forwarder:
         self._cluster = NetworkNamespace(lambda: setns(namespace, CLONE_NEWNET))
         self._gateway = Gateway(self._cluster, namespace, self._shared)
         self._translated = self._cluster.call(sockets.TranslatedPorts)
-        # Clients that wait for a container's server retry after dockerd's orderly close, but not after a reset.
+        # Like dockerd, close a connection normally instead of resetting it. Clients that wait for a container's server
+        # to start retry after a normal close, but not after a reset.
         self._inward = Relays(self._host, self._route_to_cluster, resets=False)
         self._outward = Relays(self._cluster, self._route_to_host)
         self._outgoing = Relays(self._gateway, self._route_to_internet)
@@ -257,9 +258,9 @@ class Forwarder:
     def _route_to_cluster(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
         """Choose the destination and the source address for a connection into the cluster.
 
-        Remote clients keep their own address. Other local users who connect to a TCP port on localhost get a special
-        source address, so that servers can tell them apart from the cluster's owner. They cannot use the ports that
-        were opened for cluster IPs at all.
+        Remote clients keep their own address. If a local user other than the cluster's owner connects to a TCP port on
+        localhost, the connection gets a special source address, so that servers can recognize it. Only the owner and
+        root may connect to the ports that forward to cluster IPs.
         """
         if (target := self._inward.plan.get(port._replace(address=local[0])) or self._inward.plan.get(port)) is None:
             raise ConnectionRefusedError

@@ -1,9 +1,11 @@
 """Keeps a rootless cluster's data usable when its user gets subordinate IDs, and warns if those IDs change.
 
-With a single ID, all stored files belong to root on disk. This module only marks that data. The runtime gives it
-owners when a container next uses it (``cri_runtime/pod/keep_id/adoption.py``). The marks are written before the new IDs
-are recorded, and so before any container can use those IDs. After an interruption, the next command writes the marks
-again.
+Without subordinate IDs, all files of images, containers and volumes have the same owner on disk. When the user gets
+subordinate IDs, this module only flags those directories for conversion. The runtime sets the real file owners when a
+container next uses a flagged directory (``cri_runtime/pod/keep_id/adoption.py``).
+
+The directories are flagged before the new IDs are saved, so no container can use the new IDs too early. If a command is
+interrupted between the two steps, the next command flags the directories again.
 """
 
 from pathlib import Path

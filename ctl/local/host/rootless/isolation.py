@@ -1,7 +1,7 @@
 """Chooses whether a node isolates its containers with namespaces or with ptrace(2).
 
-The choice is made when a stopped node starts. A node without namespaces has the file ``Layout.ptrace``, so that later
-commands treat it in the same way, and its processes have ``PTRACE_VARIABLE`` in their environment.
+The choice is made each time a stopped node starts. If ptrace is chosen, the marker file ``Layout.ptrace`` is created so
+that later commands make the same choice, and ``PTRACE_VARIABLE`` is set in the environment of the node's processes.
 """
 
 import os
@@ -28,16 +28,16 @@ WITHOUT_PODS = "'ctl container', 'ctl compose', 'ctl image' and 'pytest --knarr-
 
 
 class Need(Enum):
-    """What a command needs to run on the node, which limits the choice between namespaces and ptrace."""
+    """The kind of workload that a command will run. Containers work with ptrace, but pods require namespaces."""
 
     NOTHING = auto()
-    """The command starts no new node, so it uses the isolation that the node had last."""
+    """The command does not start the node, and keeps the isolation method that the node last used."""
     CONTAINERS = auto()
     PODS = auto()
 
 
 def requested() -> str:
-    """Return the isolation that the user has forced, or an empty string. Raises LocalClusterError."""
+    """Return the isolation method that the user has set in the environment, or "" if none. Raises LocalClusterError."""
     value = os.environ.get(SETTING, "")
     if value not in ("", NAMESPACES, PTRACE):
         raise LocalClusterError(f"{SETTING} is {value!r}: set it to {NAMESPACES} or {PTRACE}, or unset it")
@@ -50,14 +50,15 @@ def is_active() -> bool:
 
 
 def uses_ptrace(layout: Layout, need: Need) -> bool:
-    """Return whether a command must treat the node as one without namespaces. Raises LocalClusterError."""
+    """Return whether the node uses ptrace instead of namespaces, or will when it starts. Raises LocalClusterError."""
     if os.geteuid() == 0 and rootless_user():  # this process is already in a rootless cluster's namespaces
         return False
     if need is Need.NOTHING:
         return is_active() or was_ptrace(layout)
     forced = requested()
     is_running = _runs_with_ptrace(layout)
-    if need is Need.PODS and (os.geteuid() or may_isolate()):  # otherwise root gets a cluster without a node
+    # Root without the privilege to create namespaces is exempt, because it gets a cluster without a node.
+    if need is Need.PODS and (os.geteuid() or may_isolate()):
         if is_running or forced == PTRACE:
             steps = ["run 'ctl down'"] * is_running + [f"unset {SETTING}"] * (forced == PTRACE)
             raise LocalClusterError(
@@ -73,12 +74,12 @@ def uses_ptrace(layout: Layout, need: Need) -> bool:
 
 
 def was_ptrace(layout: Layout) -> bool:
-    """Return whether the node had no namespaces when it last started."""
+    """Return whether the node used ptrace instead of namespaces when it last started."""
     return os.access(layout.ptrace, os.F_OK)
 
 
 def _runs_with_ptrace(layout: Layout) -> bool:
-    """Return whether the node was started without namespaces, and neither it nor its host has stopped since then."""
+    """Return whether the node was started with ptrace, and has not been stopped or rebooted since."""
     with suppress(OSError):
         return layout.ptrace.read_text() == _host_run() and layout.run.exists()
     return False
@@ -99,19 +100,22 @@ def _is_only_choice(layout: Layout) -> bool:
         return False
     try:
         return may_choose_ptrace() and sandbox.try_namespaces() is not None
-    except ChildProcessError:  # the real start will show whether they work
+    except ChildProcessError:  # the test was inconclusive, so try to start the node with namespaces
         return False
 
 
 def may_choose_ptrace() -> bool:
-    """Return whether something other than the tracer also protects the host's files from a container."""
+    """Return whether knarr may fall back to ptrace automatically.
+
+    ptrace alone is not a security boundary, so Landlock or a sandbox around knarr must also protect the host's files.
+    """
     from knarr.cri_runtime.ptrace_isolation import fence
 
     return bool(fence.version()) or sandbox.is_container() or sandbox.has_seccomp_filter() or compat.IS_GVISOR
 
 
 def alternative() -> str:
-    """Return a message that lists the features that work without namespaces, and any setting that they need."""
+    """Return a message that says which features work without namespaces, and how to enable them if necessary."""
     if may_choose_ptrace() and os.environ.get(SETTING) != NAMESPACES:
         return f"Pods need namespaces, but {WITHOUT_PODS} work without them."
     return (
@@ -138,7 +142,10 @@ def environment(layout: Layout) -> dict[str, str]:
 
 
 def record(layout: Layout) -> None:
-    """Record the isolation of a node that is starting, and announce a change to ptrace. Raises OSError."""
+    """Create or remove the ptrace marker file of a node that is starting. Raises OSError.
+
+    If the node did not use ptrace before but does now, print a note for the user.
+    """
     if not is_active():
         layout.ptrace.unlink(missing_ok=True)
         return

@@ -144,12 +144,13 @@ def _wait_for_purge(layout: Layout) -> None:
 def inside(
     layout: Layout, command_name: str, is_used: Callable[[], bool] | None = None, need: Need = Need.NOTHING
 ) -> Iterator[None]:
-    """Run the block as root. Without real root, enter the cluster's user namespace and its other namespaces.
+    """Run the block as root. A user who is not root enters the cluster's user namespace and other namespaces to do so.
 
-    The process must be single-threaded, and stays in the namespaces afterwards. The namespaces are kept after the block
-    if ``is_used()`` is true, or by default if the cluster is up. Raises LocalClusterError.
+    The process must be single-threaded, and it stays in the namespaces after the block. The namespaces are kept for
+    later commands if ``is_used()`` returns true. Without ``is_used``, they are kept if the cluster is up.
 
-    A node that uses ptrace has no namespaces, so the block then keeps the user's own privileges.
+    If the node uses ptrace, there are no namespaces, and the block runs with the user's own privileges. Raises
+    LocalClusterError.
     """
     _check_owner(layout, command_name)
     if not read_record(layout).holder.alive() and isolation.uses_ptrace(layout, need):
@@ -353,7 +354,7 @@ def _join(record: Record, is_fresh: bool) -> None:
         if is_fresh:
             _set_up_namespaces(record.has_cgroup)
     except OSError as err:
-        if masked and os.geteuid() == 0:  # the user namespace itself works
+        if masked and os.geteuid() == 0:  # the user namespace was created, so a mount has failed
             raise LocalClusterError(
                 f"{isolation.alternative()}\nThe kernel does not let a user namespace mount its own /proc and /sys, "
                 f"because this host covers {masked[0]} ({err.strerror}): 'ctl doctor' shows how to fix this"

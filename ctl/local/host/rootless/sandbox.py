@@ -16,13 +16,16 @@ from knarr.linux.privileges import PRIVILEGES
 ROOTLESS_OVERLAY = (5, 11)
 """The first version of Linux that can mount overlayfs in a user namespace."""
 _EMPTY_MOUNT_POINTS = ("/proc/sys/fs/binfmt_misc", "/proc/fs/nfsd", "/sys/fs/", "/sys/kernel/", "/sys/firmware/efi/")
-"""Where an ordinary host mounts file systems below /proc and /sys. Mounts in other places hide the kernel's files."""
+"""The paths below /proc and /sys at which an ordinary host mounts file systems.
+
+A mount anywhere else below /proc or /sys hides kernel files, which is a sign of a sandbox.
+"""
 
 
 def is_container() -> bool:
-    """Return whether systemd reports a container, or an engine has mounted /etc/hosts.
+    """Return whether knarr runs in a container, which is assumed if systemd says so or /etc/hosts is a mount point.
 
-    /.dockerenv is not reliable: it also ends up in the disk images of virtual machines.
+    /.dockerenv is not checked, because that file also ends up in the disk images of virtual machines.
     """
     by_systemd = _text("/run/systemd/container").strip() not in ("", "wsl")
     return by_systemd or any(mount.target == "/etc/hosts" for mount in procfs.mounts())
@@ -88,7 +91,7 @@ def try_namespaces() -> tuple[str, str] | None:
 
 
 def ptrace_refusal() -> str:
-    """Return the error with which this host refuses ptrace(2), or an empty string if a process may be traced."""
+    """Try ptrace(2), and return the error message if this host forbids it, or an empty string if it works."""
     trace_me = (
         "import ctypes; raise SystemExit(ctypes.CDLL(None, use_errno=True).ptrace(0, 0, 0, 0) and ctypes.get_errno())"
     )

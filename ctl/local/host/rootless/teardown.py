@@ -26,21 +26,22 @@ def hold_mount_namespace(keeper: Process, stack: ExitStack) -> os.stat_result | 
     with suppress(OSError):
         held = os.open(f"/proc/{keeper.pid}/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
         stack.callback(os.close, held)
-        if keeper.alive():  # checked afterwards, since another process may have got its pid
+        if keeper.alive():  # check this after the open, in case another process has reused the pid
             return os.fstat(held)
     return None
 
 
 def destroy_namespaces(namespace: os.stat_result | None) -> None:
-    """Kill all other processes in a mount namespace. Pods are stopped last, and gracefully."""
+    """Stop every process in a mount namespace except the caller. Pods are stopped last, and gracefully."""
     if namespace is None:
         return
-    while left := list(_members_of(namespace)):  # the supervisor restarts others until it is killed
+    # Repeat, because the cluster's supervisor restarts components until it is stopped itself.
+    while left := list(_members_of(namespace)):
         pods = [process for process in left if _name_of(process.pid).startswith(POD_PREFIX)]
         others = [process for process in left if process not in pods]
         for process in others:
             asyncio.run(subprocesses.stop(process))
-        if not others:  # no kubelet is left to restart them
+        if not others:  # no kubelet is left that could restart the pods
             _stop_pods(pods)
 
 
@@ -53,7 +54,7 @@ def _members_of(namespace: os.stat_result) -> Iterator[Process]:
 
 
 def stop_orphaned_pods(layout: Layout) -> None:
-    """Stop pods that are left in the cluster's previous namespaces, where they have no network."""
+    """Stop pods that still run in namespaces from an earlier start of the cluster. Such pods have no network."""
     pod_dirs = [*layout.run.glob("cri/pods/*"), *layout.state_dir.glob("nodes/*/run/cri/pods/*")]
     if names := {f"{POD_PREFIX}{pod_dir.name[:11]}" for pod_dir in pod_dirs}:
         _stop_pods(filter(None, (processes.identify(pid) for pid in procfs.pids() if _name_of(pid) in names)))

@@ -111,7 +111,8 @@ class ServiceVolumes:
         if replicas_of(service) > 1:
             listed = {mount["target"] for mount in service.get("volumes", ())}
             for path in paths:
-                if path not in listed:  # the image declares it, which was not known when pods were chosen
+                # The image declares this volume. 'ctl dev' did not know that when it chose to use pods.
+                if path not in listed:
                     fail(
                         f"{lost_data_note(name, path)}. Mount a named volume or a tmpfs there, or run the project "
                         "with '--run-on engine'"

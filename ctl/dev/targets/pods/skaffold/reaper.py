@@ -34,9 +34,9 @@ class _Descendants:
         return bool(self._find())
 
     def send_signal(self, number: int) -> None:
-        if number == signal.SIGKILL:  # a process may fork just before it is killed
+        if number == signal.SIGKILL:  # repeat the search, because a process may fork just before it is killed
             signal_every(self._find, number)
-        else:  # the programs that a hook starts in order to clean up may finish
+        else:  # search only once, so that any cleanup programs that the hook then starts can finish
             signal_found(self._find(), number, self._find)
 
     def _find(self) -> set[int]:
