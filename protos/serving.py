@@ -1,4 +1,4 @@
-"""The public name of :class:`knarr.rpc.serving.TLS`."""
+"""Re-exports :class:`knarr.rpc.serving.TLS` under its public import path, ``knarr.protos.serving.TLS``."""
 
 from knarr.rpc.serving import TLS
 

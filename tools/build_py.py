@@ -17,11 +17,12 @@ if sys.platform == "win32":  # otherwise pip would fail later, with an error abo
 
 
 class BuildPy(build_py):
-    """Builds the package ``knarr``. setuptools finds subpackages such as ``knarr.ctl`` by following their links."""
+    """Builds the package ``knarr``. Subpackages such as ``knarr.ctl`` are symlinks, which setuptools follows."""
 
     def run(self) -> None:
         for link in (ROOT / "knarr").iterdir():
-            if link.is_file() and (ROOT / link.name).is_dir():  # pip unpacks the links of a zip archive as files
+            # When pip unpacks a zip archive, it turns symlinks into regular files. Restore the symlinks.
+            if link.is_file() and (ROOT / link.name).is_dir():
                 link.unlink()
                 link.symlink_to(f"../{link.name}")
                 self.packages = find_namespace_packages(ROOT, include=["knarr*"])

@@ -27,7 +27,8 @@ def main() -> int:
     api_packages, objects = extracted[facts.OBJECTS]
 
     if release == KUBERNETES_MINOR:
-        # If only the overlays are of this release, the header says so, and a test requires the manual to say so too.
+        # If the checkout is an older release with newer files laid over it, the tables' headers name both releases. A
+        # test then requires the manual to mention this too.
         label = release if release == checkout.release else f"{release} over {checkout.release}"
         for name, (packages, rows) in extracted.items():
             _write(tables.TABLES / name, tables.format_table(rows, label, packages))

@@ -6,7 +6,7 @@ ACCEPTED = {
     # Kubernetes 1.37 has removed these fields, but objects that an earlier knarr stored may contain them.
     r"field \S+\.(NodeAllocatableResourceClaimStatus\.resources|Device\.nodeAllocatableResourceMappings): only",
     r"message \S+\.NodeAllocatableResourceMapping: only",
-    # A kubelet sends mount options only to a runtime that reports this feature.
+    # A kubelet sends mount options only to a runtime that reports support for them, which knarr's runtime does not.
     r"field runtime\.v1\.(Mount|RuntimeFeatures)\.mount_options: is missing",
     # The kubelet does not use these parts of what device drivers and plugins send.
     r"field \S+\.(Device\.share_id|Device\.topology|RegisterRequest\.options): is missing",
