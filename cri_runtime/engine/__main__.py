@@ -70,7 +70,7 @@ async def _serve(args: argparse.Namespace) -> None:
 def main() -> None:
     """Parse the flags and serve."""
     args = parser().parse_args()
-    gc.disable()  # until the imports are done, which create almost no garbage
+    gc.disable()  # the imports create almost no garbage, so collection stays off until they are done
     import knarr.network.aiohttp_without_cas  # noqa: F401 - a client is waiting, and the engine is only a server
 
     configure_logging("engine", args.log_format, args.log_level)

@@ -71,7 +71,11 @@ class Runtime:
 
     @property
     def started_at(self) -> int:
-        """The runtime's start time in Unix nanoseconds, or 0 if ``ctl down`` is stopping a runtime of knarr 0.1."""
+        """The runtime's start time in Unix nanoseconds.
+
+        It is 0 for a runtime of knarr 0.1, which does not report the time. ``ctl down`` may have to stop such a
+        runtime.
+        """
         return int(self.config.get("started_at", 0))
 
     async def status(self, cri_id: str) -> tuple[cri.ContainerStatus, Process]:
@@ -108,7 +112,10 @@ class Runtime:
         return warnings
 
     async def move_writable_layer(self, from_id: str, to_id: str) -> None:
-        """Give the writable layer of one CRI container to another, durably. Idempotent. Raises CallFailed."""
+        """Move the writable layer of one CRI container to another. Raises CallFailed.
+
+        The move survives a power failure, and it is safe to repeat the call.
+        """
         request = pods_pb2.MoveWritableLayerRequest(from_container_id=from_id, to_container_id=to_id)
         await self.pods.MoveWritableLayer(request)
 

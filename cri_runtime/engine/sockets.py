@@ -16,17 +16,17 @@ CERTIFICATES = "docker-pki"
 
 
 def listen(path: Path) -> socket.socket:
-    """Listen on a Unix socket that its owner and the group docker, if it exists, can use. Raises OSError.
+    """Listen on a Unix socket that its owner can use, and also the group ``docker`` if it exists. Raises OSError.
 
-    An ordinary user's socket admits its group only inside a private directory, where just the containers that mount
-    the socket can reach it.
+    If the engine runs as an ordinary user, the socket gets group permissions only if other users cannot enter its
+    directory. The group permissions then benefit only the containers that mount the socket.
     """
     path.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(path))
     path.chmod(0o600)  # no client can connect before listen()
     if not os.geteuid() or not path.parent.stat().st_mode & 0o011:
-        with suppress(KeyError, OSError):  # there is no such group, or not in this user namespace
+        with suppress(KeyError, OSError):  # the group does not exist, or is not mapped in this user namespace
             os.chown(path, -1, grp.getgrnam(GROUP).gr_gid)
         path.chmod(0o660)
     listener.listen(BACKLOG)

@@ -101,9 +101,10 @@ class Volume:
 
 
 class Volumes:
-    """All volumes in ``directory``. ``table`` holds the containers by ID.
+    """Manages the volumes in ``directory``. ``table`` maps container IDs to containers.
 
-    If ``background`` is given, the files of a removed volume are deleted in one of its tasks, so that no client waits.
+    If ``background`` is given, the files of a removed volume are deleted in a background task, so that the client does
+    not have to wait.
     """
 
     def __init__(

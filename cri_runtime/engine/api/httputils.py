@@ -111,7 +111,7 @@ async def body_of(request: web.Request, kind: type[T]) -> T:
 
 
 def stream_type_of(request: web.Request) -> str:
-    """Return the media type for a stream of JSON documents that the request's Accept header prefers."""
+    """Choose the media type for a stream of JSON documents, according to the request's Accept header."""
     qualities = {"application/json": 0.0}
     for entry in request.headers.get("Accept", "").replace(" ", "").split(","):
         name, _, quality = entry.partition(";q=")

@@ -32,7 +32,7 @@ routes = web.RouteTableDef()
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 CONTAINER_MARKER = Path("/.dockerenv")
-"""The file by which Testcontainers finds out that it runs in a container."""
+"""The file that Testcontainers checks to detect whether it is running inside a container."""
 
 
 @routes.get("/networks")
@@ -148,10 +148,11 @@ def _subnet_statuses(network: Network, networks: Networks) -> JsonObject:
 
 
 def _visible_pools(network: Network) -> list[JsonObject]:
-    """Return a network's subnets, without a gateway that would mislead Testcontainers for Rust.
+    """Return the subnets of a network as the API reports them, which in one case means without the gateway.
 
-    In a container, that library connects to published ports at the gateway of "bridge", or at localhost if there is no
-    gateway. No variable overrides this, and the gateway of a rootless engine is unreachable from outside.
+    The gateway of the network "bridge" is omitted if the engine is rootless and itself runs in a container. In a
+    container, Testcontainers for Rust connects to published ports at that gateway, and no setting overrides this. The
+    gateway of a rootless engine is unreachable for clients. If no gateway is reported, the library uses localhost.
     """
     hides_gateway = network.name == BRIDGE and CONTAINER_MARKER.exists() and host_access.is_forwarded()
     return [

@@ -62,13 +62,15 @@ SUPPORTED = {
 NO_ACTION = {
     "POST /containers/{name}/start": "detachKeys",  # the attach request also carries them
     "DELETE /containers/{name}/{alias}": "link force v",
-    # There are no intermediate images, digests are always listed, and an image has one platform and no verified signer.
+    # These parameters would change nothing: the engine has no intermediate images, it always lists digests, and each
+    # image has a single platform and no verified signer.
     "GET /images/json": "all digests manifests identity",
     "GET /images/{name}/json": "manifests",
     "DELETE /images/{name}": "noprune",  # parent images are never removed
     "POST /build": "rm forcerm",  # no intermediate containers remain
     "GET /networks/{name}": "verbose",  # it lists the services of a swarm
-    # A client that asks for a stream must also accept one report, which dockerd sends if it has authorization plugins.
+    # The engine always responds with a single report. Clients that ask for a stream must accept that, because dockerd
+    # does the same when it has authorization plugins.
     **{f"POST /{kind}/prune": "stream" for kind in ("containers", "images", "networks", "volumes", "build")},
 }
 """Query parameters that are accepted without a warning, because the engine already behaves as they request."""

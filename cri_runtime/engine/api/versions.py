@@ -1,6 +1,7 @@
-"""Adapts responses to version 1.52 of Docker's API and later ones. This module is pure (it does no I/O).
+"""Converts responses to the format of Docker API 1.52 and later. This module is pure (it does no I/O).
 
-The engine builds its responses in the format of 1.51. Docker 29 has removed deprecated fields, and added a few others.
+The engine builds its responses in the format of API 1.51. API 1.52, which came with Docker 29, removed deprecated
+fields and added a few new ones.
 """
 
 from collections.abc import Mapping, Sequence
@@ -10,18 +11,18 @@ from knarr.cri_runtime.engine.model.response_types import JsonObject
 
 DOCKER_29 = (1, 52)
 NETWORK_SETTINGS = ("SandboxID", "SandboxKey", "Ports", "Networks")
-"""The fields that remain in a container's NetworkSettings."""
+"""The fields of a container's NetworkSettings that still exist in API 1.52."""
 USAGE_FIELDS = {
     "Images": "ImageUsage",
     "Containers": "ContainerUsage",
     "Volumes": "VolumeUsage",
     "BuildCache": "BuildCacheUsage",
 }
-"""The lists in the response of ``GET /system/df`` before API version 1.52, and the summaries that replace them."""
+"""Maps each list in the old response of ``GET /system/df`` to the summary field that replaces it in API 1.52."""
 
 
 def container(document: Mapping[str, Any]) -> JsonObject:
-    """Convert the response of ``docker container inspect``."""
+    """Convert the response of ``docker container inspect`` to the format of API 1.52."""
     config = _without_empty(document["Config"], ("OnBuild",))
     config.pop("MacAddress", None)
     network = {name: document["NetworkSettings"][name] for name in NETWORK_SETTINGS}
@@ -29,19 +30,22 @@ def container(document: Mapping[str, Any]) -> JsonObject:
 
 
 def image(document: Mapping[str, Any]) -> JsonObject:
-    """Convert the response of ``docker image inspect``."""
+    """Convert the response of ``docker image inspect`` to the format of API 1.52."""
     optional = ("Cmd", "Entrypoint", "Env", "Labels", "OnBuild", "User", "Volumes", "WorkingDir")
     fields = _without_empty(document, ("Parent", "Comment", "DockerVersion", "Author"))
     return {**fields, "Config": _without_empty(document["Config"], optional)}
 
 
 def event(document: Mapping[str, object]) -> JsonObject:
-    """Convert an event."""
+    """Convert an event to the format of API 1.52."""
     return {name: value for name, value in document.items() if name not in ("status", "id", "from")}
 
 
 def disk_usage(former: Mapping[str, Any], is_verbose: bool) -> JsonObject:
-    """Summarize each list in a response of ``GET /system/df``. A verbose summary includes the list."""
+    """Convert the response of ``GET /system/df`` to the format of API 1.52, where a summary replaces each list.
+
+    If ``is_verbose`` is true, each summary also includes the original list.
+    """
     usage: JsonObject = {}
     for kind, name in USAGE_FIELDS.items():
         if (items := former[kind]) is None:

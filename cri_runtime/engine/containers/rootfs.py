@@ -14,9 +14,9 @@ _DIRECTORY = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 
 @asynccontextmanager
 async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | None]:
-    """Yield a file descriptor for a running container's root directory, or None if /proc does not show it.
+    """Yield a file descriptor for a running container's root directory. Raises CallFailed.
 
-    Raises CallFailed.
+    Yield None if the directory cannot be opened through /proc/PID/root.
     """
     with ExitStack() as stack:
         root = None

@@ -18,7 +18,8 @@ from knarr.protos.cri import runtime_pb2 as cri
 class VolumeSharing:
     """Coordinates the user ID mappings of rootless containers that share volumes.
 
-    On a node without subordinate IDs, the methods act only on volumes whose files must still get their real owners.
+    On a node without subordinate IDs, this class normally does nothing. The exception is a node that runs as root and
+    has a volume with emulated file owners, which the runtime must convert to real owners.
     """
 
     def __init__(self, volumes: Volumes, table: Mapping[str, Container]) -> None:
@@ -61,6 +62,9 @@ class VolumeSharing:
 
 
 def _has_emulated_owners(container: Container) -> bool:
-    """Return whether a container of root's node mounts a volume that was written while the node had no namespaces."""
+    """Return whether the node runs as root, and the container mounts a volume whose file owners are emulated.
+
+    Such a volume was written while the node was running without namespaces.
+    """
     volumes = (mount.source for mount in container.mounts if mount.kind == "volume")
     return not PRIVILEGES.is_confined and any(map(owner_records.is_volume, volumes))

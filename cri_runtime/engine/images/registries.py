@@ -152,7 +152,7 @@ async def _pull_one(
             continue
         if heading:
             yield heading.pop()
-        if progress.status == "exists" and progress.id in statuses:  # another pull has just downloaded it
+        if progress.status == "exists" and progress.id in statuses:  # another pull has just downloaded the layer
             continue
         if progress.id and progress.status in _PULLING:
             if progress.status != "exists":

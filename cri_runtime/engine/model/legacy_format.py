@@ -1,6 +1,7 @@
 """Migrates containers from the legacy container format, which ``ctl container`` used before the engine existed.
 
-In that format the annotation holds the command-line flags, and the directory has a small file for each later change.
+In that format, an annotation holds the command-line flags with which the container was created. Each later change to
+the container is stored as a small file in the container's directory.
 """
 
 import json

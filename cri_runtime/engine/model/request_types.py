@@ -20,7 +20,7 @@ class NetworkingConfig(TypedDict):
 
 
 class RequestedHostConfig(HostConfig):
-    """A HostConfig with the field that the engine checks, but does not store."""
+    """The HostConfig of a request. It has the additional field Umask, which the engine validates but does not store."""
 
     Umask: int | None
 

@@ -28,7 +28,10 @@ MEMORY_MIN = 6 << 20
 SHM_BYTES = 64 << 20
 CPU_TIME_MIN_US, CPU_PERIOD_MAX_US = 1000, 1_000_000
 LOG_SIZE, LOG_FILES = "20m", "5"
-"""The default log file size and count, of Docker's ``local`` driver. By default, ``json-file`` keeps everything."""
+"""The default size limit of a log file, and the default number of log files.
+
+These are the defaults of Docker's ``local`` log driver. Docker's ``json-file`` driver has no limits by default.
+"""
 LOG_DRIVERS = ("json-file", "local", "none")
 _LOCAL_OPTIONS = ("max-size", "max-file", "compress", "mode", "max-buffer-size")
 DRIVER_OPTIONS = {

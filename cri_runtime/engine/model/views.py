@@ -173,7 +173,7 @@ def to_list_entry(container: Container, network: NetworkSettings) -> ListEntry:
 
 
 def health_summary(container: Container) -> JsonObject:
-    """Return the field Health of a container's ``docker ps`` entry."""
+    """Return the ``Health`` field of a container's entry in ``docker ps``."""
     health = container.state.health
     return {"Status": health["Status"] if health else "none", "FailingStreak": health["FailingStreak"] if health else 0}
 

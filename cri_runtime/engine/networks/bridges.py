@@ -26,7 +26,7 @@ from knarr.linux import forwarding, locks, resolver
 
 
 class Bridge(Protocol):
-    """The operations on a user-defined network. :class:`BridgeNetwork` describes them."""
+    """The interface of a user-defined network. See :class:`BridgeNetwork` for the details of each method."""
 
     async def join(
         self, owner: str, netns: Path, requested: Sequence[Address], interface: str, *, lineage: str
@@ -61,7 +61,10 @@ class Bridges:
         self._watcher: asyncio.Task[None] | None = None
 
     def check(self, endpoint: Endpoint) -> None:
-        """Raise Unsupported if this node cannot apply an endpoint's settings. A bridge can apply all of them."""
+        """Raise Unsupported if this node cannot apply an endpoint's settings.
+
+        This implementation does nothing, because Linux bridges support all settings.
+        """
 
     def lock(self) -> AbstractAsyncContextManager[None]:
         """Return the lock to hold while choosing a network's subnet and setting the network up."""
@@ -80,10 +83,10 @@ class Bridges:
         return not network.is_predefined and any((self._directory / network.bridge).glob(f"{POOLS[0]}/*"))
 
     def place(self, network: Network, others: Iterable[Network], outside: Iterable[Prefix]) -> None:
-        """Check a network's explicit subnets for conflicts, and allocate its automatic subnets.
+        """Check the subnets that the user has specified for conflicts, and allocate the network's other subnets.
 
-        ``outside`` lists the networks that the host routes outside of a rootless cluster's network namespace.
-        The bridge must not exist yet, and the caller must hold :meth:`lock`. Raises EngineError.
+        ``outside`` lists the host's routes, which are not visible in a rootless cluster's network namespace. The bridge
+        must not exist yet, and the caller must hold :meth:`lock`. Raises EngineError.
         """
         others = [other for other in others if other is not network]
         if _exists(network.bridge) or any(other.bridge == network.bridge for other in others):

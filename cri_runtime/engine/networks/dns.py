@@ -175,7 +175,7 @@ def serving(
     sockets: tuple[socket.socket, socket.socket],
     admits: server.AdmitFunc | None = None,
 ) -> AbstractAsyncContextManager[None]:
-    """Answer one container's queries on a TCP and a UDP socket for the duration of the block."""
+    """Return a context manager that serves one container's DNS queries on a TCP socket and a UDP socket."""
     return server.serving(_Resolver(upstream, view), *sockets, admits)
 
 

@@ -1,7 +1,8 @@
-"""Networks and published ports on a node without namespaces, whose containers listen on the host's loopback interface.
+"""Implements Docker networks and published ports on a node without namespaces.
 
-``cri_runtime/ptrace_isolation/addresses.py`` explains how their addresses are encoded. Each class here replaces the
-steps of its base class that need devices or nftables.
+On such a node, containers listen on the host's loopback interface. ``cri_runtime/ptrace_isolation/addresses.py``
+explains how a container's address is mapped to a loopback address. Each class in this module overrides the methods of
+its base class that need network devices or nftables.
 """
 
 import random
@@ -36,13 +37,13 @@ _CAP_NET_BIND_SERVICE = 10
 
 
 def _refuse(features: Mapping[str, object]) -> None:
-    """Raise Unsupported for the first feature whose value is true."""
+    """Raise Unsupported if any of ``features`` is in use. Each key describes a feature that requires namespaces."""
     if feature := next(filter(features.get, features), None):
         raise Unsupported(NEEDS_NAMESPACES.format(feature))
 
 
 class LoopbackBridges(Bridges):
-    """Keeps a :class:`LoopbackNetwork` in place of each bridge."""
+    """Manages user-defined networks with a :class:`LoopbackNetwork` for each, instead of a Linux bridge."""
 
     def __init__(self, state: Path, cluster: list[str], tasks: TaskSet) -> None:
         super().__init__(state, cluster, tasks)
@@ -60,7 +61,7 @@ class LoopbackBridges(Bridges):
         _refuse(features)
 
     def lock(self) -> nullcontext[None]:
-        """Lock nothing, because the subnets of different engines may overlap."""
+        """Return a lock that does nothing. No lock is needed, because the subnets of different engines may overlap."""
         return nullcontext()
 
     def has_bridge(self, network: Network) -> bool:
@@ -92,13 +93,17 @@ class LoopbackBridges(Bridges):
 
 
 class LoopbackMember(Member):
-    """A container in a network without devices and routes. Its tracer reads its addresses from the network's files."""
+    """A container's network connections on a node without namespaces, where it has no devices or routes.
+
+    The process that traces the container's system calls reads the container's addresses from the network's files.
+    """
 
     @property
     def host_address(self) -> str:
-        """The host's address for a container on the host's network, or an empty string for other containers.
+        """The address at which the container reaches the host, or "" if that is the pod network's gateway.
 
-        That address is localhost, because no device of the host has the gateway's address.
+        A container that uses the host's network gets localhost, because the gateway's address is not assigned to any of
+        the host's devices.
         """
         return LOCALHOST if HOST in self.container.endpoints else ""
 
@@ -107,21 +112,22 @@ class LoopbackMember(Member):
         return f"{self._runtime.config['state']}/{addresses.TABLE}"
 
     def hop_to(self, port: int) -> Hop:
-        """Return how the engine can connect to one of the container's ports. Raises OSError."""
+        """Return the route by which the engine connects to one of the container's ports. Raises OSError."""
         if not (self.netns and self.gateway):
             raise ConnectionRefusedError
         server = addresses.endpoint(addresses.read_site(self.netns), port)
         return Hop(_VouchingSide(self._table, server), server)
 
     async def serve_names(self, netns: Path, view: Callable[[], dns.View]) -> None:
-        """Start the embedded DNS server, and tell the tracer about it. Raises OSError."""
+        """Start the container's embedded DNS server, and tell the container's tracer to use it. Raises OSError."""
         router = Router(str(netns), self._table)
         (netns / addresses.HAS_DNS).touch()
         server = addresses.endpoint(router.site, PORT, addresses.DNS)
         _, datagrams = sockets = bind_sockets(*server)
         accounts.require_password(datagrams, router.password)
         stack = AsyncExitStack()
-        # The address of the cluster's DNS server could belong to a cluster that runs this node.
+        # Do not forward queries to the cluster's DNS server. If this node runs inside another cluster, that address
+        # could reach the outer cluster's server.
         serving = dns.serving(
             partial(_RoutedUpstream, router),
             lambda: replace(view(), cluster_dns="", localhost_dns=""),
@@ -135,7 +141,7 @@ class LoopbackMember(Member):
         """Do nothing, because the container has no packet filter."""
 
     async def publish(self, ports: Sequence[Port]) -> None:
-        """Do nothing, because :class:`RelayedPorts` carries all traffic."""
+        """Do nothing, because :class:`RelayedPorts` relays all traffic to published ports."""
 
     async def _delete_device(self, owner: str) -> None:
         pass
@@ -145,7 +151,11 @@ class LoopbackMember(Member):
 
 
 class _RoutedUpstream(dns.ContainerUpstream):
-    """Reaches the DNS servers from ``--dns`` as the container would, so that other containers can be such servers."""
+    """A DNS client for the servers that were specified with ``--dns``.
+
+    It translates their addresses in the same way as the container's own connections, so a server may be another
+    container.
+    """
 
     def __init__(self, router: Router, servers: Sequence[str]) -> None:
         super().__init__(servers)
@@ -160,7 +170,10 @@ class _RoutedUpstream(dns.ContainerUpstream):
         return on_host or (server, PORT)
 
     def open_socket(self, family: int, kind: int) -> socket.socket:
-        """Return a socket for querying the DNS server that was last passed to :meth:`locate`."""
+        """Open a socket for the DNS server that :meth:`locate` has just looked up.
+
+        If that server is a container, UDP queries carry the node's password, without which the container drops them.
+        """
         sock = super().open_socket(family, kind)
         if self._is_container and kind == socket.SOCK_DGRAM:
             sock.setsockopt(socket.IPPROTO_IP, accounts.IP_OPTIONS, self._router.password)
@@ -169,7 +182,7 @@ class _RoutedUpstream(dns.ContainerUpstream):
 
 @dataclass(frozen=True)
 class _VouchingSide(Side):
-    """Opens sockets for a relay, and identifies their traffic so that the container at ``server`` accepts it."""
+    """Opens a relay's sockets to the container at ``server``, and authenticates them so that it accepts the traffic."""
 
     table: str
     server: addresses.Endpoint
@@ -180,7 +193,8 @@ class _VouchingSide(Side):
             if not accounts.may_reach(self.server, sock.type):
                 raise ConnectionRefusedError
             if protocol == socket.IPPROTO_TCP:
-                # A closed connection blocks its source for a minute, so a single address would run out of ports.
+                # Use a random source address. A closed connection keeps its source port in TIME_WAIT for a minute, so a
+                # single address would run out of ports.
                 sock.bind((f"127.0.255.{random.randrange(1, 255)}", 0))
                 vouch(self.table, sock.getsockname(), self.server)
             else:
@@ -190,7 +204,7 @@ class _VouchingSide(Side):
 
 
 class RelayedPorts(ports.Reservations):
-    """Publishes every port with a relay."""
+    """Publishes ports by relaying all their traffic through the engine, instead of using NAT in the kernel."""
 
     def lowest_port(self) -> int:
         """Return the lowest port that this process may bind."""
@@ -208,7 +222,7 @@ class RelayedPorts(ports.Reservations):
 
     def _reserve(self, owner: str, port: Port) -> tuple[Port, ExitStack]:
         _refuse({"an SCTP port": port.protocol == "sctp"})
-        if not port.container_port:  # with namespaces, the runtime refuses it
+        if not port.container_port:  # on a node with namespaces, the runtime makes this check
             raise BadRequest("a container's port 0 cannot be published: use a port from 1 to 65535")
         return super()._reserve(owner, port)
 

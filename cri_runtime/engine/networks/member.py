@@ -100,7 +100,7 @@ class Member:
         return ""
 
     def hop_to(self, port: int) -> Hop:
-        """Return how the engine can connect to one of the container's ports. Raises OSError."""
+        """Return the route by which the engine connects to one of the container's ports. Raises OSError."""
         if not self.gateway:
             raise ConnectionRefusedError
         return Hop(_HERE, (self.ips(self.gateway)[0], port))
@@ -112,7 +112,7 @@ class Member:
         self.dns = await dns.start(netns, view)
 
     async def add_iptables_rules(self, netns: Path) -> None:
-        """Add Docker's rules for the embedded DNS server, if the container can read them."""
+        """Add Docker's iptables rules for the embedded DNS server, if the container has the NET_ADMIN capability."""
         from knarr.cri_runtime.engine.networks import iptables
 
         if iptables.can_read_rules(self.container):

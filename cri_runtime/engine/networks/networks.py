@@ -275,7 +275,7 @@ class Networks:
             container.save_state()
 
     def _hop_to(self, container_id: str, port: int) -> Hop:
-        """Return how the engine can connect to a container's port. Raises OSError."""
+        """Return the route by which the engine connects to a container's port. Raises OSError."""
         if not (member := self._members.get(container_id)):
             raise ConnectionRefusedError
         return member.hop_to(port)
@@ -402,10 +402,10 @@ class Networks:
 
 
 def _implementation() -> tuple[type[Bridges], type[Member], type[ports.Reservations]]:
-    """Return the classes that connect containers under this node's isolation."""
+    """Return the networking classes for this node, which depend on whether it uses namespaces or ptrace."""
     if not PRIVILEGES.uses_ptrace:
         return Bridges, Member, ports.Reservations
-    from knarr.cri_runtime.engine.networks import loopback  # it loads the DNS server
+    from knarr.cri_runtime.engine.networks import loopback  # imported late, because it imports the DNS server
 
     return loopback.LoopbackBridges, loopback.LoopbackMember, loopback.RelayedPorts
 

@@ -140,9 +140,9 @@ async def wait_until_forwarded(container: Container, state_dir: Path) -> None:
 
 
 class Reservations:
-    """Reserves the host ports that containers publish, by holding sockets open on them.
+    """Reserves the host ports that containers publish, by keeping a socket bound to each port.
 
-    ``hop_to`` returns how to connect to a port of the container with the given ID, or raises OSError.
+    ``hop_to(container_id, port)`` must return the route to a container's port, or raise OSError.
     """
 
     def __init__(self, hop_to: Callable[[str, int], Hop]) -> None:
@@ -156,9 +156,9 @@ class Reservations:
         return any(self._held.values())
 
     def lowest_port(self) -> int:
-        """Return the lowest host port that can be published as requested. Raises OSError.
+        """Return the lowest host port that can be published under its own number. Raises OSError.
 
-        Lower ports need root, so 20000 is added to them. For example, port 80 is published as 20080.
+        A rootless engine cannot bind lower ports, so it adds 20000 to them. For example, port 80 is published as 20080.
         """
         return host_access.lowest_host_port()
 
@@ -213,7 +213,7 @@ class Reservations:
             sockets.close()
 
     def _forwarded(self) -> Iterable[HostPort]:
-        """Return the ports that the kernel translates for any node of this host."""
+        """Return the host ports that nftables already forwards to a container, for all nodes on this host."""
         self._kernel = self._kernel or Netlink(NETLINK_NETFILTER)
         return hostports.list_host_ports(self._kernel)
 
@@ -237,7 +237,10 @@ class Reservations:
             return port, sockets.pop_all()
 
     def _relay(self, owner: str, port: Port, sockets: ExitStack, address: str = IPV6_LOOPBACK) -> int:
-        """Relay a port of ``address`` until ``sockets`` closes, and return its number. Raises OSError."""
+        """Relay a host port on ``address`` to the container, and return the host port's number. Raises OSError.
+
+        The relay runs until ``sockets`` is closed.
+        """
         relay = Relay(
             Side(),
             to_host_port(port).protocol,

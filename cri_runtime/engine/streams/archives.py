@@ -32,9 +32,10 @@ _KERNEL_DIRECTORIES = (("dev",), ("proc",), ("sys",))
 
 
 def pack_path(root: int, path: str, name: str, swap: IdSwap = NO_SWAP) -> Generator[bytes, None, None]:
-    """Yield a tar archive of ``path``. A final link is followed only if ``path`` ends in a slash. Raises OSError.
+    """Yield a tar archive of ``path``. Raises OSError.
 
-    ``name`` is the name of the top entry. If it is empty, only the directory's contents are archived.
+    If ``path`` is a symbolic link, the link is followed only if ``path`` ends in a slash. ``name`` is the name of the
+    archive's top-level entry. If ``name`` is empty, only the directory's contents are archived.
     """
     with Held(openat2(root, path, O_PATH | os.O_NOFOLLOW)) as top:
         is_root = os.path.sameopenfile(root, top)
@@ -71,7 +72,8 @@ def unpack_archive(
         rel = (*split(directory), *names_of(entry.name))
         depths = range(len(rel) if entry.type == SYMLINK else len(rel) + 1)
         written.update("/" + "/".join(rel[:depth]) for depth in depths)
-        if PRIVILEGES.has_one_id and len(rel) > len(split(directory)):  # the entry "." does not change the directory
+        # Skip the archive's entry ".", because it must not change the owner of the destination directory.
+        if PRIVILEGES.has_one_id and len(rel) > len(split(directory)):
             requested[rel] = (owner, entry.mode & ~_SET_IDS) if owner else ((entry.uid, entry.gid), entry.mode)
         return entry
 
@@ -84,9 +86,9 @@ def unpack_archive(
 
 
 def _record(root: int, requested: dict[Rel, tuple[Owner, int]]) -> None:
-    """Store the emulated owners of unpacked files, except in bind mounts of the user's own files.
+    """Store the emulated owners of unpacked files. Files in bind mounts from the host are skipped.
 
-    ``requested`` has the owner and the mode of each file.
+    ``requested`` maps the path of each file to the owner and the mode that it should have.
     """
     root_mount = procfs.mount_id(root)
     for rel, (owner, mode) in requested.items():
@@ -97,7 +99,8 @@ def _record(root: int, requested: dict[Rel, tuple[Owner, int]]) -> None:
         ):
             is_in_volume = owner_records.is_volume(fd_path(parent)) and procfs.mount_id(parent) == procfs.mount_id(fd)
             if is_in_volume or procfs.mount_id(fd) == root_mount:
-                if stat.S_ISREG(os.fstat(fd).st_mode) and mode & _SET_IDS:  # changing the owner has cleared these bits
+                # Restore the setuid and setgid bits, which were cleared when the file's owner was changed.
+                if stat.S_ISREG(os.fstat(fd).st_mode) and mode & _SET_IDS:
                     Path(fd_path(fd)).chmod(mode)
                 owner_records.record_owner(rel[-1], owner, parent)
 

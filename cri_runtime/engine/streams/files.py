@@ -62,9 +62,9 @@ class Files:
     ) -> AsyncIterator[int]:
         """Yield a file descriptor for the container's root directory, with its volumes mounted.
 
-        The caller may use only ``path``, and what is below it if ``has_contents``. If ``durable`` is true, the caller
-        may add files, and those of a stopped container are synced to disk afterwards. A stopped container cannot be
-        started or removed while its root is open.
+        The caller may access only ``path``. If ``has_contents`` is true, it may also access everything below ``path``.
+        If ``durable`` is true, the caller may add files, and a stopped container's new files are synced to disk
+        afterwards. A stopped container cannot be started or removed while its root is open.
         """
         async with AsyncExitStack() as stack:
             self._volumes.announce(container, "mount")
@@ -103,7 +103,8 @@ class Files:
             if mount.kind != "tmpfs" and source.exists():
                 binds.append((str(source), mount.target, mount.readonly))
         is_readonly = container.host["ReadonlyRootfs"]
-        if is_writing and not ISOLATION.shows_running_root:  # the tree cannot tell, because it is a copy
+        # With ptrace, the caller writes to a copy of the files. Read-only mounts must therefore be checked here.
+        if is_writing and not ISOLATION.shows_running_root:
             _require_writable(path, is_readonly, binds)
         writable = is_writing and not (is_readonly and ISOLATION.shows_running_root)
         return await _open_tree(stack, ISOLATION.open_root(layout, binds, path, has_contents, writable))

@@ -103,7 +103,7 @@ def parse_io(text: str) -> dict[str, list[BlkioEntry]]:
 def _networks(pid: int) -> dict[str, NetworkStats]:
     try:
         if procfs.namespace(pid, "net") == procfs.namespace("self", "net"):
-            return {}  # without a network namespace, the counters are those of the host
+            return {}  # the container shares this network namespace, so the counters would be the host's
         devices = procfs.network_devices(pid)
     except OSError:
         return {}
