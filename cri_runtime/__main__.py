@@ -11,7 +11,8 @@ if __name__ == "__main__":  # the imports below need Linux
     from knarr.installation.portable import exit_unless_linux
 
     exit_unless_linux("the container runtime")
-    gc.disable()  # until main() has frozen the imported modules, which create almost no garbage
+    # The imports create almost no garbage, so collection stays off until main() has called gc.freeze().
+    gc.disable()
 
 from knarr.cri_runtime import TEARDOWN_REQUEST
 from knarr.cri_runtime.daemon import Config, check_platform, serve

@@ -51,7 +51,10 @@ _LAYER_VERSION = 4
 Raise it whenever the builder starts to select different files, or to write different layers for the same files.
 """
 _RECORDED_OWNERS = {"recording of owners": "2"}
-"""An input of RUN on a node with a single ID. The layers that knarr 0.8 and earlier have cached may lack owners."""
+"""An extra part of the cache key of a RUN step, on a node with a single user ID.
+
+It prevents the reuse of layers that knarr 0.8 or earlier has cached, because they may lack their file owners.
+"""
 _FILE_DIGESTS_MAX = 2000
 
 T = TypeVar("T")
@@ -457,7 +460,10 @@ def _format_command(action: RunCommand) -> str:
 
 
 def _note_on(last: Sequence[str]) -> str:
-    """Return a line to append to a failed command's error if its ``last`` output reveals the cause, or else ""."""
+    """Return a note to append to the error of a failed command, or "" if there is nothing to add.
+
+    There is a note if the ``last`` lines of output show that the command failed for lack of subordinate IDs.
+    """
     return f"\nnote: {single_id.EXPLANATION}." if PRIVILEGES.has_one_id and single_id.has_id_failure(last) else ""
 
 

@@ -40,7 +40,7 @@ class Usage:
 
 @dataclass(frozen=True)
 class Hierarchy:
-    """A cgroup file system of the host, and the names of its files that an emulated cgroup replaces."""
+    """One of the host's cgroup hierarchies, and the names of the files in it that the emulation replaces."""
 
     filesystem: str
     controllers: str
@@ -62,9 +62,9 @@ class Join:
     oom_file: str
     """The file that contains the ``oom_kill`` counter, or "" if the host has no such file."""
     limit_directory: str = ""
-    """The directory with the files that show the limits of an emulated cgroup, or "" for a real cgroup."""
+    """The host directory with the files from which a container reads its emulated limits, or "" for a real cgroup."""
     hierarchies: tuple[Hierarchy, ...] = ()
-    """Where the container finds the files of ``limit_directory``."""
+    """The cgroup hierarchies in which the container sees the files of ``limit_directory``."""
 
 
 class Cgroups(Protocol):

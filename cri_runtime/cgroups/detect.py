@@ -21,7 +21,10 @@ _emulated_top = TOP
 
 
 def emulate_in(state: Path) -> None:
-    """Tell a process the runtime's state directory. A node without namespaces keeps its emulated cgroups there."""
+    """Set where this process finds the emulated cgroups of a node without namespaces.
+
+    They are in a subdirectory of ``state``, which is the runtime's state directory.
+    """
     global _emulated_top
     _emulated_top = state / "cgroups"
 

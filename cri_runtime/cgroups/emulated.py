@@ -1,7 +1,7 @@
-"""Emulates cgroups for a user who has none: measures processes in /proc, and polls their memory usage.
+"""Emulates cgroups for a user who cannot create them, by polling the memory usage of processes in /proc.
 
-Each cgroup is a plain directory, with the files from which its container reads its limits (``limit_files.py``). CPU,
-process and device limits have no effect. Source: proc(5).
+Each emulated cgroup is a plain directory. It contains the files from which the container reads its limits (see
+``limit_files.py``). Limits on CPU, processes and devices are not enforced. Source: proc(5).
 """
 
 import asyncio
@@ -115,14 +115,15 @@ class EmulatedCgroups:
         return oom.next_check_s(now - watch.started_at, growth, used, limit)
 
     def _kill_excess(self, members: dict[int, Path], limit: int) -> None:
-        """Kill the processes that the kernel would choose, until the others fit into the limit.
+        """Kill processes in the order of the kernel's OOM killer, until the remaining ones fit within ``limit``.
 
-        If ``memory.oom.group`` is set, a victim's whole container is killed.
+        If a chosen process's cgroup has ``memory.oom.group`` set, all processes of that container are killed.
         """
         threads = _live_threads(members)
         victims = oom.rank_victims(filter(None, map(_candidate, threads, threads.values())), limit)
-        # Measure again, because a process that exited during the first measurement left its share of the pages to the
-        # others, who were read later. All decisions use this one result, since a victim may free memory at any moment.
+        # Measure again, because the first measurement can be too high: if a process exited during it, the pages that it
+        # shared were also counted for the processes that were read later. The loop below uses only this second
+        # measurement, because a process may free memory at any moment.
         surviving = _bytes_by_process(list(members))
         chosen: dict[Path, list[int]] = {}
         for victim in victims:
@@ -152,7 +153,8 @@ class EmulatedCgroups:
 
     def create(self, path: str, limits: Limits) -> Join:
         self._dir(path).mkdir(parents=True, exist_ok=True)
-        self._dir(path).chmod(0o755)  # for every user of the container, whatever the umask is
+        # Every user in the container must be able to read the directory, whatever the umask is.
+        self._dir(path).chmod(0o755)
         self._seen_at = 0.0
         self.apply(path, limits)
         return self.join(path)
@@ -161,7 +163,7 @@ class EmulatedCgroups:
         directory = self._dir(path)
         if OOM_GROUP in limits.unified:
             (directory / OOM_GROUP).write_text(limits.unified[OOM_GROUP])
-        # A zero keeps the earlier value, and a negative number removes the limit.
+        # In ``limits``, zero means that the current limit is kept, and a negative number removes the limit.
         limit = max(limits.memory_bytes or read_int(directory / "memory.max") or 0, 0)
         quota_us = limits.cpu_quota_us or read_int(directory / "cpu.cfs_quota_us") or -1
         period_us = limits.cpu_period_us or read_int(directory / "cpu.cfs_period_us") or CPU_PERIOD_US
@@ -239,7 +241,10 @@ class EmulatedCgroups:
 
 
 def _write_files(directory: Path, contents: dict[str, str]) -> None:
-    """Overwrite files in place, because a container has mounted them. A reader never sees an empty file."""
+    """Overwrite files in such a way that a reader never sees an empty file.
+
+    The files are changed in place instead of being replaced, because they are bind-mounted into a container.
+    """
     for name, text in contents.items():
         data = f"{text}\n".encode()
         with Held(os.open(directory / name, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC)) as fd:
@@ -254,12 +259,13 @@ def _used_bytes(pids: list[int]) -> int:
 
 
 def _total(bytes_by_process: dict[int, int]) -> int:
-    # gVisor does not show which pages are shared, so a sum could kill a container below its limit.
+    # gVisor does not show which pages are shared. A sum would count those pages several times, and could get a
+    # container killed while it is below its limit. On gVisor, only the largest process is therefore counted.
     return max(bytes_by_process.values(), default=0) if compat.IS_GVISOR else sum(bytes_by_process.values())
 
 
 def _bytes_by_process(pids: list[int]) -> dict[int, int]:
-    """Return each process's share of the memory that the processes use."""
+    """Return the memory usage of each process, with shared pages divided among the processes that share them."""
     if compat.IS_GVISOR:
         return {pid: _anonymous_bytes(pid) for pid in pids}
     # Between vfork(2) and exec, a child has its parent's address space, and each of them reports all of it.
@@ -272,17 +278,17 @@ def _bytes_by_process(pids: list[int]) -> dict[int, int]:
 
 
 def _anonymous_bytes(pid: int) -> int:
-    with suppress(OSError):  # it has exited
+    with suppress(OSError):  # the process has exited
         lines = procfs.read(pid, "smaps").split("\n")
         return sum(int(line.split()[1]) << 10 for line in lines if line.startswith("Anonymous:"))
     return 0
 
 
 def _live_threads(pids: Iterable[int]) -> dict[int, int]:
-    """Map each process that still exists to the thread under which /proc shows its memory."""
+    """Map each pid to the thread ID under which /proc shows the process's memory. Exited processes are omitted."""
     threads = {}
     for pid in pids:
-        with suppress(OSError):  # it has exited
+        with suppress(OSError):  # the process has exited
             threads[pid] = procfs.live_thread(pid)
     return threads
 

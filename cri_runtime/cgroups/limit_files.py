@@ -1,7 +1,9 @@
-"""The files from which a container reads its limits on a node without cgroups, in the formats of cgroup v1 and v2.
+"""Generates the cgroup v1 and v2 files from which a container reads its limits, on a node without real cgroups.
 
-Java, Node.js and Go learn the cgroup version from /proc/self/cgroup, which no mount can replace. A container therefore
-gets the files of the host's version. Source: the kernel's Documentation/admin-guide/cgroup-v{1,2}.
+Java, Node.js and Go detect the cgroup version from /proc/self/cgroup, and that file cannot be replaced by a mount. A
+container must therefore get files in the format of the host's cgroup version. Source: the kernel's
+Documentation/admin-guide/cgroup-v{1,2}.
+
 This module is pure (it does no I/O).
 """
 
@@ -10,7 +12,7 @@ from collections.abc import Collection
 from knarr.cri_runtime.cgroups.base import Hierarchy
 
 UNLIMITED_V1 = 0x7FFFFFFFFFFFF000
-"""The memory limit that cgroup v1 reports if there is none."""
+"""The value that cgroup v1 reports as the memory limit when no limit is set."""
 _V1_NAMES = {
     "memory": (
         "memory.limit_in_bytes",
@@ -21,14 +23,18 @@ _V1_NAMES = {
         "memory.stat",
     ),
     "cpu": ("cpu.cfs_quota_us", "cpu.cfs_period_us"),
-    "cpuacct": (),  # Java ignores all limits unless these two controllers are mounted too
+    # Java ignores all limits unless cpuacct and cpuset are also mounted.
+    "cpuacct": (),
     "cpuset": (),
 }
 _V2_NAMES = ("memory.max", "memory.high", "memory.current", "memory.stat", "cpu.max", "cgroup.controllers")
 
 
 def hierarchies(controller_lists: Collection[str]) -> tuple[Hierarchy, ...]:
-    """Return what a container's /sys/fs/cgroup shows. ``controller_lists`` is the second column of /proc/PID/cgroup."""
+    """Return the cgroup hierarchies to show in a container's /sys/fs/cgroup.
+
+    ``controller_lists`` contains the second field of each line of /proc/PID/cgroup.
+    """
     if not any("memory" in controllers.split(",") for controllers in controller_lists):
         return (Hierarchy("cgroup2", "", _V2_NAMES),)
     found = []
@@ -39,10 +45,10 @@ def hierarchies(controller_lists: Collection[str]) -> tuple[Hierarchy, ...]:
 
 
 def memory_files(limit_bytes: int | None) -> dict[str, str]:
-    """Return the content of each file that shows the memory limit, where None means that there is no limit."""
+    """Return the contents of the memory limit files, by file name. A ``limit_bytes`` of None means no limit."""
     return {
         "memory.max": str(limit_bytes or "max"),
-        "memory.high": "max",  # Node.js ignores the limit if it cannot read the soft limit
+        "memory.high": "max",  # this is the soft limit; if Node.js cannot read it, it also ignores memory.max
         "memory.limit_in_bytes": str(limit_bytes or UNLIMITED_V1),
         "memory.memsw.limit_in_bytes": str(limit_bytes or UNLIMITED_V1),
         "memory.soft_limit_in_bytes": str(UNLIMITED_V1),
@@ -51,7 +57,7 @@ def memory_files(limit_bytes: int | None) -> dict[str, str]:
 
 
 def usage_files(used_bytes: int, limit_bytes: int | None) -> dict[str, str]:
-    """Return the content of each file that shows the memory in use. The page cache is not measured."""
+    """Return the contents of the memory usage files, by file name. The page cache is always reported as 0."""
     statistics = {
         **dict.fromkeys(("anon", "rss", "total_rss"), used_bytes),
         **dict.fromkeys(("file", "cache", "total_cache", "inactive_file", "total_inactive_file"), 0),
@@ -64,7 +70,7 @@ def usage_files(used_bytes: int, limit_bytes: int | None) -> dict[str, str]:
 
 
 def cpu_files(quota_us: int, period_us: int) -> dict[str, str]:
-    """Return the content of each file that shows the CPU limit, where a quota of -1 means that there is no limit."""
+    """Return the contents of the CPU limit files, by file name. A ``quota_us`` of -1 means no limit."""
     return {
         "cpu.max": f"{quota_us if quota_us > 0 else 'max'} {period_us}",
         "cpu.cfs_quota_us": str(max(quota_us, -1)),

@@ -25,9 +25,9 @@ class Candidate:
 
 
 def rank_victims(candidates: Iterable[Candidate], limit_bytes: int) -> list[Candidate]:
-    """Return the processes in the order in which the kernel would kill them.
+    """Return the processes that may be killed, in the order in which the kernel's OOM killer would choose them.
 
-    An ``oom_score_adj`` of 1000 counts as much as the whole limit.
+    A process's score is its resident memory, plus a thousandth of the limit for each point of its ``oom_score_adj``.
     """
     killable = [candidate for candidate in candidates if candidate.adjustment != IMMUNE]
     return sorted(killable, key=lambda one: one.resident_bytes + one.adjustment * limit_bytes // 1000, reverse=True)

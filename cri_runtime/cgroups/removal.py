@@ -23,7 +23,8 @@ async def remove_cgroup(cgroups: Cgroups, path: str) -> None:
     while not cgroups.remove(path):
         if remaining := cgroups.pids(path):
             cgroups.kill(path)
-            signal_found(remaining, signal.SIGKILL, lambda: cgroups.pids(path))  # before Linux 5.14, v2 cannot kill
+            # Also signal each process, because cgroup v2 has no cgroup.kill file before Linux 5.14.
+            signal_found(remaining, signal.SIGKILL, lambda: cgroups.pids(path))
             await _kill_and_wait(cgroups, path, remaining[0])
         elif asyncio.get_running_loop().time() > deadline:
             log.warning("cannot remove an empty cgroup; the next start removes it", extra={"cgroup": path})
@@ -35,7 +36,7 @@ async def remove_cgroup(cgroups: Cgroups, path: str) -> None:
 async def _kill_and_wait(cgroups: Cgroups, path: str, pid: int) -> None:
     if (pidfd := open_if_running(pid)) is not None:
         with Held(pidfd):
-            if pid in cgroups.pids(path):  # otherwise, another process may have the pid by now
+            if pid in cgroups.pids(path):  # check again, because the pid may have been reused before it was opened
                 with suppress(ProcessLookupError):
                     compat.pidfd_send_signal(pidfd, signal.SIGKILL)
                 await wait_readable(pidfd)

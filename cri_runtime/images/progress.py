@@ -31,9 +31,10 @@ def ignore_progress(progress: Progress) -> None:
 
 
 class SharedProgress:
-    """Passes the progress of a download or an unpacking to every pull that waits for it.
+    """Reports the progress of downloading or unpacking a layer to every pull that is waiting for that layer.
 
-    Some clients, such as Testcontainers for Java, abort a pull that reports nothing for 30 seconds.
+    This is necessary because some clients, such as Testcontainers for Java, abort a pull that reports no progress for
+    30 seconds.
     """
 
     def __init__(self) -> None:
@@ -41,9 +42,10 @@ class SharedProgress:
 
     @contextmanager
     def join(self, key: str, blob: str, report: Report) -> Iterator[Report]:
-        """Yield a function that reports to everybody who has joined ``key``.
+        """Subscribe ``report`` to the progress of the work ``key``, and yield a function that notifies all subscribers.
 
-        ``report`` gets the updates with the ID ``blob``, because another image may store a layer in a different blob.
+        Each update that ``report`` receives has ``blob`` as its ID. Subscribers need their own IDs, because two images
+        may store the same layer in different blobs.
         """
 
         def report_to_all(progress: Progress) -> None:

@@ -21,7 +21,10 @@ class Sharing:
     lender: str = ""
     """The directory of another store, whose unpacked layers this store may use: see ``storage/snapshots.py``."""
     registries: str = ""
-    """The user's registries file, which need not exist. It applies to registries that the run does not configure."""
+    """The path of the user's registries file, which need not exist.
+
+    Its settings apply to the registries that the test run does not configure itself.
+    """
 
     def write(self, store: Path) -> None:
         """Save the settings in the directory of an image store that is not open. Raises OSError."""

@@ -1,13 +1,14 @@
 """Finds the processes of containers when cgroups are not available.
 
-Each container has its own mount namespace. The root mount is an overlay whose upper directory contains the container's
-ID in its path. A process belongs to the container if its root directory is on one of that namespace's mounts.
+Each container has its own mount namespace. Its root mount is an overlay, and the path of the overlay's upper directory
+contains the container's ID. A process belongs to the container if the process's root directory is on a mount of that
+namespace.
 
-Processes are first grouped by mount namespace. A process can change its namespace while /proc is being read, so the
-groups are only candidates, and the root directory of each process is checked separately.
+Processes are first grouped by mount namespace. These groups may be wrong, because a process can change its namespace
+while /proc is being read. The root directory of each process is therefore checked as well.
 
-On a node without namespaces, each container has a tracer process, and consists of the processes that it traces with
-ptrace(2).
+On a node without namespaces, each container has a tracer process instead. The container's processes are those that this
+tracer traces with ptrace(2).
 """
 
 import os
@@ -20,7 +21,10 @@ from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.signals import signal_every
 
 TRACER_NAME = "knarr-tracer"
-"""The process name of a container's tracer. That process has the container's directory as its standard input."""
+"""The process name of a container's tracer.
+
+A tracer's standard input is open on its container's directory, which identifies the container.
+"""
 
 
 def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, list[int]]:
@@ -62,7 +66,7 @@ def _traced_pids() -> dict[str, list[int]]:
             by_tracer.setdefault(tracer, []).append(pid)
     containers = {}
     for tracer, pids in by_tracer.items():
-        with suppress(OSError):  # there is no tracer, or it belongs to another account
+        with suppress(OSError):  # the processes are not traced, or their tracer belongs to another user
             if procfs.name(tracer) == TRACER_NAME:
                 containers[os.path.basename(os.readlink(f"/proc/{tracer}/fd/0"))] = pids
     return containers
@@ -76,12 +80,12 @@ def _namespace_of(pid: str) -> str:
 
 
 def _members_beside(witness: int, pids: list[int]) -> tuple[str, list[int]]:
-    """Return the ID of the container that the process ``witness`` is in, and those of ``pids`` that belong to it.
+    """Find the container of the process ``witness``. Return its ID, and the ``pids`` that are in the same container.
 
-    The list is empty if the witness has exited, is in a chroot, or is in no container.
+    The list is empty if ``witness`` has exited, is in a chroot, or is not in a container.
     """
     try:
-        # The open file keeps the namespace alive, so that no other mount gets the ID of one of its mounts.
+        # The open file keeps the mount namespace alive, so its mount IDs cannot be reused during the check.
         with open(f"/proc/{procfs.live_thread(witness)}/mountinfo", "rb") as file:
             lines = file.readlines()
             container = _container_of(lines)
@@ -101,12 +105,12 @@ def _container_of(mountinfo: list[bytes]) -> str:
 
 
 def _is_member(pid: int, mounts: set[int]) -> bool:
-    """Return whether a process belongs to the container whose mounts have these IDs."""
+    """Return whether a process belongs to a container. ``mounts`` contains the IDs of that container's mounts."""
     try:
         thread = procfs.live_thread(pid)
         if _mount_id(f"/proc/{thread}/root") not in mounts:
             return False
-        # A pod's supervisor and 'ctl intercept' enter a container for a moment, in order to copy mounts.
+        # Exclude a pod's supervisor and 'ctl intercept', which briefly enter a container to copy mounts.
         program = f"/proc/{thread}/exe"
         return _mount_id(program) in mounts or not os.path.samefile(program, "/proc/self/exe")
     except OSError:  # the process has exited

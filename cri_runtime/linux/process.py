@@ -111,18 +111,21 @@ def reset_signals() -> None:
 
 def leave_keyring() -> None:
     """Join a new session keyring, since keyrings are not namespaced. Raises OSError."""
-    if compat.IS_GVISOR:  # it never frees a keyring, and allows only 200. Its containers cannot call keyctl(2).
+    # gVisor never frees a keyring, and allows only 200 of them. Sharing one is safe there, because containers on gVisor
+    # cannot call keyctl(2).
+    if compat.IS_GVISOR:
         return
     try:
         syscall("keyctl", KEYCTL_JOIN_SESSION_KEYRING, 0)
     except OSError as err:
-        if err.errno not in (errno.ENOSYS, errno.EPERM):  # if an outer container refuses it, nothing can use keys
+        # These errors are harmless, because if keyctl(2) is missing or blocked, containers cannot use keys either.
+        if err.errno not in (errno.ENOSYS, errno.EPERM):
             raise
 
 
 def close_all_but(keep: Iterable[int], above: int) -> None:
     """Close all descriptors with higher numbers than ``above``, except those in ``keep``. Raises OSError."""
-    for end in sorted({fd for fd in keep if fd > above} | {2**31}):  # gVisor refuses larger numbers
+    for end in sorted({fd for fd in keep if fd > above} | {2**31}):  # gVisor rejects descriptor numbers from 2**31
         if above + 1 < end:
             syscall("close_range", above + 1, end - 1, 0)
         above = end

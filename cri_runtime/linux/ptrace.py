@@ -20,17 +20,17 @@ O_CHILDREN, EVENTS_OF_CHILDREN = 0x2 | 0x4 | 0x8, (1, 2, 3)
 SYSCALL_STOP = 0x85
 """The stop signal at the entry and the exit of a system call: SIGTRAP, with the bit of O_TRACESYSGOOD."""
 ERESTARTSYS, ERESTARTNOINTR, ERESTARTNOHAND = 512, 513, 514
-"""The kernel's internal errors for a call that a signal has interrupted.
+"""The kernel's internal error codes for a system call that a signal has interrupted.
 
-With ERESTARTSYS, the call is repeated if the signal's handler has SA_RESTART. With ERESTARTNOINTR, it is always
-repeated. With ERESTARTNOHAND, it is repeated only if no handler runs.
+With ERESTARTSYS, the call is restarted if the signal handler has SA_RESTART. With ERESTARTNOINTR, the call is always
+restarted. With ERESTARTNOHAND, it is restarted only if no handler runs.
 """
 ALL_SIGNALS = 2**64 - 1
 
 MACHINE = os.uname().machine
 IS_X86 = MACHINE == "x86_64"
 ARCHITECTURE, ARCHITECTURE_32 = (0xC000003E, 0x40000003) if IS_X86 else (0xC00000B7, 0x40000028)
-"""The AUDIT_ARCH values of the system calls of 64-bit programs and of 32-bit programs."""
+"""The AUDIT_ARCH values that identify the system calls of 64-bit and of 32-bit programs on this machine."""
 _NT_PRSTATUS, _NT_ARM_SYSTEM_CALL = 1, 0x404
 _REGISTER_COUNT, _NUMBER, _RESULT, _COUNTER, _STACK = (27, 15, 10, 16, 19) if IS_X86 else (34, 8, 0, 32, 31)
 _ARGUMENTS = (14, 13, 12, 7, 9, 8) if IS_X86 else (0, 1, 2, 3, 4, 5)
@@ -55,18 +55,24 @@ def _query(kind: int, tid: int, layout: str) -> tuple[int, ...]:
 
 
 def event_message(tid: int) -> int:
-    """Return the former thread ID after an exec, or the child's ID after a fork. Raises OSError."""
+    """Return the message of a ptrace event: the former thread ID for an exec, or the child's ID for a fork.
+
+    Raises OSError.
+    """
     return _query(GETEVENTMSG, tid, "<Q")[0]
 
 
 def sender(tid: int) -> int:
-    """Return the pid that has sent the signal at which a thread has stopped, as the thread sees it. Raises OSError."""
+    """Return the pid of the process that sent the signal which has stopped a thread. Raises OSError.
+
+    The pid is the one in the stopped thread's PID namespace.
+    """
     return _query(GETSIGINFO, tid, "<16xi108x")[0]
 
 
 def stack_of(tid: int) -> tuple[int, int]:
-    """Return a stopped thread's stack pointer, and the number of bytes in its pointers. Raises OSError."""
-    if (registers := Registers(tid)).is_64_bit:  # gVisor lacks the request below
+    """Return a stopped thread's stack pointer, and its pointer size in bytes. Raises OSError."""
+    if (registers := Registers(tid)).is_64_bit:  # prefer the registers, because gVisor lacks GET_SYSCALL_INFO
         return registers.stack, 8
     architecture, stack = _query(GET_SYSCALL_INFO, tid, "<4xI8xQ")
     return stack, 8 if architecture == ARCHITECTURE else 4
@@ -80,7 +86,7 @@ def swap_signal_mask(tid: int, mask: int) -> int:
 
 
 class Registers:
-    """The registers of a stopped thread. The methods raise OSError, and are only for a thread that ``is_64_bit``."""
+    """The registers of a stopped thread. The methods raise OSError, and may be used only if ``is_64_bit`` is true."""
 
     def __init__(self, tid: int) -> None:
         self._tid = tid
@@ -96,7 +102,7 @@ class Registers:
 
     @property
     def args(self) -> list[int]:
-        """The arguments of the current system call. On aarch64, its result replaces the first one."""
+        """The arguments of the current system call. On aarch64, the call's result overwrites the first argument."""
         return [self._values[index] for index in _ARGUMENTS]
 
     @property
@@ -115,24 +121,25 @@ class Registers:
         return ctypes.c_int64(self._values[_RESULT]).value
 
     def set_result(self, result: int) -> None:
-        """Replace :attr:`result`."""
+        """Set the result that the system call returns to the thread."""
         self._values[_RESULT] = result
         self._save()
 
     def is_in_interrupted_call(self) -> bool:
-        """Return whether the signal at which the thread has stopped has ended a call with ERESTARTSYS."""
+        """For a thread that a signal has stopped, return whether the signal interrupted a call with ERESTARTSYS."""
         if IS_X86:
             return self.result == -ERESTARTSYS
-        # On aarch64, the kernel has already moved the program counter back, and has dropped the call's result.
+        # On aarch64, the kernel has already discarded the call's result and moved the program counter back. So check
+        # whether the counter points to a system call instruction.
         word = ctypes.c_uint64()
         try:
             syscall("ptrace", PEEKTEXT, self._tid, self._values[_COUNTER], ctypes.byref(word), subject=self._tid)
-        except OSError:  # the signal may be the result of a jump to this address
+        except OSError:  # the address is unreadable, perhaps because a bad jump caused the signal
             return False
         return word.value & 0xFFFFFFFF == _SVC_INSTRUCTION
 
     def rewind(self) -> None:
-        """Move a thread that PTRACE_SYSEMU has stopped at a system call back, so that it will repeat the call."""
+        """Move the program counter back, so that a thread that PTRACE_SYSEMU has stopped repeats its system call."""
         self._values[_COUNTER] -= _CALL_INSTRUCTION_BYTES
         if IS_X86:
             self._values[_RESULT] = self._values[_NUMBER]
@@ -145,15 +152,16 @@ class Registers:
         self.set_result(result)
 
     def replace_call(self, number: int, args: "Sequence[int]") -> None:
-        """Replace the system call that the thread is about to enter. This object keeps the former registers."""
+        """Replace the system call that the thread is about to enter. This object keeps the original register values."""
         values = self._with_arguments(args)
         self._set_number(values, number)
         self._save(values)
 
     def make_call(self, number: int, args: "Sequence[int]", is_at_instruction: bool) -> None:
-        """Make a thread that has stopped at the end of a call execute another. This object stays unchanged.
+        """Make a thread that is stopped at the exit of a system call execute the system call ``number`` next.
 
-        ``is_at_instruction`` means that the program counter points to the instruction, instead of after it.
+        ``is_at_instruction`` must be true if the program counter points to the system call instruction, and false if it
+        points just after that instruction. This object keeps the original register values.
         """
         values = self._with_arguments(args)
         values[_RESULT if IS_X86 else _NUMBER] = number
@@ -161,7 +169,10 @@ class Registers:
         self._save(values)
 
     def plant_instruction(self) -> int:
-        """Overwrite the next instruction with one that makes a system call. Return the value for :meth:`poke`."""
+        """Write a system call instruction at the program counter, and return the eight bytes that were there.
+
+        To restore the original code, pass the returned value to :meth:`poke`.
+        """
         word = ctypes.c_uint64()
         syscall("ptrace", PEEKTEXT, self._tid, self._values[_COUNTER], ctypes.byref(word), subject=self._tid)
         self.poke(_CALL_INSTRUCTION)

@@ -19,9 +19,12 @@ _DESCRIPTOR = struct.Struct("<QIIII")
 
 
 def install_listener(program: bytes) -> int:
-    """Install a filter and return its listener. Raises OSError, with EBUSY if the process already has a listener."""
+    """Install a seccomp filter, and return the file descriptor of its listener. Raises OSError.
+
+    The error is EBUSY if the process already has a filter with a listener.
+    """
     try:
-        # From Linux 5.19, this flag stops signals from interrupting a call that the listener has received.
+        # _WAIT_KILLABLE (Linux 5.19) keeps signals from interrupting a system call that the listener has received.
         return install_filter(program, _NEW_LISTENER | _WAIT_KILLABLE)
     except OSError as err:
         if err.errno != errno.EINVAL:
@@ -30,15 +33,19 @@ def install_listener(program: bytes) -> int:
 
 
 class Listener:
-    """Receives one call at a time, and answers it. The methods raise FileNotFoundError if a signal cancels the call."""
+    """Receives intercepted system calls one at a time, and responds to them.
+
+    The methods raise FileNotFoundError if a signal has interrupted the system call in the meantime.
+    """
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
-        with suppress(OSError):  # from Linux 6.6, the kernel can switch directly between the caller and the listener
+        # _SYNC_WAKE_UP (Linux 6.6) lets the kernel switch directly between the calling thread and the listener.
+        with suppress(OSError):
             fcntl.ioctl(fd, _SET_FLAGS, _SYNC_WAKE_UP)
 
     def receive(self) -> tuple[int, ...]:
-        """Return the call's ID, the caller's thread ID, the call's number, its architecture and its six arguments."""
+        """Wait for a call. Return its notification ID, thread ID, call number, architecture and six arguments."""
         data = bytearray(_NOTIFICATION.size)
         fcntl.ioctl(self.fd, _RECV, data)
         return _NOTIFICATION.unpack(data)
@@ -59,5 +66,5 @@ class Listener:
         except OSError as err:
             if err.errno != errno.EINVAL:
                 raise
-            # Before Linux 5.14, this takes two steps.
+            # Before Linux 5.14, adding the descriptor and responding are two separate requests.
             self.respond(call, fcntl.ioctl(self.fd, _ADDFD, bytearray(_DESCRIPTOR.pack(call, 0, fd, 0, flags))))

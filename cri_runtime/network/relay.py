@@ -1,7 +1,7 @@
-"""Carries TCP connections and UDP datagrams between sockets, where the kernel cannot translate them.
+"""Relays TCP connections and UDP datagrams between sockets, in cases where the kernel's NAT cannot forward them.
 
-The port forwarder uses it between network namespaces, and the container engine between IPv6 and IPv4. On a node
-without namespaces, it carries all traffic to published ports.
+The port forwarder relays between network namespaces, and the container engine relays from IPv6 to IPv4. On a node
+without namespaces, the engine relays all traffic to published ports.
 """
 
 import asyncio
@@ -73,10 +73,11 @@ RouteFunc = Callable[[Endpoint, Endpoint], Hop]
 async def relay_connection(
     near: socket.socket, connect: Callable[[], Awaitable[socket.socket]], resets: bool = True
 ) -> None:
-    """Copy between a client and the server that ``connect`` reaches, until both have closed.
+    """Copy data between the client socket ``near`` and the socket that ``connect`` returns, until both sides close.
 
-    An OSError on one side becomes a reset on the other. If ``resets`` is false, a client whose server cannot be reached
-    gets an orderly close instead, unless it has half-closed the connection. That is how ``ctl url`` probes a port.
+    If one side fails with an OSError, the other side's connection is reset. There is one exception: if ``resets`` is
+    false and the server cannot be reached, the client's connection is closed normally. A client that has already
+    half-closed its connection still gets a reset, which ``ctl url`` relies on to probe a port.
     """
     with ExitStack() as closing:
         sockets = [closing.enter_context(near)]
@@ -95,7 +96,7 @@ async def relay_connection(
                     sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             else:
                 with suppress(OSError):
-                    near.shutdown(socket.SHUT_WR)  # closing a socket with unread data would send only a reset
+                    near.shutdown(socket.SHUT_WR)  # send a FIN first, because close() with unread data sends a reset
 
 
 def _is_half_closed(sock: socket.socket) -> bool:

@@ -199,7 +199,10 @@ def _stat(spec: Spec, path: str) -> os.stat_result | None:
 
 
 def _is_recorded(spec: Spec, path: str) -> bool:
-    """Return whether a file at this path belongs to root if it has no stored owner, instead of to the caller."""
+    """Return whether ``path`` is on a mount where files without a stored owner belong to root.
+
+    On other mounts, such files appear to belong to the user who accesses them.
+    """
     kinds = spec["emulation"]["mounts"] if "emulation" in spec else {}
     targets = [target for target in kinds if f"{path}/".startswith(f"{target.rstrip('/')}/")]
     return bool(targets) and kinds[max(targets, key=len)] == RECORDED

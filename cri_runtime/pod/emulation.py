@@ -1,4 +1,4 @@
-"""Prepares a container for the emulation of its users (``cri_runtime/id_emulation``), on a node with a single ID."""
+"""Prepares a container for user ID emulation (``cri_runtime/id_emulation``), on a node with a single user ID."""
 
 from pathlib import Path
 
@@ -10,7 +10,10 @@ from knarr.linux import owner_records
 from knarr.linux.privileges import PRIVILEGES
 
 PEERS = "peers"
-"""The name of the file for ``id_emulation/peers.py`` in the runtime's state directory."""
+"""The name of the file in the runtime's state directory that records the emulated user of each Unix socket peer.
+
+See ``id_emulation/peers.py``.
+"""
 
 
 def add_to(document: Spec, state: Path) -> None:

@@ -371,7 +371,7 @@ class Session:
         self._terminal = -1
 
     def hang_up(self) -> None:
-        """Close the session. The terminal of an attached container stays open, because its supervisor holds it."""
+        """Close the session. The container's terminal stays open, because the pod's supervisor also has it open."""
         self.close()
 
 

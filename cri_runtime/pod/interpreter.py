@@ -1,8 +1,9 @@
-"""Starts the shim's interpreter so that no container can reach its file.
+"""Starts the shim's Python interpreter in such a way that no container can overwrite the interpreter's executable.
 
-A process that is entering a container is a fork of this interpreter. A container that opens its ``/proc/PID/exe``, or
-whose program is ``#!/proc/self/exe``, could later overwrite that file on the node (CVE-2019-5736). So the kernel
-executes a sealed copy of the dynamic linker, which then loads Python.
+A process that is entering a container is a fork of this interpreter. The container could open that process's
+``/proc/PID/exe``, or use ``#!/proc/self/exe`` as its program, and later overwrite the executable on the node
+(CVE-2019-5736). To prevent that, the kernel executes a sealed in-memory copy of the dynamic linker, which then loads
+Python.
 """
 
 import functools

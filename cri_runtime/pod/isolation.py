@@ -1,6 +1,7 @@
-"""What the daemon and the engine do differently on a node with namespaces and on one that uses ptrace.
+"""The operations of the daemon and the engine that depend on whether a node uses namespaces or ptrace.
 
-:data:`ISOLATION` is the implementation for this node. The pods' side is in ``shim`` and in ``ptrace_isolation``.
+:data:`ISOLATION` is the implementation for this node. The code that runs in the pods' own processes is in ``shim`` for
+namespaces, and in ``ptrace_isolation`` for ptrace.
 """
 
 import os
@@ -25,37 +26,38 @@ _RUNTIME = Path(__file__).parent.parent
 
 
 class Isolation(Protocol):
-    """How a node keeps its containers apart. The methods block, and raise OSError."""
+    """The interface of both isolation modes, namespaces and ptrace. The methods block, and raise OSError."""
 
     zygote: Path
     """The directory of the program that forks the pods' supervisors."""
     shows_running_root: bool
-    """Whether /proc/PID/root leads to a running container's files."""
+    """Whether a running container's files can be accessed through /proc/PID/root."""
 
     def capabilities(self) -> int:
         """Return the capabilities of a privileged container, as a bit mask."""
 
     def seccomp_filter(self) -> bytes:
-        """Return the filter that passes a container's calls to its emulator or its tracer."""
+        """Return the seccomp filter that passes a container's system calls to the user ID emulator or the tracer."""
 
     def open_root(
         self, layout: ContainerLayout, binds: Sequence[Bind], path: str, has_contents: bool, writable: bool
     ) -> AbstractContextManager[int]:
-        """Open the root directory of a container's files.
+        """Return a context manager that yields a file descriptor for a container's root directory.
 
-        The caller will use only ``path``, and if ``has_contents`` is true, everything below it.
+        The caller may access only ``path``. If ``has_contents`` is true, it may also access everything below ``path``.
         """
 
     def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
-        """Make a directory an empty temporary file system. ``options`` must have the mode."""
+        """Mount an empty tmpfs at ``path``, or emulate one with an empty directory. ``options`` must include "mode"."""
 
     def unmount(self, path: str) -> None:
         """Unmount a temporary file system on the node. Containers that have mounted it can still use it."""
 
     def mount_layers(self, row: Mount, layers: Sequence[str], writable: Path, inside: str) -> None:
-        """Make the mount ``row``, whose source is still an empty directory, show the path ``inside`` of ``layers``.
+        """Configure the mount ``row`` so that it shows a path from a stack of image layers.
 
-        Changes are stored below ``writable``.
+        ``inside`` is that path, relative to the root of ``layers``. The mount's source must still be an empty
+        directory. Changes to the mounted files are stored below ``writable``.
         """
 
 
@@ -81,7 +83,8 @@ class _Namespaces:
         umount2(path, MNT_DETACH)
 
     def mount_layers(self, row: Mount, layers: Sequence[str], writable: Path, inside: str) -> None:
-        remove_tree(work := writable / "work")  # the kernel refuses the work directory of an earlier volatile overlay
+        # Start with an empty work directory, because the kernel refuses one that a volatile overlay has used.
+        remove_tree(work := writable / "work")
         work.mkdir()
         mount_overlay(layers, str(writable / "upper"), str(work), row["source"])
         row["source"] = str(Path(row["source"], inside))
@@ -95,7 +98,7 @@ class _Ptrace:
     shows_running_root = False
 
     def capabilities(self) -> int:
-        return ALL_CAPABILITIES  # the capabilities are emulated, so the node's own do not limit them
+        return ALL_CAPABILITIES  # capabilities are emulated, so a container can have more of them than the node
 
     def seccomp_filter(self) -> bytes:
         from knarr.cri_runtime.ptrace_isolation import filters

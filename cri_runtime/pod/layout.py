@@ -57,7 +57,11 @@ def move_layer(source: Path, target: Path) -> None:
 
 
 def _update_owners(home: Path, spec: Spec) -> None:
-    """Bring the owners in a layer that was written with a single ID up to date with this release and this node."""
+    """Convert the file owners in a writable layer that was written with a single user ID, if necessary.
+
+    Conversion is needed if an older release wrote the layer, or if the node now has more than one ID. The layer's
+    whiteouts are also converted if the node has switched between namespaces and ptrace.
+    """
     upper = home / "upper"
     lower = [*map(Path, spec["lower"])]
     user = spec["process"]["uid"], spec["process"]["gid"]

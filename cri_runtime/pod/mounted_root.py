@@ -35,8 +35,12 @@ def mount_root(layout: ContainerLayout, binds: Sequence[Bind] = (), writable: bo
 
 @contextmanager
 def _mount_privately(layout: ContainerLayout, binds: Sequence[Bind], writable: bool) -> Iterator[int]:
-    """Mount the tree in a private namespace of the calling thread, so it is invisible and a crash leaves no mount."""
-    scratch = Path(tempfile.mkdtemp(prefix="view-", dir=Path(layout.upper_dir).parent))  # overlayfs needs one disk
+    """Mount the container's files in a private mount namespace of the calling thread.
+
+    Other processes cannot see these mounts, and a crash does not leave them behind.
+    """
+    # overlayfs requires its work directory to be on the same file system as the upper directory.
+    scratch = Path(tempfile.mkdtemp(prefix="view-", dir=Path(layout.upper_dir).parent))
     try:
         unshare(CLONE_NEWNS)
         mount("", "/", "", MS_REC | MS_PRIVATE)
@@ -47,11 +51,12 @@ def _mount_privately(layout: ContainerLayout, binds: Sequence[Bind], writable: b
         else:
             mount_layers([layout.upper_dir, *layout.lower_dirs], "", str(scratch / "root"))
         with (
-            # The thread exits before the caller uses the tree. This descriptor keeps its mounts alive.
+            # Keep the mount namespace open. Otherwise it would vanish when this thread exits, before the caller has
+            # used the mounts.
             Held(os.open("/proc/thread-self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)),
             Held(os.open(scratch / "root", _DIRECTORY)) as root,
         ):
-            # Outer mounts come first, because they would hide those below them.
+            # Mount parent directories first, because they would otherwise hide the mounts below them.
             for bind in sorted(binds, key=lambda bind: bind[1].count("/")):
                 _bind(root, *bind)
             if not writable:

@@ -74,7 +74,8 @@ def _copy_aside(root: int, target: str, volume: Path) -> None:
         copy_tree(Path(), copy, Keep(needs_owners=False, xattrs=is_portable_xattr, special_files=True), source)
         if PRIVILEGES.has_one_id and owner_records.is_volume(volume):
             _copy_records(source, copy)
-            _copy_record(".", source, f"{volume}/.")  # the volume may be given as a link in /proc
+            # The final "/." is needed if ``volume`` is a link in /proc.
+            _copy_record(".", source, f"{volume}/.")
     sync_tree(volume)
     os.chown(volume, info.st_uid, info.st_gid)
     volume.chmod(stat.S_IMODE(info.st_mode))
@@ -82,7 +83,10 @@ def _copy_aside(root: int, target: str, volume: Path) -> None:
 
 
 def _copy_records(source: int, copy: Path) -> None:
-    """Store the emulated owner of each copied file. In a volume, that is necessary even for the files of root."""
+    """Copy the stored owner of each file from ``source`` to ``copy``.
+
+    A file without a stored owner belongs to root in an image, but not in a volume, so root is stored explicitly.
+    """
     with Tree(Path(), source) as original, Tree(copy) as tree:
         for rel, _, parent in walk(tree):
             _copy_record(rel[-1], original.cached_fd(rel[:-1]), rel[-1], parent)

@@ -298,7 +298,7 @@ class Supervisor:
             log.warning("supervisor did not stop its containers", extra={"pid": self.pid, "cause": str(err)})
 
     def terminate(self) -> None:
-        """Make the supervisor stop its containers gracefully and exit, without waiting for that."""
+        """Tell the supervisor to stop its containers gracefully and then exit. This method does not wait."""
         with suppress(ProcessLookupError), Held(compat.pidfd_open(self.pid)) as pidfd:
             if _is_supervisor(self.pid, self._state):
                 compat.pidfd_send_signal(pidfd, signal.SIGTERM)

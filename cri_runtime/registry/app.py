@@ -38,9 +38,11 @@ _OCTETS = {"Content-Type": "application/octet-stream"}
 class Registry:
     """The registry's HTTP API.
 
-    ``users`` enables authentication, and ``mirror`` enables pull-through caching. ``pushes`` is "everybody", "root" or
-    "nobody", and controls who may write. Unless it is "everybody" or there are ``users``, a registry that runs without
-    root also refuses to serve the host's other accounts.
+    ``users`` enables authentication, and ``mirror`` enables pull-through caching. ``pushes`` controls who may write,
+    and is "everybody", "root" or "nobody".
+
+    A registry that runs without root also rejects all requests from the host's other user accounts. That check is
+    turned off if ``pushes`` is "everybody" or if ``users`` is set.
     """
 
     def __init__(
@@ -95,7 +97,7 @@ class Registry:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Reject other accounts, and reject pushes and deletions from clients that may only pull."""
+        """Reject requests from the host's other user accounts, and writes from clients that may only pull."""
         if self._pushes == "everybody":
             return await handler(request)
         if self._users is None and await _is_from_other_account(request):

@@ -47,7 +47,9 @@ class Exec:
     def kill(self, number: int) -> None:
         """Send a signal to the process. SIGKILL is also sent to the process group that it leads."""
         self._status_pipe.read_reports()
-        if self._status_pipe.child_pid < 0:  # the process that replaces it is in its group until it has reported itself
+        # The setup process may have forked the command's process. Until that child reports its pid, it can be reached
+        # only through the setup process's group.
+        if self._status_pipe.child_pid < 0:
             kill(self._first, os.killpg, number)
             self._status_pipe.read_reports()
         kill(self.pid, os.kill, number)
@@ -55,15 +57,16 @@ class Exec:
             kill(self.pid, os.killpg)
 
     def _on_status_eof(self) -> None:
-        if self._status_pipe.error is None and _exited_before_exec(self.pid):  # dying closes the socket too
+        # The socket is closed by a successful exec, but also if the process dies before the exec.
+        if self._status_pipe.error is None and _exited_before_exec(self.pid):
             self._status_pipe.error = Failure("begin", errno.ESRCH, "", KILLED).to_dict()
         if self._status_pipe.error is None:
             self._send({"seq": self._seq, "ok": {"pid": self.pid}}, self._terminal)
 
     def ends_with(self, pid: int) -> bool:
-        """Return whether the exit of the child ``pid`` ends the command. If so, read the command's last reports.
+        """Return whether the exit of the child ``pid`` ends the command. If so, read the rest of the status pipe.
 
-        Call this before the child is reaped, because only /proc can tell whether its program had started.
+        Call this before the child is reaped. Only its entry in /proc shows whether it had executed its program.
         """
         self._status_pipe.read_reports()
         if pid != self.pid and (pid != self._first or _is_child(self.pid)):  # another process may have posed as it
@@ -75,9 +78,10 @@ class Exec:
         """Handle the exit of the child ``pid``. Returns whether the command has finished."""
         if not self.ends_with(pid):
             return False
-        # Without namespaces, the first process reports itself. gVisor shows a sender that has been reaped as 0.
+        # Determine whether the setup process has forked another process to run the command. That is not the case if the
+        # reported pid is its own, as on a node without namespaces. gVisor reports 0 if the sender has been reaped.
         is_replaced = pid == self._first and self._status_pipe.child_pid not in (0, pid)
-        if is_replaced and code == 0:  # the process that replaced it was killed before it could report itself
+        if is_replaced and code == 0:  # the forked process was killed before it could report its pid
             code = 128 + signal.SIGKILL
         if self._status_pipe.error is not None:
             for fd in self._terminal:

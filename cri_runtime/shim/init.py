@@ -125,7 +125,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
         set_limit(name, soft, hard)
 
     # 6. The user. The capabilities outlast this change, because the next steps need them.
-    # With emulated users, the process gets DAC_OVERRIDE, so that only the emulator decides about access to files.
+    # If users are emulated, the process gets DAC_OVERRIDE, because the emulator checks file permissions instead.
     extra = DAC_OVERRIDE if is_emulated else 0
     step("drop capabilities from the bounding set")
     this.keep_in_bounding_set(process["bounding"] | extra)
@@ -138,7 +138,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
         this.prctl(linux.PR_SET_KEEPCAPS, 1)
         _set_user(process["uid"], process["gid"], process["groups"])
         this.prctl(linux.PR_SET_KEEPCAPS, 0)
-        _die_with_supervisor()  # a change of the user cancels it
+        _die_with_supervisor()  # changing the user clears the parent-death signal, so set it again
 
     # 7. Capabilities are the parts of root's privileges, and seccomp filters system calls. A filter requires either
     # CAP_SYS_ADMIN or no_new_privs, so it is installed before the capabilities are dropped, or after.

@@ -159,11 +159,13 @@ def _mount_cgroups(root: int, spec: "Spec") -> None:
 
 
 def _show_limits(root: int, files: "LimitFiles") -> None:
-    """Put files that show an emulated cgroup's limits where programs look for them.
+    """Mount the files that show an emulated cgroup's limits below the container's /sys/fs/cgroup.
 
-    Java and Go read limits only from a real cgroup file system. The user's own cgroup is therefore mounted read-only,
-    and each replacement is mounted over the real file. If that cgroup lacks the first file, the whole directory is
-    replaced. This is only a fallback, because Java 25 also checks the type of the directory's file system.
+    Java and Go read limits only from a real cgroup file system. This function therefore mounts the host cgroup in which
+    the node runs, read-only, and then mounts each emulated file over the real file of the same name.
+
+    If the host cgroup lacks the first file in ``files["names"]``, the directory of emulated files is mounted over the
+    whole cgroup instead. Java 25 ignores the limits in that case, because it checks the directory's file system type.
     """
     target = files["target"]
     with suppress(OSError), Held(ensure(root, target)) as point:  # the kernel may lack this file system
@@ -177,7 +179,10 @@ def _show_limits(root: int, files: "LimitFiles") -> None:
 
 
 def _link_controllers(top: int, directory: str) -> None:
-    """Link each controller to a directory that several share. Programs look for "cpu" instead of "cpu,cpuacct"."""
+    """If several controllers share ``directory``, create a symbolic link to it for each controller.
+
+    For example, programs look for the directory "cpu,cpuacct" under the name "cpu".
+    """
     if "," in directory:
         for controller in directory.split(","):
             os.symlink(directory, controller, dir_fd=top)
@@ -229,7 +234,7 @@ def _bind_node(dev: int, name: str, kind: str, number: int) -> None:
 
 
 def find_device(name: str, kind: str, number: int) -> str:
-    """Return the node's path of the device that a container has as /dev/``name``. Raises OSError."""
+    """Return the path on the node of the device that appears in a container as /dev/``name``. Raises OSError."""
     source = f"/dev/{name}"
     if os.path.exists(source) and os.stat(source).st_rdev == number:
         return source

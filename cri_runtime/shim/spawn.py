@@ -339,7 +339,8 @@ def open_terminal(multiplexer: int) -> tuple[int, int]:
 def open_slave(master: int) -> int:
     """Open the slave side of a terminal. Raises OSError."""
     flags = os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC
-    if compat.IS_GVISOR:  # it lacks TIOCGPTPEER, but its containers have no terminals of their own
+    # gVisor lacks TIOCGPTPEER. Opening the terminal by path works there, because containers share the node's /dev/pts.
+    if compat.IS_GVISOR:
         (number,) = struct.unpack("I", fcntl.ioctl(master, TIOCGPTN, bytes(4)))
         return os.open(f"/dev/pts/{number}", flags)
     return fcntl.ioctl(master, TIOCGPTPEER, flags)

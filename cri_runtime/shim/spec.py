@@ -43,18 +43,21 @@ class Mount(TypedDict):
     sub_path: NotRequired[str]
     """The part of the image to mount."""
     shows: NotRequired[list[str]]
-    """If ``source`` is part of a build stage, the layers of that stage, whose files need their owners stored."""
+    """The layers of the build stage that ``source`` comes from, if any.
+
+    A node with a single user ID needs them in order to store the owners of their files.
+    """
 
 
 class LimitFiles(TypedDict):
-    """Plain files of the host that show a container its limits in one directory, on a node without cgroups."""
+    """The files that emulate one cgroup directory, so that a container sees its limits on a node without cgroups."""
 
     source: str
     """The host directory that contains the files. The runtime rewrites them in place when a value changes."""
     names: list[str]
-    """The files to show. The first one is the most important."""
+    """The names of the files to mount. If the real cgroup lacks the first one, the whole directory is mounted."""
     target: str
-    """The directory in the container: /sys/fs/cgroup for cgroup v2, or one below it for v1."""
+    """The directory in the container, which is /sys/fs/cgroup for cgroup v2, or a subdirectory of it for v1."""
     filesystem: str
     """The type that the container's mount table must show for ``target``, either "cgroup" or "cgroup2"."""
     options: str

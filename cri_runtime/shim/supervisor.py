@@ -101,7 +101,7 @@ class Supervisor:
 
     @classmethod
     def prepare_zygote(cls) -> None:
-        """Create what all supervisors share, before the first one is forked. Raises OSError."""
+        """Create the resources that all supervisors share. Call this before forking the first one. Raises OSError."""
         pause.executable()
         watchdog.executable()
         cls._host_namespaces = HostNamespaces()
@@ -475,7 +475,7 @@ class Supervisor:
             pid, status = os.waitpid(child.si_pid, os.WNOHANG | os.WUNTRACED)
             if os.WIFSTOPPED(status):
                 self._on_child_stop(pid)
-            elif pid:  # otherwise a stopped child has continued meanwhile
+            elif pid:  # pid is 0 if a stopped child has been continued in the meantime
                 self._on_child_exit(pid, _exit_code(status))
 
     def _on_child_stop(self, pid: int) -> None:

@@ -15,7 +15,7 @@ from knarr.linux.constants import PR_SET_DUMPABLE
 def main(supervisor_class: type[supervisor.Supervisor]) -> None:
     """Serve the daemon, which is connected to standard input. This function never returns."""
     while (null := os.open("/dev/null", os.O_RDWR)) < REPORT_FD:
-        # Keep the low numbers taken: a process that is about to enter a container moves its own descriptors there.
+        # Occupy the lowest descriptor numbers, because a process that enters a container needs them for its own use.
         pass
     connection = socket.socket(fileno=os.dup(0))
     os.dup2(null, 0)

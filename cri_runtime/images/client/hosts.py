@@ -289,11 +289,13 @@ def load_registries(path: Path | None) -> Registries:
 
 
 def with_fallback(registries: Registries, path: Path) -> Registries:
-    """Add the settings of a second file, if it exists, and of the ``certs.d`` beside it. Raises RegistriesFileError.
+    """Return ``registries`` combined with the settings in the registries file ``path``. Raises RegistriesFileError.
 
-    If both configure a registry, ``registries`` wins.
+    The file need not exist. The ``certs.d`` directory next to it is also used. If ``registries`` and the file configure
+    the same registry, ``registries`` takes precedence.
     """
-    tables: list[Any] = [registries.tables, *([_File(path)] if path.exists() else [])]  # a ChainMap only reads them
+    # The type is Any, because ChainMap is declared to need mutable mappings, although these are only read.
+    tables: list[Any] = [registries.tables, *([_File(path)] if path.exists() else [])]
     return Registries(ChainMap(*tables), (*registries.directories, path.parent / "certs.d"))
 
 

@@ -100,7 +100,7 @@ def retry_after_s(headers: Mapping[str, str], now_s: float) -> float | None:
     """Parse ``Retry-After``, which holds seconds or a date. Return None if it is absent or invalid."""
     text = headers.get("Retry-After", "").strip()
     try:
-        # The limit keeps a very long number from becoming infinity.
+        # float() returns infinity for a number with very many digits, so the result is capped.
         return min(float(text), INT64_MAX) if text.replace(".", "", 1).isdecimal() else _until(text, now_s)
     except (ValueError, TypeError, OverflowError):
         return None

@@ -42,9 +42,10 @@ class LayerTree(Tree):
 
 
 class RecordedTree(Tree):
-    """An unpacked build context.
+    """An unpacked build context that reports the original mode of each file.
 
-    On a node without namespaces, the true mode of a read-only file is stored in an extended attribute.
+    A node without namespaces makes read-only files writable on disk, and stores their original mode in an extended
+    attribute.
     """
 
     def lstat_in(self, parent: int, rel: Rel) -> os.stat_result:

@@ -52,7 +52,10 @@ class StackEntry(NamedTuple):
         return stat.S_ISLNK(self.st.st_mode)
 
     def read(self, reader: Reader, rel: Rel, parent: int) -> Iterator[Entry]:
-        """Yield this file's entry, with the owner that it has in the image. ``parent`` is its open directory."""
+        """Yield this file's archive entry, with the owner that the file has in the image.
+
+        ``parent`` is a file descriptor for the directory that contains the file.
+        """
         for entry in reader.read(rel[-1], "/".join(rel), self.st, parent):
             entry.uid, entry.gid = self.st.st_uid, self.st.st_gid
             yield entry

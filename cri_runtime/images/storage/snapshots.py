@@ -10,17 +10,17 @@ On disk below ``root``::
     snapshots/<key>.old-*/  a misread layer that has been replaced; containers may still have it mounted
     unpacking/<random>/     layers that are being unpacked; emptied at start
 
-A snapshot is synced and then renamed into place, so it is complete or absent even after a power failure. If a
-snapshot's metadata lacks ``is_synced``, the size of its files is checked before the first use, and the next pull
-compares it with its blob. A pull checks the sizes in other snapshots too, once per process. Damage is repaired from the
-blob.
+A snapshot is synced and then renamed into place, so it is complete or absent even after a power failure. That is not
+guaranteed for a snapshot whose metadata lacks ``is_synced``. The file sizes in such a snapshot are checked before its
+first use, and the next pull compares the snapshot with its blob. A pull also checks the file sizes in other snapshots,
+once per process. A damaged snapshot is repaired from its blob.
 
 If a snapshot's metadata lacks ``matches_go``, its tar headers may have been read differently than Go reads them. Its
 blob is checked for such headers before the first use. A misread layer and the layers above it are unpacked again. Their
 old directories are renamed, which does not disturb a mounted overlay, and are removed together with the snapshot.
 
-The store of a test run borrows the snapshots of the user's store instead of unpacking those layers again. It never
-changes them, and holds a shared lock on each directory. A sweep keeps the snapshots that are locked.
+The store of a test run uses the snapshots in the user's store instead of unpacking those layers again. It never changes
+these snapshots. It holds a shared lock on each of their directories, so that garbage collection does not remove them.
 """
 
 import asyncio
@@ -79,7 +79,7 @@ class Snapshot:
     matches_go: bool = False
     """Whether the layer's tar headers are known to have been read as Go reads them."""
     uses_ptrace: bool = False
-    """Whether the layer was unpacked by a node without namespaces, so that overlayfs cannot use its whiteouts."""
+    """Whether a node without namespaces unpacked the layer. If so, its whiteouts are not in overlayfs's format."""
 
     @property
     def has_wrong_owners(self) -> bool:
@@ -243,18 +243,21 @@ class Snapshots:
         verify: bool = False,
         report: Report = ignore_progress,
     ) -> Snapshot:
-        """Unpack blob ``layer`` as the top of ``chain`` (chain ids, lowest first), unless the snapshot is intact.
+        """Unpack the blob ``layer`` into a snapshot, unless an intact snapshot already exists.
+
+        ``chain`` lists the chain ids from the lowest layer up to this one. Concurrent calls for the same snapshot share
+        the work.
 
         Args:
-            below: returns when the layers below are unpacked. Awaited before this layer reads them.
-            on_start: called when unpacking has begun, or is done.
-            verify: check an existing snapshot as a pull does.
-            report: receives the progress in the event loop, if this call or a concurrent one unpacks the layer.
+            below: waits until the lower layers are unpacked. It is awaited before this layer reads them.
+            on_start: called when unpacking has begun, or has turned out to be unnecessary.
+            verify: whether to check an existing snapshot for damage, as a pull does.
+            report: called in the event loop with the progress, even if a concurrent call does the unpacking.
 
-        To unpack the layers of an image in parallel, call this for a layer only after the layer below has begun. Then
-        no layer can occupy a process while it waits for a lower layer that has none.
-        Concurrent callers for the same snapshot share the work.
-        Raises UnsafeLayer, ContentMismatch if the tar does not have ``diff_id``, BlobNotFound, OSError.
+        To unpack the layers of an image in parallel, call this method for a layer only after the layer below it has
+        begun to unpack. Otherwise, upper layers could occupy all worker processes while they wait for a lower layer.
+
+        Raises UnsafeLayer, BlobNotFound, OSError, or ContentMismatch if the tar archive does not match ``diff_id``.
         """
         chain_id = chain[-1]
         async with AsyncExitStack() as stack:

@@ -134,7 +134,7 @@ class ImageCache:
                         if not self._path(digest).exists():
                             _link_or_copy(store.path(digest), draft := self._blobs / "draft")
                             draft.replace(self._path(digest))
-                except OSError:  # the disk may be full, so remove the draft and the blobs of the incomplete image
+                except OSError:  # the disk may be full, so remove the files of the incomplete image
                     self._write([kept for kept in entries if not kept.provides(entry.reference, entry.platform)])
                     raise
         except (OSError, NewerFormat) as err:

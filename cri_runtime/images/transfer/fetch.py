@@ -32,7 +32,7 @@ from knarr.cri_runtime.images.transfer.referrers import list_referrers
 ACCEPT = ", ".join((*INDEXES, *MANIFESTS))
 _PARALLEL = 3
 OUTAGE_S = 60.0
-"""How long a pull waits for a registry that stops responding. Docker waits for 50 seconds."""
+"""How long a pull waits for a registry that has stopped responding. For comparison, Docker waits 50 seconds."""
 _REFERRER_DEPTH_MAX = 5
 _REFERRERS_MAX = 1000
 
@@ -51,9 +51,10 @@ class Fetcher:
     async def manifest(
         self, remote: Remote, selector: str, what: str, expected: Digest | None, may_reuse: bool = True
     ) -> tuple[Descriptor, bytes]:
-        """Download and store a manifest or index.
+        """Download and store a manifest or index, and return its descriptor and its content.
 
-        If ``may_reuse`` is set, a stored copy of ``expected`` is used instead.
+        ``expected`` is its digest, if known. If ``may_reuse`` is true and that digest is already stored, nothing is
+        downloaded.
         """
         if may_reuse and expected is not None and await self._cache.has_blob(remote, expected):
             data = await asyncio.to_thread(self._store.blobs.read, expected)
@@ -67,7 +68,10 @@ class Fetcher:
         return Descriptor(media_type, digest, len(data)), data
 
     async def content(self, resolved: Resolved, report: Report) -> None:
-        """Download the config and layers. Unpack each layer once it has arrived and its parent has begun to unpack."""
+        """Download an image's config and layers, and unpack the layers.
+
+        A layer is unpacked as soon as it has arrived and the layer below it has begun to unpack.
+        """
         slots = asyncio.Semaphore(_PARALLEL)
         document = resolved.document
         await self.blob(resolved.remote, document.config, ignore_progress)
@@ -100,13 +104,13 @@ class Fetcher:
             done[number].set()
 
         work = [fetch(number, layer) for number, layer in enumerate(document.layers)]
-        if len(chain) == len(document.layers):  # else ``ImageStore.add`` raises the error
+        if len(chain) == len(document.layers):  # if they differ, ``ImageStore.add`` rejects the image later
             work += [unpack(number, layer) for number, layer in enumerate(document.layers)]
         async with self._store.snapshots.workers.working():
             await gather(work)
 
     async def below(self, remote: Remote, top: Descriptor, hold: Hold, report: Report) -> None:
-        """Download everything that a stored document refers to, level by level."""
+        """Download all manifests and blobs that the stored manifest or index ``top`` refers to, recursively."""
         while missing := (await asyncio.to_thread(content_of, self._store.blobs, top)).missing:
             await hold(descriptor.digest for descriptor in missing)
             slots = asyncio.Semaphore(_PARALLEL)
@@ -148,7 +152,7 @@ class Fetcher:
                     raise
 
     async def referrers(self, resolved: Resolved, hold: Hold, report: Report) -> None:
-        """Download the referrers of the image and of its index, recursively and level by level."""
+        """Download the OCI referrers of the image and of its index, such as signatures, and also their referrers."""
         content = await asyncio.to_thread(content_of, self._store.blobs, resolved.target)
         subjects = {resolved.manifest.digest, *(document.digest for document in content.documents)}
         seen: set[Digest] = set()

@@ -1,7 +1,8 @@
 """Pull images: try each mirror, resolve the name (``resolve.py``), download (``fetch.py``), and add the image.
 
-The runtime of a test run also has a cache (``cached_pulls.py``). A pull still asks the registry whether the name has
-changed, and takes the rest from the cache. If the registry does not respond, the pull uses the cached image.
+The runtime of a test run also has an image cache (``cached_pulls.py``). With that cache, a pull asks the registry only
+whether the name still refers to the cached image, and then takes the content from the cache. If the registry does not
+respond, the pull uses the cached image.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

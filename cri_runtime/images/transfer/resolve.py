@@ -15,7 +15,10 @@ from knarr.cri_runtime.images.transfer.cached_pulls import CachedPulls, Resolved
 from knarr.cri_runtime.images.transfer.fetch import ACCEPT, Fetcher
 
 _HEAD_STATUSES = (200, 400, 404, 405, 406, 415, 501)
-"""The status codes that a manifest HEAD request tolerates. After a failure, a GET request obtains the error details."""
+"""The status codes that are not treated as errors in the response to a HEAD request for a manifest.
+
+Unless the status is 200, a GET request follows, because only its response has a body that explains the error.
+"""
 _ENTRIES_MAX = 20
 
 
@@ -29,11 +32,12 @@ class Resolver:
         self._fetch = fetch
 
     async def resolve(self, remote: Remote, reference: Reference, platform: Platform, hold: Hold) -> Resolved:
-        """Resolve a name at ``remote``, or from the cache of a test run if the registry does not respond."""
+        """Resolve an image name at ``remote``. If the registry does not respond, a test run falls back to its cache."""
         try:
             return await self._resolve_online(remote, reference, platform, hold)
         except RegistryUnavailable as err:
-            if remote.endpoint.is_mirror or not self._cache.is_enabled:  # after a mirror, the registry itself is tried
+            # If a mirror is unavailable, the caller tries the registry itself before the cache is used.
+            if remote.endpoint.is_mirror or not self._cache.is_enabled:
                 raise
             endpoints = (remote.endpoint, *self._registries.endpoints(reference.domain))
             credentials = [endpoint.credentials for endpoint in endpoints]
@@ -45,7 +49,7 @@ class Resolver:
         known = await self._unchanged_digest(remote, reference, platform, hold)
         expected = reference.digest or known
         await hold([expected] if expected else [])
-        # Query the registry even for a digest that is in the store, because it controls access to the image.
+        # Query the registry even if the digest is already stored, because the registry controls access to the image.
         target, data = await self._fetch.manifest(remote, reference.selector, reference.familiar, expected, bool(known))
         manifest = target
         for _ in range(3):  # an index may contain an index; deeper nesting is not legitimate

@@ -1,8 +1,9 @@
-"""Assigns owners to the files in volumes and writable layers that were written on a node with a single user ID.
+"""Converts emulated file owners to real ones, in volumes and writable layers that were written with a single user ID.
 
-Each file gets the owner that was stored for it (see ``knarr/linux/owner_records.py``). If no owner was stored,
-``id_emulation/lost_owners.py`` chooses one. ``volume_owners.py`` then changes the owners on disk in a way that survives
-a crash. The functions block, and may raise OSError.
+A node with a single user ID stores each file's owner as metadata (see ``knarr/linux/owner_records.py``). This module
+makes that stored owner the file's real owner. If a file has no stored owner, ``id_emulation/lost_owners.py`` chooses
+one. ``volume_owners.py`` makes the changes on disk in a way that survives a crash. The functions block, and may raise
+OSError.
 """
 
 import os
@@ -27,11 +28,11 @@ from knarr.trees.walk import list_tree
 
 
 def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping: Ids) -> list[str]:
-    """Set the owners in a volume that was written with a single user ID. Return any warnings.
+    """Set the real file owners in a volume that was written with a single user ID. Return any warnings.
 
-    ``lower`` holds the layers of the container's image, and ``mapping`` is its keep-id mapping. Files without a stored
-    owner go to the user who probably wrote them. If no file has a stored owner, and that user cannot be inferred from
-    this container, the decision is left to a later container.
+    ``lower`` lists the layers of the container's image, and ``mapping`` is the container's keep-id mapping. A file
+    without a stored owner is assigned to the user who probably wrote it. If the volume has no stored owners at all and
+    this container does not reveal that user, the files are left unchanged until a later container does.
     """
     path = Path(volume.path)
     mount_point = owner_of(open_in_layers(lower, volume.target.strip("/"))) if volume.target else None
@@ -60,7 +61,7 @@ def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping
 
 
 def is_adopted(upper: Path) -> bool:
-    """Return whether :func:`adopt_layer` has set the owners in a writable layer, and finish that if it has begun."""
+    """Return whether :func:`adopt_layer` has set the owners in a writable layer. An interrupted run is finished now."""
     return volume_owners.read(upper) is not None
 
 
@@ -70,17 +71,21 @@ def adopt_layer(upper: Path, user: Ids) -> None:
         return
     owners = {}
     for path, record in _records_in(upper).items():
-        # With knarr 0.8, the container's user could change the files of any owner, and must keep the changed ones.
+        # knarr 0.8 let the container's user modify any file, whoever owned it. Files that were written at that time are
+        # assigned to this user, so that they stay writable.
         is_changed = record.is_open and user[0] and not stat.S_ISDIR((upper / path).lstat().st_mode)
         owners[path] = user if is_changed else record.owner
     _apply(upper, UNMAPPED, owners, owner_records.ROOT)
 
 
 def _apply(top: Path, mapping: Ids, owners: dict[str, Ids], default: Ids) -> None:
-    """Change the owner of each file that belongs to root on disk as ``owners`` says, and remove its stored owner."""
+    """Change the real owners of the files below ``top`` that belong to root, and remove all stored owners.
+
+    ``owners`` maps paths to their new owners. A file that is not in ``owners`` gets the owner ``default``.
+    """
 
     def choose(path: str, info: os.stat_result) -> Ids:
-        if info.st_uid or stat.S_ISCHR(info.st_mode):  # in a layer, a device marks a deleted file
+        if info.st_uid or stat.S_ISCHR(info.st_mode):  # in a layer, a character device is a whiteout
             return info.st_uid, info.st_gid
         return IdSwap(*mapping)(*PRIVILEGES.owner(*owners.get(path, default)))
 
@@ -95,9 +100,9 @@ def _records_in(top: Path) -> dict[str, owner_records.Record]:
 
 
 def _files_in(top: Path) -> Iterator[tuple[str, int]]:
-    """Yield the relative path and a descriptor of each file.
+    """Yield the relative path and a file descriptor of each file below ``top``, and finally of ``top`` itself.
 
-    The top directory comes last, because its stored owner shows that the other files still need to be converted.
+    ``top`` comes last because its stored owner marks the tree as unconverted. That mark must be removed last.
     """
     for path in (*(path for path, _ in list_tree(top)), "."):
         if (fd := open_in_layer(str(top), path)) is not None:

@@ -118,7 +118,10 @@ async def assign(
 async def _adopt_volumes(
     runtime: RuntimeState, config: cri.ContainerConfig, user: User, lower: Sequence[Path]
 ) -> list[str]:
-    """Give real owners to the volumes that root's node wrote while it had no namespaces. Return any warnings."""
+    """On a node that runs as root, convert the emulated file owners in a container's volumes to real owners.
+
+    Such volumes were written while the node was running without namespaces. Return any warnings.
+    """
     warnings = []
     for volume in _sharing_of(config).volumes:
         async with runtime.volume_mapping(volume.path):
@@ -175,7 +178,8 @@ def _peer_conflicts(peers: Sequence[tuple[Member, Ids]], own: Ids) -> list[str]:
 
 async def _inspect(runtime: RuntimeState, volume: SharedVolume) -> _Use:
     record = await in_thread(volume_owners.read, Path(volume.path)) if volume.is_owned else None
-    if volume.is_owned and owner_records.is_volume(volume.path):  # it may come from the backup of such a node
+    # A volume with emulated owners may also have been restored from the backup of a node with a single ID.
+    if volume.is_owned and owner_records.is_volume(volume.path):
         record = Record(UNMAPPED, lacks_owners=True)
     running = {}
     for config, ids in runtime.mapped_in_creation.values():
