@@ -8,7 +8,8 @@ client raise ``CtlError``. They are imported on first use, so that ``import knar
 import os
 
 if os.path.islink(f"{__path__[0]}/ctl"):  # noqa: PTH114 - pathlib takes long to load
-    # In a checkout, bypass the links, so that tracebacks, breakpoints and coverage use the paths that git tracks.
+    # In a git checkout, the subpackages are symbolic links to top-level directories. Import them from their real paths,
+    # so that tracebacks, breakpoints and coverage use the paths that git tracks.
     __path__ = [os.path.dirname(__path__[0]), *__path__]  # noqa: PTH120
 
 TYPE_CHECKING = False

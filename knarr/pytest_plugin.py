@@ -117,7 +117,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 class _ClientImports:
-    """An import hook that starts the run's engine when a Docker client is imported, usually during the collection."""
+    """An import hook that starts the test run's Docker engine as soon as a Docker client library is imported.
+
+    That usually happens while pytest collects the tests.
+    """
 
     def __init__(self, run: DockerRun) -> None:
         self._run = run
@@ -143,7 +146,8 @@ def _provide_docker(config: pytest.Config, has_flag: bool) -> None:
 
     stack = ExitStack()
     ends_process = _ends_process()
-    if ends_process:  # the suite's own atexit functions run earlier, and may still use the engine
+    # Clean up at exit, after the test suite's own atexit functions, because they may still use the engine.
+    if ends_process:
         owner = os.getpid()
         atexit.register(lambda: stack.close() if os.getpid() == owner else None)  # and not in a forked child
     else:

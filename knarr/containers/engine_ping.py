@@ -6,9 +6,10 @@ PING = b"HEAD /_ping HTTP/1.0\r\n\r\n"
 
 
 def ping(path: str, timeout_s: float | None = None) -> bytes:
-    """Return the start of the engine's response, which is empty if it disconnects. Raises OSError or TimeoutError.
+    """Ping the engine, and return the first bytes of its response. Raises OSError or TimeoutError.
 
-    A ping also starts an engine that runs on demand, and keeps an idle one from exiting.
+    The result is empty if the engine closes the connection without responding. A ping also starts an engine that runs
+    on demand, and keeps an idle engine from exiting.
     """
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(timeout_s)

@@ -21,9 +21,15 @@ LINE_MAX = 1000
 _INVALID = r"invalid argument|EINVAL"
 _ACL = rf"(setfacl|posix_acl|setting permissions).*({_INVALID})"
 _ID_MAP = rf"\b(new)?[ug]id_?map\b.*({_INVALID}|not permitted|not allowed|EPERM)"
-"""A nested user namespace can map only the IDs that the kernel has, so emulated users do not help."""
+"""Matches the errors of a program that cannot write the ID maps of a nested user namespace.
+
+User ID emulation cannot prevent these errors, because a nested namespace can map only real IDs.
+"""
 _CHANGE = r"chown|chgrp|ownership|set(res|re|e)?[ug]id|switching to"
-"""The errors of calls that change to an unmapped ID. The kernel gets such calls only with ``--no-id-emulation``."""
+"""Matches messages about changing a file's owner or a process's user.
+
+Such a change fails for an unmapped ID, but only with ``--no-id-emulation``. Otherwise it is emulated.
+"""
 _FAILURE = re.compile(rf"{_ACL}|{_ID_MAP}|^(?=.*({_CHANGE}))(?=.*({_INVALID}))", re.IGNORECASE)
 
 

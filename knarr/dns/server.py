@@ -31,7 +31,7 @@ PENDING_MAX = 1000
 """The maximum number of queries that may wait for upstream servers. Further queries are refused."""
 
 AdmitFunc = Callable[[tuple[str, int]], bool]
-"""Decides whether to serve the TCP client at an address."""
+"""A function that takes the address of a TCP client, and returns whether to serve that client."""
 
 
 @dataclass(frozen=True)

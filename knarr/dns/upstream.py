@@ -62,7 +62,7 @@ class Upstream:
         return socket.socket(family, kind)
 
     def locate(self, server: str, kind: int) -> tuple[str, int]:
-        """Return the address and the port at which a socket of the type ``kind`` reaches a server. Raises OSError."""
+        """Return the address and port to connect to for ``server``. ``kind`` is the socket type. Raises OSError."""
         return server, self._port
 
     async def _connect(self, server: str, kind: int) -> socket.socket:

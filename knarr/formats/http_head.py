@@ -1,6 +1,6 @@
-"""Parses the head of an HTTP/1.1 request or response (RFC 9112), for code that must keep the socket to itself.
+"""Parses the start line and headers of an HTTP/1.1 message (RFC 9112), for code that reads the socket itself.
 
-Python's ``http.client`` is not used, because it takes longer to import than most of ctl's requests take.
+Python's ``http.client`` is not used, because importing it takes longer than most of ctl's requests.
 
 This module is pure (it does no I/O).
 """
@@ -18,7 +18,7 @@ def parse_head(head: str) -> tuple[list[str], list[tuple[str, str]]]:
 
 
 def parse_response_head(head: str) -> tuple[int, str, dict[str, str]]:
-    """Return the status, the reason phrase and the last value of each header. Raises ValueError."""
+    """Return the status code, reason phrase and headers. A repeated header keeps its last value. Raises ValueError."""
     (version, status, reason), headers = parse_head(head)
     if not version.startswith("HTTP/1.") or len(status) != 3 or not status.isdecimal():
         raise ValueError("malformed status line")

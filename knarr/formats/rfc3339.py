@@ -5,13 +5,13 @@ from functools import lru_cache
 
 
 def format_time(seconds: int, nanos: int = 0, digits: int = 0) -> str:
-    """Format a Unix time with ``digits`` decimals, such as ``2026-01-31T12:00:00Z``. Raises ValueError."""
+    """Format a Unix time like ``2026-01-31T12:00:00Z``, with ``digits`` decimal places. Raises ValueError."""
     fraction = f".{nanos:09d}"[: digits + 1] if digits else ""
     return f"{_date_and_time(seconds)}{fraction}Z"
 
 
 def docker_time(time_ns: int) -> str:
-    """Format Unix nanoseconds with nine decimals. As in Docker, 0 means that the time is not set."""
+    """Format a time in Unix nanoseconds with nine decimal places. For 0, return Docker's value for an unset time."""
     return format_time(*divmod(time_ns, 10**9), digits=9) if time_ns else "0001-01-01T00:00:00Z"
 
 

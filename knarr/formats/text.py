@@ -39,9 +39,10 @@ def decode_text(data: bytes, errors: str = "strict") -> str:
 
 
 def decode_verbatim(data: bytes, errors: str = "strict") -> str:
-    """Return the text of a file with its own line endings. Raises NotUnicode, a ValueError."""
+    """Return the text of a file without converting its line endings. Raises NotUnicode, which is a ValueError."""
     encoding = "utf-16" if data.startswith(UTF16_MARKS) else "utf-8"
-    if "\0" in data[:4].decode(encoding, "replace"):  # such a file may decode without an error, but to nonsense
+    # A file with zero bytes at its start might decode without an error, but the result would be nonsense.
+    if "\0" in data[:4].decode(encoding, "replace"):
         cause = "the text starts with zero bytes, like UTF-32 or like UTF-16 without a byte order mark"
         raise NotUnicode(encoding, data, 0, 1, cause)
     try:

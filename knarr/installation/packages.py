@@ -1,4 +1,4 @@
-"""Describes where knarr's packages are, and builds the commands for module names that are stored on disk."""
+"""Describes where knarr's packages are, and builds command lines that run knarr's modules."""
 # ruff: noqa: PTH120 -- pathlib takes long to load
 
 import os
@@ -12,9 +12,9 @@ DIRECTORY = os.path.dirname(os.path.dirname(__file__))
 
 
 def python_command(stored: Sequence[str]) -> list[str]:
-    """Build a command line from stored Python arguments, such as the engine's identity ``-m cri_runtime.engine``.
+    """Build a command line from Python arguments that were stored on disk, such as ``-m cri_runtime.engine``.
 
-    A pod's metadata on disk names knarr's modules without the ``knarr.`` prefix, so this function adds it.
+    A pod's metadata stores knarr's module names without the ``knarr.`` prefix, so this function adds the prefix.
     """
     words = (f"knarr.{word}" if word.partition(".")[0] in PACKAGES else word for word in stored)
     return [sys.executable, "-P", *words]

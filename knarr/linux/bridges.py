@@ -30,14 +30,18 @@ ANY_LINK = bytes(16)
 
 
 class Layout(NamedTuple):
-    """The subnets and names of some bridges, together with the names of the ports of all other bridges."""
+    """Describes a selection of the host's bridges.
+
+    ``subnets`` maps each subnet of a selected bridge to that bridge's name. ``other_ports`` lists the devices that are
+    attached to any other bridge.
+    """
 
     subnets: dict[IPv4Network, str]
     other_ports: list[str]
 
 
 def _list_links(*filters: bytes) -> dict[int, dict[int, bytes]]:
-    """Return the attributes of the network devices by index. Raises OSError."""
+    """Return the netlink attributes of each network device, keyed by interface index. Raises OSError."""
     with Netlink() as routes:
         messages = routes.request(Request(RTM_GETLINK, NLM_F_DUMP, ANY_LINK + b"".join(filters), "list the devices"))
     # The index is at offset 4 of struct ifinfomsg.
@@ -60,7 +64,7 @@ def list_bridges() -> dict[str, bool]:
 
 
 def _subnets(bridges: Collection[str], networks: Iterable[IPv4Network]) -> dict[IPv4Network, str]:
-    """Return those subnets of ``bridges`` that overlap ``networks``, each with the name of its bridge."""
+    """Return a mapping from subnet to bridge name, for the subnets of ``bridges`` that overlap ``networks``."""
     subnets = {}
     requested = list(networks) if bridges else []
     for route in procfs.routes():
@@ -115,7 +119,10 @@ def without_arp_proxy_delay(index: int) -> Request:
 
 
 def set_proxy_arp(bridge: str, is_on: bool) -> None:
-    """Choose whether the host answers ARP requests for the other addresses on a bridge. Raises OSError."""
+    """Turn proxy ARP on or off for a bridge. Raises OSError.
+
+    While it is on, the host answers the ARP requests that the devices on the bridge send for each other's addresses.
+    """
     Path(f"/proc/sys/net/ipv4/conf/{bridge}/proxy_arp_pvlan").write_text(str(int(is_on)))
     with Netlink() as routes:
         routes.request(without_arp_proxy_delay(socket.if_nametoindex(bridge)))
@@ -130,7 +137,7 @@ def find_obstacle() -> str:
 
 @cache
 def _has_bridge_tables() -> bool:
-    """Return whether nftables can filter bridges, by adding and deleting a table in one transaction."""
+    """Return whether nftables supports the bridge family. This is tested by adding and deleting a table."""
     name = "knarr_trial"
     trial = (nft.add_table(name), nft.add_base_chain(name, "a", "filter", nft.FORWARD, 0), nft.delete_table(name))
     with suppress(OSError), Netlink(NETLINK_NETFILTER) as kernel:
@@ -153,7 +160,10 @@ def load_module() -> bool:
 
 @cache
 def _try_modprobe() -> None:
-    """Try once to load br_netfilter, and turn off its sysctls, which are on by default."""
+    """Try to load br_netfilter, at most once per process.
+
+    Once loaded, the module filters all of the host's bridges by default, so this function turns those sysctls off.
+    """
     if modprobe := shutil.which("modprobe"):
         subprocess.run([modprobe, "br_netfilter"], check=False, capture_output=True)
     if has_module():

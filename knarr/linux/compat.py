@@ -1,8 +1,8 @@
 """System calls and libc functions that some builds of Python do not offer.
 
-A Python that is built against an old glibc or old kernel headers, such as uv's or conda-forge's, omits them although
-the host supports them. knarr therefore makes these calls itself, on every Python. Short commands import this module,
-so it loads ctypes only at the first call. All functions raise OSError.
+If Python was built against an old glibc or old kernel headers, as uv's and conda-forge's builds are, it lacks these
+functions even if the host supports them. knarr therefore always makes the calls itself, through ctypes. To keep short
+commands fast, ctypes is imported only at the first call. All functions raise OSError.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ _OPAQUE_WORDS = 128
 _GVISOR_VERSION = "#1 SMP Sun Jan 10 15:06:54 PST 2016"
 """The build date that gVisor reports in uname(2)."""
 IS_GVISOR = os.uname().version == _GVISOR_VERSION
-"""Whether the kernel is gVisor. Ask this only where gVisor gives a wrong answer instead of an error."""
+"""Whether the kernel is gVisor.
+
+Check this only where gVisor silently behaves differently from Linux. Where it returns an error, handle the error.
+"""
 
 
 def _syscall(name: str, *args: object) -> int:
@@ -37,7 +40,7 @@ def _syscall(name: str, *args: object) -> int:
 
 
 def pidfd_open(pid: int) -> int:
-    """Return a file descriptor that refers to the process. See pidfd_open(2), and ``polled_pidfd.py``."""
+    """Return a pidfd for a process. If the kernel lacks pidfd_open(2), return a substitute from ``polled_pidfd.py``."""
     try:
         return _syscall("pidfd_open", pid, 0)
     except OSError as err:
@@ -61,7 +64,7 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
 
 
 def open_directory(path: str | os.PathLike[str], dir_fd: int | None = None) -> int:
-    """Open a directory for reading. A final symbolic link is refused."""
+    """Open a directory for reading. The call fails if the last component of ``path`` is a symbolic link."""
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
     if not IS_GVISOR:
         return os.open(path, flags, dir_fd=dir_fd)
@@ -83,7 +86,7 @@ def pwrite_durably(fd: int, data: bytes | memoryview, offset: int) -> int:
     """Write data at ``offset`` and flush it to disk. Return the number of bytes written."""
     import ctypes
 
-    iovec = (ctypes.c_char_p * 2)(bytes(data), ctypes.c_char_p(len(data)))  # an address and a length
+    iovec = (ctypes.c_char_p * 2)(bytes(data), ctypes.c_char_p(len(data)))  # struct iovec: an address and a length
     return _syscall("pwritev2", fd, iovec, 1, offset, 0, RWF_DSYNC)
 
 

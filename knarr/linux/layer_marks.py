@@ -1,8 +1,9 @@
-"""The whiteouts and opaque directories with which a layer on disk hides the files of the layers below it.
+"""Reads and writes whiteouts and opaque directories, which let a layer hide the files of the layers below it.
 
-overlayfs uses a character device 0/0 and an extended attribute. A node without namespaces often keeps its state on the
-overlay of an outer container, which refuses both. Such a node therefore uses an empty file that has only the sticky
-bit, and an extended attribute of its own. The functions raise OSError.
+In overlayfs, a whiteout is a character device with the number 0/0, and an opaque directory has an extended attribute. A
+node without namespaces often cannot create either, because its state directory is itself on the overlayfs of an outer
+container. Such a node represents a whiteout as an empty file whose only mode bit is the sticky bit, and marks opaque
+directories with knarr's own extended attribute. The functions raise OSError.
 """
 
 import os
@@ -12,7 +13,10 @@ from knarr.linux.owner_records import PREFIX
 from knarr.linux.privileges import PRIVILEGES
 
 _OVERLAY_MARKS = "user.overlay." if os.geteuid() else PRIVILEGES.overlay_marks
-"""A process of another user than root can read only the layers of a rootless cluster."""
+"""The prefix of overlayfs's extended attributes.
+
+A process that is not root always uses ``user.overlay.``, because it can read only the layers of a rootless cluster.
+"""
 OPAQUE_XATTR = f"{PREFIX if PRIVILEGES.uses_ptrace else _OVERLAY_MARKS}opaque"
 """The xattr that marks a directory as opaque, so that it hides the same directory in lower layers."""
 _PLAIN_WHITEOUT = stat.S_IFREG | stat.S_ISVTX
@@ -24,12 +28,12 @@ def is_whiteout(st: os.stat_result) -> bool:
 
 
 def make_whiteout(path: str | bytes, dir_fd: int | None = None) -> None:
-    """Create a file that hides the files with this name in the layers below."""
+    """Create a whiteout, which hides any file with the same path in the lower layers."""
     os.mknod(path, _PLAIN_WHITEOUT if PRIVILEGES.uses_ptrace else stat.S_IFCHR, 0, dir_fd=dir_fd)
 
 
 def has_opaque_mark(directory: int | str | bytes) -> bool:
-    """Whether a directory hides the content of the same directory in the layers below."""
+    """Whether a directory is marked as opaque, so that it hides the contents of the same directory in lower layers."""
     try:
         return os.getxattr(directory, OPAQUE_XATTR) == b"y"
     except OSError:
@@ -37,12 +41,15 @@ def has_opaque_mark(directory: int | str | bytes) -> bool:
 
 
 def mark_opaque(directory: int | str | bytes) -> None:
-    """Let a directory hide the content of the same directory in the layers below."""
+    """Mark a directory as opaque, so that it hides the contents of the same directory in lower layers."""
     os.setxattr(directory, OPAQUE_XATTR, b"y")
 
 
 def convert_marks(upper: str) -> None:
-    """Convert the whiteouts in a writable layer after the node has switched between namespaces and ptrace."""
+    """Convert a writable layer's whiteouts and opaque directories to the format that this node uses.
+
+    This is needed after the node has switched between namespaces and ptrace.
+    """
     for directory, _, names in os.walk(upper):
         for name in set(os.listxattr(directory)) & {f"{PREFIX}opaque", "user.overlay.opaque"} - {OPAQUE_XATTR}:
             mark_opaque(directory)

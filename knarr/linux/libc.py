@@ -48,7 +48,8 @@ def libc(name: str, *args: object, subject: str | int | None = None) -> int:
 
 def syscall(name: str, *args: object, subject: str | int | None = None) -> int:
     """Make a raw system call. Arguments may be integers, bytes, None or ``ctypes.byref`` results. Raises OSError."""
-    if sys.platform != "linux" or _MACHINE not in ("x86_64", "aarch64"):  # the number would select another call
+    # On other platforms, the same system call number would select a different call.
+    if sys.platform != "linux" or _MACHINE not in ("x86_64", "aarch64"):
         raise OSError(f"{name} needs Linux on x86-64 or aarch64")
     unused = [0] * (_ARGUMENTS - len(args))
     return check(_libc.syscall(number_of(name, _MACHINE), *args, *unused), name, subject)

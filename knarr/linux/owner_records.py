@@ -1,15 +1,17 @@
-"""Records who owns a file on a node with a single ID, where every file belongs to root on disk.
+"""Stores the emulated owners of files on a node with a single user ID, where every file belongs to root on disk.
 
 The stored owner of a file is called its *owner record*. It is normally the extended attribute ``user.knarr.owner``,
-with the text ``UID:GID``. The attribute follows renames and hard links, and overlayfs copies it with the file. A node
-without namespaces cannot override a file's mode, so it makes every file readable and writable on disk (see
-:func:`usable_mode`). If that changes the mode, the text is ``UID:GID:MODE``.
+with the text ``UID:GID``. The attribute follows renames and hard links, and overlayfs copies it with the file.
 
-Symbolic links, pipes and sockets cannot have such an attribute, and tmpfs has none before Linux 6.6. The record of such
-a file is its access time, set to a date after 2106 that encodes the two IDs. The kernel leaves a future access time
-alone (see ``relatime`` in mount(8)), so this record follows the file in the same way.
+A node without namespaces has no privilege to bypass file permissions, so it makes every file readable and writable on
+disk (see :func:`usable_mode`). If that changes a file's mode, the original mode is stored too, as ``UID:GID:MODE``.
 
-The functions follow symbolic links. To name a link itself, open it with O_PATH and pass :func:`fd_path`.
+Symbolic links, pipes and sockets cannot have such an attribute, nor can files on tmpfs before Linux 6.6. For these
+files, the two IDs are encoded in the access time, as a date after the year 2106. The kernel does not update an access
+time that is in the future (see ``relatime`` in mount(8)), so this record also stays with the file.
+
+Unless stated otherwise, the functions follow symbolic links. To act on a link itself, open it with O_PATH and pass the
+result of :func:`fd_path`.
 """
 
 import errno
@@ -29,15 +31,21 @@ if TYPE_CHECKING:
 Owner = tuple[int, int]
 ROOT: Owner = (0, 0)
 PREFIX = "user.knarr."
-"""The prefix of the attributes that containers cannot see, and that images never contain."""
+"""The prefix of knarr's own extended attributes. They are hidden from containers, and are never included in images."""
 XATTR = f"{PREFIX}owner"
 CAPABILITIES = f"{PREFIX}capability" if PRIVILEGES.uses_ptrace else "security.capability"
-"""The attribute in which this node stores a program's capabilities. Setting the real one needs a privilege."""
+"""The extended attribute in which this node stores a program's file capabilities.
+
+A node without namespaces uses its own attribute, because it lacks the privilege to set ``security.capability``.
+"""
 FIRST_TIME_NS = 2**32 * 10**9
-"""The access time that encodes root as a file's owner. Each later nanosecond encodes another user and group."""
+"""The access time that encodes the owner 0:0. Each later nanosecond encodes a different pair of user and group IDs."""
 _GIDS = 4 * 10**9
 _UIDS_MAX = 2**31
-"""The limits for IDs that are encoded in an access time. Higher IDs would pass 2446, the last year of ext4."""
+"""The upper bounds of the group and user IDs that can be encoded in an access time.
+
+Higher user IDs would need dates after the year 2446, which ext4 cannot store.
+"""
 _OPEN_MARK = b"+"
 _NO_OWNER = b"*"
 """The value of the owner attribute that marks a directory as a volume, without giving it an owner."""
@@ -46,7 +54,8 @@ _NO_OWNER = b"*"
 class Record:
     """A file's stored owner.
 
-    If ``is_open`` is true, every user has the owner's permissions (see ``id_emulation/old_records.py``).
+    ``is_open`` marks a file that was written by knarr 0.8 or earlier, which did not enforce file modes. Every user has
+    the owner's permissions on such a file (see ``id_emulation/old_records.py``).
     """
 
     __slots__ = ("is_in_time", "is_open", "mode", "owner")
@@ -64,10 +73,11 @@ class Record:
 
 
 def usable_mode(mode: int) -> int:
-    """Return the mode on disk with which an unprivileged node can use a file or directory of the given mode.
+    """Return the mode that a file needs on disk so that an unprivileged node can read and write it.
 
-    If this changes the mode, the new mode grants nothing to other users. A check of their permissions then cannot
-    succeed without reading the true mode, which is stored with the owner.
+    If ``mode`` already allows that, it is returned unchanged. Otherwise, the result has permissions only for the owner.
+    A permission check for any other user therefore cannot succeed by the mode on disk alone, and has to read the
+    original mode from the owner record.
     """
     needed = 0o700 if stat.S_ISDIR(mode) or mode & 0o111 else 0o600
     is_usable = mode & needed == needed or stat.S_IFMT(mode) not in (0, stat.S_IFREG, stat.S_IFDIR)
@@ -75,7 +85,7 @@ def usable_mode(mode: int) -> int:
 
 
 def fd_path(fd: int) -> str:
-    """Return a path for the calls that do not accept a descriptor that was opened with O_PATH."""
+    """Return the path of ``fd`` in /proc, for system calls that do not accept an O_PATH descriptor."""
     return f"/proc/self/fd/{fd}"
 
 
@@ -100,8 +110,8 @@ def read_link(path: "AnyStr", dir_fd: int | None = None) -> "AnyStr":
         return os.readlink(path, dir_fd=dir_fd)
     st = os.lstat(path, dir_fd=dir_fd)
     target = os.readlink(path, dir_fd=dir_fd)
-    if st.st_atime_ns >= FIRST_TIME_NS:  # gVisor has replaced even this access time
-        with suppress(OSError):  # the file system is read-only, and has therefore kept the time
+    if st.st_atime_ns >= FIRST_TIME_NS:  # unlike Linux, gVisor overwrites an access time that is in the future
+        with suppress(OSError):  # this fails on a read-only file system, where the time has not changed
             os.utime(path, ns=(st.st_atime_ns, st.st_mtime_ns), dir_fd=dir_fd, follow_symlinks=False)
     return target
 
@@ -116,7 +126,7 @@ def parse(text: bytes) -> Record | None:
 
 
 def text_of(owner: Owner, mode: int | None) -> bytes:
-    """Return the value of the owner attribute. ``mode`` is None if the mode on disk is the true one."""
+    """Encode an owner and a mode as the value of the owner attribute. If ``mode`` is None, no mode is stored."""
     return b"%d:%d" % owner + (b"" if mode is None else b":%o" % (mode & 0o777))
 
 
@@ -145,7 +155,10 @@ def remove(file: str, st: os.stat_result) -> None:
 
 
 def make_usable(file: str, st: os.stat_result, default: Owner = ROOT) -> None:
-    """Give a file its :func:`usable_mode`, and store its true mode. ``default`` is used if it has no stored owner."""
+    """Change a file's mode on disk to its :func:`usable_mode`, and store the original mode in its owner record.
+
+    If the file has no owner record yet, the new record has the owner ``default``.
+    """
     if (mode := usable_mode(st.st_mode)) != st.st_mode:
         os.chmod(file, stat.S_IMODE(mode))
         record = read(file, st) or Record(default)
@@ -163,7 +176,7 @@ def record_of(path: "str | os.PathLike[str]", dir_fd: int | None = None) -> Reco
 
 
 def recorded_owner(path: "str | os.PathLike[str]", dir_fd: int | None = None) -> Owner | None:
-    """Return the user and group that are stored for a file, or None. A final symbolic link is not followed."""
+    """Return the stored user and group of a file, or None. If ``path`` is a symbolic link, it is not followed."""
     record = record_of(path, dir_fd)
     return record.owner if record else None
 
@@ -171,7 +184,7 @@ def recorded_owner(path: "str | os.PathLike[str]", dir_fd: int | None = None) ->
 def record_owner(
     path: "str | os.PathLike[str]", owner: Owner, dir_fd: int | None = None, mode: int | None = None
 ) -> None:
-    """Store a file's owner, and also its mode if one is given. A final symbolic link is not followed."""
+    """Store a file's owner, and also its mode if one is given. If ``path`` is a symbolic link, it is not followed."""
     with Held(os.open(path, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)) as fd:
         _set_owner(fd_path(fd), os.fstat(fd), owner, mode)
 
@@ -184,12 +197,12 @@ def _set_owner(file: str, st: os.stat_result, owner: Owner, mode: int | None = N
 
 
 def is_volume(path: "str | os.PathLike[str]") -> bool:
-    """Return whether knarr has created this file or directory as a volume, so that owners may be stored in it.
+    """Return whether ``path`` is a volume that knarr has created, in which emulated owners may be stored.
 
-    The root of such a volume has a stored owner, or has been passed to :func:`mark_volume`. The user's own files never
-    have the owner attribute.
+    Such a volume is recognized by its top directory, which has a stored owner or the mark from :func:`mark_volume`. A
+    bind mount of the user's own files has neither.
     """
-    with suppress(OSError):  # the file system may have no attributes
+    with suppress(OSError):  # the file system may not support extended attributes
         if XATTR in os.listxattr(path):
             return True
     with suppress(OSError):
@@ -198,17 +211,20 @@ def is_volume(path: "str | os.PathLike[str]") -> bool:
 
 
 def mark_volume(path: "str | os.PathLike[str]") -> None:
-    """On a node with a single ID, allow owners to be stored in a volume whose root has no stored owner."""
+    """Mark a directory as a volume in which emulated owners may be stored, without giving the directory an owner.
+
+    This does nothing unless the node has a single user ID.
+    """
     if PRIVILEGES.has_one_id:
         with suppress(OSError):  # the volume already has the attribute, or its file system cannot store it
             os.setxattr(path, XATTR, _NO_OWNER, os.XATTR_CREATE)
 
 
 def chown(path: "str | os.PathLike[str]", uid: int, gid: int) -> None:
-    """Set the owner that containers see for a file that knarr has created. An ID of -1 stays as it is.
+    """Set the owner that containers see for a file that knarr has created. Pass -1 to leave an ID unchanged.
 
-    With a single ID, the owner is recorded. With subordinate IDs, root takes the place of an ID that the node lacks.
-    Raises OSError.
+    On a node with a single ID, this writes the file's owner record. On other nodes, it changes the real owner, and uses
+    0 in place of an ID that the node's user namespace does not map. Raises OSError.
     """
     if not PRIVILEGES.has_one_id:
         return os.chown(path, *PRIVILEGES.owner(uid, gid))

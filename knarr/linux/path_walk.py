@@ -1,7 +1,8 @@
-"""Resolves a path as openat2(2) does, for kernels that lack that call, such as gVisor. Only ``paths.py`` uses it.
+"""Emulates openat2(2) for kernels that lack it, such as gVisor. Only ``paths.py`` uses this module.
 
-The kernel only ever opens a single name, and never follows a link. ".." returns to a directory that is still open, so
-a concurrent rename cannot lead out of the root either. A link in /proc is treated like any other link.
+The path is opened one component at a time, and this module resolves symbolic links itself. For "..", it returns to the
+parent directory's descriptor, which it has kept open, so a concurrent rename cannot lead outside the root directory.
+The magic links in /proc are treated as ordinary symbolic links.
 """
 
 import errno
@@ -14,7 +15,10 @@ _LINKS_MAX = 40
 
 
 def open_path(dirfd: int, path: str, flags: int, mode: int, resolve: int) -> int:
-    """Open a path. ``resolve`` must confine it to ``dirfd``, or forbid links. Raises OSError."""
+    """Open a path as openat2(2) would. Raises OSError.
+
+    ``resolve`` must include RESOLVE_IN_ROOT, RESOLVE_BENEATH or RESOLVE_NO_SYMLINKS.
+    """
     if not path:
         raise _error(errno.ENOENT, path)
     is_confined = resolve & (RESOLVE_IN_ROOT | RESOLVE_BENEATH)
@@ -40,7 +44,8 @@ def open_path(dirfd: int, path: str, flags: int, mode: int, resolve: int) -> int
                 pending += _reversed_names(os.readlink(name, dir_fd=directories[-1]))
                 continue
             if not pending and name != "." and flags & os.O_DIRECTORY:
-                pending.append(".")  # with this flag, gVisor would follow a link despite O_NOFOLLOW
+                # Open "name/." instead, because with O_DIRECTORY, gVisor would follow a link despite O_NOFOLLOW.
+                pending.append(".")
             if not pending:
                 return os.open(name, flags | os.O_NOFOLLOW, mode, dir_fd=directories[-1])
             if name != ".":
@@ -53,7 +58,7 @@ def open_path(dirfd: int, path: str, flags: int, mode: int, resolve: int) -> int
 
 
 def _reversed_names(path: str) -> list[str]:
-    """Split a path. A leading slash becomes the name "/", and a trailing one becomes "."."""
+    """Return the components of a path in reverse order. A leading slash becomes "/", and a trailing one becomes "."."""
     first, *others = path.split("/")
     return [*(name or "." for name in reversed(others)), first or "/"]
 

@@ -1,7 +1,8 @@
-"""A substitute for a pidfd, for kernels that have none, such as gVisor. Use it only through ``compat.py``.
+"""A substitute for pidfds on kernels that lack them, such as gVisor. Use this module only through ``compat.py``.
 
-The substitute is a pipe. A thread polls /proc, and makes the pipe readable when the process has exited. The pipe
-therefore works only as long as the process that has opened it runs. It cannot be passed to setns(2) or waitid(2).
+The substitute is a pipe. A thread polls /proc, and makes the pipe readable when the watched process has exited. Because
+of that thread, the pipe works only while the process that created it is running. Unlike a real pidfd, the pipe cannot
+be passed to setns(2) or waitid(2).
 """
 
 import _thread
@@ -15,20 +16,21 @@ from knarr.linux import procfs
 
 _FIRST_DELAY_MS, _LAST_DELAY_MS = 2, 100
 _processes: dict[int, tuple[int, int]] = {}
-"""The pid and the start time of each process that is being watched, by the inode of its pipe."""
+"""Maps the inode number of each pipe to the pid and the start time of the process that it watches."""
 
 
 def open_pipe(pid: int) -> int:
     """Return a descriptor that becomes readable when the process exits. Raises OSError."""
     try:
         stat = procfs.Stat(pid)
-        # Unlike the pid, the open file can never refer to another process.
+        # Keep this file open, because it still refers to the same process even if the pid is reused.
         status = os.open(f"/proc/{pid}/stat", os.O_RDONLY)
     except FileNotFoundError:
         raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH)) from None
     reader, writer = os.pipe()
     _processes[os.fstat(reader).st_ino] = pid, stat.started_ticks
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # the thread must not take any signal
+    # The new thread inherits this mask, which keeps signals from being delivered to it.
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         _thread.start_new_thread(_watch, (status, writer))
     finally:
@@ -37,18 +39,18 @@ def open_pipe(pid: int) -> int:
 
 
 def send_signal(pipe: int, number: int) -> None:
-    """Signal the process of a pipe, unless another process has its pid by now. Raises OSError."""
+    """Send a signal to the process that ``pipe`` watches. Raises OSError, also if the process's pid has been reused."""
     pid, started_ticks = _processes.get(os.fstat(pipe).st_ino, (0, 0))
     with suppress(FileNotFoundError):
-        # The kernel assigns pids in turn, so this pid could be reused before the signal only if all other pids were
-        # used first.
+        # A race between this check and the signal is very unlikely. The kernel assigns pids in sequence, so it would
+        # have to cycle through all other pids before it reused this one.
         if pid and procfs.Stat(pid).started_ticks == started_ticks:
             return os.kill(pid, number)
     raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
 
 
 def _watch(status: int, writer: int) -> None:
-    """Wait until the process has exited, or until nobody has the pipe open for reading."""
+    """Make the pipe readable when the process exits. Stop early if the pipe's read end has been closed."""
     closing = select.poll()
     closing.register(writer, select.POLLERR)
     delay_ms = _FIRST_DELAY_MS
@@ -56,7 +58,7 @@ def _watch(status: int, writer: int) -> None:
         delay_ms = min(delay_ms + delay_ms // 2, _LAST_DELAY_MS)
     del _processes[os.fstat(writer).st_ino]
     with suppress(BrokenPipeError):
-        os.write(writer, b"\0")  # closing is not enough, because a forked child may also have this end
+        os.write(writer, b"\0")  # closing is not enough, because a forked child may have inherited the write end
     os.close(writer)
     os.close(status)
 

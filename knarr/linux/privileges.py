@@ -11,14 +11,14 @@ from knarr.linux import procfs
 
 ALL_IDS = 2**32 - 1
 PTRACE_VARIABLE = "KNARR_NODE_USES_PTRACE"
-"""Set for the processes of a node that has no namespaces, and isolates its containers with ptrace(2) instead."""
+"""The environment variable that tells a process that its node isolates containers with ptrace(2), not namespaces."""
 
 
 class Privileges:
     """What root may do in a user namespace, derived from the namespace's uid_map, gid_map and setgroups files."""
 
     def __init__(self, uid_map: str, gid_map: str, setgroups: str, user: tuple[int, int] | None = None) -> None:
-        """``user`` has the IDs of this process if it belongs to a node without namespaces."""
+        """On a node without namespaces, ``user`` must be this process's user and group ID. Otherwise it is None."""
         self.uses_ptrace = user is not None
         """Whether the node has no namespaces. It then acts like a node with a single ID, but has no privileges."""
         self.root_on_disk = user or (0, 0)
@@ -39,7 +39,10 @@ class Privileges:
         """The prefix of the extended attributes of overlayfs."""
 
     def from_disk(self, uid: int, gid: int) -> tuple[int, int]:
-        """Convert a file's IDs on disk to those that the node sees. Without namespaces, the user counts as root."""
+        """Convert a file's user and group ID on disk to the IDs that the node reports.
+
+        A node without namespaces reports every file as belonging to root. Other nodes leave the IDs unchanged.
+        """
         return (0, 0) if self.uses_ptrace else (uid, gid)
 
     def owner(self, uid: int, gid: int) -> tuple[int, int]:
@@ -58,7 +61,8 @@ def read_privileges() -> Privileges:
     """Read the privileges in this process's user namespace. Without user namespaces they are unrestricted."""
     if os.environ.get(PTRACE_VARIABLE):
         return Privileges("0 0 1", "0 0 1", "deny", (os.geteuid(), os.getegid()))
-    if sys.platform != "linux" or not os.path.exists("/proc/self/setgroups"):  # gVisor has only the ID maps
+    # gVisor has uid_map and gid_map, but no setgroups file.
+    if sys.platform != "linux" or not os.path.exists("/proc/self/setgroups"):
         return Privileges(f"0 0 {ALL_IDS}", f"0 0 {ALL_IDS}", "allow")
     texts = []
     for name in ("uid_map", "gid_map", "setgroups"):
@@ -75,7 +79,11 @@ NO_CONTAINERS = "cannot create namespaces: root lacks CAP_SYS_ADMIN or CAP_NET_A
 
 
 def may_isolate() -> bool:
-    """Whether this process can run containers. Root in an unprivileged container can do so only with ptrace."""
+    """Whether this process has the privileges that it needs to run containers.
+
+    Isolation with ptrace needs none. Namespaces need CAP_NET_ADMIN and CAP_SYS_ADMIN, which even root lacks in an
+    unprivileged container.
+    """
     if PRIVILEGES.uses_ptrace:
         return True
     effective = int(procfs.status("self")["CapEff"], 16)

@@ -38,7 +38,8 @@ def threads(pid: int) -> list[str]:
 def live_thread(pid: int) -> int:
     """Return ``pid``, or the ID of another thread of that process if its main thread has exited.
 
-    /proc shows the memory, the root and the namespaces of such a process only under the IDs of its other threads.
+    After the main thread has exited, /proc shows the process's memory, root directory and namespaces only under the IDs
+    of the remaining threads.
     """
     has_other_threads = os.stat(f"/proc/{pid}/task").st_nlink > 3
     if not has_other_threads or not Stat(pid).has_exited:
@@ -199,7 +200,7 @@ def parse_mounts(mountinfo: str) -> list[Mount]:
 
 
 def mount_id(fd: int) -> int:
-    """The ID of the mount that an open file is on. gVisor has no mount IDs, so the file system's ID is used there."""
+    """The ID of the mount that an open file is on. On gVisor, which has no mount IDs, it is the device number."""
     return int(status("self", f"fdinfo/{fd}").get("mnt_id") or os.fstat(fd).st_dev)
 
 

@@ -87,9 +87,9 @@ def is_local(server: str) -> bool:
 
 
 def _is_unreachable(server: str) -> bool:
-    """Return whether a name server is local to the node, so that a pod cannot reach it.
+    """Return whether a name server listens on a local address of the node that pods cannot reach.
 
-    On a node that isolates pods with ptrace, a pod can reach the node's 127.x.x.x addresses, except 127.0.0.1.
+    On a node that uses ptrace, pods can reach all of the node's 127.x.x.x addresses except 127.0.0.1.
     """
     return is_local(server) and not (PRIVILEGES.uses_ptrace and server.startswith("127.") and server != "127.0.0.1")
 

@@ -1,7 +1,8 @@
-"""Signals processes that a search has found, without hitting a later process that has the same pid.
+"""Sends signals to the processes that a search has found, without the risk of signaling a reused pid.
 
-Each process is first opened as a pidfd, and then the search is repeated. If the repeated search finds the pid, either
-the pidfd refers to the process that was found, or its process has exited and the signal reaches nobody.
+A pidfd is opened for each pid, and then the search is repeated. A signal is sent through the pidfd only if the second
+search also finds the pid. If the pid was reused in between, the pidfd refers to a process that has exited, so the
+signal has no effect.
 """
 
 import errno
@@ -14,11 +15,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 OPEN_MAX = 128
-"""The number of pidfds that are open at once. A container can have more processes than we may have descriptors."""
+"""The maximum number of pidfds to open at once, because a container's processes may outnumber our descriptor limit."""
 
 
 def signal_found(pids: "Iterable[int]", number: int, find: "Callable[[], Iterable[int]]") -> None:
-    """Signal those of ``pids`` that ``find`` still returns. Processes that refuse the signal are skipped."""
+    """Send a signal to each of ``pids`` that ``find`` still returns. Permission errors are ignored."""
     pending = sorted(pids)
     for start in range(0, len(pending), OPEN_MAX):
         pidfds = {}
@@ -49,7 +50,7 @@ def open_if_running(pid: int) -> int | None:
     try:
         return compat.pidfd_open(pid)
     except OSError as err:
-        # The last two errors mean that the pid now belongs to a thread.
+        # EINVAL and ENOENT mean that the pid has been reused as the ID of a thread.
         if err.errno in (errno.ESRCH, errno.EINVAL, errno.ENOENT):
             return None
         raise

@@ -21,7 +21,10 @@ OTHER_USER_ADDRESS = "127.255.255.254"
 Their sockets are not visible in the cluster's network namespace.
 """
 GUEST_ADDRESS = "127.255.255.252"
-"""The source address given to clients that may connect to a rootless cluster, but lack its owner's permissions."""
+"""The source address that marks a client which may connect to a rootless cluster, but is not the cluster's owner.
+
+The port forwarder uses it for the host's root user, and for Windows programs under WSL.
+"""
 BYPASS_ADDRESS = "127.255.255.253"
 """The source address for connections that must bypass knarr's redirects of host ports.
 
@@ -40,10 +43,10 @@ def original_destination(connection: socket.socket) -> tuple[str, int]:
 
 
 def is_other_account(client: tuple[str, int], server: tuple[str, int]) -> bool:
-    """Return whether a server that runs without root must refuse a TCP connection, because another account opened it.
+    """Return whether a server that runs without root must refuse a TCP connection, because another user opened it.
 
-    This checks only connections to an IPv4 loopback address, because a server on any other address is meant to be
-    shared. It is always false for a server that runs as the host's root, and on systems other than Linux.
+    Only connections to an IPv4 loopback address are checked, because a server on any other address is meant to be
+    shared. The result is always false for a server that runs as the host's root, and on systems other than Linux.
     """
     if not os.geteuid():  # in a rootless cluster, the port forwarder has already looked up the user
         return client[0] == OTHER_USER_ADDRESS and is_forwarded()
@@ -51,13 +54,14 @@ def is_other_account(client: tuple[str, int], server: tuple[str, int]) -> bool:
         return False
     if (user := owner_of(client, server)) is not None:
         return user not in (0, os.geteuid())
-    # WSL's mirrored networking delivers connections from Windows, so only the server's end is a socket of this kernel.
+    # Accept connections from Windows under WSL's mirrored networking. For such a connection, the kernel lists the
+    # server's socket but not the client's.
     is_from_outside = is_localhost_exported() and not _is_listed(client, server) and _is_listed(server, client)
     return not is_from_outside
 
 
 def _read_tables() -> Iterator[str]:
-    """Yield the lines of ``TABLES``. A kernel without IPv6 has only one table."""
+    """Yield the lines of the kernel's TCP socket tables. The IPv6 table is skipped if it does not exist."""
     for table in filter(Path.exists, TABLES):
         with table.open() as lines:
             yield from lines
@@ -87,7 +91,7 @@ def find_owner(lines: Iterable[str], client: tuple[str, int], server: tuple[str,
 
 
 def _matching(lines: Iterable[str], local: tuple[str, int], remote: tuple[str, int]) -> Iterator[list[str]]:
-    """Yield the fields of the lines that describe a socket with these two ends."""
+    """Yield the fields of each socket table line that has the given local and remote address."""
     near = _spellings(local[0].removeprefix(MAPPED), local[1])
     far = _spellings(remote[0].removeprefix(MAPPED), remote[1])
     return (fields for fields in map(str.split, lines) if fields[1] in near and fields[2] in far)

@@ -7,7 +7,7 @@ import re
 
 DOMAINS = ("localhost", "test")
 UNREGISTERED = (*DOMAINS, "example", "invalid")
-"""The reserved domains, in which no real server can have a name."""
+"""The reserved top-level domains, under which nobody can register a name."""
 PRIVATE = ("local", "internal", "home.arpa")
 """The domains that are not public, but that the user's own network may use."""
 NAME_LENGTH_MAX = 253
@@ -26,9 +26,10 @@ def is_local_pattern(pattern: str) -> bool:
 
 
 def is_reserved_pattern(pattern: str) -> bool:
-    """Return whether a cluster may resolve a lowercase hostname or wildcard without being asked to.
+    """Return whether the cluster's DNS may answer for a lowercase hostname or wildcard without an explicit opt-in.
 
-    That is never true of a public name. A wildcard in a private domain could hide the servers of the user's network.
+    This is allowed under the ``UNREGISTERED`` domains, and never for public names. Under the ``PRIVATE`` domains, only
+    exact names are allowed, because a wildcard could hide real servers on the user's network.
     """
     domains = UNREGISTERED if pattern.startswith("*") else (*UNREGISTERED, *PRIVATE)
     return pattern.endswith(tuple(f".{domain}" for domain in domains))

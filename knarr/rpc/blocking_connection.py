@@ -51,7 +51,7 @@ class NotGrpc(ConnectionError):
 
 
 class Unprocessed(ConnectionError):
-    """The server has reported that it has not processed the call."""
+    """The server has reported that it did not process the call, so the call can safely be retried."""
 
 
 def _connect(endpoint: str, tls: ssl.SSLContext | None, timeout_s: float) -> Any:

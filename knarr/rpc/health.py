@@ -16,12 +16,13 @@ class HealthService(health.aio.HealthServicer):  # type: ignore[misc]
     """Reports the status that the component has set, unless one of its main loops has stalled."""
 
     refusal: Callable[[], str] = str
-    """A callback that returns the error with which the API server refuses the starting component, if any."""
+    """A callback that returns the API server's error if it is rejecting this component's requests, or else ""."""
 
     async def Check(self, request: health_pb2.HealthCheckRequest, context: Any) -> Any:
-        """Respond with the status. If a loop has stalled, the trailing metadata says which one.
+        """Respond with the component's health status, and describe any problem in the trailing metadata.
 
-        Otherwise, the trailing metadata contains the refusal, if there is one.
+        If one of the main loops has stalled, the metadata names that loop. Otherwise, if the API server is rejecting
+        the component's requests, the metadata contains the API server's error message.
         """
         if problem := progress.problem():
             context.set_trailing_metadata([(HEALTH_PROBLEM, problem)])

@@ -30,7 +30,9 @@ class SharedServer(http2.Server):
     """A gRPC server that also serves HTTP/1 on the same ports.
 
     If the TLS context makes client certificates optional, that applies only to HTTP/1. gRPC clients still need one.
-    Without root, a plaintext port on loopback refuses the host's other accounts, because it asks for no credentials.
+
+    A plaintext port does not authenticate its clients. If the server runs without root, a plaintext port on a loopback
+    address therefore refuses connections from the host's other users.
     """
 
     application_protocols = ("http/1.1", "h2")  # gRPC clients offer h2 only; others offer both and get HTTP/1
@@ -111,7 +113,7 @@ class _ProtocolDetector(asyncio.Protocol):
 
 
 def _is_uninvited(transport: asyncio.BaseTransport) -> bool:
-    """Return whether another account of the host has connected to a plaintext port."""
+    """Return whether this is a plaintext connection from another user of the host, which must be refused."""
     if transport.get_extra_info("ssl_object") or transport.get_extra_info("socket").family != socket.AF_INET:
         return False
     client = transport.get_extra_info("peername")

@@ -26,7 +26,7 @@ def replacing(path: Path, mode: int = 0o666, *, durable: bool = True, shared: bo
     try:
         fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | (os.O_EXCL if shared else os.O_TRUNC), mode)
     except OSError as err:
-        if shared:  # the random name means nothing to the user
+        if shared:  # report the target path, because the temporary file's random name would confuse the user
             err.filename = str(path)
         raise
     try:
@@ -56,8 +56,8 @@ def replace_file(
 def writing_privately(path: Path) -> Iterator[BinaryIO]:
     """Open an output file that may contain secrets, so that only its owner can read it. Raises OSError.
 
-    A regular file is replaced if the block succeeds. A symbolic link, a pipe or a device such as /dev/null is written
-    to instead.
+    If ``path`` is a regular file, it is replaced only when the ``with`` block succeeds. If ``path`` is a symbolic link,
+    a pipe or a device such as /dev/null, the data is written to it directly.
     """
     if not path.exists() or (path.is_file() and not path.is_symlink()):
         with replacing(path, 0o600, shared=True) as draft:
@@ -65,7 +65,7 @@ def writing_privately(path: Path) -> Iterator[BinaryIO]:
         return
     with full_disk.writing_to(path), path.open("wb") as file:
         if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-            with suppress(PermissionError):  # the file belongs to another user, who decides about its mode
+            with suppress(PermissionError):  # the file belongs to another user, so its mode stays as it is
                 os.fchmod(file.fileno(), 0o600)
         yield file
 

@@ -28,6 +28,7 @@ def check_version(row: object, supported: int, source: object) -> None:
 def from_stored(cls: type[T], row: Mapping[str, Any]) -> T:
     """Create a dataclass instance from a stored record. Unknown fields are ignored.
 
-    Raises TypeError if a field is missing or ``row`` is not a mapping.
+    Raises TypeError if a field that has no default is missing. A ``row`` that is not a mapping usually causes the same
+    error.
     """
     return cls(**{field.name: row[field.name] for field in fields(cls) if field.name in row})  # type: ignore[arg-type]

@@ -88,11 +88,13 @@ class Reader:
         if not portable.LINUX or (record := owner_records.record_of(path, dir_fd)) is None:
             return
         owner = record.owner
-        # An archive has no access times, so an owner that is stored in one becomes an extended attribute.
+        # Archives do not keep access times. If the owner is encoded in the access time, put it in an extended attribute
+        # of the entry instead.
         if not self._keep.recorded_owners:
             if self._keep.xattrs and self._keep.xattrs(owner_records.XATTR):
                 entry.xattrs = {**entry.xattrs, owner_records.XATTR: b"%d:%d" % owner}
-        elif (entry.uid, entry.gid) in (owner_records.ROOT, PRIVILEGES.owner(*owner)):  # else chown(2) has changed it
+        elif (entry.uid, entry.gid) in (owner_records.ROOT, PRIVILEGES.owner(*owner)):
+            # The stored owner is still valid. Any other owner on disk would come from a later chown(2).
             entry.uid, entry.gid = owner
             entry.mode = record.mode_of(entry.mode)
 

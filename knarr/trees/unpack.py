@@ -284,7 +284,7 @@ class Unpacker:
         try:
             if not PRIVILEGES.uses_ptrace:
                 chown(entry.uid, entry.gid)
-            elif entry.uid or entry.gid:  # root in a container could give the file away, and then not use it
+            elif entry.uid or entry.gid:  # refuse, because the node might be unable to use a file of another owner
                 raise OSError(errno.EPERM, "this node has a single user")
         except OSError as err:
             if self._keep.needs_owners or err.errno not in _UNSUPPORTED:

@@ -64,7 +64,7 @@ def match_arp(equal: bool = True) -> list[bytes]:
 
 
 def match_arp_target(first: int, last: int) -> list[bytes]:
-    """Match ARP frames in a bridge table whose target address is from ``first`` to ``last``, inclusive."""
+    """In a bridge table, match ARP frames whose target address is between ``first`` and ``last``, inclusive."""
     return [*match_arp(), _payload(1, 24, 4, R0), *_compare_range(be32(first), be32(last))]
 
 

@@ -45,7 +45,7 @@ def request(
 
 
 def in_family(family: int, message: Request) -> Request:
-    """Return the same message for a table of another family. The builders use the family ``inet`` by default."""
+    """Return a copy of an nftables request for the address family ``family``. By default, requests use ``inet``."""
     return replace(message, body=bytes([family]) + message.body[1:])
 
 

@@ -38,7 +38,7 @@ RETRY_S = 0.1
 ATTEMPTS_MAX = 3
 """The maximum number of attempts for a call that the server has definitely not processed."""
 REPLAY_BYTES_MAX = 256 << 10
-"""A streaming call can no longer be repeated if it sends another request after this many bytes."""
+"""How many bytes of requests a streaming call buffers for a retry. If it sends more, it can no longer be retried."""
 IDLE_S, IDLE_YIELDS = 0.05, 3
 """If a connection has been idle for ``IDLE_S``, a new call first yields to the event loop ``IDLE_YIELDS`` times.
 
@@ -257,7 +257,7 @@ class Channel:
 class Stream:
     """A streaming gRPC call, which starts on first use. If ``request`` is None, send requests with ``write``.
 
-    If the server refuses the call without processing it, the call starts again, and sends the same requests again.
+    If the server refuses the call without processing it, the call is retried with the same requests.
     """
 
     def __init__(
@@ -279,7 +279,7 @@ class Stream:
         self._limits = timeout, wait_for_ready
         self._pending_call: tuple[ClientConnection, Reply] | None = None
         self._attempts_left = ATTEMPTS_MAX
-        self._sent: list[bytes | None] = []  # kept while the call can be repeated; None ends the requests
+        self._sent: list[bytes | None] = []  # the requests to resend in a retry; None marks the end of the stream
         self._sent_bytes = 0
         self._is_cancelled = False
         self._starting = asyncio.Lock()  # a reader and a writer may both be the first
@@ -298,7 +298,7 @@ class Stream:
             self._stop_repeating()
         elif self._attempts_left:
             self._sent.append(message)
-            self._sent_bytes += len(message) + 5  # with the header of the message
+            self._sent_bytes += len(message) + 5  # each gRPC message has a 5-byte header
         caller.send(reply, message)
         await caller.wait_drained(reply)
 
@@ -317,7 +317,8 @@ class Stream:
                 self._stop_repeating()
                 caller.credit(reply)
                 return _parse(self._decode, message)
-            if self._pending_call == (caller, reply) and not self._needs_start():  # a writer may have repeated it
+            # If a concurrent write has already retried the call, read from the new attempt instead.
+            if self._pending_call == (caller, reply) and not self._needs_start():
                 break
         if not reply.is_ok:
             raise failure(reply)
@@ -352,7 +353,7 @@ class Stream:
             raise _error(grpc.StatusCode.CANCELLED, "the call was cancelled")
         caller, reply = self._pending_call = await self._channel.start(self._head, self._message, *self._limits)
         self._attempts_left -= 1
-        if self._is_cancelled:  # while it was connecting
+        if self._is_cancelled:  # the call was canceled while the channel was connecting
             caller.leave(reply)
         for message in self._sent:
             caller.send(reply, message)
