@@ -48,7 +48,7 @@ async def follow(path: Path, services: Callable[[], Iterable[Service]], report: 
         for service in services():
             for listener in plan_listeners(service, ()):
                 endpoints = {listener.endpoint}
-                if listener.role == "NodePort":  # with --node-ports=loopback, it listens there
+                if listener.role == "NodePort":  # with --node-ports=loopback, node ports are on 127.0.0.1
                     endpoints.add((listener.protocol, "127.0.0.1", listener.port))
                 for endpoint in endpoints & changes.keys():
                     report(meta.key(service), endpoint, changes[endpoint])

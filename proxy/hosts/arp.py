@@ -44,7 +44,7 @@ def announce(address: str) -> None:
 
 
 def claim(device: str, addresses: Iterable[str]) -> None:
-    """Tell the hosts on a link that all of ``addresses`` are now reached through ``device``. Raises OSError."""
+    """Broadcast gratuitous ARP replies that map each of ``addresses`` to ``device``'s MAC address. Raises OSError."""
     with socket.socket(AF_PACKET, socket.SOCK_DGRAM) as link:
         link.bind((device, 0))
         for address in addresses:

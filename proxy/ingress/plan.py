@@ -95,7 +95,10 @@ def dns_names(pem: str) -> list[str]:
 
 
 def requests_dns(obj: meta.ApiObject) -> bool:
-    """Return whether an Ingress, a Gateway or a route asks that pods resolve even its public hostnames to it."""
+    """Return whether an Ingress, a Gateway or a route has enabled the annotation ``knarr.dev/resolve-in-pods``.
+
+    With this annotation, the cluster's DNS resolves all of the object's hostnames, including public ones.
+    """
     return obj.metadata.annotations.get(RESOLVE_IN_PODS) in TRUE
 
 
@@ -134,7 +137,8 @@ class Planner:
     ) -> None:
         """Serve ``router`` at all addresses of a service port, and at ``more_addresses``.
 
-        The cluster's DNS resolves the router's hostnames if they are in a reserved domain, or in ``requested``.
+        The cluster's DNS resolves a hostname of the router to the Service if that hostname is listed in ``requested``,
+        or is in a reserved domain such as ``.test``.
         """
         name = f"{meta.key(service)}:{port.port}"
         self.routers[name] = {"port": port.port, **router}

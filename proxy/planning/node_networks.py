@@ -1,9 +1,11 @@
 """Plans the listeners of a cluster in which every node has its own network (``ctl up --node-networks``).
 
-Such a cluster has no ports on the host's addresses, except those that the user has published. So two clusters can use
-the same node ports. Each node's runtime forwards its node ports to the address of its bridge, where the proxy listens.
+Such a cluster opens only those ports on the host's addresses that the user has published, so two clusters can use the
+same node ports. Each node's runtime forwards the node ports to the address of the node's bridge, where the proxy
+listens.
 
-A cluster with ``--node-ports loopback`` confines its node ports in the same way, but also serves them on 127.0.0.1.
+A cluster with ``--node-ports loopback`` also serves its node ports on the bridge addresses, and in addition on
+127.0.0.1.
 
 This module is pure (it does no I/O).
 """
@@ -29,8 +31,9 @@ OWNER = "published"
 class NodeNetworks:
     """Decides where the proxy listens when each node has its own network.
 
-    ``published`` lists the ports that are forwarded from the host, as (node IP, port mapping). ``on_loopback`` is
-    true if the first node shares the host's network instead, and serves its node ports only on 127.0.0.1.
+    ``published`` lists the ports that are forwarded from the host, as (node IP, port mapping). ``on_loopback`` is true
+    for ``--node-ports loopback``. In that mode, the first node shares the host's network, and the host reaches the node
+    ports on 127.0.0.1.
     """
 
     published: Sequence[tuple[str, PublishedPort]] = ()
@@ -39,7 +42,8 @@ class NodeNetworks:
     def addresses_for(self, protocol: str, node_port: int, sites: Iterable[LocalNode]) -> list[str]:
         """Return the addresses on which the proxy listens for a node port, such as those of the nodes' bridges.
 
-        The list is empty if the same port is published on 0.0.0.0, because that listener covers the bridges.
+        The list is empty if the same port is published on 0.0.0.0, because a listener on 0.0.0.0 also receives the
+        connections to the bridges' addresses.
         """
         wildcard = PublishedPort(ANY_IPV4, node_port, node_port, protocol)
         if any(port == wildcard for _, port in self.published):
@@ -57,7 +61,7 @@ class NodeNetworks:
                 for address in self.addresses_for(listener.protocol, listener.port, sites):
                     yield replace(listener, address=address)
                 node_ports.append(listener)
-        if self.on_loopback:  # these come last, so that the listeners for externalTrafficPolicy take precedence
+        if self.on_loopback:  # yield these last, so that externalTrafficPolicy listeners take precedence over them
             addresses = sorted({site.address for site in sites if site.pods and not _has_address(site)} - {""})
             yield from (replace(port, address=ip, pods_only=True) for port in node_ports for ip in addresses)
 

@@ -1,9 +1,9 @@
 """Lets network policies see the traffic within a bridge if br_netfilter is missing.
 
-A bridge passes frames between its ports without showing them to the packet filter, and only root can load the module
-that changes this. So the node answers the pods' ARP requests for each other with its own address. It then routes their
-packets back to the same bridge, which takes them through the rules in ``ruleset.py``. An nftables table blocks the
-direct path::
+Without the kernel module br_netfilter, which only root can load, traffic between the ports of a bridge bypasses the IP
+packet filter. As a workaround, the node answers the pods' ARP requests for each other with its own MAC address. The
+pods then send their packets to the node, which routes them back to the same bridge. Routed packets do pass through the
+rules in ``ruleset.py``. An nftables table blocks the direct path between the pods::
 
     table bridge knarr_detour_10_96_0_0 {
         chain forward { type filter hook forward priority 0
@@ -12,12 +12,12 @@ direct path::
             ip daddr PODS drop
             ip saddr vmap @senders }                             # what is left: broadcasts and multicasts
         chain output { type filter hook output priority 0
-            ip daddr PODS icmp type redirect drop }              # the node would recommend the direct way
+            ip daddr PODS icmp type redirect drop }              # a redirect would point to the direct path
     }
 
-The table cannot simply readdress the frames, because recent kernels let no rule in a user namespace change a packet.
-Not every kernel can match the name of a bridge either, so the table lists the ports of the other bridges. Unlike a list
-of the pods' ports, this list needs no update when a pod starts.
+The table cannot simply rewrite the frames' destination, because recent kernels do not let rules in a user namespace
+modify packets. Some kernels also cannot match a bridge by name, so the table exempts other bridges by listing their
+ports. Unlike a list of the pods' ports, this list needs no update when a pod starts.
 """
 
 from contextlib import suppress
@@ -32,7 +32,7 @@ from knarr.proxy.policy.table import Table
 
 
 def replace_table(name: str, layout: bridges.Layout, isolation: Isolation) -> list[Request]:
-    """Return the transaction that creates or replaces the table."""
+    """Return the transaction that creates or replaces the nftables table which blocks direct traffic between pods."""
     table = Table(name, nft.NFPROTO_BRIDGE)
     forward = [[*nft.match_device("in", port), ACCEPT] for port in layout.other_ports]
     output = []
@@ -48,7 +48,7 @@ def replace_table(name: str, layout: bridges.Layout, isolation: Isolation) -> li
 
 
 class Detour:
-    """Sends the traffic between the pods of a bridge through their node. ``table`` names the nftables table."""
+    """Routes the traffic between pods on the same bridge through the node. ``table`` is the nftables table's name."""
 
     def __init__(self, table: str) -> None:
         self.table = table
@@ -56,7 +56,7 @@ class Detour:
         self._subnets: dict[IPv4Network, str] = {}
 
     def keep(self, pods: list[IPv4Network], isolation: Isolation) -> None:
-        """Set up the detour for the bridges of ``pods``, or repair it. Raises OSError."""
+        """Set up or repair the routing through the node, for the bridges of the subnets ``pods``. Raises OSError."""
         layout = bridges.layout_of(pods)
         for bridge in layout.subnets.values():
             bridges.set_proxy_arp(bridge, True)
@@ -69,11 +69,12 @@ class Detour:
                 kernel.request(*desired)
                 self._written = desired
         for network, bridge in layout.subnets.items() - self._subnets.items():
-            arp.claim(bridge, map(str, network.hosts()))  # running pods still know each other's MAC addresses
+            # Running pods have cached each other's MAC addresses, so overwrite their ARP entries.
+            arp.claim(bridge, map(str, network.hosts()))
         self._subnets = layout.subnets
 
     def release(self) -> None:
-        """Stop answering ARP requests for pods, after the table has been removed."""
+        """Stop answering ARP requests on behalf of pods. Call this after the nftables table has been removed."""
         for bridge in self._subnets.values():
             with suppress(OSError):  # the bridge may be gone
                 bridges.set_proxy_arp(bridge, False)

@@ -87,7 +87,7 @@ class Enforcer:
             ready.set()
 
     async def report(self, node: str) -> None:
-        """Record an event on each policy whenever this host fails to enforce them, until canceled."""
+        """Record a warning event on every policy whenever enforcement fails on this host. Runs until canceled."""
         events = EventRecorder(self._client, "proxy", node)
         async with background(events.run()):
             while True:

@@ -22,14 +22,15 @@ NAMES = {number: name for name, number in PROTOCOLS.items()}
 class PacketFilter:
     """Writes and removes the nftables tables that enforce one cluster's network policies.
 
-    ``detour_table`` names the table of ``detour.py``, which exists only if br_netfilter cannot be loaded.
+    ``detour_table`` is the name of a second table, which is needed only if br_netfilter cannot be loaded. That table
+    forces the traffic between pods through the node (see ``detour.py``).
     """
 
     def __init__(self, table: str, detour_table: str) -> None:
         self.table = table
         self._written: list[Request] | None = None
         self._detour = Detour(detour_table)
-        self._may_have_detour = True  # an earlier process may have left such a table
+        self._may_have_detour = True  # an earlier proxy process may have left a detour table behind
         self._bridge_error = ""
         self._table_error = ""
 

@@ -85,7 +85,7 @@ def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> 
 
 
 def check_senders(table: Table, isolation: Isolation) -> list[bytes]:
-    """Return the rule that drops the IPv4 packets that their sender's egress rules do not allow."""
+    """Return an nftables rule that drops IPv4 packets which the sending pod's egress policies do not allow."""
     source = nft.load_ipv4("source", nft.R0)
     return table.jump("senders", ADDRESS, [source], _pod_chains(table, "egress", isolation.egress, isolation))
 

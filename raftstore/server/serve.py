@@ -122,7 +122,8 @@ def client_server(member: Member) -> Any:
 
 def _front_end(member: Member) -> SharedServer:
     def load_gateway() -> Callable[[], Any]:
-        from knarr.raftstore.server.gateway import http_server  # at the first HTTP/1 request, since aiohttp is large
+        # Import the gateway only at the first HTTP/1 request, because aiohttp is large.
+        from knarr.raftstore.server.gateway import http_server
 
         return lambda: http_server(member, server)
 
