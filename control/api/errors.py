@@ -254,5 +254,5 @@ def invalid(kind: Kind, name: str, causes: Sequence[Cause]) -> Invalid:
 
 
 def refusal_of(err: ApiError) -> str:
-    """Return the error's message if the server has rejected the client or its request, or else an empty string."""
+    """Return the message of an Unauthorized, Forbidden, BadRequest or Invalid error, or "" for any other error."""
     return err.message if isinstance(err, Unauthorized | Forbidden | BadRequest | Invalid) else ""

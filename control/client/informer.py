@@ -29,11 +29,11 @@ BACKOFF = Backoff(0.1, 5.0)
 """The delays before a failed list or watch request is retried."""
 
 _refusals: dict[object, str] = {}
-"""Maps each running informer that has not synced yet to the error with which the API server last rejected it."""
+"""The API server's latest rejection message for each informer that is still trying to get its initial list."""
 
 
 def current_refusal() -> str:
-    """Return the error with which the API server refuses an informer's first list request, or "" if there is none."""
+    """If the API server is rejecting any informer's initial list request, return the error message, or else ""."""
     return next(filter(None, _refusals.values()), "")
 
 

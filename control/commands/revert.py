@@ -14,7 +14,7 @@ USER_METADATA = ("labels", "annotations", "finalizers")
 """The metadata fields that users change. The server sets the others."""
 
 SUPPLIED = "knarr.dev/supplied"
-"""The annotation on objects, such as Secrets, that ``ctl dev`` created because a project needed but lacked them."""
+"""The annotation on an object, such as a Secret, that ``ctl dev`` created to fill in a missing dependency."""
 
 ABSENT = object()
 

@@ -28,7 +28,7 @@ class Undo(NamedTuple):
     current: Document | None
     desired: Document | None
     versions: frozenset[str]
-    """The resource versions that are reverted."""
+    """The resource versions of the writes that this plan reverts."""
     kept_because: str = ""
     """The reason why the object must be left unchanged, or an empty string if the undo can proceed."""
 
@@ -141,12 +141,15 @@ def earlier_dev_images(current: object, desired: object) -> set[str]:
 
 
 def is_component(version: pb.Version) -> bool:
-    """Whether a cluster component wrote this version. A write with a trace ID always counts as a user's command."""
+    """Whether a cluster component, rather than a user, wrote this version of an object.
+
+    A write that has a trace ID is attributed to a user's command, even if it was made under a component's name.
+    """
     return version.user.startswith(COMPONENTS) and not version.trace_id
 
 
 def author_of(version: pb.Version) -> str:
-    """Return the user who wrote a version, followed by the program's name unless the user name contains it."""
+    """Return a version's author as "USER (PROGRAM)", or as "USER" if the user name already identifies the program."""
     if not version.user:
         return "<unknown>"
     name = version.user.removeprefix(COMPONENTS)

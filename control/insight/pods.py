@@ -216,7 +216,7 @@ def _explain_running(
     checks = Checklist(checked=["readiness", "restarts"])
     steps = list[Step]()
     lines: Sequence[str] = ()  # only one log is attached: the first that may show a problem
-    source = "", False  # the attached log's container, and whether the log is from the previous run
+    source = "", False  # the container that wrote these lines, and whether they are from its previous run
     for status in pod.status.containerStatuses:
         if status.state.HasField("running"):
             issues_before = len(checks.issues)

@@ -19,9 +19,9 @@ MAX = 100
 IMAGE_BYTES_MIN = 23 << 20
 """The size up to which a pod's images earn a node no points."""
 IMAGE_BYTES_MAX = 1000 << 20
-"""The size of already pulled images at which a node gets the highest image locality score.
+"""How many bytes of a pod's images a node must already have, per container, to get the highest image locality score.
 
-This value is multiplied by the number of the pod's containers and image volumes.
+An image volume counts as one more container.
 """
 Score = Callable[[core.Pod, PodRecord, Sequence[NodeInfo]], list[int]]
 """A function that scores all candidate nodes at once, because some scores are relative to the best node."""

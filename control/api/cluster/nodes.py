@@ -14,7 +14,8 @@ TUNNEL = "knarr.dev/wireguard"
 RESTRICTED = "knarr.dev/restricted"
 """The annotation that marks a node as needing only the node authorizer's permissions.
 
-An API server of knarr 0.8 grants wider permissions to a node without this annotation, so a node may not remove it.
+A node may not remove this annotation. If it did, an API server that still runs knarr 0.8 would grant the node wider
+permissions.
 """
 LEFT = "knarr.dev/left"
 """The annotation that marks a node whose host has left the cluster.

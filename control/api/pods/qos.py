@@ -20,7 +20,10 @@ def qos_class(pod: Pod) -> str:
 
 
 def assigned_qos_class(pod: Pod) -> str:
-    """Return the QoS class that the pod was assigned at creation. An earlier release may have used other rules."""
+    """Return the QoS class that the pod was assigned at creation.
+
+    The class is read from the pod's status if possible, because an earlier release may have computed it differently.
+    """
     return pod.status.qosClass or qos_class(pod)
 
 

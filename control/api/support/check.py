@@ -156,7 +156,7 @@ def _check_field(message: MessageLike, value: Any, step: _Step, path: str) -> li
             is_set = gap.annotation in value.annotations
         elif gap is UNLISTED:  # nothing is known of its default, so an explicit zero or an empty message counts
             is_set = step.field.pointer or bool(step.field.message) or bool(value)
-        else:  # a field that is explicitly zero can be a restriction too, such as a directory mode of 0
+        else:  # even an explicit zero can restrict access, as a directory mode of 0 does
             is_set = _has_content(value) or (gap.is_refused and step.field.pointer)
         if is_set and (gap.applies is None or gap.applies(message)):
             place = f"{path}.annotations[{gap.annotation}]" if gap.annotation else path

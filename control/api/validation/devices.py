@@ -1,6 +1,6 @@
 """Validation of DeviceClasses, DeviceTaintRules, ResourceSlices, ResourceClaims and ResourceClaimTemplates.
 
-Source: the API reference of resource.k8s.io/v1.
+The rules come from Kubernetes' API reference for resource.k8s.io/v1.
 """
 
 import re

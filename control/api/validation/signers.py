@@ -46,7 +46,7 @@ def bundle_name_errors(name: str, signer: str) -> list[str]:
 
 
 def longest_lifetime_s(signer: str) -> int:
-    """Return the longest lifetime that a pod may request from a signer. Kubernetes' own signers have a lower limit."""
+    """Return the longest certificate lifetime that a pod may request: 91 days, or 1 day from Kubernetes' signers."""
     is_kubernetes = f".{signer.partition('/')[0]}".endswith(".kubernetes.io")
     return DAY_S if is_kubernetes else 91 * DAY_S
 

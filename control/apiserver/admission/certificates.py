@@ -1,6 +1,7 @@
-"""Admission of certificates.k8s.io: records who requests a certificate, and checks who may approve, sign and attest.
+"""Admission control for the API group certificates.k8s.io.
 
-Source: Kubernetes' reference "Certificates and Certificate Signing Requests".
+This module records who requests a certificate, and checks the permissions ``approve``, ``sign`` and ``attest``. It
+follows the page "Certificates and Certificate Signing Requests" in the Kubernetes documentation.
 """
 
 from cryptography import x509

@@ -1,4 +1,4 @@
-"""Publish the CA of the API server's certificate as a ClusterTrustBundle, under the same name as Kubernetes does."""
+"""Publishes the API server's CA certificate as a ClusterTrustBundle, with the signer name that Kubernetes uses."""
 
 import asyncio
 import hashlib
@@ -39,8 +39,8 @@ async def run_serving_bundle(registry: Registry, read_ca: Callable[[], str]) -> 
 async def publish(registry: Registry, ca: str) -> None:
     """Make sure that the API server's signer has exactly one ClusterTrustBundle, containing ``ca``. Raises ApiError."""
     bundles = [item.obj for item in registry.feed.cache(BUNDLES).items(BUNDLES.registry_prefix + PREFIX)]
-    # Each control plane host renews the CA certificate independently, so a different certificate that another API
-    # server has published may be valid too.
+    # Another API server may have published a bundle with a different CA certificate, because each control plane host
+    # renews its own copy. Keep such a bundle if it is valid for this server too.
     name = next((bundle.metadata.name for bundle in bundles if covers(bundle.spec.trustBundle, ca)), "")
     if not name:
         name = PREFIX + hashlib.sha256(ca.encode()).hexdigest()[:24]

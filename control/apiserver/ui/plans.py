@@ -1,10 +1,11 @@
 """Handles ``POST /ui/plan``, which computes the change that an action in the web UI should make to an object.
 
-The change is computed by the same code that ``ctl`` uses. The endpoint needs no authorization, because the browser
-supplies the objects, and afterwards writes the change to the API server itself. This module is pure (it does no I/O).
+The change is computed by the same code that ``ctl`` uses. The endpoint needs no authorization, because it neither
+reads nor writes stored objects. The browser supplies the objects, and applies the change in a separate request. This
+module is pure (it does no I/O).
 
-Every request has an ``action``, and a ``title``, which is the object's name in messages. The other fields depend on the
-action:
+Every request has the fields ``action`` and ``title``. The title is the name by which messages refer to the object. The
+other fields depend on the action:
 
 - "restart" takes the ``object``, and returns a merge ``patch``.
 - "delete" takes the ``object``, and returns one of three fields. ``remark`` tells the user that a controller will

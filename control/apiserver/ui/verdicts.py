@@ -1,16 +1,16 @@
 """Handles ``POST /ui/verdicts``, which tells the web UI whether the objects that it shows are ready or failing.
 
-The browser sends whole objects instead of their names, so the endpoint needs no authorization. For the same reason, it
-also works for past states of objects, and for a cluster that runs Kubernetes' own API server. This module is pure (it
-does no I/O).
+The browser sends whole objects instead of their names, so the endpoint needs no authorization. Because it looks
+nothing up, the endpoint can evaluate past states of objects, and the objects of a cluster that runs Kubernetes' own API
+server. This module is pure (it does no I/O).
 
 A request has a list of ``subjects``. A request about the past also has a ``time``. Each subject has an ``object``, and
 the ``apiVersion`` and ``plural`` of the object's kind. The subjects of some kinds have more fields:
 
 - For a pod, ``isNodeDown`` says whether its node is down, and ``backedOffAt`` is the time of its last BackOff event, if
   known.
-- ``related`` maps plural resource names to lists of objects. For a failed pod, these are its owners and their other
-  pods. For a Service without pods, they are the workloads whose pod template matches its selector.
+- For a failed pod, ``related`` contains the pod's owners and their other pods. For a Service without pods, it contains
+  the workloads whose pod template matches the Service's selector. The objects are grouped by plural resource name.
 - For a workload or a Service, ``pods`` lists its pods, each with an ``object`` and the ``verdict`` from an earlier
   request.
 - For a Service, ``readyEndpoints`` is the number of ready endpoints, and ``projectHealth`` is the health that

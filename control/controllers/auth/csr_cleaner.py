@@ -1,6 +1,7 @@
-"""The cleaners that delete old requests for certificates. ``expires_at`` is pure.
+"""The controllers that delete old CertificateSigningRequests and PodCertificateRequests.
 
-Source: Kubernetes' reference "Certificates and Certificate Signing Requests", lifecycle.
+They follow the lifecycle that the Kubernetes documentation describes in "Certificates and Certificate Signing
+Requests". ``expires_at`` is pure (it does no I/O).
 """
 
 import logging

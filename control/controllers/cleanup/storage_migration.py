@@ -1,8 +1,8 @@
 """The storage version migrator, which rewrites all objects of the resource that a StorageVersionMigration specifies.
 
 The migrator sends an empty patch for each object. The API server then writes the object again, but only if it is stored
-in an outdated version or encrypted with an outdated key. An interrupted migration therefore simply starts again,
-because patching objects that are already migrated is cheap.
+in an outdated version or encrypted with an outdated key. Patching an object that is already migrated is therefore
+cheap, so an interrupted migration simply starts over.
 """
 
 from contextlib import suppress
@@ -97,7 +97,8 @@ class MigrationController(Controller):
             try:
                 page = await self.client.list(kind.message, limit=PAGE, continue_token=token)
             except errors.Expired as err:
-                # Continue with the new token. Objects that were written after the listing began need no migration.
+                # The continue token has expired, so use the replacement that comes with the error. The list may then
+                # miss objects that were written after it began, but those need no migration.
                 token = err.continue_token
                 continue
             for obj in page.items:

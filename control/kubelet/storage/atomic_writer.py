@@ -48,7 +48,7 @@ class Ownership:
 
     def apply(self, path: Path, mode: int, user: int = -1) -> None:
         """Set the owner and the mode of a file."""
-        # A node with a single user ID emulates file ownership, and must record the owner even if it is root.
+        # A node with a single user ID emulates file ownership, so chown is needed there even for files that root owns.
         if self.ids(user) != (-1, -1) or PRIVILEGES.has_one_id:
             owner_records.chown(path, *self.ids(user))
         path.chmod(mode)

@@ -158,7 +158,7 @@ def _projected_files(pod: core.Pod, projected: core.ProjectedVolumeSource, sourc
 
 def _private_file(pod: core.Pod, path: str, content: bytes, mode: int, sources: Sources) -> File:
     """Return a file that only the pod's user or fsGroup can read. If the pod sets neither, the file gets ``mode``."""
-    # With keep-id, the pod's user may be mapped to a different ID, so the file's owner is left unchanged.
+    # Leave the file's owner unchanged if the node's keep-id mode may map the pod's user to a different ID.
     user = -1 if sources.keeps_id and may_be_mapped(pod) else _user(pod)
     is_private = user >= 0 or group_of(pod) is not None
     return File(_require_relative(path), content, 0o600 if is_private else mode, user)
