@@ -108,7 +108,7 @@ def _write_automatic(context: Context, settings: Settings) -> None:
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     file = layout.backups / time.strftime("auto-%Y%m%d-%H%M%SZ.tar", time.gmtime())
-    # File permissions are not required here, because the cluster's keys are on the same file system anyway.
+    # Accept a file system that cannot keep the backup private, because the cluster's keys are already stored on it.
     _write(context, settings, file, file, allow_readable=True)
     for old in sorted(layout.backups.glob("auto-????????-??????Z.tar"))[:-BACKUPS_MAX]:
         old.unlink(missing_ok=True)

@@ -32,7 +32,10 @@ class RunningContainer:
 
 
 def check_stoppable(cluster: LocalCluster, has_pods: bool) -> list[RunningContainer]:
-    """Return the running Docker containers. Raises LocalClusterError if a workload could not restart after a stop."""
+    """Check that every workload can start again after a stop, and return the running Docker containers.
+
+    Raises LocalClusterError if the check fails.
+    """
     if cluster.layout.stopping.exists():  # 'ctl down' is already stopping the workloads
         return []
     remedy = "To stop everything anyway, run 'ctl down' before the backup"

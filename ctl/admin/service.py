@@ -1,13 +1,13 @@
 """The program that systemd and the supervisor run: ``python -m knarr.ctl.admin.service ACTION DIR``.
 
-In a system unit, the supervisor is the main process, and systemd passes its pid in MAINPID. A user unit has no main
-process.
+Most actions start, stop or maintain the whole cluster. The following three run only a part of the cluster:
 
-Most actions start, stop or maintain the whole cluster. Three run only a part of it:
-
-- ``runtime`` starts only the node's container runtime.
+- ``runtime`` starts the node's container runtime.
 - ``api`` starts a control plane without a node.
-- ``docker`` serves the Docker socket when systemd activates it.
+- ``docker`` serves the Docker socket when systemd activates that socket.
+
+If the cluster runs as a system unit, the supervisor is the unit's main process, and systemd passes the supervisor's pid
+to this program in MAINPID. A user unit has no main process.
 """
 
 import asyncio
@@ -59,7 +59,10 @@ def start(layout: Layout) -> None:
 
 
 def start_api(layout: Layout) -> None:
-    """Start a control plane without a node. On a host that forbids namespaces, ``ctl dev`` stores its state there."""
+    """Start a control plane without a node.
+
+    On a host that forbids Linux namespaces, ``ctl dev`` uses this control plane to store its state.
+    """
     with exclusive(layout):
         finish_interrupted_stop(layout, print)
         settings = replace(resolve_settings(layout, **choice.choose(layout, {})), has_node=False)

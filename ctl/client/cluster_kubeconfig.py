@@ -129,7 +129,7 @@ def add(config: Config, others: Config, layout: Layout, new_entries: dict[str, C
 
 
 def put_current(config: Config, name: str, new_entries: dict[str, Config]) -> None:
-    """Put a cluster, user and context into ``config`` under exactly this ``name``, and make the context current."""
+    """Add a cluster, a user and a context, all called ``name``, to ``config``, and make that context current."""
     for key, value in (("apiVersion", "v1"), ("kind", "Config")):
         config.setdefault(key, value)
     context = {**new_entries["contexts"], "cluster": name, "user": name}

@@ -48,15 +48,15 @@ class Cluster:
     ``nodes`` is the number of nodes. If ``rest`` is true, the cluster also serves Kubernetes' HTTP API, for kubectl and
     client libraries.
 
-    ``state_dir`` defaults to a temporary directory in /tmp. If containers cannot keep their files there, it is created
-    next to the default cluster's directory instead.
+    ``state_dir`` defaults to a temporary directory in /tmp. If /tmp cannot store containers' files, the temporary
+    directory is created next to the default cluster's state directory instead.
 
     If ``restart`` is true, components that die are restarted. Otherwise they stay stopped until ``up()``, so that a
     test can observe the failure.
 
     ``machines`` starts that many simulated machines, named a, b, c and so on, with one node each. ``control_planes``
-    defaults to 3, or to 1 if there are fewer than three machines. Machines always serve the HTTP API and restart
-    components.
+    is the number of machines that run the control plane. It defaults to 3, or to 1 if there are fewer than three
+    machines. A cluster of machines always serves the HTTP API and restarts components that die.
 
     ``node_specs`` sets the sizes, labels and taints of the nodes, in the format of ``ctl up --node-spec``.
 
@@ -116,8 +116,8 @@ class Cluster:
             self.port_offset = 0 if self._lab else free_offset(self.layout, OFFSETS)
             self.up()
         except BaseException:
-            # If the start failed early, the directory contains only images, and 'ctl down' refuses to remove it. That
-            # second error must not hide the first.
+            # If the start failed early, 'ctl down' fails too, because the directory contains only images. Ignore that
+            # failure, so that the caller sees why the start failed.
             with nullcontext() if self._lab or self.layout.settings.exists() else suppress(CtlError):
                 self.close()
             raise

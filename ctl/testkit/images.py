@@ -30,9 +30,10 @@ USER_IMAGES = "user-images.json"
 
 
 def add_user_images(user_dir: Path, targets: Sequence[Path], warn: Callable[[str], None]) -> dict[str, Digest]:
-    """Share the user's images and registry settings, and the cache for pulled images, with the nodes in ``targets``.
+    """Make the user's images available to the test nodes whose state directories are ``targets``.
 
-    Returns the IDs of the user's images by name. Raises CtlError, OSError.
+    The nodes also get the user's registry settings and the cache of pulled images. Returns a mapping from the names of
+    the user's images to their IDs. Raises CtlError, OSError.
     """
     bytes_max = cache_bytes_max()
     sharing = Sharing(

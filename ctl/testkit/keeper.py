@@ -1,6 +1,7 @@
-"""Starts the keeper, a background process that cleans up a test cluster, and tells it to keep or remove the cluster.
+"""Starts and controls the keeper, a background process that cleans up a test cluster.
 
-``keeper_process.py`` describes the keeper, and the files through which this module communicates with it.
+This module uses files to tell the keeper whether to keep or remove the cluster. ``keeper_process.py`` describes the
+keeper and those files.
 """
 
 from __future__ import annotations

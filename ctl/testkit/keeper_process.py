@@ -88,13 +88,13 @@ def _avoid_overlayfs(stack: ExitStack, state_dir: Path) -> None:
     from knarr.linux.unmounting import unmount
 
     create_state_dir(state_dir)
-    with suppress(PermissionError):  # containers then use ptrace, which needs no mounts
+    with suppress(PermissionError):  # without the tmpfs, containers use ptrace, which needs no mounts
         mount("knarr-test", str(state_dir), "tmpfs", 0, f"mode={state_dir.stat().st_mode & 0o777:o}")
         stack.callback(unmount, state_dir)
 
 
 def _serve_docker(stack: ExitStack, directory: Path, images: Path) -> None:
-    """Serve Docker's API on standard input, until ``stack`` is closed."""
+    """Serve Docker's API on the socket that was passed as standard input, until ``stack`` is closed."""
     from knarr.ctl.testkit.on_demand import OnDemandEngine
 
     def warn(text: str) -> None:
@@ -187,7 +187,7 @@ def _with_containers(layout: Layout, options: Options, images: Path, warn: Calla
             directory = Path(options.snapshot)
             add_snapshot_images(directory, read_metadata(directory).user_images, targets, warn)
     except BaseException:
-        if layout.settings.exists():  # without root, only 'ctl down' can remove the files of containers' users
+        if layout.settings.exists():  # rootless containers create files that only 'ctl down' can remove
             cluster.close()
         raise
     with cluster:

@@ -96,7 +96,7 @@ def start_runtime(layout: Layout, images: Path) -> None:
     (layout.state_dir / exit_records.DIRECTORY).mkdir(mode=0o700)
     with inside(layout, ACTION, need=isolation.Need.CONTAINERS):
         ensure_runtime(layout)
-    if isolation.was_ptrace(layout):  # the keeper shows only this process's standard output
+    if isolation.was_ptrace(layout):  # print the note to standard output, because the keeper does not show stderr
         print(isolation.announcement())
 
 

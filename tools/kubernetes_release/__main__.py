@@ -27,8 +27,8 @@ def main() -> int:
     api_packages, objects = extracted[facts.OBJECTS]
 
     if release == KUBERNETES_MINOR:
-        # If the checkout is an older release with newer files laid over it, the tables' headers name both releases. A
-        # test then requires the manual to mention this too.
+        # The checkout may be an older release into which newer files were copied. In that case, the label names both
+        # releases, as in "1.37 over 1.36", and a test checks that the manual mentions the older one.
         label = release if release == checkout.release else f"{release} over {checkout.release}"
         for name, (packages, rows) in extracted.items():
             _write(tables.TABLES / name, tables.format_table(rows, label, packages))

@@ -47,7 +47,7 @@ async def withdraw_stale_requests(client: Client, report_dir: Path) -> None:
 
 def _has_loopback_node_ports(state_dir: Path) -> bool:
     """Return whether the cluster was started with ``--node-ports loopback``."""
-    with suppress(OSError, ValueError):  # read_settings would load many modules
+    with suppress(OSError, ValueError):  # parse the file directly, because read_settings is slow to import
         return bool(json.loads(Layout(state_dir).settings.read_text()).get("node_ports") == "loopback")
     return False
 

@@ -117,9 +117,10 @@ class PodProject:
         run_blocking(self.client.patch(Deployment, name, {"spec": {"replicas": replicas}}, self.copy.namespace))
 
     def require_no_containers(self, deployments: Sequence[Deployment], starts_again: bool) -> None:
-        """Refuse to stop or restart services whose Deployments have any replicas, by raising CtlError.
+        """Raise CtlError if any of the Deployments has replicas, and therefore containers.
 
-        Unlike a stopped Docker container, a stopped pod would lose the files outside its volumes.
+        Such a service must not be stopped or restarted. Unlike a Docker container, its pod would lose the files outside
+        its volumes.
         """
         if names := " ".join(item.spec.template.spec.containers[0].name for item in deployments if item.spec.replicas):
             start = f" && ctl compose start {names}" if starts_again else ""

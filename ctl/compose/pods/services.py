@@ -112,7 +112,7 @@ def start_services(pods: PodProject, project: Project, names: Collection[str], t
 
 
 def start_existing(pods: PodProject, project: Project | None, names: Sequence[str], wait: bool, timeout_s: int) -> None:
-    """Start the deployed services that have no pods. ``wait`` also waits until they are healthy."""
+    """Start the services that are deployed but have no pods. If ``wait`` is true, wait until they are healthy."""
     dev = pods.copy.dev_command
     deployments = pods.deployments(project, names)
     if not project or not deployments:

@@ -1,7 +1,7 @@
-"""Decides at startup which files define the application, and explains a surprising choice to the user.
+"""Decides at startup which files define the application, and tells the user if the choice may be unexpected.
 
-A project's skaffold.yaml normally takes priority. The manifests next to that file are deployed instead if skaffold.yaml
-needs an unsupported feature, or if switching to it would delete deployed objects.
+A project's skaffold.yaml normally takes priority. In two cases, the manifests in the same directory are deployed
+instead: if skaffold.yaml needs an unsupported feature, or if using it would delete objects that are already deployed.
 """
 
 import io

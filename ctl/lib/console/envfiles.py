@@ -14,7 +14,8 @@ def env_lines(data: bytes) -> Iterator[str]:
     A byte order mark at the beginning is ignored. Raises ValueError if the data is not text.
     """
     text = decode_verbatim(data)
-    for line in text.split("\n" if "\n" in text else "\r"):  # in a file with line feeds, a value may contain "\r"
+    # Split at "\r" only if the file has no "\n". Otherwise, a "\r" inside a line is part of the value.
+    for line in text.split("\n" if "\n" in text else "\r"):
         entry = line.removesuffix("\r").lstrip()
         if entry and not entry.startswith("#"):
             yield entry

@@ -1,4 +1,4 @@
-"""A full backup, which is a directory with this host's images and volumes in addition to the cluster's objects.
+"""The format of a full backup, a directory that contains the cluster's objects and this host's images and volumes.
 
 | entry | content |
 | --- | --- |
@@ -50,7 +50,7 @@ class Contents:
     @property
     def summary(self) -> str:
         """A short description for messages, such as "the images and 2 volumes"."""
-        # In claims/, an entry with a suffix is the kubelet's metadata and not a volume.
+        # In claims/, names with a file extension are the kubelet's metadata files, so do not count them as volumes.
         paths = map(Path, self.archives)
         count = sum(path.match("volumes/*") or (path.match("claims/*") and not path.suffix) for path in paths)
         return f"the images and {count} volume{'' if count == 1 else 's'}"

@@ -1,6 +1,7 @@
-"""Decides what a full backup archives: all of knarr's files in a state directory, except those listed here.
+"""Decides which files of a state directory a full backup archives.
 
-The patterns are relative to the state directory, and also apply to the directory of each additional node.
+All of knarr's files are archived, except those that match a pattern in ``LEFT_OUT``. Each pattern is matched relative
+to the state directory, and relative to each additional node's directory, ``nodes/NAME/``.
 """
 
 from collections.abc import Iterator
@@ -38,7 +39,7 @@ _DIVIDED = {PurePosixPath("/kubelet/claims"), *(parent for pattern in _PATTERNS 
 
 
 def find_archived(top: Path, below: str = "") -> Iterator[str]:
-    """Yield the relative paths in the state directory ``top`` that are each saved as a separate archive."""
+    """Yield the paths to back up, relative to the state directory ``top``. Each path becomes a separate archive."""
     for path in sorted((top / below).iterdir()):
         name = str(path.relative_to(top))
         if _is_divided(name) and path.is_dir():
@@ -48,7 +49,10 @@ def find_archived(top: Path, below: str = "") -> Iterator[str]:
 
 
 def is_archived(name: str) -> bool:
-    """Return whether this relative path is saved as a separate archive. A restore rejects archives of other paths."""
+    """Return whether a full backup creates an archive for this path, which is relative to the state directory.
+
+    When a backup is restored, an archive is rejected if this function returns false for its path.
+    """
     parts = name.split("/")
     # Files that knarr has not created need no backup, because purging the cluster does not delete them.
     if {"", ".", ".."} & {*parts} or not is_owned(Path(parts[0])):

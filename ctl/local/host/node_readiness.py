@@ -25,8 +25,8 @@ RUNTIME_NOT_READY = "RuntimeReady=false"
 async def wait_for_node(client: "Client", cluster: LocalCluster, node: Node, since_s: int) -> None:
     """Return when ``node`` reports that it is Ready, with a heartbeat after ``since_s``.
 
-    Raises LocalClusterError after the deadline, or at once for a route conflict or a runtime that cannot start pods.
-    The wait also ends early if the API server keeps refusing the kubelet.
+    Raises LocalClusterError if the wait times out. The error is raised sooner if the node has a route conflict, if its
+    runtime cannot start pods, or if the API server keeps rejecting its kubelet.
     """
     from knarr.control.client import errors
 

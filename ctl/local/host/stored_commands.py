@@ -22,9 +22,9 @@ def update_stored_commands(layout: Layout) -> None:
 
 
 def _update_envtest_scripts() -> None:
-    """Update the cached envtest scripts that run this Python, by adding the ``knarr.`` prefix to their module names.
+    """Add the ``knarr.`` prefix to the module names in the cached envtest scripts that use this Python interpreter.
 
-    The scripts are edited in place, because an IDE may have saved their paths.
+    The scripts keep their paths, because an IDE's settings may refer to them.
     """
     start = f"\nexec {shlex.quote(sys.executable)} -P -m "
     short_name = re.compile(re.escape(os.fsencode(start)) + rb"(?=(raftstore|control|ctl)[. ])")

@@ -157,7 +157,8 @@ def update_module_names(layout: Layout) -> None:
             text = file.read_text()
         except OSError:
             continue
-        is_own = file.name == unit_name(layout) or last_argument in text  # only one cluster can have Docker's socket
+        # There is only one Docker unit, and it may belong to another cluster.
+        is_own = file.name == unit_name(layout) or last_argument in text
         if is_own and FORMER_MODULES.search(text):
             try:
                 replace_file(file, FORMER_MODULES.sub(SERVICE_MODULE, text))

@@ -27,11 +27,11 @@ def create_state_dir(path: Path) -> None:
 def make_private(layout: Layout) -> None:
     """Make a rootless cluster's state directory inaccessible to other users, even if it already existed.
 
-    If the directory also contains files that knarr has not created, it keeps its mode, and only knarr's files and
-    subdirectories are made private.
+    The Docker socket depends on this protection, because the socket itself must allow group access so that containers
+    can use it.
 
-    This also protects the Docker socket, whose own mode has to allow group access so that containers can use it. Raises
-    OSError.
+    As an exception, a state directory that contains files which knarr did not create keeps its mode. In that case, only
+    knarr's own files and subdirectories are made private. Raises OSError.
     """
     if not rootless_user():
         return

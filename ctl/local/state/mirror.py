@@ -71,7 +71,7 @@ def write_registries(cluster: LocalCluster) -> None:
 
 
 def is_generated(cluster: LocalCluster) -> bool:
-    """Return whether registries.toml is still as :func:`write_registries` has written it. Raises OSError."""
+    """Return whether registries.toml is unchanged since :func:`write_registries` generated it. Raises OSError."""
     table = _table(name_of(cluster.settings.mirror), f"http://{cluster.settings.address('registry')}")
     return read_file(cluster.layout.registries) in (TEMPLATE.encode(), f"{TEMPLATE}\n{table}".encode())
 

@@ -6,9 +6,9 @@ from ipaddress import IPv4Network
 NETWORKS = 50
 """The number of values for ``--network``, which limits how many clusters can run at once."""
 FIRST_NETWORKS = 10
-"""The number of ``--network`` values, counting from 0, whose pod CIDRs are 10.244.0.0/16, 10.245.0.0/16 and so on.
+"""The size of the first block of ``--network`` numbers, whose pod CIDRs are 10.244.0.0/16, 10.245.0.0/16 and so on.
 
-``ctl kind`` clusters use only higher values.
+``ctl kind`` numbers its clusters' networks from this value upward.
 """
 LOAD_BALANCERS = IPv4Network("10.98.0.0/16")
 """The addresses of all clusters' load balancers."""

@@ -377,8 +377,9 @@ class Settings:
     def has_registry(self) -> bool:
         """Whether this host runs the local image registry.
 
-        A ``ctl kind`` cluster runs the registry only as a mirror. A rootless cluster without a node does not run it,
-        because the registry would listen on the host's network, where other users could pull images from it.
+        The host on which the cluster was created runs the registry, with two exceptions. A ``ctl kind`` cluster has no
+        registry unless ``--mirror`` is set. A rootless cluster without a node never has one, because the registry would
+        listen on the host's network, where other users could pull images from it.
         """
         if not self.has_node and rootless_user():
             return False

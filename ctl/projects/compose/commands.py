@@ -16,7 +16,8 @@ from knarr.ctl.projects.compose.scalars import Warned
 _NEVER = "(?!)"
 """A regular expression that never matches, used as the last alternative in possessive groups.
 
-It works around a bug in Python before 3.11.5, where such a group keeps text that a failed repetition has consumed.
+This works around a bug in Python before 3.11.5. If a repetition of a possessive group failed partway, the characters
+that it had already consumed wrongly stayed in the match.
 """
 _QUOTED = r"""'[^']*+'|"(?:\\.|[^\\"])*+\""""
 _SUBSTITUTION = r"\\?\$\((?:\\.|[^\\()])*+\)"

@@ -50,9 +50,10 @@ class SpelledPath(str):
 
 
 class Item(dict[str, Any]):
-    """A list item that was expanded to the long syntax, together with the form in which the file has written it.
+    """A list item of a Compose file, expanded to the long syntax.
 
-    Docker Compose compares the written forms when it merges certain lists.
+    ``written`` is the item as it appears in the file. It is kept because Docker Compose compares items in their
+    original form when it merges certain lists.
     """
 
     written: object

@@ -1,4 +1,4 @@
-"""Converts a service's security options and network isolation, for ``convert``.
+"""Converts a Compose service's security options and network isolation to their Kubernetes equivalents.
 
 A manifest must not silently allow what the Compose file forbids. So a security profile that cannot be converted is
 rejected, and NetworkPolicies keep the project's networks apart.

@@ -1,4 +1,6 @@
-"""The format of a snapshot. It is a directory, so that copies can link to its images instead of unpacking them.
+"""The format of a test cluster's snapshot.
+
+A snapshot is a directory, so that a restored cluster can link to the image files instead of unpacking an archive.
 
 | entry | content |
 | --- | --- |
@@ -6,7 +8,7 @@
 | ``backup.tar`` | the objects and keys, as ``ctl backup create`` writes them |
 | ``cri/images/`` | the images and the build cache of all nodes, as in a state directory |
 | ``volumes/NAME.tar`` | the files of each local PersistentVolume, with the owners that containers see |
-| ``volumes/+host-paths.tar`` | the substitutes for the ``hostPath`` volumes that the cluster could not create |
+| ``volumes/+host-paths.tar`` | the ``hostPath`` volumes whose real paths a rootless cluster could not create |
 """
 
 import json

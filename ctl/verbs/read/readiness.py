@@ -54,7 +54,10 @@ IMAGE_ERRORS = ("ErrImageNeverPull", "InvalidImageName", "ErrImagePull", "ImageP
 START_ERRORS = ("CreateContainerConfigError", "CreateContainerError", FAILED_MOUNT)
 CONTROLLERS = ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job")
 NEEDS_PODS = (("HorizontalPodAutoscaler", "ScalingActive=False"),)
-"""The pairs of kind and reason that count as ready, because they can persist until a pod has reported metrics."""
+"""The (kind, reason) pairs for which an unhealthy object is nevertheless treated as ready.
+
+An autoscaler can remain inactive until a pod has reported metrics.
+"""
 FIRST_CONSUMER = "WaitForFirstConsumer"
 
 
@@ -216,7 +219,7 @@ async def _check_pending_claim(client: Client, claim: "PersistentVolumeClaim") -
         storage_class = await client.get(StorageClass, class_name)
     except errors.NotFound:
         return Verdict(State.PROGRESSING, f"its storage class {class_name} does not exist")
-    except errors.Forbidden:  # the claim's events also reveal the binding mode
+    except errors.Forbidden:  # the StorageClass is unreadable, so infer the binding mode from the claim's events
         events = await client.list(Event, namespace, field_selector=f"involvedObject.uid={claim.metadata.uid}")
         waits_for_pod = any(event.reason == FIRST_CONSUMER for event in events.items)
     else:

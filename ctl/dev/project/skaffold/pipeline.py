@@ -50,7 +50,10 @@ class Forward(NamedTuple):
     address: str
     local_port: int
     is_private: bool = False
-    """Whether the port refuses connections from the host's other users. ``ctl dev`` sets this for its own forwards."""
+    """Whether the port refuses connections from the host's other users.
+
+    This is true for the port forwards that ``ctl dev`` adds automatically.
+    """
 
 
 @dataclass(frozen=True)

@@ -36,7 +36,7 @@ def mark_for(user: int | None, owner: int, has_relay: bool) -> str:
 class _Socket(NamedTuple):
     user: int
     inode: int
-    """The socket's inode number, or 0 if the socket has been closed. In that case, ``user`` may wrongly be root."""
+    """The socket's inode number, or 0 if the socket is closed. A closed socket's ``user`` may wrongly be root."""
 
 
 class LocalClients:
@@ -53,7 +53,7 @@ class LocalClients:
         self._has_relay = is_localhost_exported()
 
     def mark(self, client: Endpoint, server: Endpoint) -> str:
-        """Return the result of :func:`mark_for` for an IPv4 connection. Raises OSError."""
+        """Return the source address that :func:`mark_for` chooses for an IPv4 connection's user. Raises OSError."""
         found = self._find(client, server)
         if found is None and self._has_relay and self._find(server, client):
             return GUEST_ADDRESS  # WSL's mirrored networking delivers connections from Windows without a relay
@@ -65,6 +65,7 @@ class LocalClients:
         addresses = struct.pack("16s16s4x", socket.inet_aton(local[0]), socket.inet_aton(remote[0]))
         body = struct.pack("=BBxxI", socket.AF_INET, socket.IPPROTO_TCP, ALL_STATES) + ports + addresses + NO_COOKIE
         for message in self._kernel.request(Request(SOCK_DIAG_BY_FAMILY, 0, body, "look up a socket", MISSING)):
-            if message.payload[4:8] == ports:  # otherwise the kernel has fallen back to a listener on the local port
+            # Compare the ports, because the kernel may return a listening socket if the connection does not exist.
+            if message.payload[4:8] == ports:
                 return _Socket(*struct.unpack_from("=II", message.payload, 64))
         return None

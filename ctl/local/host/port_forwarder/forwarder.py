@@ -94,7 +94,7 @@ class Relays:
     """The port relays that listen in one network namespace.
 
     ``plan`` maps each desired port to its target. ``refused`` maps each port that could not be opened to the error.
-    ``resets`` is passed to each :class:`Relay`.
+    ``resets`` says whether a client's connection is reset, or closed normally, if the server cannot be reached.
     """
 
     def __init__(
@@ -152,8 +152,8 @@ class Forwarder:
         self._cluster = NetworkNamespace(lambda: setns(namespace, CLONE_NEWNET))
         self._gateway = Gateway(self._cluster, namespace, self._shared)
         self._translated = self._cluster.call(sockets.TranslatedPorts)
-        # Like dockerd, close a connection normally instead of resetting it. Clients that wait for a container's server
-        # to start retry after a normal close, but not after a reset.
+        # If a container's server is not listening yet, close the client's connection normally, as dockerd does. A
+        # waiting client retries after a normal close, but gives up after a reset.
         self._inward = Relays(self._host, self._route_to_cluster, resets=False)
         self._outward = Relays(self._cluster, self._route_to_host)
         self._outgoing = Relays(self._gateway, self._route_to_internet)

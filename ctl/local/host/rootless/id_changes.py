@@ -1,8 +1,9 @@
 """Keeps a rootless cluster's data usable when its user gets subordinate IDs, and warns if those IDs change.
 
 Without subordinate IDs, all files of images, containers and volumes have the same owner on disk. When the user gets
-subordinate IDs, this module only flags those directories for conversion. The runtime sets the real file owners when a
-container next uses a flagged directory (``cri_runtime/pod/keep_id/adoption.py``).
+subordinate IDs, these files need their real owners. This module does not change the owners itself, but flags the
+directories that contain the files. The runtime sets the owners when a container next uses a flagged directory
+(``cri_runtime/pod/keep_id/adoption.py``).
 
 The directories are flagged before the new IDs are saved, so no container can use the new IDs too early. If a command is
 interrupted between the two steps, the next command flags the directories again.

@@ -45,7 +45,7 @@ def requested() -> str:
 
 
 def is_active() -> bool:
-    """Return whether this process works with a node that uses ptrace instead of namespaces."""
+    """Return whether ptrace isolation is active, according to ``PTRACE_VARIABLE`` in this process's environment."""
     return bool(os.environ.get(PTRACE_VARIABLE))
 
 
@@ -57,7 +57,7 @@ def uses_ptrace(layout: Layout, need: Need) -> bool:
         return is_active() or was_ptrace(layout)
     forced = requested()
     is_running = _runs_with_ptrace(layout)
-    # Root without the privilege to create namespaces is exempt, because it gets a cluster without a node.
+    # Skip this check for a root user who may not create namespaces, because that user's cluster will have no node.
     if need is Need.PODS and (os.geteuid() or may_isolate()):
         if is_running or forced == PTRACE:
             steps = ["run 'ctl down'"] * is_running + [f"unset {SETTING}"] * (forced == PTRACE)
@@ -156,6 +156,6 @@ def record(layout: Layout) -> None:
 
 
 def announcement() -> str:
-    """Return the message that tells the user about the isolation with ptrace."""
+    """Return the message that tells the user that containers are isolated with ptrace, and why."""
     reason = f"{SETTING} is {PTRACE}" if os.environ.get(SETTING) == PTRACE else "they cannot have namespaces here"
     return f"knarr isolates containers with ptrace, because {reason}. This isolation {NOT_A_SANDBOX}."

@@ -144,7 +144,7 @@ def _wait_for_purge(layout: Layout) -> None:
 def inside(
     layout: Layout, command_name: str, is_used: Callable[[], bool] | None = None, need: Need = Need.NOTHING
 ) -> Iterator[None]:
-    """Run the block as root. A user who is not root enters the cluster's user namespace and other namespaces to do so.
+    """Run the ``with`` block as root. If the user is not root, enter the rootless cluster's namespaces first.
 
     The process must be single-threaded, and it stays in the namespaces after the block. The namespaces are kept for
     later commands if ``is_used()`` returns true. Without ``is_used``, they are kept if the cluster is up.
@@ -354,7 +354,7 @@ def _join(record: Record, is_fresh: bool) -> None:
         if is_fresh:
             _set_up_namespaces(record.has_cgroup)
     except OSError as err:
-        if masked and os.geteuid() == 0:  # the user namespace was created, so a mount has failed
+        if masked and os.geteuid() == 0:  # UID 0 shows that setns succeeded, so the error came from a mount
             raise LocalClusterError(
                 f"{isolation.alternative()}\nThe kernel does not let a user namespace mount its own /proc and /sys, "
                 f"because this host covers {masked[0]} ({err.strerror}): 'ctl doctor' shows how to fix this"

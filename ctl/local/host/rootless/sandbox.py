@@ -77,9 +77,9 @@ def may_be_restricted() -> bool:
 
 
 def try_namespaces() -> tuple[str, str] | None:
-    """Try the system calls that start a container, and return the step that fails, with its error.
+    """Test whether this host allows the system calls that create a container's namespaces and start the container.
 
-    Raises ChildProcessError.
+    Returns the step that fails and its error message, or None if all steps succeed. Raises ChildProcessError.
     """
     argv = [*launcher(), sys.executable, "-P", "-m", "knarr.ctl.local.doctor.facts.container_check"]
     result = subprocess.run(argv, capture_output=True, text=True, check=False)

@@ -111,7 +111,8 @@ class ServiceVolumes:
         if replicas_of(service) > 1:
             listed = {mount["target"] for mount in service.get("volumes", ())}
             for path in paths:
-                # The image declares this volume. 'ctl dev' did not know that when it chose to use pods.
+                # A volume that only the image declares was not yet known when 'ctl dev' chose to run the project in
+                # pods instead of on the Docker engine.
                 if path not in listed:
                     fail(
                         f"{lost_data_note(name, path)}. Mount a named volume or a tmpfs there, or run the project "

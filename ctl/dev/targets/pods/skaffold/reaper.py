@@ -36,7 +36,7 @@ class _Descendants:
     def send_signal(self, number: int) -> None:
         if number == signal.SIGKILL:  # repeat the search, because a process may fork just before it is killed
             signal_every(self._find, number)
-        else:  # search only once, so that any cleanup programs that the hook then starts can finish
+        else:  # search only once, to spare any cleanup programs that the hook starts in response to the signal
             signal_found(self._find(), number, self._find)
 
     def _find(self) -> set[int]:
