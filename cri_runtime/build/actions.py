@@ -51,9 +51,10 @@ _LAYER_VERSION = 4
 Raise it whenever the builder starts to select different files, or to write different layers for the same files.
 """
 _RECORDED_OWNERS = {"recording of owners": "2"}
-"""An extra part of the cache key of a RUN step, on a node with a single user ID.
+"""An extra field in the cache key of a RUN step. It is added only on a node with a single user ID.
 
-It prevents the reuse of layers that knarr 0.8 or earlier has cached, because they may lack their file owners.
+The field prevents the reuse of layers that knarr 0.8 or earlier has cached, because those layers may lack their file
+owners.
 """
 _FILE_DIGESTS_MAX = 2000
 

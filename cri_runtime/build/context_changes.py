@@ -91,8 +91,8 @@ class _Editor:
                 self._times_ns[rel] = max(entry.mtime_ns, 0)
                 if self._is_directory(rel):
                     with self._tree.directory(rel) as fd:
-                        # Unpacking never removes extended attributes, so remove them here. That includes the attribute
-                        # which stores the original mode.
+                        # Unpacking never removes extended attributes, so remove them here. The owner record is removed
+                        # too, because it stores the directory's previous mode.
                         for name in read_xattrs(fd, lambda name: is_user_xattr(name) or name == owner_records.XATTR):
                             os.removexattr(fd, name)
             yield entry

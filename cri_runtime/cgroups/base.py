@@ -40,7 +40,7 @@ class Usage:
 
 @dataclass(frozen=True)
 class Hierarchy:
-    """One of the host's cgroup hierarchies, and the names of the files in it that the emulation replaces."""
+    """One of the host's cgroup hierarchies. ``names`` lists the files in the hierarchy that knarr emulates."""
 
     filesystem: str
     controllers: str
@@ -62,9 +62,9 @@ class Join:
     oom_file: str
     """The file that contains the ``oom_kill`` counter, or "" if the host has no such file."""
     limit_directory: str = ""
-    """The host directory with the files from which a container reads its emulated limits, or "" for a real cgroup."""
+    """For an emulated cgroup, the host directory that contains limit files such as ``memory.max``. Otherwise ""."""
     hierarchies: tuple[Hierarchy, ...] = ()
-    """The cgroup hierarchies in which the container sees the files of ``limit_directory``."""
+    """The cgroup hierarchies to mount in the container. The emulated limit files appear in these hierarchies."""
 
 
 class Cgroups(Protocol):

@@ -21,9 +21,9 @@ _emulated_top = TOP
 
 
 def emulate_in(state: Path) -> None:
-    """Set where this process finds the emulated cgroups of a node without namespaces.
+    """Make this process use the emulated cgroups in the runtime's state directory, ``state``.
 
-    They are in a subdirectory of ``state``, which is the runtime's state directory.
+    This setting matters only on a node without namespaces.
     """
     global _emulated_top
     _emulated_top = state / "cgroups"

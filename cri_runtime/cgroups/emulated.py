@@ -1,7 +1,9 @@
 """Emulates cgroups for a user who cannot create them, by polling the memory usage of processes in /proc.
 
 Each emulated cgroup is a plain directory. It contains the files from which the container reads its limits (see
-``limit_files.py``). Limits on CPU, processes and devices are not enforced. Source: proc(5).
+``limit_files.py``). Limits on CPU, processes and devices are not enforced.
+
+See proc(5) for the formats of the files in /proc.
 """
 
 import asyncio
@@ -121,9 +123,9 @@ class EmulatedCgroups:
         """
         threads = _live_threads(members)
         victims = oom.rank_victims(filter(None, map(_candidate, threads, threads.values())), limit)
-        # Measure again, because the first measurement can be too high: if a process exited during it, the pages that it
-        # shared were also counted for the processes that were read later. The loop below uses only this second
-        # measurement, because a process may free memory at any moment.
+        # Measure the memory again, because the caller's total may be too high. If a process exits during a measurement,
+        # its shared pages are counted twice: once for that process, and again for the processes that are read later.
+        # The loop below uses only this new measurement, because a process may free memory at any moment.
         surviving = _bytes_by_process(list(members))
         chosen: dict[Path, list[int]] = {}
         for victim in victims:

@@ -1,7 +1,7 @@
 """Generates the cgroup v1 and v2 files from which a container reads its limits, on a node without real cgroups.
 
 Java, Node.js and Go detect the cgroup version from /proc/self/cgroup, and that file cannot be replaced by a mount. A
-container must therefore get files in the format of the host's cgroup version. Source: the kernel's
+container must therefore get files in the format of the host's cgroup version. The kernel documents both formats in
 Documentation/admin-guide/cgroup-v{1,2}.
 
 This module is pure (it does no I/O).
@@ -48,7 +48,7 @@ def memory_files(limit_bytes: int | None) -> dict[str, str]:
     """Return the contents of the memory limit files, by file name. A ``limit_bytes`` of None means no limit."""
     return {
         "memory.max": str(limit_bytes or "max"),
-        "memory.high": "max",  # this is the soft limit; if Node.js cannot read it, it also ignores memory.max
+        "memory.high": "max",  # Node.js ignores memory.max unless it can also read this soft limit
         "memory.limit_in_bytes": str(limit_bytes or UNLIMITED_V1),
         "memory.memsw.limit_in_bytes": str(limit_bytes or UNLIMITED_V1),
         "memory.soft_limit_in_bytes": str(UNLIMITED_V1),

@@ -1,6 +1,6 @@
-"""Decides when emulated memory limits are checked, and which processes are killed. Source: the kernel's mm/oom_kill.c.
+"""Decides when emulated memory limits are checked, and which processes are killed.
 
-This module is pure (it does no I/O).
+The choice of processes follows the kernel's OOM killer (mm/oom_kill.c). This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable

@@ -23,7 +23,7 @@ async def remove_cgroup(cgroups: Cgroups, path: str) -> None:
     while not cgroups.remove(path):
         if remaining := cgroups.pids(path):
             cgroups.kill(path)
-            # Also signal each process, because cgroup v2 has no cgroup.kill file before Linux 5.14.
+            # The call above is not always enough, because cgroup v2 has no cgroup.kill file before Linux 5.14.
             signal_found(remaining, signal.SIGKILL, lambda: cgroups.pids(path))
             await _kill_and_wait(cgroups, path, remaining[0])
         elif asyncio.get_running_loop().time() > deadline:

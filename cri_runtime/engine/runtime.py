@@ -71,10 +71,9 @@ class Runtime:
 
     @property
     def started_at(self) -> int:
-        """The runtime's start time in Unix nanoseconds.
+        """The runtime's start time in Unix nanoseconds, or 0 if the runtime does not report it.
 
-        It is 0 for a runtime of knarr 0.1, which does not report the time. ``ctl down`` may have to stop such a
-        runtime.
+        knarr 0.1 did not report the start time, and ``ctl down`` must still be able to stop a runtime of that version.
         """
         return int(self.config.get("started_at", 0))
 

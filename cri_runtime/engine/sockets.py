@@ -16,10 +16,10 @@ CERTIFICATES = "docker-pki"
 
 
 def listen(path: Path) -> socket.socket:
-    """Listen on a Unix socket that its owner can use, and also the group ``docker`` if it exists. Raises OSError.
+    """Listen on a Unix socket for the current user and, if it exists, the group ``docker``. Raises OSError.
 
-    If the engine runs as an ordinary user, the socket gets group permissions only if other users cannot enter its
-    directory. The group permissions then benefit only the containers that mount the socket.
+    If the engine does not run as root, group access is granted only if other users cannot enter the socket's directory.
+    In that case, group access matters only to containers that mount the socket.
     """
     path.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)

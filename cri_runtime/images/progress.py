@@ -42,10 +42,11 @@ class SharedProgress:
 
     @contextmanager
     def join(self, key: str, blob: str, report: Report) -> Iterator[Report]:
-        """Subscribe ``report`` to the progress of the work ``key``, and yield a function that notifies all subscribers.
+        """Subscribe the callback ``report`` to the progress of the download or unpacking that ``key`` identifies.
 
-        Each update that ``report`` receives has ``blob`` as its ID. Subscribers need their own IDs, because two images
-        may store the same layer in different blobs.
+        Yield a function that sends an update to all subscribers of ``key``. In the updates that ``report`` receives,
+        the ID is set to ``blob``. The ID can differ between subscribers, because two images may store the same layer in
+        different blobs.
         """
 
         def report_to_all(progress: Progress) -> None:

@@ -21,9 +21,9 @@ class Sharing:
     lender: str = ""
     """The directory of another store, whose unpacked layers this store may use: see ``storage/snapshots.py``."""
     registries: str = ""
-    """The path of the user's registries file, which need not exist.
+    """The path of the user's registry configuration file, which need not exist.
 
-    Its settings apply to the registries that the test run does not configure itself.
+    A test run uses this file for any registry that is missing from the test run's own configuration.
     """
 
     def write(self, store: Path) -> None:

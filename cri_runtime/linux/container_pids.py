@@ -1,14 +1,14 @@
 """Finds the processes of containers when cgroups are not available.
 
-Each container has its own mount namespace. Its root mount is an overlay, and the path of the overlay's upper directory
-contains the container's ID. A process belongs to the container if the process's root directory is on a mount of that
-namespace.
+Each container has its own mount namespace, whose root is an overlay. The container's ID is read from the path of the
+overlay's upper directory.
 
-Processes are first grouped by mount namespace. These groups may be wrong, because a process can change its namespace
-while /proc is being read. The root directory of each process is therefore checked as well.
+The search first groups all processes by mount namespace. A group may be wrong, because a process can change its
+namespace while /proc is being read. As a second check, a process's root directory must therefore be on one of the
+container's mounts.
 
-On a node without namespaces, each container has a tracer process instead. The container's processes are those that this
-tracer traces with ptrace(2).
+A node without namespaces uses a different method. There, each container has a tracer process, and the container
+consists of the processes that the tracer is attached to with ptrace(2).
 """
 
 import os
@@ -23,7 +23,7 @@ from knarr.linux.signals import signal_every
 TRACER_NAME = "knarr-tracer"
 """The process name of a container's tracer.
 
-A tracer's standard input is open on its container's directory, which identifies the container.
+A tracer has its container's directory open as standard input, so /proc/PID/fd/0 shows which container it traces.
 """
 
 
@@ -80,9 +80,9 @@ def _namespace_of(pid: str) -> str:
 
 
 def _members_beside(witness: int, pids: list[int]) -> tuple[str, list[int]]:
-    """Find the container of the process ``witness``. Return its ID, and the ``pids`` that are in the same container.
+    """Return the ID of the container in which process ``witness`` runs, and those ``pids`` that run there too.
 
-    The list is empty if ``witness`` has exited, is in a chroot, or is not in a container.
+    The list of pids is empty if ``witness`` has exited, is in a chroot, or is not in a container.
     """
     try:
         # The open file keeps the mount namespace alive, so its mount IDs cannot be reused during the check.

@@ -125,7 +125,7 @@ def leave_keyring() -> None:
 
 def close_all_but(keep: Iterable[int], above: int) -> None:
     """Close all descriptors with higher numbers than ``above``, except those in ``keep``. Raises OSError."""
-    for end in sorted({fd for fd in keep if fd > above} | {2**31}):  # gVisor rejects descriptor numbers from 2**31
+    for end in sorted({fd for fd in keep if fd > above} | {2**31}):  # gVisor rejects descriptors of 2**31 and above
         if above + 1 < end:
             syscall("close_range", above + 1, end - 1, 0)
         above = end

@@ -1,4 +1,7 @@
-"""Traces a thread, and changes its system calls. Source: ptrace(2), and syscall(2) for the registers."""
+"""Wraps ptrace(2), with which one process can trace a thread and change the thread's system calls.
+
+See syscall(2) for the registers that a system call uses on each architecture.
+"""
 
 import ctypes
 import os
@@ -63,9 +66,9 @@ def event_message(tid: int) -> int:
 
 
 def sender(tid: int) -> int:
-    """Return the pid of the process that sent the signal which has stopped a thread. Raises OSError.
+    """For a thread that a signal has stopped, return the pid of the signal's sender. Raises OSError.
 
-    The pid is the one in the stopped thread's PID namespace.
+    The pid is given as seen from the stopped thread's PID namespace.
     """
     return _query(GETSIGINFO, tid, "<16xi108x")[0]
 
@@ -126,7 +129,7 @@ class Registers:
         self._save()
 
     def is_in_interrupted_call(self) -> bool:
-        """For a thread that a signal has stopped, return whether the signal interrupted a call with ERESTARTSYS."""
+        """Return whether the signal that stopped this thread interrupted a restartable system call (ERESTARTSYS)."""
         if IS_X86:
             return self.result == -ERESTARTSYS
         # On aarch64, the kernel has already discarded the call's result and moved the program counter back. So check
@@ -139,7 +142,10 @@ class Registers:
         return word.value & 0xFFFFFFFF == _SVC_INSTRUCTION
 
     def rewind(self) -> None:
-        """Move the program counter back, so that a thread that PTRACE_SYSEMU has stopped repeats its system call."""
+        """Move the program counter back, so that the thread repeats its system call.
+
+        The thread must have been stopped by PTRACE_SYSEMU.
+        """
         self._values[_COUNTER] -= _CALL_INSTRUCTION_BYTES
         if IS_X86:
             self._values[_RESULT] = self._values[_NUMBER]
@@ -158,10 +164,11 @@ class Registers:
         self._save(values)
 
     def make_call(self, number: int, args: "Sequence[int]", is_at_instruction: bool) -> None:
-        """Make a thread that is stopped at the exit of a system call execute the system call ``number`` next.
+        """Make the thread execute the system call ``number`` when it resumes.
 
-        ``is_at_instruction`` must be true if the program counter points to the system call instruction, and false if it
-        points just after that instruction. This object keeps the original register values.
+        The thread must be stopped at the exit of another system call. ``is_at_instruction`` must be true if the program
+        counter points to the system call instruction, and false if it points just after that instruction. This object
+        keeps the original register values.
         """
         values = self._with_arguments(args)
         values[_RESULT if IS_X86 else _NUMBER] = number

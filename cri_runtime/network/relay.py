@@ -1,7 +1,7 @@
 """Relays TCP connections and UDP datagrams between sockets, in cases where the kernel's NAT cannot forward them.
 
-The port forwarder relays between network namespaces, and the container engine relays from IPv6 to IPv4. On a node
-without namespaces, the engine relays all traffic to published ports.
+A rootless cluster's port forwarder uses this module to relay between network namespaces. The Docker engine uses it to
+relay published ports from IPv6 to IPv4. On a node without namespaces, the engine uses it for all published ports.
 """
 
 import asyncio
@@ -75,9 +75,11 @@ async def relay_connection(
 ) -> None:
     """Copy data between the client socket ``near`` and the socket that ``connect`` returns, until both sides close.
 
-    If one side fails with an OSError, the other side's connection is reset. There is one exception: if ``resets`` is
-    false and the server cannot be reached, the client's connection is closed normally. A client that has already
-    half-closed its connection still gets a reset, which ``ctl url`` relies on to probe a port.
+    If one side fails with an OSError, the other side's connection is reset.
+
+    ``resets`` controls what happens if ``connect`` fails. If ``resets`` is true, the client's connection is reset.
+    Otherwise the connection is closed normally. As an exception, a client that has already half-closed its connection
+    always gets a reset, because ``ctl url`` relies on that reset to probe a port.
     """
     with ExitStack() as closing:
         sockets = [closing.enter_context(near)]
@@ -152,10 +154,10 @@ class Relay:
         startup_s: float = 0,
         resets: bool = True,
     ) -> None:
-        """Listen on ``endpoint`` in the namespace of ``side``. The address cannot be ``::``. Raises OSError.
+        """Listen on ``endpoint`` in the network namespace of ``side``. The address cannot be ``::``. Raises OSError.
 
-        For the first ``startup_s`` seconds, a TCP client that has sent data waits for the server to listen.
-        ``resets`` is passed to :func:`relay_connection`.
+        During the first ``startup_s`` seconds, the relay keeps retrying if the server refuses a TCP connection. It does
+        so only for clients that have sent data. ``resets`` is passed to :func:`relay_connection`.
         """
         self._choose = choose
         self._resets = resets

@@ -199,9 +199,10 @@ def _stat(spec: Spec, path: str) -> os.stat_result | None:
 
 
 def _is_recorded(spec: Spec, path: str) -> bool:
-    """Return whether ``path`` is on a mount where files without a stored owner belong to root.
+    """Return whether ``path`` is on a mount of the kind ``RECORDED``, such as the container's root file system.
 
-    On other mounts, such files appear to belong to the user who accesses them.
+    On such a mount, a file without an emulated owner belongs to root. On other mounts, that file would appear to belong
+    to the user who accesses it.
     """
     kinds = spec["emulation"]["mounts"] if "emulation" in spec else {}
     targets = [target for target in kinds if f"{path}/".startswith(f"{target.rstrip('/')}/")]

@@ -10,16 +10,17 @@ from knarr.linux import owner_records
 from knarr.linux.privileges import PRIVILEGES
 
 PEERS = "peers"
-"""The name of the file in the runtime's state directory that records the emulated user of each Unix socket peer.
+"""The name of a file that lets a server find the emulated user at the other end of a Unix socket.
 
-See ``id_emulation/peers.py``.
+The file is in the runtime's state directory. See ``id_emulation/peers.py``.
 """
 
 
 def add_to(document: Spec, state: Path) -> None:
-    """Add the settings for emulated users to a container's spec, and store the owners of its image's files.
+    """Add the settings for user ID emulation to the container spec ``document``. Blocks, and raises OSError.
 
-    ``state`` is the runtime's state directory. Blocks, and raises OSError.
+    This function also stores an emulated owner on the files in the container's image layers. ``state`` is the runtime's
+    state directory.
     """
     rows = document["mounts"]
     record_owners(map(Path, (*document["lower"], *(layer for row in rows for layer in _layers_of(row)))))

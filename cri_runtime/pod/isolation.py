@@ -1,7 +1,7 @@
-"""The operations of the daemon and the engine that depend on whether a node uses namespaces or ptrace.
+"""Operations whose implementation depends on whether a node isolates containers with namespaces or with ptrace.
 
-:data:`ISOLATION` is the implementation for this node. The code that runs in the pods' own processes is in ``shim`` for
-namespaces, and in ``ptrace_isolation`` for ptrace.
+The runtime daemon and the Docker engine call these operations through :data:`ISOLATION`. The code that runs in a pod's
+own processes is not here: see ``shim`` for namespaces, and ``ptrace_isolation`` for ptrace.
 """
 
 import os
@@ -44,7 +44,8 @@ class Isolation(Protocol):
     ) -> AbstractContextManager[int]:
         """Return a context manager that yields a file descriptor for a container's root directory.
 
-        The caller may access only ``path``. If ``has_contents`` is true, it may also access everything below ``path``.
+        The caller must not access any file other than ``path``. To access the files below ``path`` as well, set
+        ``has_contents``.
         """
 
     def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
@@ -54,9 +55,9 @@ class Isolation(Protocol):
         """Unmount a temporary file system on the node. Containers that have mounted it can still use it."""
 
     def mount_layers(self, row: Mount, layers: Sequence[str], writable: Path, inside: str) -> None:
-        """Configure the mount ``row`` so that it shows a path from a stack of image layers.
+        """Set up the mount ``row`` so that it shows the path ``inside`` from the merged image ``layers``.
 
-        ``inside`` is that path, relative to the root of ``layers``. The mount's source must still be an empty
+        ``inside`` is relative to the image's root. When this method is called, ``row["source"]`` must be an empty
         directory. Changes to the mounted files are stored below ``writable``.
         """
 

@@ -83,9 +83,10 @@ def _copy_aside(root: int, target: str, volume: Path) -> None:
 
 
 def _copy_records(source: int, copy: Path) -> None:
-    """Copy the stored owner of each file from ``source`` to ``copy``.
+    """Copy the emulated owner of each file in the image directory ``source`` to its ``copy`` in a volume.
 
-    A file without a stored owner belongs to root in an image, but not in a volume, so root is stored explicitly.
+    If a file has no emulated owner, root is stored as the owner of its copy. This is necessary because root is the
+    default owner in an image, but not in a volume.
     """
     with Tree(Path(), source) as original, Tree(copy) as tree:
         for rel, _, parent in walk(tree):

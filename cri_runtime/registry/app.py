@@ -41,8 +41,8 @@ class Registry:
     ``users`` enables authentication, and ``mirror`` enables pull-through caching. ``pushes`` controls who may write,
     and is "everybody", "root" or "nobody".
 
-    A registry that runs without root also rejects all requests from the host's other user accounts. That check is
-    turned off if ``pushes`` is "everybody" or if ``users`` is set.
+    A registry that runs without root rejects all requests from the host's other user accounts. That check is turned off
+    if ``pushes`` is "everybody" or if ``users`` is set.
     """
 
     def __init__(

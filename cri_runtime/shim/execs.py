@@ -66,7 +66,8 @@ class Exec:
     def ends_with(self, pid: int) -> bool:
         """Return whether the exit of the child ``pid`` ends the command. If so, read the rest of the status pipe.
 
-        Call this before the child is reaped. Only its entry in /proc shows whether it had executed its program.
+        Call this method before reaping the child. It needs the child's entry in /proc to determine whether the child
+        had executed the command's program.
         """
         self._status_pipe.read_reports()
         if pid != self.pid and (pid != self._first or _is_child(self.pid)):  # another process may have posed as it
@@ -78,8 +79,8 @@ class Exec:
         """Handle the exit of the child ``pid``. Returns whether the command has finished."""
         if not self.ends_with(pid):
             return False
-        # Determine whether the setup process has forked another process to run the command. That is not the case if the
-        # reported pid is its own, as on a node without namespaces. gVisor reports 0 if the sender has been reaped.
+        # Determine whether the setup process has forked a child to run the command. On a node without namespaces, it
+        # runs the command itself and reports its own pid. On gVisor, the reported pid is 0 once the sender is reaped.
         is_replaced = pid == self._first and self._status_pipe.child_pid not in (0, pid)
         if is_replaced and code == 0:  # the forked process was killed before it could report its pid
             code = 128 + signal.SIGKILL

@@ -43,9 +43,9 @@ class Mount(TypedDict):
     sub_path: NotRequired[str]
     """The part of the image to mount."""
     shows: NotRequired[list[str]]
-    """The layers of the build stage that ``source`` comes from, if any.
+    """If ``source`` is a path in a build stage, the image layers of that stage.
 
-    A node with a single user ID needs them in order to store the owners of their files.
+    A node with a single user ID needs this list in order to store emulated owners on the files in those layers.
     """
 
 
@@ -55,7 +55,10 @@ class LimitFiles(TypedDict):
     source: str
     """The host directory that contains the files. The runtime rewrites them in place when a value changes."""
     names: list[str]
-    """The names of the files to mount. If the real cgroup lacks the first one, the whole directory is mounted."""
+    """The names of the files in ``source``. Each one is mounted over the real cgroup's file of the same name.
+
+    If the real cgroup has no file with the first name, the whole ``source`` directory is mounted instead.
+    """
     target: str
     """The directory in the container, which is /sys/fs/cgroup for cgroup v2, or a subdirectory of it for v1."""
     filesystem: str

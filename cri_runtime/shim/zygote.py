@@ -13,7 +13,7 @@ from knarr.linux.constants import PR_SET_DUMPABLE
 
 
 def main(supervisor_class: type[supervisor.Supervisor]) -> None:
-    """Serve the daemon, which is connected to standard input. This function never returns."""
+    """Handle the runtime daemon's requests, which arrive on standard input. This function never returns."""
     while (null := os.open("/dev/null", os.O_RDWR)) < REPORT_FD:
         # Occupy the lowest descriptor numbers, because a process that enters a container needs them for its own use.
         pass

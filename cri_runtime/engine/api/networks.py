@@ -148,11 +148,12 @@ def _subnet_statuses(network: Network, networks: Networks) -> JsonObject:
 
 
 def _visible_pools(network: Network) -> list[JsonObject]:
-    """Return the subnets of a network as the API reports them, which in one case means without the gateway.
+    """Return a network's subnets and their gateways, as the API reports them.
 
-    The gateway of the network "bridge" is omitted if the engine is rootless and itself runs in a container. In a
-    container, Testcontainers for Rust connects to published ports at that gateway, and no setting overrides this. The
-    gateway of a rootless engine is unreachable for clients. If no gateway is reported, the library uses localhost.
+    As an exception, a rootless engine that runs inside a container omits the gateway of the network "bridge". This is a
+    workaround for Testcontainers for Rust. Inside a container, that library connects to published ports at the reported
+    gateway, and it has no setting to change this. Clients cannot reach a rootless engine's gateway. If the gateway is
+    omitted, the library connects to localhost instead.
     """
     hides_gateway = network.name == BRIDGE and CONTAINER_MARKER.exists() and host_access.is_forwarded()
     return [

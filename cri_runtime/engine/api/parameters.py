@@ -69,8 +69,8 @@ NO_ACTION = {
     "DELETE /images/{name}": "noprune",  # parent images are never removed
     "POST /build": "rm forcerm",  # no intermediate containers remain
     "GET /networks/{name}": "verbose",  # it lists the services of a swarm
-    # The engine always responds with a single report. Clients that ask for a stream must accept that, because dockerd
-    # does the same when it has authorization plugins.
+    # The engine responds to a prune request with a single report, even if the client asks for a stream. Clients must
+    # handle such a response anyway, because dockerd sends one when it has authorization plugins.
     **{f"POST /{kind}/prune": "stream" for kind in ("containers", "images", "networks", "volumes", "build")},
 }
 """Query parameters that are accepted without a warning, because the engine already behaves as they request."""

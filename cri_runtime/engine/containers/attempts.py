@@ -189,7 +189,7 @@ class Attempts:
             elif entry.kind == "tmpfs":
                 source = tmpfs.tmpfs_path(container, index)
                 source.mkdir(parents=True, exist_ok=True)
-                # Mark the directory now, because the runtime checks for the mark before the tmpfs is mounted.
+                # Mark the directory as a volume now, because the runtime checks this before the tmpfs is mounted.
                 owner_records.mark_volume(source)
             else:
                 source = _ensure_bind_source(entry)

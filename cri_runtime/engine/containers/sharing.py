@@ -18,8 +18,8 @@ from knarr.protos.cri import runtime_pb2 as cri
 class VolumeSharing:
     """Coordinates the user ID mappings of rootless containers that share volumes.
 
-    On a node without subordinate IDs, this class normally does nothing. The exception is a node that runs as root and
-    has a volume with emulated file owners, which the runtime must convert to real owners.
+    This class is normally needed only on a rootless node with subordinate IDs. As an exception, a node that runs as
+    root uses it for volumes with emulated file owners, which the runtime must convert to real owners.
     """
 
     def __init__(self, volumes: Volumes, table: Mapping[str, Container]) -> None:
@@ -62,9 +62,9 @@ class VolumeSharing:
 
 
 def _has_emulated_owners(container: Container) -> bool:
-    """Return whether the node runs as root, and the container mounts a volume whose file owners are emulated.
+    """Return whether the container mounts a volume with emulated file owners. On a rootless node, always return False.
 
-    Such a volume was written while the node was running without namespaces.
+    A node that runs as root can have such a volume if the node previously ran without namespaces.
     """
     volumes = (mount.source for mount in container.mounts if mount.kind == "volume")
     return not PRIVILEGES.is_confined and any(map(owner_records.is_volume, volumes))

@@ -20,7 +20,7 @@ class NetworkingConfig(TypedDict):
 
 
 class RequestedHostConfig(HostConfig):
-    """The HostConfig of a request. It has the additional field Umask, which the engine validates but does not store."""
+    """The HostConfig that a client sends. It adds the field Umask, which the engine validates but does not store."""
 
     Umask: int | None
 

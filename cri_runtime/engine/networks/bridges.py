@@ -34,7 +34,7 @@ class Bridge(Protocol):
         """Connect a container."""
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
-        """Replace a container's host ports."""
+        """Replace the list of ports that are forwarded from the host to a container."""
 
     async def detach(self, sandbox_id: str) -> None:
         """Disconnect a container."""
@@ -83,7 +83,7 @@ class Bridges:
         return not network.is_predefined and any((self._directory / network.bridge).glob(f"{POOLS[0]}/*"))
 
     def place(self, network: Network, others: Iterable[Network], outside: Iterable[Prefix]) -> None:
-        """Check the subnets that the user has specified for conflicts, and allocate the network's other subnets.
+        """Choose a new network's subnets. Subnets that the user has specified are kept, and are checked for conflicts.
 
         ``outside`` lists the host's routes, which are not visible in a rootless cluster's network namespace. The bridge
         must not exist yet, and the caller must hold :meth:`lock`. Raises EngineError.

@@ -103,7 +103,7 @@ class ContainerUpstream(Upstream):
         self._addresses = [address for address in servers if address != DNS_ADDRESS]
 
     def servers(self) -> list[str]:
-        """Return the server addresses, in order."""
+        """Return the addresses of the DNS servers, in the order in which they are tried."""
         return self._addresses
 
 

@@ -1,8 +1,8 @@
 """Implements Docker networks and published ports on a node without namespaces.
 
 On such a node, containers listen on the host's loopback interface. ``cri_runtime/ptrace_isolation/addresses.py``
-explains how a container's address is mapped to a loopback address. Each class in this module overrides the methods of
-its base class that need network devices or nftables.
+explains how a container's address is mapped to a loopback address. The classes here extend the regular networking
+classes, and override every method that needs network devices or nftables.
 """
 
 import random
@@ -37,13 +37,16 @@ _CAP_NET_BIND_SERVICE = 10
 
 
 def _refuse(features: Mapping[str, object]) -> None:
-    """Raise Unsupported if any of ``features`` is in use. Each key describes a feature that requires namespaces."""
+    """Raise Unsupported if a feature that requires namespaces has been requested.
+
+    ``features`` maps the description of each such feature to a value that is true if the feature was requested.
+    """
     if feature := next(filter(features.get, features), None):
         raise Unsupported(NEEDS_NAMESPACES.format(feature))
 
 
 class LoopbackBridges(Bridges):
-    """Manages user-defined networks with a :class:`LoopbackNetwork` for each, instead of a Linux bridge."""
+    """Manages user-defined networks. Each network is a :class:`LoopbackNetwork` instead of a Linux bridge."""
 
     def __init__(self, state: Path, cluster: list[str], tasks: TaskSet) -> None:
         super().__init__(state, cluster, tasks)
@@ -61,11 +64,18 @@ class LoopbackBridges(Bridges):
         _refuse(features)
 
     def lock(self) -> nullcontext[None]:
-        """Return a lock that does nothing. No lock is needed, because the subnets of different engines may overlap."""
+        """Return a lock that does nothing.
+
+        With Linux bridges, the lock keeps two clusters on the same host from choosing the same subnet. Without bridges,
+        such an overlap is harmless.
+        """
         return nullcontext()
 
     def has_bridge(self, network: Network) -> bool:
-        """Whether an engine has set up the network since the node started."""
+        """Return whether the network has already been set up.
+
+        This node has no bridge devices, so the method checks whether the network's directory exists.
+        """
         return (self._directory / network.bridge).exists()
 
     def place(self, network: Network, others: Iterable[Network], outside: Iterable[Prefix]) -> None:
@@ -93,17 +103,18 @@ class LoopbackBridges(Bridges):
 
 
 class LoopbackMember(Member):
-    """A container's network connections on a node without namespaces, where it has no devices or routes.
+    """Manages one container's network connections on a node without namespaces.
 
-    The process that traces the container's system calls reads the container's addresses from the network's files.
+    Such a container has no network devices or routes. Its IP addresses are stored in files, which are read by the
+    process that traces the container's system calls.
     """
 
     @property
     def host_address(self) -> str:
-        """The address at which the container reaches the host, or "" if that is the pod network's gateway.
+        """The IP address for ``host.docker.internal`` in the container's /etc/hosts, or "" to use the default.
 
-        A container that uses the host's network gets localhost, because the gateway's address is not assigned to any of
-        the host's devices.
+        The default is the gateway of the network "bridge". A container on the host's network cannot reach that gateway,
+        because no device has the gateway's address. Such a container gets 127.0.0.1 instead.
         """
         return LOCALHOST if HOST in self.container.endpoints else ""
 
@@ -153,8 +164,8 @@ class LoopbackMember(Member):
 class _RoutedUpstream(dns.ContainerUpstream):
     """A DNS client for the servers that were specified with ``--dns``.
 
-    It translates their addresses in the same way as the container's own connections, so a server may be another
-    container.
+    A server may be another container. Server addresses are therefore translated to loopback addresses, just as they
+    would be if the container itself connected to them.
     """
 
     def __init__(self, router: Router, servers: Sequence[str]) -> None:
@@ -172,7 +183,8 @@ class _RoutedUpstream(dns.ContainerUpstream):
     def open_socket(self, family: int, kind: int) -> socket.socket:
         """Open a socket for the DNS server that :meth:`locate` has just looked up.
 
-        If that server is a container, UDP queries carry the node's password, without which the container drops them.
+        Containers drop UDP datagrams that lack a per-node secret (see ``ptrace_isolation/accounts.py``). If the server
+        is a container, a UDP socket is therefore configured to send that secret.
         """
         sock = super().open_socket(family, kind)
         if self._is_container and kind == socket.SOCK_DGRAM:
@@ -182,7 +194,10 @@ class _RoutedUpstream(dns.ContainerUpstream):
 
 @dataclass(frozen=True)
 class _VouchingSide(Side):
-    """Opens a relay's sockets to the container at ``server``, and authenticates them so that it accepts the traffic."""
+    """Opens the sockets through which the engine relays traffic to the container at the address ``server``.
+
+    Each socket is authenticated, because the container would otherwise reject its traffic.
+    """
 
     table: str
     server: addresses.Endpoint

@@ -96,7 +96,10 @@ class Member:
 
     @property
     def host_address(self) -> str:
-        """The address at which the container reaches the host, or "" if that is the pod network's gateway."""
+        """The IP address for ``host.docker.internal`` in the container's /etc/hosts, or "" to use the default.
+
+        This class always uses the default, which ``host_gateway`` in ``names.py`` chooses.
+        """
         return ""
 
     def hop_to(self, port: int) -> Hop:

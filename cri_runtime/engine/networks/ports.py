@@ -156,9 +156,10 @@ class Reservations:
         return any(self._held.values())
 
     def lowest_port(self) -> int:
-        """Return the lowest host port that can be published under its own number. Raises OSError.
+        """Return the lowest port number that the engine can bind on the host. Raises OSError.
 
-        A rootless engine cannot bind lower ports, so it adds 20000 to them. For example, port 80 is published as 20080.
+        If a container publishes a lower port, the engine adds 20000 to the number. For example, a rootless engine
+        publishes port 80 as 20080.
         """
         return host_access.lowest_host_port()
 

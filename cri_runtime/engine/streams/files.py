@@ -60,11 +60,13 @@ class Files:
     async def root_of(
         self, container: Container, path: str, has_contents: bool = False, durable: bool = False
     ) -> AsyncIterator[int]:
-        """Yield a file descriptor for the container's root directory, with its volumes mounted.
+        """Yield a file descriptor for the container's root directory, with the container's volumes mounted.
 
-        The caller may access only ``path``. If ``has_contents`` is true, it may also access everything below ``path``.
-        If ``durable`` is true, the caller may add files, and a stopped container's new files are synced to disk
-        afterwards. A stopped container cannot be started or removed while its root is open.
+        The caller must not access any file other than ``path``. To access the files below ``path`` as well, set
+        ``has_contents``. To add files, set ``durable``. If the container is stopped, the added files are then synced to
+        disk when the ``with`` block ends.
+
+        A stopped container cannot be started or removed while its root directory is open.
         """
         async with AsyncExitStack() as stack:
             self._volumes.announce(container, "mount")

@@ -103,7 +103,7 @@ def parse_io(text: str) -> dict[str, list[BlkioEntry]]:
 def _networks(pid: int) -> dict[str, NetworkStats]:
     try:
         if procfs.namespace(pid, "net") == procfs.namespace("self", "net"):
-            return {}  # the container shares this network namespace, so the counters would be the host's
+            return {}  # in the engine's own network namespace, the counters would include the host's traffic
         devices = procfs.network_devices(pid)
     except OSError:
         return {}

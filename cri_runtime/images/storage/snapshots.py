@@ -10,17 +10,21 @@ On disk below ``root``::
     snapshots/<key>.old-*/  a misread layer that has been replaced; containers may still have it mounted
     unpacking/<random>/     layers that are being unpacked; emptied at start
 
-A snapshot is synced and then renamed into place, so it is complete or absent even after a power failure. That is not
-guaranteed for a snapshot whose metadata lacks ``is_synced``. The file sizes in such a snapshot are checked before its
-first use, and the next pull compares the snapshot with its blob. A pull also checks the file sizes in other snapshots,
-once per process. A damaged snapshot is repaired from its blob.
+An unpacked layer is called a *snapshot*. It is synced to disk and then renamed into place, so it is either complete or
+absent even after a power failure. To detect later damage, a pull checks the size of each snapshot's files, once per
+process. A damaged snapshot is repaired from its blob.
 
-If a snapshot's metadata lacks ``matches_go``, its tar headers may have been read differently than Go reads them. Its
-blob is checked for such headers before the first use. A misread layer and the layers above it are unpacked again. Their
-old directories are renamed, which does not disturb a mounted overlay, and are removed together with the snapshot.
+Snapshots from older releases may need two more checks:
 
-The store of a test run uses the snapshots in the user's store instead of unpacking those layers again. It never changes
-these snapshots. It holds a shared lock on each of their directories, so that garbage collection does not remove them.
+- A snapshot whose metadata lacks ``is_synced`` was not synced. The size of its files is checked before the first use,
+  and the next pull compares the snapshot with its blob.
+- A snapshot whose metadata lacks ``matches_go`` may be wrong, because older releases read some tar headers differently
+  from Go's tar reader. Before the first use, the blob is searched for such headers. If it has any, the layer and all
+  layers above it are unpacked again. The old directories are renamed, which does not disturb a mounted overlay. They
+  are deleted when the snapshot is removed.
+
+A test run has its own image store, which reuses the snapshots in the user's store without changing them. The test run
+holds a shared lock on each reused directory, so that garbage collection does not remove the directory.
 """
 
 import asyncio
@@ -249,7 +253,7 @@ class Snapshots:
         the work.
 
         Args:
-            below: waits until the lower layers are unpacked. It is awaited before this layer reads them.
+            below: an async function that waits for the lower layers to be unpacked. It is awaited before they are read.
             on_start: called when unpacking has begun, or has turned out to be unnecessary.
             verify: whether to check an existing snapshot for damage, as a pull does.
             report: called in the event loop with the progress, even if a concurrent call does the unpacking.

@@ -1,8 +1,10 @@
-"""Pull images: try each mirror, resolve the name (``resolve.py``), download (``fetch.py``), and add the image.
+"""Pulls images. A pull tries each mirror, resolves the image name, downloads the image, and adds it to the store.
 
-The runtime of a test run also has an image cache (``cached_pulls.py``). With that cache, a pull asks the registry only
-whether the name still refers to the cached image, and then takes the content from the cache. If the registry does not
-respond, the pull uses the cached image.
+Name resolution is in ``resolve.py``, and downloading is in ``fetch.py``.
+
+During a test run, pulls go through an image cache (``cached_pulls.py``). If an image is cached, the registry is asked
+only whether the name still refers to that image. The content then comes from the cache. The cached image is also used
+if the registry does not respond.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

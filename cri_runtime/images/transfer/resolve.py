@@ -17,7 +17,8 @@ from knarr.cri_runtime.images.transfer.fetch import ACCEPT, Fetcher
 _HEAD_STATUSES = (200, 400, 404, 405, 406, 415, 501)
 """The status codes that are not treated as errors in the response to a HEAD request for a manifest.
 
-Unless the status is 200, a GET request follows, because only its response has a body that explains the error.
+A HEAD response has no body that could explain an error. For any of these codes except 200, the request is therefore
+repeated with GET.
 """
 _ENTRIES_MAX = 20
 
@@ -32,7 +33,10 @@ class Resolver:
         self._fetch = fetch
 
     async def resolve(self, remote: Remote, reference: Reference, platform: Platform, hold: Hold) -> Resolved:
-        """Resolve an image name at ``remote``. If the registry does not respond, a test run falls back to its cache."""
+        """Resolve an image name to the manifest for ``platform``, by querying the registry ``remote``.
+
+        During a test run, the image cache is used instead if the registry does not respond.
+        """
         try:
             return await self._resolve_online(remote, reference, platform, hold)
         except RegistryUnavailable as err:

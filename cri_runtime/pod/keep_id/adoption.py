@@ -30,9 +30,12 @@ from knarr.trees.walk import list_tree
 def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping: Ids) -> list[str]:
     """Set the real file owners in a volume that was written with a single user ID. Return any warnings.
 
-    ``lower`` lists the layers of the container's image, and ``mapping`` is the container's keep-id mapping. A file
-    without a stored owner is assigned to the user who probably wrote it. If the volume has no stored owners at all and
-    this container does not reveal that user, the files are left unchanged until a later container does.
+    ``lower`` lists the layers of the container's image, and ``mapping`` is the container's ``--userns=keep-id``
+    mapping.
+
+    For a file without a stored owner, the owner is guessed from the container's ``user`` and image. If no file has a
+    stored owner and no guess is possible, the volume is left unchanged. It is converted when a later container allows a
+    guess.
     """
     path = Path(volume.path)
     mount_point = owner_of(open_in_layers(lower, volume.target.strip("/"))) if volume.target else None
@@ -61,7 +64,10 @@ def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping
 
 
 def is_adopted(upper: Path) -> bool:
-    """Return whether :func:`adopt_layer` has set the owners in a writable layer. An interrupted run is finished now."""
+    """Return whether :func:`adopt_layer` has already converted the file owners in the writable layer ``upper``.
+
+    If a conversion was interrupted, this function completes it first.
+    """
     return volume_owners.read(upper) is not None
 
 
@@ -79,7 +85,7 @@ def adopt_layer(upper: Path, user: Ids) -> None:
 
 
 def _apply(top: Path, mapping: Ids, owners: dict[str, Ids], default: Ids) -> None:
-    """Change the real owners of the files below ``top`` that belong to root, and remove all stored owners.
+    """Give each root-owned file below ``top`` a new real owner, and then remove the emulated owners of all files.
 
     ``owners`` maps paths to their new owners. A file that is not in ``owners`` gets the owner ``default``.
     """
@@ -102,7 +108,8 @@ def _records_in(top: Path) -> dict[str, owner_records.Record]:
 def _files_in(top: Path) -> Iterator[tuple[str, int]]:
     """Yield the relative path and a file descriptor of each file below ``top``, and finally of ``top`` itself.
 
-    ``top`` comes last because its stored owner marks the tree as unconverted. That mark must be removed last.
+    The order matters when stored owners are being removed. As long as ``top`` has a stored owner, the tree counts as
+    unconverted, so that owner must be removed last.
     """
     for path in (*(path for path, _ in list_tree(top)), "."):
         if (fd := open_in_layer(str(top), path)) is not None:
