@@ -28,7 +28,8 @@ User ID emulation cannot prevent these errors, because a nested namespace can ma
 _CHANGE = r"chown|chgrp|ownership|set(res|re|e)?[ug]id|switching to"
 """Matches messages about changing a file's owner or a process's user.
 
-Such a change fails for an unmapped ID, but only with ``--no-id-emulation``. Otherwise it is emulated.
+knarr normally emulates such changes. With ``--no-id-emulation``, they fail if the new ID is not mapped in the node's
+user namespace.
 """
 _FAILURE = re.compile(rf"{_ACL}|{_ID_MAP}|^(?=.*({_CHANGE}))(?=.*({_INVALID}))", re.IGNORECASE)
 

@@ -120,7 +120,7 @@ BINARY_UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB")
 
 
 def human_size(size: float, precision: int = 4, *, binary: bool = False) -> str:
-    """Format a byte count, such as ``12.5MB``, or ``1.944GiB`` if ``binary``. Source: size.go in docker/go-units."""
+    """Format a byte count as docker/go-units does, for example ``12.5MB``, or ``1.944GiB`` if ``binary`` is true."""
     base, names = (1024, BINARY_UNITS) if binary else (1000, SIZE_UNITS)
     unit = 0
     while size >= base and unit < len(names) - 1:

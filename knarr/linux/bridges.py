@@ -30,10 +30,10 @@ ANY_LINK = bytes(16)
 
 
 class Layout(NamedTuple):
-    """Describes a selection of the host's bridges.
+    """The subnets of selected bridges, and the ports of all the other bridges on the host. See :func:`layout_of`.
 
-    ``subnets`` maps each subnet of a selected bridge to that bridge's name. ``other_ports`` lists the devices that are
-    attached to any other bridge.
+    ``subnets`` maps each subnet of a selected bridge to that bridge's name. ``other_ports`` lists the network devices
+    that are attached to the other bridges.
     """
 
     subnets: dict[IPv4Network, str]
@@ -162,7 +162,8 @@ def load_module() -> bool:
 def _try_modprobe() -> None:
     """Try to load br_netfilter, at most once per process.
 
-    Once loaded, the module filters all of the host's bridges by default, so this function turns those sysctls off.
+    By default, loading the module turns on filtering for all of the host's bridges. This function turns it off again by
+    setting the ``bridge-nf-call-*`` sysctls to 0.
     """
     if modprobe := shutil.which("modprobe"):
         subprocess.run([modprobe, "br_netfilter"], check=False, capture_output=True)

@@ -29,7 +29,8 @@ _GVISOR_VERSION = "#1 SMP Sun Jan 10 15:06:54 PST 2016"
 IS_GVISOR = os.uname().version == _GVISOR_VERSION
 """Whether the kernel is gVisor.
 
-Check this only where gVisor silently behaves differently from Linux. Where it returns an error, handle the error.
+Use this flag only for cases in which gVisor silently behaves differently from Linux. If gVisor returns an error, handle
+that error instead of checking the flag.
 """
 
 

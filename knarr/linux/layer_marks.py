@@ -15,7 +15,8 @@ from knarr.linux.privileges import PRIVILEGES
 _OVERLAY_MARKS = "user.overlay." if os.geteuid() else PRIVILEGES.overlay_marks
 """The prefix of overlayfs's extended attributes.
 
-A process that is not root always uses ``user.overlay.``, because it can read only the layers of a rootless cluster.
+Rootless clusters use ``user.overlay.``. A process that is not root assumes that prefix, because the only layers that it
+can read are those of a rootless cluster.
 """
 OPAQUE_XATTR = f"{PREFIX if PRIVILEGES.uses_ptrace else _OVERLAY_MARKS}opaque"
 """The xattr that marks a directory as opaque, so that it hides the same directory in lower layers."""

@@ -41,21 +41,22 @@ A node without namespaces uses its own attribute, because it lacks the privilege
 FIRST_TIME_NS = 2**32 * 10**9
 """The access time that encodes the owner 0:0. Each later nanosecond encodes a different pair of user and group IDs."""
 _GIDS = 4 * 10**9
+"""The number of group IDs, starting at 0, that can be encoded in a file's access time."""
 _UIDS_MAX = 2**31
-"""The upper bounds of the group and user IDs that can be encoded in an access time.
+"""The number of user IDs, starting at 0, that can be encoded in a file's access time.
 
-Higher user IDs would need dates after the year 2446, which ext4 cannot store.
+The limit keeps the encoded time before the year 2446, which is the latest date that ext4 can store.
 """
 _OPEN_MARK = b"+"
 _NO_OWNER = b"*"
-"""The value of the owner attribute that marks a directory as a volume, without giving it an owner."""
+"""A placeholder value for the attribute ``user.knarr.owner``. It marks an ownerless directory as a volume."""
 
 
 class Record:
-    """A file's stored owner.
+    """An owner record, which contains the emulated owner of a file.
 
-    ``is_open`` marks a file that was written by knarr 0.8 or earlier, which did not enforce file modes. Every user has
-    the owner's permissions on such a file (see ``id_emulation/old_records.py``).
+    ``is_open`` is true for a file that was written by knarr 0.8 or earlier. Those releases did not enforce file modes,
+    so all users get the same permissions on such a file as its owner (see ``id_emulation/old_records.py``).
     """
 
     __slots__ = ("is_in_time", "is_open", "mode", "owner")
@@ -75,9 +76,9 @@ class Record:
 def usable_mode(mode: int) -> int:
     """Return the mode that a file needs on disk so that an unprivileged node can read and write it.
 
-    If ``mode`` already allows that, it is returned unchanged. Otherwise, the result has permissions only for the owner.
-    A permission check for any other user therefore cannot succeed by the mode on disk alone, and has to read the
-    original mode from the owner record.
+    If ``mode`` already allows that, it is returned unchanged. Otherwise, the result grants access to the owner and to
+    nobody else. Clearing the other users' bits forces their permission checks to read the original mode from the owner
+    record.
     """
     needed = 0o700 if stat.S_ISDIR(mode) or mode & 0o111 else 0o600
     is_usable = mode & needed == needed or stat.S_IFMT(mode) not in (0, stat.S_IFREG, stat.S_IFDIR)

@@ -39,7 +39,10 @@ def open_pipe(pid: int) -> int:
 
 
 def send_signal(pipe: int, number: int) -> None:
-    """Send a signal to the process that ``pipe`` watches. Raises OSError, also if the process's pid has been reused."""
+    """Send a signal to the process that ``pipe`` watches. Raises OSError.
+
+    If the pid now belongs to a different process, no signal is sent, and ProcessLookupError is raised.
+    """
     pid, started_ticks = _processes.get(os.fstat(pipe).st_ino, (0, 0))
     with suppress(FileNotFoundError):
         # A race between this check and the signal is very unlikely. The kernel assigns pids in sequence, so it would

@@ -18,7 +18,7 @@ class Privileges:
     """What root may do in a user namespace, derived from the namespace's uid_map, gid_map and setgroups files."""
 
     def __init__(self, uid_map: str, gid_map: str, setgroups: str, user: tuple[int, int] | None = None) -> None:
-        """On a node without namespaces, ``user`` must be this process's user and group ID. Otherwise it is None."""
+        """Pass ``user`` only on a node without namespaces. It must be the user ID and group ID of this process."""
         self.uses_ptrace = user is not None
         """Whether the node has no namespaces. It then acts like a node with a single ID, but has no privileges."""
         self.root_on_disk = user or (0, 0)

@@ -21,9 +21,10 @@ OTHER_USER_ADDRESS = "127.255.255.254"
 Their sockets are not visible in the cluster's network namespace.
 """
 GUEST_ADDRESS = "127.255.255.252"
-"""The source address that marks a client which may connect to a rootless cluster, but is not the cluster's owner.
+"""The source address of connections from clients that may use a rootless cluster, although they do not own it.
 
-The port forwarder uses it for the host's root user, and for Windows programs under WSL.
+These clients are the host's root user, and Windows programs under WSL. The port forwarder relays their connections into
+the cluster from this address.
 """
 BYPASS_ADDRESS = "127.255.255.253"
 """The source address for connections that must bypass knarr's redirects of host ports.

@@ -26,10 +26,11 @@ def is_local_pattern(pattern: str) -> bool:
 
 
 def is_reserved_pattern(pattern: str) -> bool:
-    """Return whether the cluster's DNS may answer for a lowercase hostname or wildcard without an explicit opt-in.
+    """Return whether a lowercase hostname or wildcard is in a reserved domain, and so cannot be a public name.
 
-    This is allowed under the ``UNREGISTERED`` domains, and never for public names. Under the ``PRIVATE`` domains, only
-    exact names are allowed, because a wildcard could hide real servers on the user's network.
+    The cluster's DNS may resolve such names without an opt-in from the user. Exact names qualify under both the
+    ``UNREGISTERED`` and the ``PRIVATE`` domains. Wildcards qualify only under ``UNREGISTERED``, because under
+    ``PRIVATE`` they could hide real servers on the user's network.
     """
     domains = UNREGISTERED if pattern.startswith("*") else (*UNREGISTERED, *PRIVATE)
     return pattern.endswith(tuple(f".{domain}" for domain in domains))

@@ -16,7 +16,7 @@ class HealthService(health.aio.HealthServicer):  # type: ignore[misc]
     """Reports the status that the component has set, unless one of its main loops has stalled."""
 
     refusal: Callable[[], str] = str
-    """A callback that returns the API server's error if it is rejecting this component's requests, or else ""."""
+    """A callback that returns the error with which the API server is rejecting this component's requests, or ""."""
 
     async def Check(self, request: health_pb2.HealthCheckRequest, context: Any) -> Any:
         """Respond with the component's health status, and describe any problem in the trailing metadata.

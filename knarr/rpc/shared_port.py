@@ -29,7 +29,8 @@ Load = Callable[[], "Callable[[], web.Server]"]
 class SharedServer(http2.Server):
     """A gRPC server that also serves HTTP/1 on the same ports.
 
-    If the TLS context makes client certificates optional, that applies only to HTTP/1. gRPC clients still need one.
+    On a TLS port, gRPC clients must present a certificate even if the TLS context makes client certificates optional.
+    HTTP/1 clients may omit the certificate in that case.
 
     A plaintext port does not authenticate its clients. If the server runs without root, a plaintext port on a loopback
     address therefore refuses connections from the host's other users.

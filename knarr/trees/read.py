@@ -94,7 +94,7 @@ class Reader:
             if self._keep.xattrs and self._keep.xattrs(owner_records.XATTR):
                 entry.xattrs = {**entry.xattrs, owner_records.XATTR: b"%d:%d" % owner}
         elif (entry.uid, entry.gid) in (owner_records.ROOT, PRIVILEGES.owner(*owner)):
-            # The stored owner is still valid. Any other owner on disk would come from a later chown(2).
+            # Use the stored owner, because the real owner shows that no chown(2) has changed the file since.
             entry.uid, entry.gid = owner
             entry.mode = record.mode_of(entry.mode)
 

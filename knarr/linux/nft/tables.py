@@ -45,7 +45,7 @@ def request(
 
 
 def in_family(family: int, message: Request) -> Request:
-    """Return a copy of an nftables request for the address family ``family``. By default, requests use ``inet``."""
+    """Return a copy of an nftables request, with its address family changed from the default ``inet`` to ``family``."""
     return replace(message, body=bytes([family]) + message.body[1:])
 
 
