@@ -135,10 +135,10 @@ class Planner:
     def add_router(
         self, service: Service, port: ServicePort, router: Plan, requested: set[str], more_addresses: Iterable[str] = ()
     ) -> None:
-        """Serve ``router`` at all addresses of a service port, and at ``more_addresses``.
+        """Serve the HTTP routes in ``router`` at all addresses of a Service port, and at ``more_addresses``.
 
-        The cluster's DNS resolves a hostname of the router to the Service if that hostname is listed in ``requested``,
-        or is in a reserved domain such as ``.test``.
+        The cluster's DNS then resolves some of the routes' hostnames to the Service: those that are listed in
+        ``requested``, and those in a reserved domain such as ``.test``.
         """
         name = f"{meta.key(service)}:{port.port}"
         self.routers[name] = {"port": port.port, **router}

@@ -272,7 +272,7 @@ class KernelTable:
             self._send(self._removal())
 
     def _removal(self) -> list[Request]:
-        """Return the requests that delete the table, if it exists."""
+        """Return the requests that delete this nftables table. They succeed even if the table does not exist."""
         # Adding a table first keeps the deletion from failing if it does not exist.
         return [nft.add_table(self.name), nft.delete_table(self.name)]
 

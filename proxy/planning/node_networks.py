@@ -1,11 +1,11 @@
 """Plans the listeners of a cluster in which every node has its own network (``ctl up --node-networks``).
 
-Such a cluster opens only those ports on the host's addresses that the user has published, so two clusters can use the
-same node ports. Each node's runtime forwards the node ports to the address of the node's bridge, where the proxy
-listens.
+Such a cluster does not open a port on the host's addresses unless the user has published that port. Two clusters can
+therefore use the same NodePort numbers. The proxy listens for NodePorts on the address of each node's bridge, and the
+node's runtime forwards the traffic to that address.
 
-A cluster with ``--node-ports loopback`` also serves its node ports on the bridge addresses, and in addition on
-127.0.0.1.
+This module also handles ``--node-ports loopback``. With that option, the proxy listens for NodePorts on 127.0.0.1 as
+well as on the bridge addresses.
 
 This module is pure (it does no I/O).
 """

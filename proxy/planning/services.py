@@ -86,7 +86,7 @@ class Listener:
     differs: bool = False  # the nodes of this host have different backends (multinode.py)
     from_outside: bool = False  # for external clients, whose source addresses must be preserved
     node_pods: str = ""  # if set, the external clients are the pods of this host outside of this CIDR (multinode.py)
-    pods_only: bool = False  # only for this host's pods; the kernel forwards the traffic, and no socket is opened
+    pods_only: bool = False  # serves only this host's pods, through kernel forwarding and without a socket
     by_kernel: bool = False  # the kernel executes it; only executors.py sets this
 
     @property

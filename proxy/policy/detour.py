@@ -15,9 +15,12 @@ rules in ``ruleset.py``. An nftables table blocks the direct path between the po
             ip daddr PODS icmp type redirect drop }              # a redirect would point to the direct path
     }
 
-The table cannot simply rewrite the frames' destination, because recent kernels do not let rules in a user namespace
-modify packets. Some kernels also cannot match a bridge by name, so the table exempts other bridges by listing their
-ports. Unlike a list of the pods' ports, this list needs no update when a pod starts.
+It would be simpler to rewrite each frame's destination MAC address, but recent kernels do not let rules in a user
+namespace modify packets.
+
+The table must not affect other bridges, but some kernels cannot match a bridge by name. The first rule therefore
+accepts frames from the ports of the other bridges. Listing the pods' ports instead would require an update whenever a
+pod starts.
 """
 
 from contextlib import suppress

@@ -96,7 +96,7 @@ class PacketFilter:
         return is_needed
 
     def remove(self) -> None:
-        """Remove the tables."""
+        """Remove the nftables tables that enforce the network policies."""
         self._remove_detour()
         if self._written != []:
             _delete_table(self.table, nft.NFPROTO_INET)
