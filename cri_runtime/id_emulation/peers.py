@@ -2,8 +2,10 @@
 
 The kernel tells a server the pid of its peer, but always reports the user as root. The server's emulator may not know
 that pid, because the peer may be in another pod, or may already have exited. All emulators on a node therefore share a
-file, to which they write a process's user whenever that process connects or listens. The pid determines the offset of
-the entry. The file is sparse, and never grows beyond 8 MiB.
+file, to which they write a process's user whenever that process connects or listens. The file is sparse.
+
+To keep the file small, many pids share each slot of its first 8 MiB. If a running process still needs that slot, the
+new entry goes to a second table, which has a slot for every pid.
 """
 
 import os
@@ -48,7 +50,10 @@ class Peers:
     def publish(self, process: Identity, role: int, who: Credentials) -> None:
         """Write a process's effective user and group to the shared file. ``role`` is either CLIENT or SERVER."""
         ids = process.pid, process.inner_pid, who.uids[EFFECTIVE], who.gids[EFFECTIVE]
-        os.pwrite(self._fd, _ENTRY.pack(*ids, process.namespace, process.started_ticks), _offset(process.pid, role))
+        shared, own = _offsets(process.pid, role)
+        occupant, *_, started_ticks = self._read(shared)
+        is_taken = occupant not in (0, process.pid) and _start_of(occupant) == started_ticks
+        os.pwrite(self._fd, _ENTRY.pack(*ids, process.namespace, process.started_ticks), own if is_taken else shared)
 
     def look_up(self, pid: int, role: int, viewer: Identity) -> tuple[int, int, int] | None:
         """Return the pid, the emulated user ID and the emulated group ID of a socket's peer.
@@ -57,13 +62,15 @@ class Peers:
         the peer is not visible in the viewer's PID namespace. Return None if the file has no entry for the peer.
         """
         # Try both roles. The caller guesses the role from the socket's addresses, but a client can have an address too.
-        for candidate in (role, 1 - role):
-            data = os.pread(self._fd, _ENTRY.size, _offset(pid, candidate)).ljust(_ENTRY.size, b"\0")
-            known_pid, inner_pid, uid, gid, namespace, started_ticks = _ENTRY.unpack(data)
-            if known_pid == pid and not _is_reused(pid, started_ticks):
+        for offset in (*_offsets(pid, role), *_offsets(pid, 1 - role)):
+            known_pid, inner_pid, uid, gid, namespace, started_ticks = self._read(offset)
+            if known_pid == pid and _start_of(pid) in (None, started_ticks):  # otherwise the pid has been reused
                 visible = {namespace: inner_pid, self._node_namespace: pid}
                 return visible.get(viewer.namespace, 0), uid, gid
         return None
+
+    def _read(self, offset: int) -> tuple[int, ...]:
+        return _ENTRY.unpack(os.pread(self._fd, _ENTRY.size, offset).ljust(_ENTRY.size, b"\0"))
 
 
 def _pid_namespace(process: int | str) -> int:
@@ -75,11 +82,13 @@ def _pid_namespace(process: int | str) -> int:
     return int(procfs.namespace(process, "pid").strip("pid:[]"))
 
 
-def _offset(pid: int, role: int) -> int:
-    return (pid % _SLOTS * 2 + role) * _ENTRY.size
+def _offsets(pid: int, role: int) -> tuple[int, int]:
+    """Return the offsets of the slot that ``pid`` shares with other pids, and of its own slot in the second table."""
+    return (pid % _SLOTS * 2 + role) * _ENTRY.size, ((_SLOTS + pid) * 2 + role) * _ENTRY.size
 
 
-def _is_reused(pid: int, started_ticks: int) -> bool:
-    with suppress(OSError):  # the process has exited
-        return procfs.Stat(pid).started_ticks != started_ticks
-    return False
+def _start_of(pid: int) -> int | None:
+    """Return the start time of a process in clock ticks, or None if the process has exited."""
+    with suppress(OSError):
+        return procfs.Stat(pid).started_ticks
+    return None
