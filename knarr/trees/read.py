@@ -91,7 +91,7 @@ class Reader:
         # Archives do not keep access times. If the owner is encoded in the access time, put it in an extended attribute
         # of the entry instead.
         if not self._keep.recorded_owners:
-            if self._keep.xattrs and self._keep.xattrs(owner_records.XATTR):
+            if record.is_in_time and self._keep.xattrs and self._keep.xattrs(owner_records.XATTR):
                 entry.xattrs = {**entry.xattrs, owner_records.XATTR: b"%d:%d" % owner}
         elif (entry.uid, entry.gid) in (owner_records.ROOT, PRIVILEGES.owner(*owner)):
             # Use the stored owner, because the real owner shows that no chown(2) has changed the file since.

@@ -83,3 +83,12 @@ def test_only_an_exact_copy_has_the_records(tmp_path, xattrs, owner):
         record_owner(source / name, (5, 6))
     copy_tree(source, tmp_path / "copy", Keep(xattrs=xattrs, special_files=True))
     assert {recorded_owner(tmp_path / "copy" / name) for name in (".", *KINDS)} == {owner}
+
+
+def test_an_exact_copy_keeps_the_whole_record_of_a_file_with_a_far_access_time(tmp_path):
+    (source := tmp_path / "source").mkdir()
+    (file := source / "file").touch()
+    owner_records.write(str(file), file.stat(), (5, 6), is_open=True, mode=0o444)
+    os.utime(file, ns=(owner_records.FIRST_TIME_NS + 1, 0))
+    copy_tree(source, tmp_path / "copy", Keep(xattrs=is_any_xattr))
+    assert os.getxattr(tmp_path / "copy/file", owner_records.XATTR) == b"5:6:444+"
