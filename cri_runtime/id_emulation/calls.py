@@ -155,6 +155,7 @@ HANDLERS_32 = HANDLERS | {
 MAY_WAIT: dict[str, Callable[..., bool]] = {
     "openat": opening.may_wait,
     "open": lambda t, *args: opening.may_wait(t, CWD, *args),
+    "creat": lambda t, path, *_: opening.may_wait(t, CWD, path, _CREAT),
     "connect": sockets.may_wait,
 }
 """Maps the name of a call that can block to a function that tests whether it may block with the given arguments.

@@ -46,7 +46,7 @@ _CREAT = os.O_CREAT | os.O_WRONLY | os.O_TRUNC
 _SHARED = """
     stat lstat fstat newfstatat statx fchdir listxattr llistxattr flistxattr getuid geteuid getresuid getgid getegid
     getresgid setuid setreuid setresuid setgid setregid setresgid setfsuid setfsgid getgroups setgroups capget capset
-    socketpair
+    socketpair chown fchown lchown fchownat
 """
 """The calls whose handlers from ``id_emulation`` are reused unchanged, because they pass no path to the kernel."""
 _SHARED_HANDLERS: dict[str, Handler] = shared.HANDLERS  # type: ignore[assignment]  # those above open no file
@@ -97,10 +97,6 @@ HANDLERS: dict[str, Handler] = {
     "fchmodat": lambda t, dirfd, path, mode, *_: attributes.fchmodat(t, dirfd, path, mode, 0),
     "fchmod": lambda t, fd, mode, *_: attributes.fchmodat(t, fd, DESCRIPTOR, mode, 0),
     "chmod": lambda t, path, mode, *_: attributes.fchmodat(t, CWD, path, mode, 0),
-    "fchownat": attributes.fchownat,
-    "fchown": lambda t, fd, uid, gid, *_: attributes.fchownat(t, fd, DESCRIPTOR, uid, gid, 0),
-    "chown": lambda t, path, uid, gid, *_: attributes.fchownat(t, CWD, path, uid, gid, 0),
-    "lchown": lambda t, path, uid, gid, *_: attributes.fchownat(t, CWD, path, uid, gid, NOFOLLOW),
     "utimensat": lambda t, dirfd, path, times, flags, *_: set_times(t, dirfd, path, times, flags, TIMESPECS),
     "futimesat": lambda t, dirfd, path, times, *_: set_times(t, dirfd, path, times, 0, TIMEVALS),
     "utimes": lambda t, path, times, *_: set_times(t, CWD, path, times, 0, TIMEVALS),

@@ -150,6 +150,16 @@ class Network(Router):
         require(":" not in ip or ip == "::", errno.EADDRNOTAVAIL)
         return LOOPBACK if ip.startswith("127.") else ANY
 
+    def require_own(self, ip: str) -> None:
+        """Raise EADDRNOTAVAIL if ``ip`` is an IPv4 address that neither the pod nor the host has.
+
+        The host's addresses are accepted, because the container sees the host's network interfaces.
+        """
+        if ":" in ip or _is_local(ip) or any(ip == own.ip for own in addresses.read_addresses(self._netns)):
+            return
+        with socket.socket(type=socket.SOCK_DGRAM) as probe:
+            probe.bind((ip, 0))
+
     def note_server(self, ip: str, port: int, scope: int, kind: int) -> None:
         """Remember a newly bound socket, so that later connections to the pod's localhost can find it."""
         for version in _localhost_versions(ip, scope):

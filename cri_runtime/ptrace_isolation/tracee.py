@@ -148,7 +148,11 @@ class Tracee(Caller):
 
     def shown(self, path: bytes) -> bytes:
         """Convert a path in the container to the path that this thread sees. The two differ only after chroot(2)."""
-        return path.removeprefix(self.directories.root) or b"/"
+        return (path.removeprefix(self.directories.root) if self.is_below_root(path) else path) or b"/"
+
+    def is_below_root(self, path: bytes) -> bool:
+        """Return whether a path in the container is the thread's root directory, or is inside that directory."""
+        return (path + b"/").startswith(self.directories.root + b"/")
 
 
 class LayerFile(File):

@@ -125,11 +125,8 @@ class Tracer(shared.Tracer):
                 return registers.replace_call(_NUMBERS[name], args)  # type: ignore[index, arg-type]
         except StopIteration as stop:
             result = stop.value
-        except OSError as err:
-            result = -(err.errno or errno.EIO)
-        except Exception:  # if a handler has a bug, fail the call instead of running it untranslated
-            sys.excepthook(*sys.exc_info())
-            result = -errno.EIO
+        except Exception as err:
+            result = _result_of(err)
         thread.scratch.release()
         return registers.skip_call(result)
 
@@ -170,8 +167,8 @@ class Tracer(shared.Tracer):
             name, *args = next(operation.steps) if result is None else operation.steps.send(result)
         except StopIteration as stop:
             result = stop.value
-        except OSError as err:
-            result = -(err.errno or errno.EIO)
+        except Exception as err:
+            result = _result_of(err)
             # The exec has failed after the old program was discarded. Kill the process, as the kernel would.
             if is_loading:
                 with suppress(ProcessLookupError):
@@ -189,6 +186,17 @@ class Tracer(shared.Tracer):
         if operation.mask is not None:
             ptrace.swap_signal_mask(tid, operation.mask)
         return operation.registers.set_result(result or 0)
+
+
+def _result_of(err: Exception) -> int:
+    """Return the negative error number with which a system call fails because its handler has raised ``err``.
+
+    Any error other than OSError is a bug, which is logged. The call then fails instead of running untranslated.
+    """
+    if isinstance(err, OSError):
+        return -(err.errno or errno.EIO)
+    sys.excepthook(type(err), err, err.__traceback__)
+    return -errno.EIO
 
 
 def _load(thread: Tracee, entry: int) -> Steps:

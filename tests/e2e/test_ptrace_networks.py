@@ -225,6 +225,23 @@ def test_two_containers_have_the_same_ports_and_only_their_own_localhost(node: N
     assert b"Address already in use" in taken.output
 
 
+def test_a_server_cannot_bind_an_address_of_another_computer(node: Node) -> None:
+    script = """
+import errno, socket, sys
+for ip in sys.argv[1:]:
+    for kind in (1, 2):
+        try:
+            socket.socket(type=kind).bind((ip, 80))
+            print("bound")
+        except OSError as err:
+            print(errno.errorcode[err.errno])
+"""
+    container = node.serve("server")
+    # The container sees the host's interfaces, so a program may choose one of their addresses.
+    output = execute(container, "python", "-Sc", script, ip_of(container), ADDRESS, FAR)
+    assert output.split() == [*["bound"] * 4, *["EADDRNOTAVAIL"] * 2]
+
+
 def test_another_account_reaches_only_the_published_port(node: Node) -> None:
     server = node.serve("server", "tcp 0.0.0.0 80", "tcp 0.0.0.0 81", ports={"80/tcp": 7001})
     ip, port = addresses.endpoint(addresses.read_site(server.attrs["NetworkSettings"]["SandboxKey"]), 81)

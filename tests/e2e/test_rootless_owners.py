@@ -216,6 +216,15 @@ def test_a_record_is_hidden_and_never_written_to_a_mount(one):
     assert (shared / "pipe").stat().st_atime < 2**32  # a later time would be a record
 
 
+def test_chown_fails_in_a_read_only_mount(many, one):
+    for host in (many, one):
+        (shared := host.home / "protected").mkdir(exist_ok=True)
+        os.chown(shared, USER, USER)
+        mounts = f"--volume={shared}:/mnt:ro", "--volume=protected:/w/home:ro"
+        result = host.run("ctl", *RUN, "--rm", *mounts, "base", "chown", "5", "/mnt", "home/a", check=False)
+        assert result.stderr.count("Read-only file system") == 2
+
+
 def test_a_script_passes_on_the_owner_that_it_has_read(many, one):
     program = "import os, shutil; shutil.copy('home/a', 'a'); st = os.stat('home/a'); os.chown('a', *st[4:6])"
     for host in (many, one):
@@ -260,6 +269,7 @@ PLACES = {"/w": [], "/volume": ["--volume=/volume"], "/memory": ["--tmpfs=/memor
         *((scenario, place) for scenario in ("modes", "owners", "privileged_programs") for place in PLACES),
         *((scenario, "/w") for scenario in ("processes", "peers", "long_lives", "own_seccomp_filter")),
         *((scenario, "/w") for scenario in ("ignored_signals", "killed_parents", "concurrent_chown")),
+        *((scenario, "/w") for scenario in ("interrupted_opens", "changed_root")),
     ],
 )
 def test_users_are_as_with_subordinate_ids(many, one, scenario, place):

@@ -221,6 +221,28 @@ def ignored_signals():
     print(LIBC.epoll_wait(LIBC.epoll_create1(0), ctypes.create_string_buffer(16), 1, 500), os.waitpid(pid, 0)[1])
 
 
+def interrupted_opens():
+    """A signal interrupts each call that waits for the reader of a named pipe."""
+    os.mkfifo("pipe")
+    signal.signal(signal.SIGALRM, lambda *_: None)
+    signal.setitimer(signal.ITIMER_REAL, 0.2, 0.2)
+    for call, argument in ((LIBC.open, os.O_WRONLY), (LIBC.creat, 0o644)):
+        print(call(b"pipe", argument), errno.errorcode[ctypes.get_errno()])
+    signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def changed_root():
+    """A working directory outside the new root has no path, even if its name begins with the name of that root."""
+    directories = []
+    for name in ("jail", "jail/inner", "jail2", "other"):
+        Path(name).mkdir()
+        directories.append(os.open(name, os.O_RDONLY))
+    os.chroot("jail")
+    for fd in directories:
+        os.fchdir(fd)
+        show("directory", Path.cwd)
+
+
 def killed_parents():
     reader, writer = os.pipe()
     for delay in range(20):

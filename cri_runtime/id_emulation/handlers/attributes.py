@@ -46,6 +46,7 @@ def fchownat(thread: Caller, dirfd: int, path: int, uid: int, gid: int, flags: i
     require(not flags & INT & ~_FLAGS, errno.EINVAL)
     file = opened_file_at(thread, dirfd, path, flags)
     if not file.keeps_owner:  # no owner can be stored for this file, so report success and change nothing
+        require(not file.is_readonly, errno.EROFS)
         return 0
     with Changing(file):
         owner, mode = permissions.new_owner(thread.credentials, file, uid & INT, gid & INT)

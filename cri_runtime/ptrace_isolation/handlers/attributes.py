@@ -77,11 +77,6 @@ def fchmodat(thread: Tracee, dirfd: int, path: int, mode: int, flags: int, *_: i
     return 0
 
 
-def fchownat(thread: Tracee, dirfd: int, path: int, uid: int, gid: int, flags: int, *_: int) -> int:
-    require(not file_at(thread, dirfd, path, flags).is_readonly, errno.EROFS)
-    return shared.fchownat(thread, dirfd, path, uid, gid, flags)
-
-
 def set_times(thread: Tracee, dirfd: int, path: int, address: int, flags: int, layout: tuple[str, int]) -> Steps:
     if (result := shared.set_times(thread, dirfd, path, address, flags, layout)) is not None:
         return result
@@ -119,7 +114,8 @@ def chdir(thread: Tracee, path: int, *_: int) -> Steps:
 def getcwd(thread: Tracee, address: int, size: int, *_: int) -> int:
     directory = thread.descriptor(CWD)
     require(directory.st.st_nlink and thread.mounts.union.at(directory.node.path), errno.ENOENT)
-    path = thread.shown(directory.node.path) + b"\0"
+    prefix = b"" if thread.is_below_root(directory.node.path) else b"(unreachable)"
+    path = prefix + thread.shown(directory.node.path) + b"\0"
     require(len(path) <= size, errno.ERANGE)
     memory.write(thread.tid, address, path)
     return len(path)

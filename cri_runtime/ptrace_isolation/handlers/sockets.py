@@ -209,6 +209,7 @@ def bind(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps:
     if endpoint is None or is_client or thread.mounts.network.is_host:
         return (yield "bind", fd, address, size)
     network, (ip, port) = thread.mounts.network, endpoint
+    network.require_own(ip)
     if kind == socket.SOCK_STREAM and ip in WILDCARDS and not port and not known.local:
         known.local, known.is_bind_deferred = _pack(data, ip, network.ephemeral_port()), True
         return 0
