@@ -1,4 +1,4 @@
-"""The system calls that the emulator intercepts, with their handlers. Source: the calls' manual pages.
+"""The system calls that the emulator intercepts, with their handlers, which follow the calls' manual pages.
 
 Related calls share the handler of the newest variant. For example, chmod(2) uses the handler of fchmodat2(2). Calls
 whose names end in 32 or 64 are made only by 32-bit programs.
@@ -144,7 +144,8 @@ HANDLERS = _FILES | _IDS | _OTHERS
 _WITH_IDS = (*_IDS, "chown", "fchown", "lchown")
 HANDLERS_32 = HANDLERS | {
     **{f"{name}32": HANDLERS[name] for name in _WITH_IDS},
-    # These calls are refused in 32-bit programs, where they use 16-bit IDs. C libraries stopped making them in 2001.
+    # In 32-bit programs, these are obsolete calls with 16-bit IDs, which C libraries stopped using in 2001. The
+    # emulator refuses them.
     **dict.fromkeys((*_WITH_IDS, "stat", "lstat", "fstat"), processes.refuse),
     "utimensat": lambda t, fd, path, times, flags, *_: set_times(t, fd, path, times, flags, attributes.TIMESPECS_32),
     "futimesat": lambda t, dirfd, path, times, *_: set_times(t, dirfd, path, times, 0, attributes.TIMEVALS_32),
@@ -158,8 +159,8 @@ MAY_WAIT: dict[str, Callable[..., bool]] = {
     "creat": lambda t, path, *_: opening.may_wait(t, CWD, path, _CREAT),
     "connect": sockets.may_wait,
 }
-"""Maps the name of a call that can block to a function that tests whether it may block with the given arguments.
+"""The intercepted calls that can block, each with a function that tests whether the given arguments may make it block.
 
-A signal may make an intercepted call fail with EINTR only if that function returns true. All other intercepted calls
-are restarted after the signal.
+If the function returns true, a signal may make the call fail with EINTR. In all other cases, an intercepted call is
+restarted after a signal.
 """

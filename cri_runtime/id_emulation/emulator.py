@@ -53,7 +53,7 @@ _NUMBERS_32 = numbers_of("x86" if ptrace.IS_X86 else "arm")
 
 
 class Emulator:
-    """The pod supervisor's handle for starting the emulator process and connecting to it."""
+    """The object that a pod's supervisor uses to start the emulator process and to connect to that process."""
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
@@ -89,7 +89,8 @@ def join(process: "Mapping[str, object]", settings: "Emulation", emulator: int) 
             raise OSError(err.errno, _OTHER_LISTENER) if err.errno == errno.EBUSY else err from None
         with Held(listener):
             socket.send_fds(sock, [message], [listener])
-    # This intercepted call blocks until the emulator has started tracing this process, so no later fork is missed.
+    # Wait until the emulator is tracing this process, so that it misses no fork. getuid(2) is intercepted, and
+    # therefore blocks until then.
     os.getuid()
 
 
@@ -265,7 +266,7 @@ def _read_mounts(pid: int, kinds: dict[str, str]) -> Mounts:
     given: dict[int, str] = {}
     with Held(os.open(f"/proc/{pid}/root", O_PATH)) as root:
         for target, kind in kinds.items():
-            # Another mount may hide the target, or the container may have removed it.
+            # Skip a mount point that is hidden by another mount, or that the container has removed.
             with suppress(OSError), Held(openat2(root, target, O_PATH)) as fd:
                 given.setdefault(mount_id(fd), kind)
         return Mounts(os.fstat(root).st_dev, given, procfs.mounts(pid))

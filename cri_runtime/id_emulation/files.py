@@ -86,8 +86,8 @@ class File:
     def owner(self) -> Owner:
         """The owner that is used in permission checks.
 
-        Some files, such as those in a bind mount, give every user the owner's permissions. For such a file, the result
-        is the thread's own user and group.
+        This is normally the owner that stat(2) reports. The exception is a file that gives every user the owner's
+        permissions, such as a file in a bind mount. For such a file, the result is the thread's own user and group.
         """
         record = self.record
         return self.who.file_ids if record.is_open else record.owner
@@ -128,7 +128,8 @@ class File:
     def set_mode(self, mode: int) -> None:
         """Change the file's permission bits."""
         os.chmod(self.path, mode)
-        # A node that runs without namespaces may have stored the old permission bits with the owner. Remove them.
+        # If the node once ran without namespaces, the old permission bits may be stored together with the owner. Remove
+        # that copy, because it would override the new bits.
         if self.record.mode is not None:
             owner_records.write(self.path, self.st, self.record.owner, self.record.is_open)
 
@@ -140,10 +141,10 @@ class File:
         """
 
     def writable(self) -> "File":
-        """Return the file that must be modified in order to change this file.
+        """Return a version of this file that may be modified.
 
-        This base method returns the file itself. A subclass may instead return a copy in the container's writable
-        layer.
+        This base method returns the file itself. A subclass may instead copy the file to the container's writable
+        layer, and return the copy.
         """
         return self
 

@@ -45,10 +45,11 @@ IPC_OWNERS = (
 The rules make these calls succeed without doing anything, because every emulated user may use every IPC object.
 """
 _ANSWERED = (
-    # These calls would access files without passing through the emulator. If they fail with ENOSYS, programs fall back
-    # to the ordinary calls.
+    # Make these calls fail with ENOSYS, because they would access files without the emulator's checks. Programs then
+    # fall back to the ordinary calls.
     Rule(("io_uring_setup", "setxattrat", "getxattrat", "listxattrat", "removexattrat"), bpf.ERRNO | errno.ENOSYS),
-    # Landlock is disabled, because a program's rules would not apply to the files that the emulator creates for it.
+    # Disable Landlock, because a program's Landlock rules would not apply when the emulator creates a file on the
+    # program's behalf.
     Rule(("landlock_create_ruleset",), bpf.ERRNO | errno.EOPNOTSUPP),
     *IPC_OWNERS,
 )

@@ -1,10 +1,11 @@
 """Keeps track of who owns the files in an unpacked image layer, if a rootless node cannot set those owners on disk.
 
-If the node lacks the ID of a file's owner, the file belongs to root on disk. The intended owners are listed in
-``<directory>.owners``, beside the layer's directory. This list is a JSON object that maps each path to its user, group
-and mode. The list exists only if the layer has such files. Before a container first uses the layer,
-:func:`record_owners` copies each owner from the list to the file itself, usually into an extended attribute (see
-``knarr/linux/owner_records.py``).
+If the node's user namespace does not map the ID of a file's owner, the file belongs to root on disk. If a layer has
+such files, their intended owners are listed in the file ``<directory>.owners``, beside the layer's directory. This list
+is a JSON object that maps each path to its user, group and mode.
+
+Before a container first uses the layer, :func:`record_owners` copies each owner from the list to the file itself,
+usually into an extended attribute (see ``knarr/linux/owner_records.py``).
 
 Paths in this module are relative to the root of the image, as in ``etc/passwd``, and contain no symbolic links.
 """

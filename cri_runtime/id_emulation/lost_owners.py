@@ -2,8 +2,9 @@
 
 Those releases stored no owners for such files, so every user of a container can access the files. When the node later
 gets subordinate IDs, the kernel starts to check permissions, and users other than root would lose that access. This
-module therefore infers an owner from the container and its image. Only files that belong to root get a new owner, so a
-wrong choice cannot create a setuid-root program.
+module therefore infers an owner from the container and its image.
+
+A wrong choice cannot create a setuid-root program, because an owner is only ever changed from root to another user.
 
 ``ctl/local/host/rootless/id_changes.py`` marks the volumes that need new owners. All IDs in this module are those that
 the container sees. This module is pure (it does no I/O).

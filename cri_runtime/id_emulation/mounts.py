@@ -34,10 +34,10 @@ class Mounts:
     """Maps the ID of each of a container's mounts to a category, such as VOLUME or PROC."""
 
     def __init__(self, root_device: int, given: dict[int, str], table: list[procfs.Mount]) -> None:
-        """Create the mapping for a new container, whose initial mounts are listed in ``table``.
+        """Prepare to classify the mounts of a new container. ``table`` lists the container's initial mounts.
 
-        ``given`` maps mount IDs to the categories that the container's spec assigns. The categories of all other mounts
-        are derived when they are needed.
+        The container's spec assigns a category, such as VOLUME, to some mounts. ``given`` maps the IDs of those mounts
+        to their categories. Any other mount is classified when it is first used.
         """
         self.root_device = root_device
         self.has_foreign = False
@@ -55,7 +55,10 @@ class Mounts:
         return kind
 
     def forget(self) -> None:
-        """Clear the cached categories. Call this when the container changes its mounts, as mount IDs may be reused."""
+        """Clear the cache in which :meth:`kind_of` remembers how each mount ID was classified.
+
+        Call this when the container changes its mounts, because the kernel may reuse an old ID for a new mount.
+        """
         self._kinds.clear()
 
     def _derive(self, mount_id: int, table: dict[int, procfs.Mount]) -> str:

@@ -120,7 +120,7 @@ class _OldLayer:
             return self._by_size_and_time.get((st.st_size, st.st_mtime_ns), ROOT)
         (uid, gid), mode = self.directories.get(os.path.dirname(path), (ROOT, 0))
         creator = self._unobserved.get(uid, self._user)
-        # The container started as root, but its entrypoint has probably switched to the owner of the directory.
+        # If the container started as root, assume that its entrypoint switched to the user who owns the directory.
         if not self._has_records and self._user == ROOT:
             creator = uid, gid
         return creator[0], gid if mode & stat.S_ISGID else creator[1]

@@ -259,7 +259,7 @@ class Walk:
     def _jump(self, directory: File, name: bytes) -> File:
         """Follow a magic link such as /proc/PID/fd/1, which leads directly to a file that may have no path."""
         process = directory.process()
-        if process is None or not process.is_set_up:  # that process's files may be outside of the container
+        if process is None or not process.is_set_up:  # the link may lead out of the container
             raise Unknown
         is_own = process.identity.pid == self._thread.identity.pid
         require(is_own or permissions.may_inspect(self._who, process.credentials), errno.EACCES)

@@ -4,8 +4,9 @@ The kernel tells a server the pid of its peer, but always reports the user as ro
 that pid, because the peer may be in another pod, or may already have exited. All emulators on a node therefore share a
 file, to which they write a process's user whenever that process connects or listens. The file is sparse.
 
-To keep the file small, many pids share each slot of its first 8 MiB. If a running process still needs that slot, the
-new entry goes to a second table, which has a slot for every pid.
+The file holds two tables. Entries normally go into the first table, which is limited to 8 MiB because many pids share
+each slot. If a slot is occupied by another process that is still running, the new entry goes into the second table,
+which has a slot for every pid.
 """
 
 import os
@@ -61,7 +62,8 @@ class Peers:
         The argument ``pid`` is the peer's pid on the node. The returned pid is the one that ``viewer`` sees, or 0 if
         the peer is not visible in the viewer's PID namespace. Return None if the file has no entry for the peer.
         """
-        # Try both roles. The caller guesses the role from the socket's addresses, but a client can have an address too.
+        # Try both roles, because ``role`` is only a guess. The caller infers it from which end of the connection has an
+        # address, but a client can have an address too.
         for offset in (*_offsets(pid, role), *_offsets(pid, 1 - role)):
             known_pid, inner_pid, uid, gid, namespace, started_ticks = self._read(offset)
             if known_pid == pid and _start_of(pid) in (None, started_ticks):  # otherwise the pid has been reused
@@ -83,7 +85,7 @@ def _pid_namespace(process: int | str) -> int:
 
 
 def _offsets(pid: int, role: int) -> tuple[int, int]:
-    """Return the offsets of the slot that ``pid`` shares with other pids, and of its own slot in the second table."""
+    """Return the file offsets of the two slots for ``pid``: one in the first table, and one in the second."""
     return (pid % _SLOTS * 2 + role) * _ENTRY.size, ((_SLOTS + pid) * 2 + role) * _ENTRY.size
 
 

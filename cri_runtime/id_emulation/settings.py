@@ -14,7 +14,7 @@ class Emulation(TypedDict):
     uses_ptrace: bool
     """Whether the container is isolated with ptrace instead of namespaces.
 
-    The two kinds of isolation use different formats for whiteouts, which mark deleted files in the writable layer.
+    This determines the format of whiteouts, which mark deleted files in the container's writable layer.
     """
     mounts: dict[str, str]
     """Maps the path of each mount in the container to a category from ``mounts.py``, such as "volume".

@@ -33,9 +33,10 @@ class Signals:
     """Tracks the delivery of signals to the traced threads of a pod."""
 
     def __init__(self, calls_can_wait: bool = True) -> None:
-        """Set ``calls_can_wait`` to false if system calls are intercepted with ptrace, and not with seccomp_unotify(2).
+        """Start with no postponed signals.
 
-        Only with seccomp_unotify(2) can a signal interrupt a thread that is waiting for its call to be handled.
+        ``calls_can_wait`` says whether a signal can interrupt a system call while the call is waiting for its handler.
+        Pass True if calls are intercepted with seccomp_unotify(2), and False if they are intercepted with ptrace(2).
         """
         self._waiting_calls = calls.HANDLERS if calls_can_wait else {}
         self._masks: dict[int, int] = {}
@@ -79,7 +80,8 @@ class Signals:
         tid = thread.tid
         if number == signal.SIGSTOP and thread.identity.inner_pid == 1 and ptrace.sender(tid):
             number = 0
-        # Do not postpone the signal twice. On aarch64, the registers look as if the call had been interrupted again.
+        # Deliver a signal that has already been postponed once. On aarch64, the code below would postpone it again,
+        # because the registers still show an interrupted call.
         if tid in self._released:
             self._released.remove(tid)
             return number

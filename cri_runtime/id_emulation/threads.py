@@ -12,7 +12,7 @@ from knarr.cri_runtime.id_emulation.peers import Identity, Peers
 from knarr.linux import procfs
 
 _UNTRACED_MAX = 2000
-"""If the table holds more untraced threads than this, the entries of threads that have exited are removed."""
+"""The number of untraced threads above which :class:`Threads` looks for those that have exited, and forgets them."""
 
 
 class Thread:
@@ -97,7 +97,7 @@ class Threads:
         yield from filter(None, map(self._find_untraced, [*self._untraced]))
 
     def remove(self, tid: int) -> Thread | None:
-        """Remove a traced thread from the table and return it. Call this if the thread exits or is no longer traced."""
+        """Unregister a traced thread and return it. Call this if the thread exits or is no longer traced."""
         thread = self.traced.pop(tid, None)
         if thread and "identity" in vars(thread):
             self._by_inner_id.pop((thread.identity.namespace, thread.identity.inner_tid), None)
@@ -119,7 +119,7 @@ class Threads:
     # --- threads without a tracer
 
     def add_untraced(self, thread: Thread) -> Thread:
-        """Add a thread to the table, mark it as not traced with ptrace, and return it. Raises OSError."""
+        """Register a thread that is not traced with ptrace(2), and return the thread. Raises OSError."""
         if len(self._untraced) > _UNTRACED_MAX:
             self._untraced = {known.tid: known for known in self if not known.is_traced}
         thread.is_traced = False
@@ -128,11 +128,10 @@ class Threads:
         return thread
 
     def inherit(self, tid: int, default: Thread) -> Thread:
-        """Return the thread ``tid``, adding it to the table first if it is not there.
+        """Return the thread ``tid``. If the thread is unknown, first register it with inherited credentials.
 
-        A thread is missing from the table if ptrace has not reported its creation. Such a thread inherits the
-        credentials of its nearest ancestor in the table, or those of ``default`` if there is no such ancestor. Raises
-        OSError.
+        A thread is unknown if ptrace has not reported its creation. Such a thread inherits the credentials of its
+        nearest known ancestor, or those of ``default`` if there is no such ancestor. Raises OSError.
         """
         if thread := self.traced.get(tid) or self._find_untraced(tid):
             return thread
@@ -144,10 +143,10 @@ class Threads:
         return self.add_untraced(parent.child(tid))
 
     def adopt_relatives(self, thread: Thread) -> None:
-        """Add the sibling threads and the child processes of ``thread`` to the table, if they are missing.
+        """Register any unknown sibling threads and child processes of ``thread``, with that thread's credentials.
 
-        The new entries inherit the current credentials of ``thread``. Call this before the credentials of an untraced
-        thread change, because its existing siblings and children would otherwise inherit the new credentials later.
+        Call this before changing the credentials of an untraced thread. Otherwise its existing siblings and children
+        would be registered later, and would wrongly inherit the new credentials.
         """
         with suppress(OSError):
             siblings = [int(name) for name in os.listdir(f"/proc/{thread.tid}/task")]

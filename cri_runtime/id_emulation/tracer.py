@@ -71,7 +71,8 @@ class Tracer:
         if not caller.is_traced:
             self._wait_until_gone(thread)
             return None
-        # Interrupt the debugger too. It then repeats its ptrace call until this tracer has detached from the thread.
+        # Interrupt the debugger too, so that the kernel restarts the debugger's ptrace(2) call. The call is restarted
+        # until this tracer has detached from the thread.
         ptrace.request(ptrace.INTERRUPT, caller.tid)
         return -ptrace.ERESTARTNOINTR
 
@@ -95,8 +96,8 @@ class Tracer:
         if not os.WIFSTOPPED(status):
             self._newborn.pop(tid, None)
             thread = self._forget(tid)
-            # A thread that is killed during fork(2) never reports its child, so remember this thread as a possible
-            # parent. A thread can also be killed without a signal, if another thread makes the process exit.
+            # If this thread was killed during fork(2), no event will report its child, so remember the thread as a
+            # possible parent. Even a normal exit status can mean a kill, because exit_group(2) kills the other threads.
             if thread and (os.WIFSIGNALED(status) or self._last_killed is None):
                 self._last_killed = thread
         elif tid in self._threads.traced or event == ptrace.EVENT_EXEC:

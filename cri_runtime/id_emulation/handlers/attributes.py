@@ -51,7 +51,8 @@ def fchownat(thread: Caller, dirfd: int, path: int, uid: int, gid: int, flags: i
     with Changing(file):
         owner, mode = permissions.new_owner(thread.credentials, file, uid & INT, gid & INT)
     file = file.writable()
-    # A chown that keeps both IDs still copies the file to the writable layer and removes the file's capabilities.
+    # Call chown(2) without changing either ID, for its side effects: the kernel copies the file to the writable layer
+    # and removes the file's capabilities.
     os.chown(file.path, -1, -1)
     file.drop_capabilities()
     if owner != file.record.owner or file.record.is_open:
@@ -82,7 +83,7 @@ def set_times(thread: Caller, dirfd: int, path: int, address: int, flags: int, l
         return None
     seconds, fraction = times[1]
     modified = {UTIME_NOW: time.time_ns(), UTIME_OMIT: file.st.st_mtime_ns}.get(fraction, seconds * 10**9 + fraction)
-    # Keep the access time, because this file's emulated owner is stored in it.
+    # Do not change the access time, because that timestamp encodes this file's emulated owner.
     os.utime(file.writable().path, ns=(file.st.st_atime_ns, modified))
     return 0
 

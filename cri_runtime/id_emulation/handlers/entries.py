@@ -31,8 +31,8 @@ _DOTS = (b".", b"..")
 def plan_creation(thread: Caller, directory: File, mode: int) -> tuple[Owner, int] | None:
     """Check that a thread may create a file in ``directory``, and return the owner and mode for the new file.
 
-    If no owner needs to be stored with the file, return None instead, so that the kernel creates the file. If an owner
-    is returned, the emulator is about to create the file, so this function also adopts the thread's umask.
+    If no owner needs to be stored with the file, return None instead, so that the kernel creates the file. Otherwise
+    the emulator will create the file. To prepare for that, this function sets the emulator's umask to the thread's.
     """
     with Changing(directory):
         owner, mode = permissions.new_file(thread.credentials, directory, mode)

@@ -44,8 +44,8 @@ def open_restricted(thread: Caller, dirfd: int, address: int, how: int, *_: int)
         return _open(thread, dirfd, path, flags, mode)
     start = thread.descriptor(dirfd)
     if flags & (os.O_CREAT | _O_TMPFILE):
-        # The emulator may create the file itself, so the kernel must first check the flags that restrict path
-        # resolution.
+        # If the emulator creates the file itself, the kernel never sees the thread's RESOLVE_* flags. Open the path
+        # with these flags first, so that the kernel checks them.
         with suppress(FileNotFoundError):
             os.close(openat2(start.fd, os.fsdecode(path), O_PATH | flags & os.O_NOFOLLOW, resolve=resolve))
     return _open(thread, dirfd, path, flags, mode, start if resolve & RESOLVE_IN_ROOT else None)

@@ -72,7 +72,8 @@ def bind(thread: Caller, fd: int, address: int, size: int, *_: int) -> int | Non
                 syscall("bind", sock, data, len(data))
                 return
             short = data[: _FAMILY.size] + os.fsencode(place.directory.path) + b"/" + place.name
-            # A path through /proc/self works only for the thread itself, so use the directory's descriptor instead.
+            # The emulator cannot resolve the thread's path, which may lead through /proc/self. Refer to the socket's
+            # directory by its descriptor instead.
             syscall("bind", sock, short, len(short))
 
     return entries.create(thread, place, stat.S_IFSOCK, make)

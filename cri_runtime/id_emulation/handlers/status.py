@@ -91,7 +91,10 @@ def faccessat(thread: Caller, dirfd: int, path: int, requested: int, flags: int,
 
 
 def look_up(thread: Caller, dirfd: int, path: int, flags: int = 0) -> None:
-    """Handle a system call such as readlink(2), which needs permission only for the directories in a file's path."""
+    """Handle a system call that only looks up a path, such as readlink(2).
+
+    The thread needs permission to enter each directory in the path, but needs no permission for the file itself.
+    """
     if not thread.credentials.effective & SEARCHES_ALL:
         file = file_at(thread, dirfd, path, flags)
         if stat.S_ISLNK(file.mode) and file.kind == PROC and (process := file.process()):

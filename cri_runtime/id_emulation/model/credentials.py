@@ -1,6 +1,6 @@
 """A thread's IDs and capabilities, and how system calls change them.
 
-Source: credentials(7), capabilities(7), execve(2).
+The rules are those of credentials(7), capabilities(7) and execve(2).
 
 This module is pure (it does no I/O).
 """

@@ -3,7 +3,7 @@
 A function whose name starts with ``check`` raises OSError with the error that the kernel would return. Reading a file's
 owner costs a system call, so the functions first try to decide from the file's mode and the thread's capabilities.
 
-Source: path_resolution(7), inode(7), xattr(7), kill(2). This module is pure (it does no I/O).
+The rules are those of path_resolution(7), inode(7), xattr(7) and kill(2). This module is pure (it does no I/O).
 """
 
 import errno
@@ -72,7 +72,7 @@ def may_access(who: Credentials, file: "Inode", requested: int) -> bool:
             return True
     uid, gid = file.owner
     shift = 6 if uid == who.uids[FILE_SYSTEM] else 3 if who.is_in_group(gid) else 0
-    # Read file.mode again, because reading file.owner may have replaced it with the mode that is stored with the owner.
+    # Read file.mode again. Reading file.owner has loaded the file's stored owner, and that may have updated file.mode.
     return file.mode >> shift & requested == requested
 
 
