@@ -30,7 +30,7 @@ _DIAG_ANSWER = struct.Struct("=4xH10x64xII")
 _INSTRUCTION = struct.Struct("=HBBI")
 _LOAD_WORD, _LOAD_HALF, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x28, 0x15, 0x06
 _IP_HEADER = 2**32 - 0x100000
-"""The offset at which a socket filter reads the IP header of a packet. The UDP header is at offset 0."""
+"""The special offset (SKF_NET_OFF) at which a socket filter finds a packet's IP header. Offset 0 is the UDP header."""
 _Comparison = tuple[int, int, int]
 """One test in a socket filter: the BPF instruction that loads a field, the field's offset, and the expected value."""
 
@@ -87,7 +87,7 @@ def read_password(table: str) -> bytes:
     """Return the value of IP_OPTIONS that puts the node's password into the IP header of each datagram.
 
     The password is disguised as the addresses in a "record route" IP option. Sending this option needs no privileges.
-    The option is marked as full, so the kernel adds no address to it.
+    The option's list of addresses is marked as full, so that the kernel does not add to the list.
     """
     password = bytes.fromhex(addresses.read_link(f"{table}/{addresses.PASSWORD}"))
     return bytes((1, 7, 3 + PASSWORD_BYTES, 4 + PASSWORD_BYTES)) + password

@@ -1,16 +1,18 @@
 """Maps the ports of containers to addresses on the host's loopback interface, and looks up the IP addresses of pods.
 
-Instead of a network namespace, each pod gets one port number of the host, which this package calls the pod's *site*.
-All of the pod's servers bind this host port, each on a different loopback address. The last two bytes of that address
-encode the port that the container asked for. For example, the container's port 5432 (0x1538) becomes the address
-127.1.21.56. As a result, two containers can use the same port, and neither collides with a server of the host. The
-pod's supervisor binds the host port on 127.0.0.1, which prevents other programs from binding it on 0.0.0.0.
+A pod has no network namespace. Instead, one port number on the host is reserved for each pod. The code calls this
+reserved port the pod's *site*. To reserve the port, the pod's supervisor binds it on 127.0.0.1, which prevents other
+programs from binding it on 0.0.0.0.
+
+All of the pod's servers bind the reserved port, each on a different loopback address. The last two bytes of that
+address encode the port that the container asked for. For example, the container's port 5432 (0x1538) becomes the
+address 127.1.21.56. As a result, two containers can use the same port, and neither collides with a server of the host.
 
 The second byte of the loopback address is called the *scope*. It encodes the IP address to which the container has
 bound the socket, such as localhost or 0.0.0.0.
 
-Each pod has a directory, called ``netns``, with two main files. The file ``site`` contains the pod's host port, and the
-file ``addresses`` has a line for each network that the pod is on.
+Each pod has a directory, called ``netns``, with two main files. The file ``site`` contains the pod's reserved port, and
+the file ``addresses`` has a line for each network that the pod is on.
 
 The node's *address table* is a directory that serves as a key-value store. Each entry is a symbolic link, whose name is
 the key and whose target is the value.
@@ -31,11 +33,14 @@ ANY, LOOPBACK, IPV6, DNS = 1, 2, 3, 4
 CLIENTS = range(8, 256)
 """The values for the second byte of a TCP client's address on the host (its *scope*).
 
-An odd value means that the client has connected to its own container's localhost.
+The byte is odd if the client has connected to its own container's localhost.
 """
 SITE, ADDRESSES = "site", "addresses"
 HAS_DNS = "dns"
-"""The name of a file in a pod's ``netns`` directory, which exists if the engine serves DNS at 127.0.0.11:53."""
+"""The name of a file in a pod's ``netns`` directory, which exists if the pod uses Docker's embedded DNS server.
+
+The pod reaches that server at 127.0.0.11:53.
+"""
 TABLE = "network/table"
 """The path of the node's address table, relative to the runtime's state directory."""
 HOST = "host"
@@ -46,7 +51,7 @@ NEEDS_NAMESPACES = "{} needs namespaces, but this node isolates containers with 
 
 
 def endpoint(site: int, port: int, scope: int = ANY) -> Endpoint:
-    """Return the loopback address and the host port that represent a container's port."""
+    """Return the real address and port, on the host's loopback interface, that represent a container's ``port``."""
     return f"127.{scope}.{port >> 8}.{port & 0xFF}", site
 
 
@@ -56,7 +61,7 @@ def scope_of(on_host: Endpoint) -> int:
 
 
 def read_site(netns: "str | os.PathLike[str]") -> int:
-    """Return the host port that is reserved for a pod (its *site*). Raises OSError."""
+    """Return the port number that is reserved for a pod on the host (the pod's *site*). Raises OSError."""
     with open(f"{netns}/{SITE}", "rb") as file:
         return int(file.read())
 
@@ -95,18 +100,18 @@ def format_addresses(addresses: list[Address]) -> str:
 def table_entries(site: int, address: Address) -> dict[str, str]:
     """Return the two entries that the node's address table needs for one address of a pod.
 
-    The first entry maps the IP address to the pod's host port (``site``). The second is for the reverse lookup.
+    The first entry maps the IP address to the pod's reserved port (``site``). The second is for the reverse lookup.
     """
     return {address.ip: str(site), f"{site}@{address.gateway}": address.ip}
 
 
 def site_of(table: str, ip: str) -> int:
-    """Return the host port (the *site*) of the pod that has this IP address, or 0 if there is no such pod."""
+    """Return the reserved port (the *site*) of the pod that has this IP address, or 0 if there is no such pod."""
     return int(read_link(f"{table}/{ip}") or 0)
 
 
 def ip_of(table: str, site: int, gateway: str) -> str:
-    """Return the IP address of the pod whose host port is ``site``, on the network with this gateway.
+    """Return the IP address of the pod whose reserved port is ``site``, on the network with this gateway.
 
     Return "" if the pod is not on that network.
     """

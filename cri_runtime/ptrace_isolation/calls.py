@@ -48,7 +48,10 @@ _SHARED = """
     getresgid setuid setreuid setresuid setgid setregid setresgid setfsuid setfsgid getgroups setgroups capget capset
     socketpair chown fchown lchown fchownat
 """
-"""The calls whose handlers from ``id_emulation`` are reused unchanged, because they pass no path to the kernel."""
+"""The system calls for which the tracer reuses the handlers of ``id_emulation``.
+
+Those handlers work unchanged, because they never let the kernel resolve a container's path.
+"""
 _SHARED_HANDLERS: dict[str, Handler] = shared.HANDLERS  # type: ignore[assignment]  # those above open no file
 _UNSUPPORTED = "mount umount2 fsopen open_tree move_mount pivot_root unshare setns clone ptrace sethostname"
 

@@ -54,7 +54,7 @@ def _system_mounts(spec: "Spec", terminal: str) -> list[Mount]:
     with suppress(FileExistsError):
         os.mkdir(dev, 0o755)
         for name, target in LINKS:
-            # The usual link to pts/ptmx is left out, because the host's /dev/pts/ptmx may be unusable.
+            # Do not make /dev/ptmx a link to pts/ptmx as usual, because the host's /dev/pts/ptmx may be unusable.
             if name != "ptmx":
                 os.symlink(target, dev + b"/" + name.encode())
     devices = {name: f"/dev/{name}" for name in (*(node[0] for node in NODES), "ptmx", "pts")} | {"console": terminal}

@@ -1,6 +1,6 @@
-"""Confines a pod's supervisor, tracer and container with Landlock, as a second safeguard. See landlock(7).
+"""Confines a pod's supervisor, tracer and container with Landlock, in case the tracer has a bug. See landlock(7).
 
-Even if the tracer has a bug, the kernel refuses to open files that the pod does not need. On Linux 6.12 and later, the
+With Landlock, the kernel itself refuses to open files that the pod does not need. On Linux 6.12 and later, the
 kernel also blocks signals to processes outside the pod. Landlock cannot replace the tracer's own checks, because it
 does not restrict calls such as chmod(2) and stat(2).
 """
@@ -20,7 +20,10 @@ _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIRECTORY, _TRUNCATE = 1, 2, 4, 8, 1 <<
 _READING = _EXECUTE | _READ_FILE | _READ_DIRECTORY
 _FOR_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE
 _FIRST_USABLE = 2
-"""The first version of Landlock that can allow moving a file to another directory. Linux 5.19 introduced it."""
+"""The oldest Landlock ABI version that knarr uses, which came with Linux 5.19.
+
+Older versions always forbid moving a file to another directory.
+"""
 _WITH_TRUNCATE, _WITH_SCOPES = 3, 6
 _SCOPE_SIGNAL = 2
 _PATH_BENEATH = 1

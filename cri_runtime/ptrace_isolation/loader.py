@@ -69,7 +69,9 @@ def _checked(result: int) -> int:
 
 
 def load(tid: int, scratch: Scratch, image: Image, entry: int, vector: dict[int, int]) -> Steps:
-    """Complete an execve(2) by mapping the scratch memory. If the program is dynamically linked, map it as well.
+    """Complete an execve(2) by mapping the tracer's scratch memory (see ``scratch.py``) into the process.
+
+    If the program is dynamically linked, the program's file is mapped too.
 
     ``entry`` is the address of the first instruction that the thread will run. The entries of the auxiliary vector that
     must be changed are added to ``vector``.

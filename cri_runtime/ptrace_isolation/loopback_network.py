@@ -27,11 +27,13 @@ from knarr.storage.files import replace_file
 
 
 class LoopbackNetwork:
-    """One network, which allocates IP addresses to pods. Its methods raise NetworkError.
+    """A container network that is emulated on the host's loopback interface. It allocates IP addresses to pods.
 
-    The class implements the ``Network`` protocol, and those methods of ``BridgeNetwork`` that the Docker engine uses.
-    ``directory`` stores the allocated addresses. ``table`` is the directory that maps the IP addresses of all networks
-    to their pods (see ``addresses.py``).
+    The class implements the ``Network`` protocol. It also has the methods of ``BridgeNetwork`` that the Docker engine
+    calls, so the engine can use either class. The methods raise NetworkError.
+
+    The allocated addresses are stored in ``directory``. ``table`` is a directory that all of the node's networks share,
+    and that maps each IP address to its pod (see ``addresses.py``).
     """
 
     is_pod_independent = True
@@ -71,7 +73,10 @@ class LoopbackNetwork:
         *,
         lineage: str = "",
     ) -> Attachment:
-        """Give a pod the requested address, or any free one. There is no device, so ``interface`` is not used."""
+        """Connect a pod to this network, with the requested IP address, or with a free one if none is requested.
+
+        ``interface`` is ignored, because this network creates no network devices.
+        """
         with _network_errors():
             allocated = self._pool.allocate(owner, next(iter(requested), None), lineage)
             own = addresses.Address(str(allocated.ip), allocated.network.prefixlen, self._gateway, self._is_internal)
@@ -96,7 +101,7 @@ class LoopbackNetwork:
             replace_file(netns / addresses.ADDRESSES, addresses.format_addresses(others + own))
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
-        """Raise NetworkError if a pod requests a host port, because this network cannot forward ports.
+        """Raise NetworkError if a pod's spec has a ``hostPort``, because this network cannot forward ports.
 
         ``docker run -p`` does not depend on this method, because the Docker engine relays those ports itself.
         """
@@ -104,7 +109,7 @@ class LoopbackNetwork:
             raise NetworkError(addresses.NEEDS_NAMESPACES.format("a pod's host port"))
 
     async def make_private(self, sandbox_id: str) -> None:
-        """Do nothing, because other hosts cannot reach the loopback interface."""
+        """Do nothing. The pod is already private, because other hosts cannot reach the loopback interface."""
 
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """Release a pod's address. This is idempotent, and works even if the pod's directory is gone."""
@@ -116,7 +121,7 @@ class LoopbackNetwork:
                 own = addresses.Address(ip, self._pool.network.prefixlen, self._gateway)
                 for name, target in reversed(addresses.table_entries(site, own).items()):
                     # Remove an entry only if it still refers to this pod. If the pod's supervisor has died, a newer pod
-                    # may have taken over the host port and overwritten the entry.
+                    # may have reserved the same port number and overwritten the entry.
                     if addresses.read_link(f"{self._table}/{name}") == target:
                         (self._table / name).unlink()
             (self._members / sandbox_id).unlink(missing_ok=True)
@@ -136,7 +141,7 @@ class LoopbackNetwork:
         return True, "", ""
 
     async def keep(self) -> None:
-        """Return immediately. This network never needs repairs, because no other program changes it."""
+        """Do nothing. Other networks use this method to repair themselves, but no outside program changes this one."""
 
     async def teardown(self) -> None:
         """Remove the files that describe this network."""

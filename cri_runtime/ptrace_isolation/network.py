@@ -20,9 +20,9 @@ LOCALHOST, LOCALHOST_6, DNS_ADDRESS = "127.0.0.1", "::1", "127.0.0.11"
 WILDCARDS = ("0.0.0.0", "::")
 _EPHEMERAL = range(32768, 61000)
 _FROM_NETWORK, _FROM_LOCALHOST, _FROM_LOCALHOST_6 = 0, 1, 3
-"""Codes for the destination of a client's connection: a remote address, the container's 127.0.0.1, or its ::1.
+"""Codes for where a client has connected to: a remote address, its container's 127.0.0.1, or its container's ::1.
 
-The code is stored in the client's source address on the host, as the second byte modulo four.
+The second byte of the client's source address on the host is a multiple of four plus this code.
 """
 _SOCKETS_MAX = 20_000
 
@@ -103,9 +103,10 @@ class Router:
         return None
 
     def _scope_link(self, version: int, port: int, kind: int) -> str:
-        """Return the path of the symbolic link that stores the scope of the server on ``port`` of the pod's localhost.
+        """Return the path of a symbolic link that is used to find the server on ``port`` of the pod's localhost.
 
-        There is a separate link for each IP version and socket type.
+        The link's target is the server's scope, which is the second byte of the server's address on the host. There is
+        a separate link for each IP version and socket type.
         """
         return f"{self._netns}/v{version}-{kind:d}-{port}"
 
@@ -195,8 +196,8 @@ class Network(Router):
         """
         origin = _FROM_NETWORK if not _is_local(ip) else _FROM_LOCALHOST_6 if ":" in ip else _FROM_LOCALHOST
         port = self.ephemeral_port()
-        # A source address stays in TIME_WAIT for a minute after its connection is closed. To avoid reusing an address
-        # too soon, the second byte changes whenever the port numbers wrap around.
+        # A source address stays in TIME_WAIT for a minute after its connection is closed, and must not be reused so
+        # soon. The address's second byte therefore changes each time that all ephemeral ports have been used.
         scope = CLIENTS[self._counter // len(_EPHEMERAL) * 4 % len(CLIENTS)] + origin
         source = addresses.endpoint(self.site, port, scope)
         _record(self._connections, source, destination)
@@ -207,7 +208,8 @@ class Network(Router):
     def shown(self, ip: str, port: int) -> Endpoint:
         """Translate an address on the host into the address that the container must see.
 
-        A socket of another pod or of the host is not shown as localhost, although it is on the loopback interface.
+        The sockets of other pods and of the host really have loopback addresses, but the container must not see them as
+        localhost.
         """
         if not ip.startswith("127."):
             return ip, port

@@ -98,7 +98,8 @@ class TracedSupervisor(Supervisor):
             return
         mounts = union.mounts.values()
         readable = [host for mount in mounts for host in (mount.upper, *mount.lowers) if host]
-        # Allow the whole directory, because the runtime replaces this file, and a rule would cover only the old file.
+        # Allow the whole directory of ``oom_file``. The runtime replaces that file, and a Landlock rule for the file
+        # itself would not cover the replacement.
         if oom_file := spec["cgroup"]["oom_file"]:
             readable.append(os.fsencode(os.path.dirname(oom_file)))
         own = os.path.dirname(spec["upper"]), os.path.dirname(spec["log_path"]), self._state, self.netns
@@ -114,7 +115,10 @@ def _table_of(spec: "Spec") -> str:
 
 
 def _reserve_site() -> tuple[socket.socket, socket.socket]:
-    """Bind a port of 127.0.0.1 that is free for both TCP and UDP. Raises OSError."""
+    """Reserve a port number for the pod (its *site*), by binding a TCP and a UDP socket to that port of 127.0.0.1.
+
+    Raises OSError.
+    """
     for _ in range(_SITE_TRIES):
         with ExitStack() as stack, suppress(OSError):
             stream, datagrams = (stack.enter_context(socket.socket(type=kind)) for kind in (1, 2))
@@ -217,7 +221,7 @@ def _set_up(spec: "Spec", fds: init.InitDescriptors, step: Steps, tracer_pid: in
     step("set resource limits")
     for name, soft, hard in process["rlimits"]:
         init.set_limit(name, soft, hard)
-    if is_exec:  # with no PID namespace to join, this process runs the command without forking again
+    if is_exec:  # an exec needs no second fork here, because there is no PID namespace to join
         os.write(REPORT_FD, messages.BORN)
     else:  # the first process adopts the container's orphaned processes, as PID 1 would
         this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)

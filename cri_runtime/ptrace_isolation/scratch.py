@@ -23,7 +23,7 @@ generator's return value becomes the result of the original call. The tracer the
 
 _SMALL_BYTES, _SMALL_COUNT = 16 << 10, 2048
 _LARGE_BYTES, _LARGE_COUNT = 2 << 20, 4
-"""The size and the number of the large slots. One is needed when a script is executed with thousands of arguments."""
+"""The size and the number of the large slots. Executing a script with thousands of arguments needs such a slot."""
 _FIRST_LARGE = _SMALL_BYTES * _SMALL_COUNT
 REGION_BYTES = _FIRST_LARGE + _LARGE_BYTES * _LARGE_COUNT
 _free = {

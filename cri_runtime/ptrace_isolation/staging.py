@@ -94,10 +94,10 @@ class _Tree:
             os.mknod(host, 0o600)
             os.truncate(host, node.st.st_size)
             return
-        # Only files in layers are hard-linked. Files in volumes and bind mounts are copied, because their link count
-        # must not change.
+        # Hard-link a file from the container's layers. A file in a volume or a bind mount is copied instead, because
+        # its link count must not change.
         if kind == stat.S_IFREG and node.mount.lowers:
-            with suppress(OSError):  # if the image is on another file system, the file is copied below
+            with suppress(OSError):  # if the layer is on another file system, fall back to copying
                 return os.link(node.host, host)
         with suppress(FileNotFoundError):  # the container may have just removed the file
             copy_file(node.host, host, node.st)
@@ -122,8 +122,8 @@ def _merge(union: Union, source: bytes, directory: Node, staged: dict[bytes, Nod
         old = union.child(directory, name)
         if stat.S_ISDIR(st.st_mode):
             if old and stat.S_ISLNK(old.st.st_mode) and not owner_records.recorded_owner(os.fsdecode(host)):
-                # The extracted archive has files below this name, but no entry for the directory itself. Keep the
-                # container's symbolic link, and move the files into the link's target.
+                # The container has a symbolic link at this path. The extracted archive has files below the path, but no
+                # entry for the directory itself. Keep the link, and move the files into the link's target.
                 old = union.resolve(old.path, creates=stat.S_IFDIR)
             _merge_directory(union, host, directory, name, old, staged)
         elif not (host in staged and stat.S_ISLNK(st.st_mode) and old and read_link(host) == read_link(old.host)):

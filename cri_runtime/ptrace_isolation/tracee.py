@@ -19,9 +19,9 @@ from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 
 _OTHER_DEVICE = 1 << 62
-"""A bit that is set in the reported inode number of a file whose layer is on another file system.
+"""A bit that the tracer sets in a reported inode number, to keep the numbers of different file systems apart.
 
-All layers appear to be on one device, so the inode numbers of different file systems could otherwise collide.
+The container sees all of its layers on one device, even if they are stored on different file systems.
 """
 _ELSEWHERE = Mount(b"", b"/", kind=SHARED)
 """A placeholder mount for files that have no path in the container, such as pipes."""
@@ -258,7 +258,7 @@ class _Walk(Walk):
 
     def _is_top_of_proc(self, directory: File) -> bool:
         node = layer_file(directory).node
-        # Compare paths, because /proc has no fixed inode number in gVisor.
+        # Recognize /proc by its path, because gVisor gives that directory no fixed inode number.
         return node.path == node.mount.target
 
     def _target(self, link: File, name: bytes) -> bytes:

@@ -141,7 +141,8 @@ class Tracer(shared.Tracer):
         operation = self._operations[tid]
         if self._stops_at_entry is None:
             # Find out whether this stop is before or after the call. Before a call runs, the result register contains
-            # -ENOSYS. That cannot be a real result here, because a container's first rewritten call is always chdir(2).
+            # -ENOSYS. This check runs only for a container's first rewritten call, which is always chdir(2), and
+            # chdir(2) never really returns -ENOSYS.
             self._stops_at_entry = ptrace.Registers(tid).result == -errno.ENOSYS
             operation.is_inside = not self._stops_at_entry
         if operation.is_inside:

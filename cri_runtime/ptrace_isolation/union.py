@@ -104,7 +104,7 @@ class Union:
     # --- looking up
 
     def top(self, mount: Mount) -> Node:
-        """Return the root directory of a mount, or the mounted file."""
+        """Return the root directory of a mount. If a single file is mounted, return that file."""
         st = os.stat(mount.upper or mount.lowers[0])
         return Node(mount.target, mount, mount.upper, bool(mount.upper), mount.lowers, st)
 
@@ -202,7 +202,7 @@ class Union:
                 for entry in found:
                     if entries.setdefault(entry.name, entry) is not entry:
                         repeated.add(entry.name)
-        for name in repeated:  # a whiteout hides a lower file, so its name occurs in several layers
+        for name in repeated:  # only a name that occurs in several layers can be a whiteout
             if is_whiteout(entries[name].stat(follow_symlinks=False)):
                 del entries[name]
         return entries

@@ -159,7 +159,7 @@ def _list(thread: Tracee, directory: LayerFile, fd: int, address: int, size: int
     """
     listings = thread.mounts.listings
     key = thread.identity.pid, fd
-    # The offset is read with lseek(2) in gVisor, whose fdinfo has no "pos" field.
+    # Read the file offset from fdinfo. Under gVisor, fdinfo has no "pos" field, so fall back to lseek(2).
     position = procfs.status(thread.tid, f"fdinfo/{fd}").get("pos")
     first = last = int(position) if position else (yield "lseek", fd, 0, os.SEEK_CUR)
     require(first >= 0, -first)

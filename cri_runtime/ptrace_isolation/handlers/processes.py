@@ -95,9 +95,10 @@ def about_process(thread: Tracee, pid: int, *_: int) -> None:
 
 
 def about_selection(thread: Tracee, kind: int, first_kind: int, pid: int) -> None:
-    """Handle setpriority(2) or ioprio_set(2). A process or a process group may be selected, but not a user.
+    """Handle setpriority(2) or ioprio_set(2). Allow the call for a process or a process group, but not for a user.
 
-    ``kind`` is the call's ``which`` argument. ``first_kind`` is the value of that argument that selects one process.
+    ``kind`` is the call's ``which`` argument, which says what type of target ``pid`` is. ``first_kind`` is the call's
+    constant for a single process, such as PRIO_PROCESS.
     """
     require(kind & INT in (first_kind, first_kind + 1))
     about_process(thread, pid)

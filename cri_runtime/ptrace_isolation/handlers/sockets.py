@@ -128,7 +128,7 @@ def _short_address(stack: ExitStack, host: bytes) -> bytes:
 
 
 def _abstract(thread: Tracee, data: bytes) -> bytes:
-    """Prefix the name of an abstract Unix socket with the pod's host port, so that each pod has its own names."""
+    """Prefix an abstract Unix socket's name with a number that identifies the pod, so that pods do not share names."""
     site = thread.mounts.network.site
     return _UNIX + b"\0%d" % site + data[3:] if site and len(data) > 2 else data
 
@@ -149,8 +149,8 @@ def _destination(
         return data
     known = _known(thread, fd)
     kind = yield from _type_of(thread, fd, known)
-    # A reply to a recent sender goes directly to the sender's real address. Routing could fail, because a sender on the
-    # host appears as the gateway, and the gateway is unreachable on an internal network.
+    # If this is a reply to a recent sender, use that sender's real address. network.route() could refuse the reply: a
+    # sender on the host appears to have the gateway's address, which is unreachable on an internal network.
     on_host = _parse(known.senders.get(_pack(data, *endpoint), b"")) or network.route(*endpoint, kind)
     scope = addresses.scope_of(on_host) if on_host else 0
     if on_host and scope and not accounts.may_reach(on_host, kind):
@@ -330,8 +330,8 @@ def report_name(thread: Tracee, call: str, fd: int, address: int, size: int) -> 
         data = memory.read(thread.tid, buffer, _LENGTH.unpack(memory.read(thread.tid, length, _LENGTH.size))[0])
         if call == "getpeername":
             data = known.peer or _shown(thread, data)
-        # If bind(2) was deferred but the socket now has a port, then connect(2) has bound the socket, and
-        # ``known.local`` is out of date.
+        # Report the address that the container has bound, unless that address is out of date. It is out of date if the
+        # tracer deferred the bind(2) call, and connect(2) has since given the socket a port.
         elif known.local and not (known.is_bind_deferred and any(data[2:4])):
             data = known.local
         elif (local := _parse(data)) and not thread.mounts.network.is_host:
