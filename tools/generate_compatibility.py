@@ -55,6 +55,8 @@ POD_DIFFERENCES = (
     "knarr does not probe a container that has just exited.",
     "The conditions of a deleted pod have the reason `PodFailed` or `PodCompleted`.",
     "The downward API does not add the annotations `kubernetes.io/config.seen` and `kubernetes.io/config.source`.",
+    "knarr sets up a volume that only an ephemeral container uses when that container starts. Kubernetes tries "
+    "it at once, and reports `FailedMount` even while the pod waits for another volume.",
     "Container statuses lack `allocatedResourcesStatus`.",
     "If an optional ConfigMap or Secret is created while a pod is waiting, knarr fills its volume before a container "
     "starts. In Kubernetes, the volume may still be empty then.",

@@ -355,7 +355,8 @@ class PodWorker:
     async def _perform(self, action: Action) -> None:
         name = action.name if isinstance(action, StartContainer | PullImage) else ""
         if isinstance(action, StopContainer) and action.is_replaced:
-            self._replaced.add(action.id)
+            known = self.subject.runtime.containers if self.subject.runtime is not None else ()
+            self._replaced = {container.id for container in known if container.id in self._replaced} | {action.id}
         try:
             await self._executor.execute(action)
             if isinstance(action, StartContainer | RunSandbox):

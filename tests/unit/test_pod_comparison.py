@@ -46,7 +46,7 @@ def test_only_the_log_of_a_crash_loop_may_be_late(change, expected):
     assert awaits_restart(reference | change, reference) is expected
 
 
-@pytest.mark.parametrize(("output", "is_compared"), [("", False), ("not well\n", True)])
+@pytest.mark.parametrize(("output", "is_compared"), [("", False), ("exit code 1", False), ("not well\n", True)])
 def test_a_failed_probe_is_compared_only_if_it_has_output(output, is_compared):
     event = {"type": "Warning", "reason": "Unhealthy", "count": 1, "involvedObject": {}}
     pod = {"metadata": {"generation": 1}, "spec": {}}
@@ -83,3 +83,16 @@ def test_only_the_files_inside_such_a_volume_are_ignored(line, is_ignored):
     mounts = [{"name": "late", "mountPath": "/v/m1/"}, {"name": "other", "mountPath": "/v/m1/m2"}]
     assert without_early_files([line], [], mounts, {"late"}) == ([] if is_ignored else [line])
     assert without_early_files([line], [line], mounts, {"late"}) == [line]
+
+
+@pytest.mark.parametrize(
+    ("started", "volume", "is_compared"), [({}, "own", False), ({}, "both", True), ({"containerID": "a"}, "own", True)]
+)
+def test_the_volume_of_a_debugger_is_ignored_only_while_the_pod_waits(started, volume, is_compared):
+    debugger = {"volumeMounts": [{"name": "own"}, {"name": "both"}]}
+    spec = {"containers": [{"volumeMounts": [{"name": "both"}]}], "ephemeralContainers": [debugger]}
+    status = {"containerStatuses": [{"name": "web", "state": {"running": {}}, "restartCount": 0, **started}]}
+    pod = {"metadata": {"generation": 1}, "spec": spec, "status": status}
+    message = f'MountVolume.SetUp failed for volume "{volume}" : hostPath type check failed'
+    event = {"type": "Warning", "reason": "FailedMount", "count": 1, "involvedObject": {}, "message": message}
+    assert any(key.startswith("event") for key in of_status(pod, [event])) is is_compared

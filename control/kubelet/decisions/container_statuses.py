@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from knarr.control.api.pods.restarts import should_restart
 from knarr.control.api.pods.waiting import FAILED_MOUNT, POST_START_ERROR
 from knarr.control.kubelet.decisions.plan import Failure, ephemeral_specs, is_outdated
-from knarr.control.kubelet.decisions.restart import LOST_EXIT_CODE, is_backing_off, is_sidecar
+from knarr.control.kubelet.decisions.restart import LOST_EXIT_CODE, is_sidecar
 from knarr.control.kubelet.decisions.state import Container, PodRuntime, State
 from knarr.control.kubelet.decisions.status_inputs import Observed, time_of
 from knarr.formats.units import format_duration_s
@@ -181,7 +181,8 @@ def _failure(observed: Observed, spec: core.Container) -> Failure | None:
 def _state(observed: Observed, spec: core.Container, newest: Container) -> core.ContainerState:
     state = core.ContainerState()
     failure = _failure(observed, spec)
-    is_in_backoff = is_backing_off(newest, observed.now) and not is_outdated(observed.pod, spec, newest, observed.view)
+    has_delay = observed.restarts.is_backing_off(newest, observed.now)
+    is_in_backoff = has_delay and not is_outdated(observed.pod, spec, newest, observed.view)
     if newest.running:
         state.running.startedAt.CopyFrom(time_of(newest.started_s))
     elif observed.is_ending or observed.restarts.is_final(spec, newest) or observed.restarts.is_kept(newest):

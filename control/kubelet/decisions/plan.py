@@ -41,10 +41,8 @@ from knarr.control.kubelet.decisions.restart import (
     BACKOFF,
     CYCLE_MIN_S,
     Restarts,
-    is_backing_off,
     is_sidecar,
     restart_at,
-    successor_backoff_s,
 )
 from knarr.control.kubelet.decisions.state import Container, Limits, PodRuntime, State
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -115,7 +113,7 @@ class View:
     pod_limits: Limits | None = None
     """The limits of the pod's cgroup, if they were set since the kubelet started."""
     replaced: Collection[str] = ()
-    """The IDs of containers that were stopped because their image or resources changed."""
+    """The IDs of containers that were stopped in order to restart them, after a failed probe or a changed spec."""
     dead_containers_max: int = 1
     retention_s: float = 0.0
 
@@ -338,20 +336,20 @@ class _Planner:
     def _check_running(self, spec: core.Container, container: Container) -> None:
         probe_state = self.view.probe_state(container)
         if container.spec_hash and container.spec_hash != spec_hash(spec):
-            self._replace(container, f"Container {spec.name} definition changed, will be restarted")
+            self._stop(container, f"Container {spec.name} definition changed, will be restarted", is_replaced=True)
         elif probe_state.failed:
-            self._stop(
-                container,
-                f"Container {spec.name} failed {probe_state.failed} probe, will be restarted",
-                probe_state.grace_s,
-            )
+            # As in Kubernetes, the exit code does not matter, because a program may exit with 0 when it is stopped.
+            restarts = (spec.restartPolicy or self.pod.spec.restartPolicy) != "Never"
+            reason = f"Container {spec.name} failed {probe_state.failed} probe"
+            reason += ", will be restarted" if restarts else ""
+            self._stop(container, reason, probe_state.grace_s, is_replaced=restarts)
         elif self.view.refusal is None:
             self._resize(spec, container)
 
     def _resize(self, spec: core.Container, container: Container) -> None:
         limits = applied_limits(self.pod, spec, container, self.view.resized)
         if needs_restart(self.pod, spec, limits) or has_outdated_request(spec, container):
-            self._replace(container, f"Container {spec.name} resize requires restart")
+            self._stop(container, f"Container {spec.name} resize requires restart", is_replaced=True)
         elif not in_effect(self.pod, spec, limits) and not self.is_resizing_pod:
             desired = limits_of(spec, self.pod.spec.resources.limits)
             self.actions.append(ResizeContainer(container.id, spec.name, desired))
@@ -359,10 +357,10 @@ class _Planner:
     def _restart(self, spec: core.Container, last: Container) -> None:
         if is_outdated(self.pod, spec, last, self.view):
             self._start(spec, last.attempt + 1, BACKOFF.first_s)
-        elif is_backing_off(last, self.now):
+        elif self.restarts.is_backing_off(last, self.now):
             self.wakes.append(restart_at(last))
         else:
-            self._start(spec, last.attempt + 1, successor_backoff_s(last))
+            self._start(spec, last.attempt + 1, self.restarts.successor_backoff_s(last))
 
     def _start(self, spec: core.Container, attempt: int, backoff_s: float, created: str = "") -> None:
         if self.is_resizing_pod and not self.view.resize_error:
@@ -375,12 +373,9 @@ class _Planner:
             self.awaits_hook = spec.lifecycle.HasField("postStart")
             self.actions.append(StartContainer(spec.name, attempt, sandbox.id, backoff_s, created, self.restarts.cycle))
 
-    def _replace(self, container: Container, reason: str) -> None:
-        self.actions.append(StopContainer(container.id, container.name, grace_of(self.pod), reason, is_replaced=True))
-
-    def _stop(self, container: Container, reason: str, grace_s: int | None = None) -> None:
+    def _stop(self, container: Container, reason: str, grace_s: int | None = None, is_replaced: bool = False) -> None:
         selected = grace_of(self.pod) if grace_s is None else grace_s
-        self.actions.append(StopContainer(container.id, container.name, selected, reason))
+        self.actions.append(StopContainer(container.id, container.name, selected, reason, is_replaced=is_replaced))
 
     def _is_backing_off(self, name: str) -> bool:
         failure = self.view.failures.get(name)

@@ -4,6 +4,9 @@ The delays are Kubernetes': the first restart is immediate, then 10 s doubling t
 sequence. Each container stores the delay before its successor may start in the annotation
 ``knarr.dev/restart-backoff-seconds``, so the sequence survives a kubelet restart.
 
+If the kubelet has stopped a container in order to restart it, for example after a failed liveness probe, the time for
+which the container ran counts towards the delay. Such a container backs off only once the delay exceeds that time.
+
 The rule action RestartAllContainers starts a new *cycle* in the same sandbox. Each container stores the number of its
 cycle in an annotation, and a container of an earlier cycle is *superseded*:
 
@@ -41,8 +44,9 @@ def is_sidecar(spec: core.Container) -> bool:
 class Restarts:
     """Decides which of a pod's containers will run again.
 
-    ``replaced`` holds the IDs of containers that were stopped because their spec changed, which always restart. If
-    ``is_ending`` is true, the pod is being stopped and RestartAllContainers rules are ignored.
+    ``replaced`` holds the IDs of the containers that the kubelet has stopped in order to restart them. They restart
+    whatever their exit code is. If ``is_ending`` is true, the pod is being stopped and RestartAllContainers rules are
+    ignored.
     """
 
     def __init__(
@@ -69,6 +73,27 @@ class Restarts:
         if container.succeeded and any(spec.name == init.name for init in self._run_once):
             return True
         return container.id not in self._replaced and not should_restart(spec, self._pod.spec, container.exit_code)
+
+    def is_backing_off(self, container: Container, now: float) -> bool:
+        """Return whether the newest instance of a container has exited, and is still in its restart back-off."""
+        if container.id in self._replaced:
+            # Kubernetes decides this before it has seen the exit, so it measures from the exit of the earlier instance.
+            earlier = self._earlier_exit(container)
+            if earlier is None or container.finished_s - earlier.finished_s >= container.backoff_s:
+                return False
+        # A wait far beyond the longest back-off means that the clock was set back.
+        return 0 < restart_at(container) - now <= RESET_AFTER_S
+
+    def successor_backoff_s(self, container: Container) -> float:
+        """Return the back-off delay that applies if the container exits again after its restart."""
+        if container.id in self._replaced and self._earlier_exit(container) is None:
+            return container.backoff_s
+        if _ran_long(container) or container.backoff_s == 0:
+            return BACKOFF.first_s
+        return BACKOFF.after(container.backoff_s)
+
+    def _earlier_exit(self, container: Container) -> Container | None:
+        return next((other for other in self._runtime.instances(container.name)[1:] if other.over), None)
 
     def is_kept(self, container: Container) -> bool:
         """Return whether a pod annotation prevents the restart of a container that succeeded in the current sandbox."""
@@ -122,19 +147,6 @@ class Restarts:
 def restart_at(container: Container) -> float:
     """Return the earliest Unix time at which an exited container may be restarted."""
     return container.finished_s + (0.0 if _ran_long(container) else container.backoff_s)
-
-
-def is_backing_off(container: Container, now: float) -> bool:
-    """Return whether an exited container is still in its restart back-off."""
-    # A wait far beyond the longest back-off means that the clock was set back.
-    return 0 < restart_at(container) - now <= RESET_AFTER_S
-
-
-def successor_backoff_s(container: Container) -> float:
-    """Return the back-off delay that applies if the container exits again after its restart."""
-    if _ran_long(container) or container.backoff_s == 0:
-        return BACKOFF.first_s
-    return BACKOFF.after(container.backoff_s)
 
 
 def _ran_long(container: Container) -> bool:

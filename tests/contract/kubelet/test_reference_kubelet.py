@@ -13,6 +13,7 @@ import pytest
 import pytest_asyncio
 from support import kubelet_runtimes
 from support.pod_twin import charts, generator, reference
+from support.pod_twin.cases import IMAGE, Case
 from support.pod_twin.comparison import Comparison, Side, describe
 from support.reservations import free_port
 from support.seeds import chosen_seed
@@ -70,6 +71,18 @@ async def comparison(shared_plane):
 @pytest.mark.parametrize("count", [4, pytest.param(12, marks=pytest.mark.long)])
 async def test_generated_pods(comparison, count):
     found = await comparison.run(generator.generate(seed=1, count=count), at_once=count, attempts=4)
+    assert not found, describe(found)
+
+
+async def test_a_container_that_exits_with_0_after_a_failed_probe(comparison):
+    """Only the first instance fails its probe."""
+    script = "trap 'exit 0' TERM; [ ! -e /state/ran ] || : >/state/well; : >/state/ran; sleep 9999 & wait"
+    probe = {"exec": {"command": ["sh", "-c", "[ -e /state/well ]"]}, "initialDelaySeconds": 1, "periodSeconds": 1}
+    container = {"name": "web", "image": IMAGE, "imagePullPolicy": "Never", "command": ["sh", "-c", script]}
+    container |= {"livenessProbe": probe, "volumeMounts": [{"name": "state", "mountPath": "/state"}]}
+    spec = {"restartPolicy": "OnFailure", "containers": [container], "volumes": [{"name": "state", "emptyDir": {}}]}
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {}, "spec": spec}
+    found = await comparison.run([Case("graceful", pod)], at_once=1, attempts=4)
     assert not found, describe(found)
 
 

@@ -29,10 +29,10 @@ LINES_MAX = 6
 CAUSED_BY_LOAD = re.compile(
     r"failed to sync \w+ cache|not registered"
     r"|probe failed: .*:80\d\d\b.*(refused|reset|deadline|EOF|timeout)|Connect call failed .*, 80\d\d\)"
-    r"|probe errored .*(EXITED|not running|not found|no such container)|probe failed: $"
+    r"|probe errored .*(EXITED|not running|not found|no such container)|probe failed: (exit code \d+)?$"
 )
 """Among these are the probes that reach a container just before it listens, or just after it has exited. A probe's
-command that is killed with its container fails without any output."""
+command that is killed with its container fails without any output, for which knarr shows the exit code."""
 
 
 def normalize(text):
@@ -65,6 +65,9 @@ def of_status(pod, events):
     uncreated = {_container_of(event) for event in failures if "cannot start container" not in event["message"]}
     events = [event for event in events if event["reason"] != "BackOff" or _container_of(event) not in uncreated]
     events = [event for event in events if not CAUSED_BY_LOAD.search(event["message"])]
+    if not any("containerID" in entry for entry in statuses_of(pod)):
+        unused = [f'failed for volume "{name}"' for name in _ephemeral_only_volumes(pod["spec"])]
+        events = [event for event in events if not any(text in event["message"] for text in unused)]
     found |= {f"event {_describe(event)}": True for event in events}
     for entry in statuses_of(pod):
         is_looping = any(e["reason"] == "BackOff" and _container_of(e) == entry["name"] for e in events)
@@ -78,6 +81,15 @@ def of_status(pod, events):
         found["condition Initialized"] = None
         found |= {f"{entry['name']} state": None for entry in statuses_of(pod) if "containerID" not in entry}
     return found
+
+
+def _ephemeral_only_volumes(spec):
+    """The names of the volumes that only ephemeral containers mount. knarr deliberately sets these up later."""
+
+    def mounted_by(*keys):
+        return {mount["name"] for key in keys for one in spec.get(key, []) for mount in one.get("volumeMounts", [])}
+
+    return mounted_by("ephemeralContainers") - mounted_by("initContainers", "containers")
 
 
 def _container_of(event):

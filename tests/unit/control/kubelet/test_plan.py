@@ -156,7 +156,37 @@ def test_failed_probe_stops_the_container(pod: Any, state: Any, sandbox: Any, co
     view = View(probes={"main-0": ProbeState(failed="liveness", grace_s=3)})
     plan = plan_pod(pod(), state(sandbox(), container("main", "running")), view, now)
     reason = "Container main failed liveness probe, will be restarted"
-    assert plan.actions == (StopContainer("main-0", "main", 3, reason),)
+    assert plan.actions == (StopContainer("main-0", "main", 3, reason, is_replaced=True),)
+
+
+def test_the_restart_policy_alone_decides_whether_a_failed_probe_restarts_the_container(
+    pod: Any, state: Any, sandbox: Any, container: Any, now: float
+) -> None:
+    view = View(probes={"main-0": ProbeState(failed="startup")})
+    running = state(sandbox(), container("main", "running"))
+    never = {"name": "main", "image": "main:1", "restartPolicy": "Never"}
+    for web, restarts in (
+        (pod(restartPolicy="OnFailure"), True),
+        (pod(restartPolicy="Never"), False),
+        (pod(never), False),
+    ):
+        [stop] = plan_pod(web, running, view, now).actions
+        assert stop.is_replaced == stop.reason.endswith("will be restarted") == restarts
+
+
+def test_the_back_off_of_a_container_that_a_probe_has_killed_counts_from_the_previous_exit(
+    pod: Any, state: Any, sandbox: Any, container: Any, now: float
+) -> None:
+    """Kubernetes restarts a container that is killed every 26 seconds four times before it backs off."""
+    view = View(replaced=[f"main-{attempt}" for attempt in range(5)])
+    instances = []
+    for attempt, (backoff_s, next_s) in enumerate([(0, 0), (0, 10), (10, 20), (20, 40)]):
+        killed = container("main", "exited", attempt, code=137, backoff_s=backoff_s)
+        plan = plan_pod(pod(), state(sandbox(), killed, *instances), view, now)
+        assert plan.actions == (StartContainer("main", attempt + 1, "s0", next_s),)
+        instances = [container("main", "exited", attempt, code=137, ago=26)]
+    killed = container("main", "exited", 4, code=137, backoff_s=40)
+    assert plan_pod(pod(), state(sandbox(), killed, *instances), view, now) == Plan(wake_at=now + 40)
 
 
 def test_a_forced_deletion_does_not_wait_for_the_stop_of_a_failed_probe(
