@@ -31,9 +31,9 @@ ANY, LOOPBACK, IPV6, DNS = 1, 2, 3, 4
 - DNS: the socket belongs to the embedded DNS server.
 """
 CLIENTS = range(8, 256)
-"""The values for the second byte of a TCP client's address on the host (its *scope*).
+"""The values of X in 127.X.Y.Z, the loopback address from which a container's TCP client really connects.
 
-The byte is odd if the client has connected to its own container's localhost.
+The value is odd if the client has connected to its own container's localhost.
 """
 SITE, ADDRESSES = "site", "addresses"
 HAS_DNS = "dns"
@@ -111,9 +111,10 @@ def site_of(table: str, ip: str) -> int:
 
 
 def ip_of(table: str, site: int, gateway: str) -> str:
-    """Return the IP address of the pod whose reserved port is ``site``, on the network with this gateway.
+    """Return a pod's IP address on the network with this gateway.
 
-    Return "" if the pod is not on that network.
+    ``site`` is the port number that identifies the pod, and ``table`` is the directory with all pods' addresses. Return
+    "" if the pod is not on that network.
     """
     return read_link(f"{table}/{site}@{gateway}")
 

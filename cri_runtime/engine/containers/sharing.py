@@ -16,10 +16,10 @@ from knarr.protos.cri import runtime_pb2 as cri
 
 
 class VolumeSharing:
-    """Coordinates the user ID mappings of rootless containers that share volumes.
+    """Coordinates the containers that share a volume whose file owners the runtime may have to change.
 
-    This class is normally needed only on a rootless node with subordinate IDs. As an exception, a node that runs as
-    root uses it for volumes with emulated file owners, which the runtime must convert to real owners.
+    On a rootless node with subordinate IDs, the owners depend on the containers' ID mappings. On a node that runs as
+    root, they change only if the volume has emulated owners, which the runtime converts to real ones.
     """
 
     def __init__(self, volumes: Volumes, table: Mapping[str, Container]) -> None:
