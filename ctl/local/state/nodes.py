@@ -70,7 +70,10 @@ class Node:
 def nodes(settings: Settings) -> list[Node]:
     """Return all nodes that run on this host, in order."""
     cidr = settings.external_runtime_cidr if settings.runtime else settings.pod_cidr
-    if not settings.node_networks and (settings.restored or not settings.is_founding_host):
+    # These nodes get their range from the API server. However, on a host without a network, the API server listens on
+    # the bridge of that range, so the node cannot wait for it.
+    is_assigned = (settings.restored or not settings.is_founding_host) and settings.ip_for_pods == settings.node_ip
+    if is_assigned and not settings.node_networks:
         cidr = ""
     address = address_in(cidr, NODE_ADDRESS) if settings.node_networks else settings.node_ip
     first = Node(settings.node_name, address, "", settings.bridge, cidr, settings.node_networks)

@@ -363,6 +363,12 @@ def test_nodes_share_no_name_address_device_or_directory() -> None:
     assert len({node.files(layout).cgroup_root for node in all_nodes}) == 3
 
 
+@pytest.mark.parametrize(("address", "has_range"), [("127.0.0.1", True), ("192.0.2.7", False)])
+def test_a_restored_node_waits_for_its_range_unless_the_api_server_needs_its_bridge(address, has_range) -> None:
+    settings = replace(SETTINGS, node_ip=address, restored=True)
+    assert nodes(settings)[0].pod_cidr == (settings.pod_cidr if has_range else "")
+
+
 def test_no_two_components_listen_on_one_address() -> None:
     listens = [
         a for component in parts.components(LocalCluster(Layout(Path("/x")), SETTINGS)) for a in component.listens
