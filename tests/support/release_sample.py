@@ -16,7 +16,6 @@ GROUPS = {
     # Each guest takes a CPU for at least ten minutes. The desktop is an x86-64 guest with systemd.
     r"tests/guest/(?!test_(?:aarch64|desktop).py)|tests/long/.*\[guest-": 0,
     r"tests/sim/(cluster|engine)/": 0,  # the campaigns run the same simulations with new seeds
-    r"tests/e2e/cluster/test_address_changes.py::\w+": 4,
     r"tests/long/.*\[host-(container|no-userns)": 0,  # host-runner runs, because it resembles the GitHub workflow
     r"tests/long/.*\[soak-.*|tests/e2e/test_dev_growth.py": 1,
     r"tests/e2e/operators/test_clients.py::\w+_under_load.*": 0,
@@ -27,6 +26,7 @@ first parenthesis, is the same text."""
 
 VARIANTS = {
     r"tests/guest/test_desktop.py": 1,
+    r"tests/e2e/cluster/test_lessons.py": 1000,  # each lesson continues with the cluster of the one before
     r"tests/contract/engine/test_without_namespaces.py|tests/e2e/test_single_id_load.py": 1000,
     r"tests/long/|tests/e2e/test_rootless.py|tests/e2e/cluster/test_releases.py|tests/guest/": 1000,
     r"tests/contract/ctl/test_kubectl_templates.py|tests/contract/engine/test_docker_templates.py": 200,

@@ -41,6 +41,12 @@ def test_the_tests_without_root_always_run_on_the_debian_that_ci_lacks():
     assert all(sample(tests_on("bookworm", "trixie"), seed) == tests_on("trixie") for seed in range(20))
 
 
+@pytest.mark.parametrize("name", ["test_lessons.py::test_a_page[{}]", "test_address_changes.py::test_step_{}"])
+def test_tests_that_build_on_each_other_all_run(name):
+    steps = [f"tests/e2e/cluster/{name.format(number)}" for number in range(12)]
+    assert sample(steps, seed=1) == steps
+
+
 def test_every_sample_has_the_single_id_all_of_ptrace_and_one_guest_with_systemd():
     always = [f"tests/contract/engine/test_without_namespaces.py::test_x[{number}]" for number in range(20)]
     always += [f"tests/e2e/test_single_id_load.py::test_x[{isolation}]" for isolation in ("namespaces", "ptrace")]
