@@ -1,10 +1,12 @@
 """Describes a container's files to clients, and moves its writable layer. ``pods.proto`` defines both operations."""
 
+import os
 from contextlib import suppress
 from pathlib import Path
 
 from knarr.containers import single_id
 from knarr.cri_runtime.id_emulation import old_records
+from knarr.cri_runtime.pod.errors import WrongState
 from knarr.cri_runtime.pod.id_shifting import copy_atomically
 from knarr.cri_runtime.pod.keep_id.adoption import adopt_layer, is_adopted
 from knarr.cri_runtime.pod.spec_file import read_spec
@@ -45,8 +47,17 @@ def has_layer(home: Path) -> bool:
 
 
 def move_layer(source: Path, target: Path) -> None:
-    """Move the writable layer between the directories of two containers, unless already done. Blocks."""
+    """Move the writable layer between the directories of two containers, unless already done. Blocks.
+
+    Raises WrongState if this node cannot read the layer correctly.
+    """
     if has_layer(source) and (spec := read_spec(source)):
+        # Root's overlayfs marks replaced directories with trusted.* attributes, which need CAP_SYS_ADMIN to be read.
+        if PRIVILEGES.uses_ptrace and os.geteuid() == 0 and "emulation" not in spec:
+            raise WrongState(
+                "the container was created with namespaces, and its files cannot be used without them: "
+                "remove the container, or run 'ctl doctor' to get namespaces back"
+            )
         _update_owners(source, spec)
     _convert_layer(source, target)
     with suppress(FileNotFoundError):

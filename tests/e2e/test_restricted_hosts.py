@@ -69,6 +69,25 @@ def test_the_files_of_a_volume_keep_their_owners_when_root_gets_namespaces(state
     assert result.returncode == 0 and "owner=999:998" in result.stdout, result.stdout + result.stderr
 
 
+@pytest.mark.needs("busybox")
+def test_a_container_of_root_is_not_started_with_other_files_when_root_loses_namespaces(state_dir):
+    script = f"""
+        ctl() {{ {sys.executable} -m knarr.ctl --state-dir {state_dir} "$@"; }}
+        ctl image from-host busybox --tag box
+        printf 'FROM box\\nRUN mkdir /d && touch /d/old' | ctl image build --network=none --tag old -
+        ctl container run --pull=never --network=none --name=app old sh -c \\
+            '[ -e /ran ] || {{ rm -r /d; mkdir /d; touch /ran /d/new; chown 5 /d/new; }}; stat -c found=%n:%u /d/*'
+        ctl down; export KNARR_ISOLATION=ptrace
+        ctl container start --attach app || echo refused
+        ctl down; unset KNARR_ISOLATION
+        ctl container start --attach app; ctl down --purge
+    """
+    result = subprocess.run([*new_host("true"), "sh", "-ec", script], capture_output=True, text=True)
+    found = re.findall(r"found=\S+|^refused", result.stdout, re.MULTILINE)
+    assert found == ["found=/d/new:5", "refused", "found=/d/new:5"], result.stdout + result.stderr
+    assert "was created with namespaces" in result.stderr
+
+
 @pytest.mark.parametrize(("prefix", "isolation"), [((), "namespaces"), (WITHOUT_CAPABILITIES, "ptrace")])
 def test_a_test_run_works_if_every_temporary_directory_is_on_overlayfs(state_dir, prefix, isolation):
     overlays = (
