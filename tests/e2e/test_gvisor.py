@@ -52,6 +52,8 @@ def test_containers_run_in_gvisor_without_a_setting(user):
     sandbox = ["unshare", "--net", "--mount", "runsc", "--ignore-cgroups", "--network=none", "do"]
     ids = ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups"]
     argv = [*sandbox, *ids, "env", "-i", f"PATH={path}", "HOME=/tmp", "sh", "-ec", SCRIPT]
-    result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    with Computer() as host:  # its mounts let the user run a Python that is in root's home
+        argv = ["nsenter", "-t", str(host.pid), "-m", *argv]
+        result = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     assert result.stdout.split() == EXPECTED, result.stderr
     assert "isolates containers with ptrace" in result.stderr
