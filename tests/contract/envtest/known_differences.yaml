@@ -20,6 +20,9 @@ controllers:
 - match: '^pod_preempts_another, bound: .* nominatedNodeName: knarr null'
   reason: Before 1.35, binding a pod does not clear its nomination.
   versions: ['1.34']
+- match: '^statefulset_updates_in_stages, updated: statefulsets/db status current(Revision|Replicas): '
+  reason: Before 1.37, the current revision of a StatefulSet never advances with OnDelete.
+  versions: ['1.34', '1.35', '1.36']
 - match: '^statefulset_is_fixed_after_a_bad_template, fixed: (statefulsets/db status|pods/db-0) '
   reason: knarr replaces a stuck pod of a StatefulSet, for which Kubernetes waits.
 - match: '^statefulset_is_fixed_after_a_bad_template, fixed: events/StatefulSet/NotPortable'
@@ -111,6 +114,11 @@ scheduler:
 - match: ', balance of '
   reason: Later versions score how a pod changes the balance of CPU and memory, instead of the resulting balance.
   versions: ['1.34']
+- match: >-
+    , outcome of \S+: knarr \{'node': '\S+', 'reason': None, ('victims': \['[^]]+\]).*Kubernetes \{'node': None,
+    'reason': 'Unschedulable', \1.*didn't satisfy existing pods anti-affinity rules
+  reason: Before 1.36, kube-scheduler does not retry a pod when the victim whose anti-affinity blocked it has left.
+  versions: ['1.34', '1.35']
 - match: ', message of .*untolerated taint \{.*untolerated taint\(s\)'
   reason: knarr's scheduler names the taint.
 - match: ', message of .*Kubernetes .*satisfy plugin\(s\) \[NodeAffinity\]'

@@ -193,6 +193,8 @@ class Situation:
         if ours["node"] and theirs["node"] and ours["node"] != theirs["node"] and not theirs["victims"]:
             self._accept_other_node(name, ours["node"], theirs["node"])
             theirs["node"] = ours["node"]
+        if ours != theirs:  # the message shows the cause, by which a known difference is recognized
+            theirs["message"] = messages[1]
         self.compare(name, ours, theirs)
         if messages[0] != messages[1]:
             self._report(f"message of {name}", *messages)
