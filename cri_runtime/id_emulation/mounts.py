@@ -14,7 +14,7 @@ A file that has no stored owner appears to belong to whichever user accesses it.
 the containers, or by knarr 0.8.
 """
 SHARED = "shared"
-"""The category of mounts in which no owners are stored, and every file appears to belong to whoever accesses it.
+"""The category of mounts that store no owners, so that every file appears to belong to the user who accesses it.
 
 It is used for bind mounts of the host user's own files, and for terminals.
 """

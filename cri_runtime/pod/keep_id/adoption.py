@@ -77,7 +77,7 @@ def adopt_layer(upper: Path, user: Ids) -> None:
         return
     owners = {}
     for path, record in _records_in(upper).items():
-        # knarr 0.8 let the container's user modify any file, whoever owned it. Files that were written at that time are
+        # knarr 0.8 let the container's user modify any file, regardless of its owner. Files from that time are
         # assigned to this user, so that they stay writable.
         is_changed = record.is_open and user[0] and not stat.S_ISDIR((upper / path).lstat().st_mode)
         owners[path] = user if is_changed else record.owner
