@@ -246,6 +246,9 @@ def _answer(listener: Listener, call: int, result: int | NewDescriptor | None) -
         except ProcessLookupError:
             raise FileNotFoundError from None
         except OSError as err:
+            if result.undo and err.errno != errno.ENOENT:  # another thread has taken the last descriptor
+                with suppress(OSError):
+                    result.undo()
             listener.respond(call, -(err.errno or errno.EIO))
 
 

@@ -151,7 +151,12 @@ class File:
     @property
     def is_readonly(self) -> bool:
         """Whether the file is in a read-only mount."""
-        return bool(os.fstatvfs(self.fd).f_flag & os.ST_RDONLY)
+        return bool(self.mount_flags & os.ST_RDONLY)
+
+    @property
+    def mount_flags(self) -> int:
+        """The flags of the file's mount, such as MS_NOSUID."""
+        return os.fstatvfs(self.fd).f_flag
 
     @property
     def identity(self) -> tuple[int, int] | None:

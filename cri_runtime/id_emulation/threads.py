@@ -1,6 +1,7 @@
 """The threads of a pod, with their emulated credentials."""
 
 import os
+import resource
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cached_property
@@ -13,6 +14,8 @@ from knarr.linux import procfs
 
 _UNTRACED_MAX = 2000
 """The number of untraced threads above which :class:`Threads` looks for those that have exited, and forgets them."""
+_RLIMIT_LOCKS, _FIRST_MARK = 10, 1 << 62
+"""A resource limit that Linux has ignored since version 2.4, and the first value that :class:`Threads` stores in it."""
 
 
 class Thread:
@@ -75,6 +78,8 @@ class Thread:
         if not self.is_traced:
             self.table.adopt_relatives(self)
         self.credentials = credentials
+        if not self.is_traced:
+            self.table.mark(self)
 
 
 class Threads:
@@ -90,6 +95,7 @@ class Threads:
         self.traced: dict[int, Thread] = {}
         self._untraced: dict[int, Thread] = {}
         self._by_inner_id: dict[tuple[int, int], Thread] = {}
+        self._marked: list[Credentials] = []
         self.user_namespace = procfs.namespace("self", "user")
 
     def __iter__(self) -> Iterator[Thread]:
@@ -127,11 +133,23 @@ class Threads:
         self._untraced[thread.tid] = thread
         return thread
 
+    def mark(self, thread: Thread) -> None:
+        """Note an untraced thread's credentials in a resource limit, which the kernel copies to the thread's children.
+
+        A child's parent in /proc does not show whose child it is, because process 1 adopts the orphans of every user.
+        """
+        fields = vars(thread.credentials)
+        index = next((index for index, known in enumerate(self._marked) if vars(known) == fields), len(self._marked))
+        self._marked[index : index + 1] = [thread.credentials]
+        with suppress(OSError, ValueError):  # the thread has exited, or has lowered its hard limit
+            resource.prlimit(thread.tid, _RLIMIT_LOCKS, (_FIRST_MARK + index, resource.RLIM_INFINITY))
+
     def inherit(self, tid: int, default: Thread) -> Thread:
         """Return the thread ``tid``. If the thread is unknown, first register it with inherited credentials.
 
-        A thread is unknown if ptrace has not reported its creation. Such a thread inherits the credentials of its
-        nearest known ancestor, or those of ``default`` if there is no such ancestor. Raises OSError.
+        A thread is unknown if ptrace has not reported its creation. A new process gets the credentials that
+        :meth:`mark` has noted. Otherwise, the thread inherits those of its nearest known ancestor, or of ``default`` if
+        there is no such ancestor. Raises OSError.
         """
         if thread := self.traced.get(tid) or self._find_untraced(tid):
             return thread
@@ -140,7 +158,11 @@ class Threads:
         # Stop at the pod's supervisor, which is the parent of the emulator and also of the first process of each
         # container and exec session.
         parent = default if creator in (0, 1, os.getppid()) else self.inherit(creator, default)
-        return self.add_untraced(parent.child(tid))
+        child = parent.child(tid)
+        index = resource.prlimit(tid, _RLIMIT_LOCKS)[0] - _FIRST_MARK
+        if int(status["Tgid"]) == tid and 0 <= index < len(self._marked):
+            child.credentials = self._marked[index]
+        return self.add_untraced(child)
 
     def adopt_relatives(self, thread: Thread) -> None:
         """Register any unknown sibling threads and child processes of ``thread``, with that thread's credentials.
@@ -159,6 +181,7 @@ class Threads:
                 if procfs.Stat(tid).started_ticks == thread.started_ticks:
                     if thread.after_exec and procfs.read(tid, "auxv") != thread.image:
                         thread.finish_exec()
+                        self.mark(thread)
                     return thread
             del self._untraced[tid]
         return None

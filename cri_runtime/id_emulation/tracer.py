@@ -7,6 +7,7 @@ import os
 import signal
 import struct
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation import memory, signals
@@ -22,11 +23,37 @@ ORPHAN_TIMEOUT_S = 0.1
 
 After that time, the tracer checks whether the parent was killed, in which case the event will never arrive.
 """
+_FORK_TICKS_MAX = procfs.TICKS_PER_S // 10
+"""More CPU time than a thread can spend between starting its child and reporting the fork."""
 AT_UID, AT_EUID, AT_GID, AT_EGID, AT_SECURE = 11, 12, 13, 14, 23
 OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEEXEC | ptrace.O_CHILDREN | ptrace.O_EXITKILL
 _ALL_THREADS = 0x40000000
 """The flag __WALL, which makes waitpid(2) report threads as well as processes."""
 _PAGE_BYTES = 4096
+
+
+class _Newborn:
+    """A new thread that has stopped for the first time, and whose creator's fork event has not arrived yet."""
+
+    def __init__(self) -> None:
+        self._due_at = time.monotonic() + ORPHAN_TIMEOUT_S
+        self._suspects: dict[int, int] | None = None
+        """The threads that may still be on their way to that event, with their CPU ticks when they were first seen."""
+
+    def has_lost_creator(self, tids: Iterable[int]) -> bool:
+        """Return whether each of the threads ``tids`` has either sent the fork event by now, or will never send it."""
+        if time.monotonic() < self._due_at:
+            return False
+        self._due_at = time.monotonic() + ORPHAN_TIMEOUT_S
+        suspects = {}
+        for tid in tids if self._suspects is None else self._suspects:
+            with suppress(OSError):  # the thread has exited
+                now = procfs.Stat(f"{tid}/task/{tid}")
+                first_ticks = now.cpu_ticks if self._suspects is None else self._suspects[tid]
+                if now.state == "R" and now.cpu_ticks < first_ticks + _FORK_TICKS_MAX:
+                    suspects[tid] = first_ticks
+        self._suspects = suspects
+        return not suspects
 
 
 class Tracer:
@@ -35,9 +62,7 @@ class Tracer:
     def __init__(self, threads: Threads) -> None:
         self._threads = threads
         self._signals = signals.Signals()
-        self._newborn: dict[int, float] = {}
-        """The time of the first stop of each new thread whose parent's fork event has not arrived yet."""
-        self._last_killed: Thread | None = None
+        self._newborn: dict[int, _Newborn] = {}
         self._leaving: set[int] = set()
         """The threads from which this tracer must detach, because a debugger is waiting to attach to them."""
 
@@ -49,7 +74,7 @@ class Tracer:
         try:
             ptrace.request(ptrace.SEIZE, thread.tid, OPTIONS)
         except PermissionError:  # the host forbids ptrace(2), or knarr itself runs under a debugger
-            self._threads.add_untraced(thread)
+            self._threads.mark(self._threads.add_untraced(thread))
         else:
             self._threads.traced[thread.tid] = thread
 
@@ -83,28 +108,32 @@ class Tracer:
             self.handle_events()
 
     def handle_events(self) -> None:
-        """Handle all pending stops and exits of traced threads."""
+        """Handle the stops and exits of traced threads that are pending now."""
+        orphans = [tid for tid, newborn in self._newborn.items() if newborn.has_lost_creator(self._threads.traced)]
+        # Collect the events before any thread is resumed. waitpid(2) always reports the first stopped thread in the
+        # kernel's list, so a few busy threads could otherwise keep the rest waiting forever.
+        events = []
         with suppress(ChildProcessError):
             while (event := os.waitpid(-1, os.WNOHANG | _ALL_THREADS))[0]:
-                self._on_status(*event)
-        for tid, stopped_at in [*self._newborn.items()]:
-            if time.monotonic() - stopped_at >= ORPHAN_TIMEOUT_S and self._last_killed and _is_orphan(tid):
-                self._add_child(self._last_killed, tid)
+                events.append(event)
+        for event in events:
+            self._on_status(*event)
+        # Nothing tells whose child an orphan is, so it cannot be given a user. But it has not run yet, and its creator
+        # has not returned from fork(2). Killing it has the same effect as if the creator had died a moment earlier.
+        for tid in orphans:
+            if tid in self._newborn:
+                os.kill(tid, signal.SIGKILL)
 
     def _on_status(self, tid: int, status: int) -> None:
         event = status >> 16
         if not os.WIFSTOPPED(status):
             self._newborn.pop(tid, None)
-            thread = self._forget(tid)
-            # If this thread was killed during fork(2), no event will report its child, so remember the thread as a
-            # possible parent. Even a normal exit status can mean a kill, because exit_group(2) kills the other threads.
-            if thread and (os.WIFSIGNALED(status) or self._last_killed is None):
-                self._last_killed = thread
+            self._forget(tid)
         elif tid in self._threads.traced or event == ptrace.EVENT_EXEC:
             with suppress(OSError):  # the thread was killed, and its exit will be reported
                 self._on_stop(tid, os.WSTOPSIG(status), event)
         else:
-            self._newborn[tid] = time.monotonic()
+            self._newborn[tid] = _Newborn()
 
     def _forget(self, tid: int) -> Thread | None:
         self._signals.forget(tid)
@@ -112,8 +141,11 @@ class Tracer:
         return self._threads.remove(tid)
 
     def _add_child(self, creator: Thread, tid: int) -> None:
-        self._threads.traced.setdefault(tid, creator.child(tid))
-        if self._newborn.pop(tid, None) is not None:
+        has_stopped = self._newborn.pop(tid, None) is not None
+        # The child may already have been killed. Its entry would then stay, and apply to the next thread with that ID.
+        if has_stopped or _is_traced(tid):
+            self._threads.traced[tid] = creator.child(tid)
+        if has_stopped:
             with suppress(OSError):  # the thread was killed
                 ptrace.request(ptrace.CONT, tid)
 
@@ -141,7 +173,7 @@ class Tracer:
     def _detach(self, thread: Thread, pending_signal: int) -> None:
         ptrace.request(ptrace.DETACH, thread.tid, pending_signal)
         self._forget(thread.tid)
-        self._threads.add_untraced(thread)
+        self._threads.mark(self._threads.add_untraced(thread))
 
     def _follow_exec(self, tid: int) -> Thread:
         # When a thread executes a program, its thread ID changes to the process ID. The event reports the former ID.
@@ -172,12 +204,11 @@ def finish_exec(thread: Thread) -> dict[int, int]:
     return {**values, AT_SECURE: is_secure}
 
 
-def _is_orphan(tid: int) -> bool:
-    """Return whether the creator of the new thread ``tid`` has died, in which case no fork event will arrive."""
-    with suppress(OSError):  # the new thread or its creator has just exited
-        status = procfs.status(tid)
-        creator = int(status["PPid"] if int(status["Tgid"]) == tid else status["Tgid"])
-        return not any(procfs.Stat(thread).state in "RDt" for thread in procfs.threads(creator))
+def _is_traced(tid: int) -> bool:
+    """Return whether this process still traces the thread ``tid``, which ends when the thread's exit is collected."""
+    with suppress(ChildProcessError):
+        os.waitid(os.P_PID, tid, os.WEXITED | os.WNOHANG | os.WNOWAIT | _ALL_THREADS)
+        return True
     return False
 
 

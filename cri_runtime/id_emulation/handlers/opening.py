@@ -7,7 +7,7 @@ import struct
 from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation import memory, paths
-from knarr.cri_runtime.id_emulation.descriptors import NewDescriptor
+from knarr.cri_runtime.id_emulation.descriptors import NewDescriptor, require_free_descriptor
 from knarr.cri_runtime.id_emulation.files import File
 from knarr.cri_runtime.id_emulation.handlers import processes
 from knarr.cri_runtime.id_emulation.handlers.arguments import Changing, file_at
@@ -107,15 +107,20 @@ def _create(thread: Caller, place: Place, flags: int, mode: int) -> NewDescripto
         return None
     owner, mode = plan
     is_named = not flags & _O_TMPFILE
+    require_free_descriptor(thread.tid)
     fd = os.open(place.name, flags & 0x7FFFFFFF | (os.O_EXCL if is_named else 0), mode, dir_fd=place.directory.fd)
     file = File(fd, thread, thread.credentials)
+
+    def undo() -> None:
+        if is_named:
+            os.unlink(place.name, dir_fd=place.directory.fd)
+
     try:
         file.set_owner(owner)
     except OSError:  # the disk is full, so remove the file instead of leaving it with the wrong owner
-        if is_named:
-            os.unlink(place.name, dir_fd=place.directory.fd)
+        undo()
         raise
-    return NewDescriptor(os.dup(fd), bool(flags & os.O_CLOEXEC))
+    return NewDescriptor(os.dup(fd), bool(flags & os.O_CLOEXEC), undo)
 
 
 def may_wait(thread: Caller, dirfd: int, address: int, flags: int, *_: int) -> bool:
@@ -142,7 +147,7 @@ def privileges_of(file: File) -> Program:
     capabilities = b""
     if CAPABILITIES in file.xattrs():
         capabilities = os.getxattr(file.path, CAPABILITIES)
-    if not (capabilities or file.mode & _SET_IDS) or not file.keeps_owner or os.fstatvfs(file.fd).f_flag & os.ST_NOSUID:
+    if not (capabilities or file.mode & _SET_IDS) or not file.keeps_owner or file.mount_flags & os.ST_NOSUID:
         return Program()
     with Held(os.open(file.path, os.O_RDONLY)) as opened:
         is_script = os.read(opened, 2) == b"#!"
