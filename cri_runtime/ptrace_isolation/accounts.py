@@ -23,9 +23,10 @@ PASSWORD_BYTES = 16
 _NOBODY = "0.0.0.0", 0
 _CLIENT_STATES = "01", "04", "05"
 """The possible states of a client's socket, as codes in /proc/net/tcp: ESTABLISHED, FIN_WAIT1 and FIN_WAIT2."""
+_UNCONNECTED = "07"
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20
 _DIAG_REQUEST = struct.Struct("=IHHIIBBxxI2s2s16s16sIQ")
-_DIAG_ANSWER = struct.Struct("=4xH10x64xII")
+_DIAG_ANSWER = struct.Struct("=4xH10x8x16s40xII")
 
 _INSTRUCTION = struct.Struct("=HBBI")
 _LOAD_WORD, _LOAD_HALF, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x28, 0x15, 0x06
@@ -60,15 +61,41 @@ def may_reach(server: Endpoint, kind: int) -> bool:
     return _owner_of(socket.IPPROTO_TCP, server, _NOBODY) in (0, os.geteuid()) or not _names_owners()
 
 
+def find_receiver(destination: Endpoint, source: Endpoint | None = None) -> tuple[int, bool]:
+    """Find the UDP socket that would receive a datagram for an IPv4 address, if the host had that address.
+
+    Return the socket's inode number, or 0 if there is none, and whether the socket is bound to all addresses.
+    """
+    if _names_owners(socket.IPPROTO_UDP):
+        _, inode, bound = _look_up(socket.IPPROTO_UDP, source or _NOBODY, destination) or (0, 0, b"?")
+        return inode, not any(bound)
+    inodes = {}
+    for table in ("udp6", "udp"):
+        with suppress(FileNotFoundError):  # the kernel has no IPv6
+            rows = procfs.sockets("self", table, _UNCONNECTED)
+            inodes |= {ip[-4:]: inode for ip, port, inode, _ in rows if port == destination[1] and not any(ip[:-6])}
+    exact = inodes.get(socket.inet_aton(destination[0]))
+    return (exact, False) if exact else (inodes.get(bytes(4), 0), bytes(4) in inodes)
+
+
 @functools.cache
-def _names_owners() -> bool:
+def _names_owners(protocol: int = socket.IPPROTO_TCP) -> bool:
     """Return whether the kernel can report a socket's owner with sock_diag(7). gVisor cannot."""
+    if protocol == socket.IPPROTO_UDP:
+        with socket.socket(type=socket.SOCK_DGRAM) as probe:
+            probe.bind(("127.0.0.1", 0))
+            return _owner_of(protocol, _NOBODY, probe.getsockname()) is not None
     with socket.create_server(("127.0.0.1", 0)) as probe:
-        return _owner_of(socket.IPPROTO_TCP, probe.getsockname(), _NOBODY) is not None
+        return _owner_of(protocol, probe.getsockname(), _NOBODY) is not None
 
 
 def _owner_of(protocol: int, first: Endpoint, second: Endpoint) -> int | None:
-    """Return the user ID that owns the socket with these two endpoints, or None if the kernel finds no such socket.
+    found = _look_up(protocol, first, second)
+    return found[0] if found else None
+
+
+def _look_up(protocol: int, first: Endpoint, second: Endpoint) -> tuple[int, int, bytes] | None:
+    """Return the user ID, inode number and local IP address of the socket with these two endpoints, if it exists.
 
     For TCP, ``first`` is the socket's local address and ``second`` is its peer's. For UDP, the order is reversed.
     """
@@ -78,8 +105,8 @@ def _owner_of(protocol: int, first: Endpoint, second: Endpoint) -> int | None:
     request = _DIAG_REQUEST.pack(*header, socket.AF_INET, protocol, 2**32 - 1, *ports, *ips, 0, 2**64 - 1)
     with suppress(OSError), socket.socket(AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
         kernel.send(request)
-        kind, uid, inode = _DIAG_ANSWER.unpack_from(kernel.recv(1024).ljust(_DIAG_ANSWER.size, b"\0"))
-        return uid if kind == _SOCK_DIAG_BY_FAMILY and inode else None
+        kind, local, uid, inode = _DIAG_ANSWER.unpack_from(kernel.recv(1024).ljust(_DIAG_ANSWER.size, b"\0"))
+        return (uid, inode, local) if kind == _SOCK_DIAG_BY_FAMILY and inode else None
     return None
 
 

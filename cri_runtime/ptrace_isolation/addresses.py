@@ -20,20 +20,24 @@ the key and whose target is the value.
 
 import os
 import socket
+from contextlib import suppress
 
 Endpoint = tuple[str, int]
-ANY, LOOPBACK, IPV6, DNS = 1, 2, 3, 4
+ANY, LOOPBACK, IPV6, DNS, NOWHERE = 1, 2, 3, 4, 5
 """The values for the second byte of a server's address on the host (its *scope*).
 
 - ANY: the container has bound the socket to all addresses, or to the container's own IP address.
 - LOOPBACK: the container has bound the socket to an IPv4 loopback address, such as 127.0.0.1.
 - IPV6: the container has bound the socket only to IPv6.
 - DNS: the socket belongs to the embedded DNS server.
+- NOWHERE: no socket has this scope, so the kernel refuses all traffic to it.
 """
+OWN = (ANY, *range(6, 256, 4))
+"""The scopes of the servers that a pod has bound to the same port on its different IP addresses."""
 CLIENTS = range(8, 256)
 """The values of X in 127.X.Y.Z, the loopback address from which a container's TCP client really connects.
 
-The value is odd if the client has connected to its own container's localhost.
+The value is odd if the client has connected to its own container's localhost. Clients skip the values in ``OWN``.
 """
 SITE, ADDRESSES = "site", "addresses"
 HAS_DNS = "dns"
@@ -41,6 +45,8 @@ HAS_DNS = "dns"
 
 The pod reaches that server at 127.0.0.11:53.
 """
+TRACER_PREFIX = "tracer-"
+"""The start of the names of the tracers' Unix sockets in a pod's ``netns`` directory (see ``disconnection.py``)."""
 TABLE = "network/table"
 """The path of the node's address table, relative to the runtime's state directory."""
 HOST = "host"
@@ -82,13 +88,14 @@ class Address:
 
 
 def read_addresses(netns: "str | os.PathLike[str]") -> list[Address]:
-    """Return a pod's addresses, in the order in which they were assigned. Raises OSError."""
+    """Return a pod's addresses, starting with the one that has the default route. Raises OSError."""
     try:
         with open(f"{netns}/{ADDRESSES}", "rb") as file:
             rows = [line.split() for line in file.read().decode().splitlines()]
     except FileNotFoundError:
         return []
-    return [Address(ip, int(length), gateway, kind == "internal") for ip, length, gateway, kind in rows]
+    found = [Address(ip, int(length), gateway, kind == "internal") for ip, length, gateway, kind in rows]
+    return sorted(found, key=lambda address: address.is_internal)
 
 
 def format_addresses(addresses: list[Address]) -> str:
@@ -97,12 +104,30 @@ def format_addresses(addresses: list[Address]) -> str:
     return "".join(f"{row.ip} {row.prefix_length} {row.gateway} {kinds[row.is_internal]}\n" for row in addresses)
 
 
-def table_entries(site: int, address: Address) -> dict[str, str]:
-    """Return the two entries that the node's address table needs for one address of a pod.
+def table_entries(site: int, netns: str, address: Address) -> dict[str, str]:
+    """Return the entries that the node's address table needs for one address of a pod.
 
-    The first entry maps the IP address to the pod's reserved port (``site``). The second is for the reverse lookup.
+    They map the IP address to the pod's reserved port (``site``), that port back to the IP address, and the IP address
+    to the pod's directory.
     """
-    return {address.ip: str(site), f"{site}@{address.gateway}": address.ip}
+    return {address.ip: str(site), f"{site}@{address.gateway}": address.ip, f"{address.ip}@netns": netns}
+
+
+def bindings_link(netns: "str | os.PathLike[str]", port: int, kind: int) -> str:
+    """Return the path of a symbolic link whose target lists the IP addresses to which a pod has bound ``port``.
+
+    The addresses are in the order of their scopes in ``OWN``. The link does not exist if the port is bound to all
+    addresses. ``kind`` is the socket type, such as SOCK_STREAM.
+    """
+    return f"{netns}/bound-{kind:d}-{port}"
+
+
+def find_server(table: str, ip: str, port: int, kind: int) -> Endpoint | None:
+    """Return the address on the host for a port on a pod's IP address, or None if no pod has that IP address."""
+    if not (site := site_of(table, ip)):
+        return None
+    bound = read_link(bindings_link(f"{table}/{ip}@netns", port, kind)).split() or [ip]
+    return endpoint(site, port, OWN[bound.index(ip)] if ip in bound else NOWHERE)
 
 
 def site_of(table: str, ip: str) -> int:
@@ -125,3 +150,13 @@ def read_link(path: str) -> str:
         return os.readlink(path)
     except FileNotFoundError:
         return ""
+
+
+def write_link(path: str, target: str) -> None:
+    """Replace a symbolic link atomically, or remove it if ``target`` is empty. Raises OSError."""
+    staged = f"{path}.{os.getpid()}"
+    with suppress(FileNotFoundError):
+        os.unlink(staged if target else path)
+    if target:
+        os.symlink(target, staged)
+        os.replace(staged, path)

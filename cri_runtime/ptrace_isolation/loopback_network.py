@@ -82,7 +82,7 @@ class LoopbackNetwork:
             own = addresses.Address(str(allocated.ip), allocated.network.prefixlen, self._gateway, self._is_internal)
             try:
                 _link(self._members / owner, str(netns))
-                for name, target in addresses.table_entries(addresses.read_site(netns), own).items():
+                for name, target in addresses.table_entries(addresses.read_site(netns), str(netns), own).items():
                     _link(self._table / name, target)
                 self._write_address(netns, [own])
             except OSError:
@@ -91,14 +91,9 @@ class LoopbackNetwork:
         return Attachment([own.ip], "lo", mac_of(allocated.ip).hex(":"))
 
     def _write_address(self, netns: Path, own: list[addresses.Address]) -> None:
-        """Update this network's line in a pod's ``addresses`` file. If ``own`` is empty, remove the line.
-
-        The pod's directory is locked meanwhile, because both the runtime daemon and the Docker engine edit the file.
-        """
-        with Held(os.open(netns, os.O_RDONLY | os.O_DIRECTORY)) as directory:
-            fcntl.flock(directory, fcntl.LOCK_EX)
-            others = [address for address in addresses.read_addresses(netns) if address.gateway != self._gateway]
-            replace_file(netns / addresses.ADDRESSES, addresses.format_addresses(others + own))
+        """Update this network's line in a pod's ``addresses`` file. If ``own`` is empty, remove the line."""
+        with _edited_addresses(netns) as rows:
+            rows[:] = [row for row in rows if row.gateway != self._gateway] + own
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
         """Raise NetworkError if a pod's spec has a ``hostPort``, because this network cannot forward ports.
@@ -116,13 +111,14 @@ class LoopbackNetwork:
         with _network_errors():
             with suppress(FileNotFoundError):
                 self._write_address((self._members / sandbox_id).readlink(), [])
+            directory = addresses.read_link(f"{self._members}/{sandbox_id}")
             for ip in self.addresses_of(sandbox_id):
                 site = addresses.site_of(str(self._table), ip)
                 own = addresses.Address(ip, self._pool.network.prefixlen, self._gateway)
-                for name, target in reversed(addresses.table_entries(site, own).items()):
+                for name, target in reversed(addresses.table_entries(site, directory, own).items()):
                     # Remove an entry only if it still refers to this pod. If the pod's supervisor has died, a newer pod
                     # may have reserved the same port number and overwritten the entry.
-                    if addresses.read_link(f"{self._table}/{name}") == target:
+                    if target and addresses.read_link(f"{self._table}/{name}") == target:
                         (self._table / name).unlink()
             (self._members / sandbox_id).unlink(missing_ok=True)
             self._pool.release(sandbox_id)
@@ -173,6 +169,25 @@ class PodNetwork(LoopbackNetwork):
             _link(self._table / addresses.HOST, self._gateway)
             with suppress(FileExistsError):  # keep an existing password, because running containers use it
                 (self._table / addresses.PASSWORD).symlink_to(os.urandom(accounts.PASSWORD_BYTES).hex())
+
+
+def set_default_route(netns: Path, ip: str) -> None:
+    """Move one of a pod's addresses to the front, so that its network carries the traffic with the host and beyond."""
+    with _edited_addresses(netns) as rows:
+        rows.sort(key=lambda row: row.ip != ip)
+
+
+@contextmanager
+def _edited_addresses(netns: Path) -> Iterator[list[addresses.Address]]:
+    """Yield a pod's addresses, and store the changed list afterward.
+
+    The pod's directory is locked meanwhile, because both the runtime daemon and the Docker engine edit the file.
+    """
+    with Held(os.open(netns, os.O_RDONLY | os.O_DIRECTORY)) as directory:
+        fcntl.flock(directory, fcntl.LOCK_EX)
+        rows = addresses.read_addresses(netns)
+        yield rows
+        replace_file(netns / addresses.ADDRESSES, addresses.format_addresses(rows))
 
 
 def _link(path: Path, target: str) -> None:

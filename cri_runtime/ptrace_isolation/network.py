@@ -9,14 +9,21 @@ import os
 import socket
 import struct
 import time
-from contextlib import suppress
+import zlib
 
 from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.ptrace_isolation import accounts, addresses
-from knarr.cri_runtime.ptrace_isolation.addresses import ANY, CLIENTS, DNS, IPV6, LOOPBACK, Endpoint
+from knarr.cri_runtime.ptrace_isolation.addresses import ANY, CLIENTS, DNS, IPV6, LOOPBACK, NOWHERE, OWN, Endpoint
+from knarr.linux import compat
 from knarr.linux.paths import Held
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container
+
 LOCALHOST, LOCALHOST_6, DNS_ADDRESS = "127.0.0.1", "::1", "127.0.0.11"
+_HOST_ADDRESS = "127.0.254.1"
+"""The address to which traffic for a gateway goes. It reaches the host's servers on 0.0.0.0, but not on 127.0.0.1."""
 WILDCARDS = ("0.0.0.0", "::")
 _EPHEMERAL = range(32768, 61000)
 _FROM_NETWORK, _FROM_LOCALHOST, _FROM_LOCALHOST_6 = 0, 1, 3
@@ -31,19 +38,36 @@ _CONNECTION = struct.Struct("=4sH4sHI")
 
 The fields are the source address and port, the destination address and port, and the time of the registration.
 """
-_CONNECTION_SLOTS = 1 << 17
+_SLOTS = 1 << 17
 _CONNECTION_S = 30
+_SENDER = struct.Struct("=QH4s")
+"""An entry in the file ``senders``: a UDP socket's inode number, its pod's site, and its latest peer's IP address."""
+Link = tuple[str, str, int]
+"""What a connection depends on: the pod's IP address, and the peer's IP address and site if the peer is a pod."""
 
 
 class Socket:
     """The addresses and options of one socket, as the container sees them."""
 
-    __slots__ = ("hosts", "is_bind_deferred", "is_v6_only", "local", "on_host", "options", "peer", "senders", "type")
+    __slots__ = (
+        *("hosts", "inode", "is_bind_deferred", "is_silenced", "is_v6_only", "link", "listens_since", "local"),
+        *("on_host", "options", "peer", "senders", "source", "target", "type"),
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, inode: int) -> None:
+        self.inode = inode
         self.local = self.peer = b""
         """The socket's own address and that of its peer, as the container must see them, if they are known."""
         self.on_host: Endpoint | None = None
+        """The real address of a socket that the container has bound."""
+        self.source: Endpoint | None = None
+        """The real address of a TCP client that the tracer has bound."""
+        self.target = b""
+        """The real address of the peer."""
+        self.link: Link | None = None
+        self.is_silenced = False
+        """Whether the tracer has cut the connection, because one end has left the network."""
+        self.listens_since: int | None = None
         self.type = 0
         """SOCK_STREAM or SOCK_DGRAM, or 0 if it is not known yet."""
         self.is_v6_only = False
@@ -69,7 +93,7 @@ class Router:
 
     def __init__(self, netns: str, table: str) -> None:
         self.is_host = not netns
-        self._netns = netns
+        self.netns = netns
         self._table = table
         self.site = addresses.read_site(netns) if netns else 0
         self.password = accounts.read_password(table)
@@ -79,28 +103,33 @@ class Router:
 
         ``kind`` is the type of the socket.
         """
-        if ip == DNS_ADDRESS and port == 53 and os.path.exists(f"{self._netns}/{addresses.HAS_DNS}"):
+        if ip == DNS_ADDRESS and port == 53 and os.path.exists(f"{self.netns}/{addresses.HAS_DNS}"):
             return addresses.endpoint(self.site, port, DNS)
-        if ip.startswith("127.") and ip != LOCALHOST and port == 53:
-            return None  # the host's resolver, such as 127.0.0.53
+        if _is_resolver(ip, port) and not self.is_isolated():
+            return None
         if _is_local(ip):
             version, scope = (6, IPV6) if ":" in ip else (4, ANY)
             scope = int(addresses.read_link(self._scope_link(version, port, kind)) or scope)
-            return addresses.endpoint(self.site, port, scope)
-        own = addresses.read_addresses(self._netns)
+            is_elsewhere = scope == ANY and addresses.read_link(addresses.bindings_link(self.netns, port, kind))
+            return addresses.endpoint(self.site, port, NOWHERE if is_elsewhere else scope)
+        own = addresses.read_addresses(self.netns)
         for address in own if ":" not in ip else ():
             if ip == address.gateway and not address.is_internal:
-                return LOCALHOST, port
+                return _on_host(port, kind)
             if address.is_neighbor(ip):
-                site = addresses.site_of(self._table, ip)
-                require(site, errno.EHOSTUNREACH)
-                return addresses.endpoint(site, port)
+                server = addresses.find_server(self._table, ip, port, kind)
+                require(server, errno.EHOSTUNREACH)
+                return server
         require(not all(address.is_internal for address in own), errno.ENETUNREACH)
         if ip == addresses.read_link(f"{self._table}/{addresses.HOST}"):
-            return LOCALHOST, port
+            return _on_host(port, kind)
         # If the address belongs to a pod, that pod is on another network and is unreachable.
         require(not addresses.site_of(self._table, ip), errno.EHOSTUNREACH)
         return None
+
+    def is_isolated(self) -> bool:
+        """Return whether the pod has no network, or only internal networks."""
+        return all(address.is_internal for address in addresses.read_addresses(self.netns))
 
     def _scope_link(self, version: int, port: int, kind: int) -> str:
         """Return the path of a symbolic link that is used to find the server on ``port`` of the pod's localhost.
@@ -108,7 +137,7 @@ class Router:
         The link's target is the server's scope, which is the second byte of the server's address on the host. There is
         a separate link for each IP version and socket type.
         """
-        return f"{self._netns}/v{version}-{kind:d}-{port}"
+        return f"{self.netns}/v{version}-{kind:d}-{port}"
 
 
 class Network(Router):
@@ -116,26 +145,27 @@ class Network(Router):
 
     def __init__(self, netns: str, table: str) -> None:
         super().__init__(netns, table)
-        self._sockets: dict[int, Socket] = {}
-        self._idle_servers: dict[int, Socket] = {}
+        self.sockets: dict[int, Socket] = {}
+        self._sockets_max = _SOCKETS_MAX
         self._counter = int.from_bytes(os.urandom(3))
         self._connections = _open_connections(table)
+        self._senders = os.open(f"{table}/senders", os.O_RDWR | os.O_CREAT, 0o600)
 
-    def socket_of(self, inode: int) -> Socket:
+    def socket_of(self, inode: int, find_open: "Callable[[], Container[int]]") -> Socket:
         """Return what the tracer knows about the socket with this inode number. An unknown socket gets an empty entry.
 
-        The tracer does not see close(2), so it limits the number of entries by evicting the least recently used ones.
+        The tracer does not see close(2), so it occasionally calls ``find_open`` for the inode numbers of the open
+        sockets, and forgets the others. It keeps the newest entries, whose sockets may be passing between processes.
         """
-        known = self._sockets.pop(inode, None) or self._idle_servers.pop(inode, None) or Socket()
-        if len(self._sockets) > _SOCKETS_MAX:
-            oldest = next(iter(self._sockets))
-            # Server sockets move to a separate cache, so that a flood of client sockets cannot evict them.
-            if (idle := self._sockets.pop(oldest)).on_host:
-                self._idle_servers[oldest] = idle
-        if len(self._idle_servers) > _SOCKETS_MAX:
-            del self._idle_servers[next(iter(self._idle_servers))]
-        self._sockets[inode] = known
-        return known
+        if len(self.sockets) > self._sockets_max:
+            kept = find_open()
+            for old in [*self.sockets][: -_SOCKETS_MAX // 10]:
+                if old not in kept:
+                    del self.sockets[old]
+            self._sockets_max = len(self.sockets) + _SOCKETS_MAX
+        if inode not in self.sockets:
+            self.sockets[inode] = Socket(inode)
+        return self.sockets[inode]
 
     # --- servers
 
@@ -144,30 +174,44 @@ class Network(Router):
         self._counter += 1
         return _EPHEMERAL[self._counter % len(_EPHEMERAL)]
 
-    def scope_of(self, ip: str, is_v6_only: bool) -> int:
+    def scope_of(self, ip: str, port: int, known: Socket) -> int:
         """Return the second byte of the host address (the *scope*) for a socket that the container binds to ``ip``."""
-        if ip == LOCALHOST_6 or (ip == "::" and is_v6_only):
+        if ip == LOCALHOST_6 or (ip == "::" and known.is_v6_only):
             return IPV6
         require(":" not in ip or ip == "::", errno.EADDRNOTAVAIL)
-        return LOOPBACK if ip.startswith("127.") else ANY
+        bound = self._bindings_with(ip, port, known.type)
+        return LOOPBACK if ip.startswith("127.") else OWN[bound.index(ip)] if bound else ANY
+
+    def _bindings_with(self, ip: str, port: int, kind: int) -> list[str]:
+        """Return what ``addresses.bindings_link`` must list once a socket is bound to ``ip``."""
+        if _is_local(ip) or all(ip != own.ip for own in addresses.read_addresses(self.netns)):
+            return []
+        bound = addresses.read_link(addresses.bindings_link(self.netns, port, kind)).split()
+        if not bound and _is_taken(addresses.endpoint(self.site, port), kind):
+            return []  # the port has a server on all addresses, which must stay reachable
+        return bound if ip in bound else [*bound[: len(OWN) - 1], ip]
 
     def require_own(self, ip: str) -> None:
         """Raise EADDRNOTAVAIL if ``ip`` is an IPv4 address that neither the pod nor the host has.
 
         The host's addresses are accepted, because the container sees the host's network interfaces.
         """
-        if ":" in ip or _is_local(ip) or any(ip == own.ip for own in addresses.read_addresses(self._netns)):
+        if ":" in ip or _is_local(ip) or any(ip == own.ip for own in addresses.read_addresses(self.netns)):
             return
-        with socket.socket(type=socket.SOCK_DGRAM) as probe:
-            probe.bind((ip, 0))
+        require(_is_on_host(ip), errno.EADDRNOTAVAIL)
 
-    def note_server(self, ip: str, port: int, scope: int, kind: int) -> None:
-        """Remember a newly bound socket, so that later connections to the pod's localhost can find it."""
-        for version in _localhost_versions(ip, scope):
-            link = self._scope_link(version, port, kind)
-            with suppress(FileNotFoundError):
-                os.unlink(link)
-            os.symlink(str(scope), link)
+    def prepare_binding(self, ip: str, port: int, kind: int) -> "Callable[[int], None]":
+        """Return a function that lets clients find a socket. Call it with the scope, once the socket is bound."""
+        bound = self._bindings_with(ip, port, kind)
+
+        def announce(scope: int) -> None:
+            if scope in OWN:
+                addresses.write_link(addresses.bindings_link(self.netns, port, kind), " ".join(bound))
+            for version in _localhost_versions(ip, scope):
+                is_default = kind == socket.SOCK_DGRAM and (version, scope) == (4, ANY)
+                addresses.write_link(self._scope_link(version, port, kind), "" if is_default else str(scope))
+
+        return announce
 
     def require_free(self, ip: str, port: int, scope: int) -> None:
         """Raise EADDRINUSE if the new TCP server would share a port of the pod's localhost with an existing server.
@@ -176,32 +220,97 @@ class Network(Router):
         because the two servers have different addresses on the host.
         """
         for version in _localhost_versions(ip, scope):
-            if (
-                other := int(addresses.read_link(self._scope_link(version, port, socket.SOCK_STREAM)) or scope)
-            ) != scope:
-                with socket.socket() as probe:
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                    probe.bind(addresses.endpoint(self.site, port, other))
+            other = int(addresses.read_link(self._scope_link(version, port, socket.SOCK_STREAM)) or scope)
+            is_taken = other != scope and _is_taken(addresses.endpoint(self.site, port, other), socket.SOCK_STREAM)
+            require(not is_taken, errno.EADDRINUSE)
 
-    def admits(self, client: Endpoint, server: Endpoint) -> bool:
-        """Return whether a TCP client is a container of this node, or a host process of this user or of root."""
-        return _admits(self._connections, client, server)
+    def admits(self, client: Endpoint, server: Endpoint, listens_since: int | None) -> bool:
+        """Return whether a TCP client is a container of this node, or a host process of this user or of root.
+
+        ``listens_since`` is the time at which the server began to listen. A connection that was registered after that
+        time is admitted however long it has waited.
+        """
+        return _admits(self._connections, client, server, listens_since)
 
     # --- clients
 
-    def source_for(self, ip: str, destination: Endpoint) -> Endpoint:
-        """Choose the source address on the host for a TCP connection to ``ip``.
-
-        The connection is also registered in a shared file, so that the tracer of the server's container accepts it.
-        """
+    def source_for(self, ip: str, port: int = 0) -> Endpoint:
+        """Choose the source address on the host for a TCP connection to ``ip`` from ``port``, or from any port."""
         origin = _FROM_NETWORK if not _is_local(ip) else _FROM_LOCALHOST_6 if ":" in ip else _FROM_LOCALHOST
-        port = self.ephemeral_port()
+        port = port or self.ephemeral_port()
         # A source address stays in TIME_WAIT for a minute after its connection is closed, and must not be reused so
         # soon. The address's second byte therefore changes each time that all ephemeral ports have been used.
         scope = CLIENTS[self._counter // len(_EPHEMERAL) * 4 % len(CLIENTS)] + origin
-        source = addresses.endpoint(self.site, port, scope)
+        return addresses.endpoint(self.site, port, scope)
+
+    def vouch(self, source: Endpoint, destination: Endpoint) -> None:
+        """Register a TCP connection in a shared file, so that the tracer of the server's container accepts it."""
         _record(self._connections, source, destination)
-        return source
+
+    def claim(self, known: Socket, peer: str = "0.0.0.0") -> None:
+        """Register a UDP socket in a shared file, so that pods on other networks do not send to it."""
+        entry = _SENDER.pack(known.inode, self.site, bytes(4) if ":" in peer else socket.inet_aton(peer))
+        os.pwrite(self._senders, entry, known.inode % _SLOTS * _SENDER.size)
+
+    def _find_claim(self, destination: Endpoint, known: Socket) -> tuple[int, str]:
+        """Return the site of the pod whose UDP client has this real address, and the IP address that it talks to.
+
+        Such a socket is bound to all of the host's addresses. The site is 0 if the address does not belong to a pod.
+        """
+        ip, port = destination
+        inode, _ = accounts.find_receiver((LOCALHOST if ":" in ip else ip, port), known.on_host)
+        entry = os.pread(self._senders, _SENDER.size, inode % _SLOTS * _SENDER.size)
+        claimed, site, peer = _SENDER.unpack(entry.ljust(_SENDER.size, b"\0"))
+        return (site, socket.inet_ntoa(peer)) if inode and claimed == inode and _is_on_host(ip) else (0, "")
+
+    def may_send(self, known: Socket, destination: Endpoint) -> bool:
+        """Return False if a datagram for this real address would reach a pod that shares no network with this pod."""
+        site = destination[1] if self._is_bound_by_pod(destination) else self._find_claim(destination, known)[0]
+        return site in (0, self.site) or bool(self._links_to(site))
+
+    def _is_bound_by_pod(self, on_host: Endpoint) -> bool:
+        if not addresses.scope_of(on_host) or _is_resolver(*on_host):
+            return False
+        # gVisor gives an unbound client its server's IP address, so check that the port is reserved for a pod.
+        return not compat.IS_GVISOR or _is_taken((LOCALHOST, on_host[1]), socket.SOCK_STREAM)
+
+    # --- the networks that connections use
+
+    def link_to(self, known: Socket, destination: Endpoint, on_host: Endpoint) -> Link | None:
+        """Return what a connection to ``destination`` depends on, or None if it stays on the pod's localhost."""
+        ip = destination[0]
+        if _is_local(ip) and on_host != destination:
+            return None
+        if known.type == socket.SOCK_DGRAM and not self._is_bound_by_pod(on_host):
+            site, own_ip = self._find_claim(on_host, known)
+            if site == self.site:
+                return None
+            if links := self._links_to(site):
+                return next((link for link in links if link[0] == own_ip), links[0])
+        site = addresses.site_of(self._table, ip)
+        own = addresses.read_addresses(self.netns)
+        return (_nearest(own, ip), ip if site else "", site) if own else None
+
+    def link_from(self, client: Endpoint) -> Link | None:
+        """Return what an accepted connection depends on, given the real address of its client.
+
+        Return None if the two pods share several networks. Only the client's tracer then knows which one is in use.
+        """
+        if not addresses.scope_of(client):
+            own = addresses.read_addresses(self.netns)
+            return (own[0].ip, "", 0) if own else None
+        links = self._links_to(client[1]) if client[1] != self.site else []
+        return links[0] if len(links) == 1 else None
+
+    def _links_to(self, site: int) -> list[Link]:
+        own = addresses.read_addresses(self.netns)
+        return [(row.ip, ip, site) for row in own if (ip := addresses.ip_of(self._table, site, row.gateway))]
+
+    def is_up(self, link: Link) -> bool:
+        """Return whether both ends of a connection still have their addresses."""
+        own, peer, site = link
+        has_own = any(address.ip == own for address in addresses.read_addresses(self.netns))
+        return has_own and (not peer or addresses.site_of(self._table, peer) == site)
 
     # --- what the container sees
 
@@ -218,22 +327,54 @@ class Network(Router):
         if scope and port == self.site and not (scope in CLIENTS and scope % 4 == _FROM_NETWORK):
             is_v6 = scope == IPV6 or (scope in CLIENTS and scope % 4 == _FROM_LOCALHOST_6)
             return DNS_ADDRESS if scope == DNS else LOCALHOST_6 if is_v6 else LOCALHOST, inner_port
-        if port == 53 and ip != LOCALHOST:
+        if _is_resolver(ip, port) and ip != _HOST_ADDRESS:
             return ip, port
-        own = addresses.read_addresses(self._netns)
+        own = addresses.read_addresses(self.netns)
         for address in own if scope else ():
             if neighbor := addresses.ip_of(self._table, port, address.gateway):
                 return neighbor, inner_port
-        gateways = [address.gateway for address in sorted(own, key=lambda address: address.is_internal)]
-        return gateways[0] if gateways else "192.0.2.1", port
+        return own[0].gateway if own else "192.0.2.1", port
 
     def own_address(self, peer: str) -> str:
         """Return the container's IP address on the network that connects the container to ``peer``."""
         if _is_local(peer):
             return peer if peer not in WILDCARDS else LOCALHOST
-        own = addresses.read_addresses(self._netns)
-        near = [address for address in own if ":" not in peer and address.is_neighbor(peer)]
-        return (near or own)[0].ip if own else LOCALHOST
+        own = addresses.read_addresses(self.netns)
+        return _nearest(own, peer) if own else LOCALHOST
+
+
+def _nearest(own: list[addresses.Address], peer: str) -> str:
+    return next((address for address in own if ":" not in peer and address.is_neighbor(peer)), own[0]).ip
+
+
+def _on_host(port: int, kind: int) -> Endpoint:
+    """Return the address at which a pod reaches a server that listens on all of the host's addresses."""
+    # A UDP server replies from 127.0.0.1, and a connected client accepts the reply only if it has sent to that address.
+    is_open = kind == socket.SOCK_DGRAM and accounts.find_receiver((LOCALHOST, port))[1]
+    return LOCALHOST if is_open else _HOST_ADDRESS, port
+
+
+def _is_resolver(ip: str, port: int) -> bool:
+    """Return whether this is the address of a local resolver of the host, such as 127.0.0.53:53."""
+    return ip.startswith("127.") and ip != LOCALHOST and port == 53
+
+
+def _is_on_host(ip: str) -> bool:
+    return _bind_error((ip, 0), socket.SOCK_DGRAM) != errno.EADDRNOTAVAIL
+
+
+def _is_taken(on_host: Endpoint, kind: int) -> bool:
+    return _bind_error(on_host, kind) == errno.EADDRINUSE
+
+
+def _bind_error(address: Endpoint, kind: int) -> int | None:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, kind) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
+            probe.bind(address)
+    except OSError as err:
+        return err.errno
+    return None
 
 
 def vouch(table: str, source: Endpoint, destination: Endpoint) -> None:
@@ -251,15 +392,17 @@ def admits(table: str, client: Endpoint, server: Endpoint) -> bool:
         return _admits(connections, client, server)
 
 
-def _admits(connections: int, client: Endpoint, server: Endpoint) -> bool:
+def _admits(connections: int, client: Endpoint, server: Endpoint, listens_since: int | None = None) -> bool:
     pair = socket.inet_aton(client[0]), client[1], socket.inet_aton(server[0]), server[1]
-    entry = os.pread(connections, _CONNECTION.size, _slot_of(client)).ljust(_CONNECTION.size, b"\0")
-    *known, started_s = _CONNECTION.unpack(entry)
-    if tuple(known) == pair and time.monotonic() - started_s < _CONNECTION_S:
-        # Erase the registration, because another user could later connect from the same source address.
-        os.pwrite(connections, bytes(_CONNECTION.size), _slot_of(client))
-        return True
-    return accounts.is_own_client(client, server)
+    is_registered = False
+    for slot in _slots_of(client, server):
+        *known, started_s = _CONNECTION.unpack(os.pread(connections, _CONNECTION.size, slot).ljust(_CONNECTION.size))
+        is_waiting = listens_since is not None and started_s >= listens_since
+        if tuple(known) == pair and (is_waiting or time.monotonic() - started_s < _CONNECTION_S):
+            # Erase the registration, because another user could later connect from the same source address.
+            os.pwrite(connections, bytes(_CONNECTION.size), slot)
+            is_registered = True
+    return is_registered or accounts.is_own_client(client, server)
 
 
 def _open_connections(table: str) -> int:
@@ -268,7 +411,8 @@ def _open_connections(table: str) -> int:
 
 def _record(connections: int, source: Endpoint, destination: Endpoint) -> None:
     pair = socket.inet_aton(source[0]), source[1], socket.inet_aton(destination[0]), destination[1]
-    os.pwrite(connections, _CONNECTION.pack(*pair, int(time.monotonic())), _slot_of(source))
+    for slot in _slots_of(source, destination):
+        os.pwrite(connections, _CONNECTION.pack(*pair, int(time.monotonic())), slot)
 
 
 def _localhost_versions(ip: str, scope: int) -> list[int]:
@@ -276,12 +420,15 @@ def _localhost_versions(ip: str, scope: int) -> list[int]:
 
     The list contains 4 if connections to 127.0.0.1 reach the socket, and 6 if connections to ::1 do.
     """
-    return [6] if scope == IPV6 else [4, 6] if ip == "::" else [4] if ip in WILDCARDS or scope != ANY else []
+    return [6] if scope == IPV6 else [4, 6] if ip == "::" else [4] if ip in WILDCARDS or scope == LOOPBACK else []
 
 
 def _is_local(ip: str) -> bool:
     return ip.startswith("127.") or ip == LOCALHOST_6 or ip in WILDCARDS
 
 
-def _slot_of(source: Endpoint) -> int:
-    return (int.from_bytes(socket.inet_aton(source[0])) + source[1] * 7919) % _CONNECTION_SLOTS * _CONNECTION.size
+def _slots_of(source: Endpoint, destination: Endpoint) -> tuple[int, int]:
+    """Return the two offsets at which a connection is registered, so that a later one is unlikely to overwrite both."""
+    first = (int.from_bytes(socket.inet_aton(source[0])) + source[1] * 7919) % _SLOTS
+    second = _SLOTS + zlib.crc32(repr((source, destination)).encode()) % _SLOTS
+    return first * _CONNECTION.size, second * _CONNECTION.size

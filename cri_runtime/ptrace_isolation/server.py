@@ -17,6 +17,7 @@ from knarr.cri_runtime.id_emulation.threads import Threads
 from knarr.cri_runtime.id_emulation.tracer import ORPHAN_TIMEOUT_S
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import TRACER_NAME
+from knarr.cri_runtime.ptrace_isolation import disconnection
 from knarr.cri_runtime.ptrace_isolation.handlers.processes import remove_ipc_objects
 from knarr.cri_runtime.ptrace_isolation.network import Network
 from knarr.cri_runtime.ptrace_isolation.scratch import REGION_BYTES, Scratch
@@ -81,13 +82,17 @@ def _serve(sock: socket.socket, container: Container, peers: Peers) -> None:
     tracer = Tracer(threads, container)
     children = emulator.watch_children()
     poll = select.poll()
-    for fd in (children, sock.fileno()):
+    changes = None if container.network.is_host else disconnection.listen(container.network.netns)
+    for fd in (children, sock, changes) if changes else (children, sock):
         poll.register(fd, select.POLLIN)
     try:
         while not tracer.has_ended:
             for fd, _ in poll.poll(ORPHAN_TIMEOUT_S * 1000 if tracer.has_newborn else None):
                 if fd == children:
                     os.read(children, 4096)
+                elif changes and fd == changes.fileno():
+                    for thread, steps in disconnection.errands(changes, container.network, threads):
+                        tracer.send_on_errand(thread, steps)
                 elif not _accept(sock, container, threads, tracer):
                     return
             tracer.handle_events()

@@ -49,6 +49,10 @@ class Tracer(shared.Tracer):
         self._operations: dict[int, _Operation] = {}
         self._executing: set[int] = set()
         """The threads that have a new program, and whose next stop is the end of their execve(2)."""
+        self._errands: dict[int, Steps] = {}
+        """The calls that each thread must make before its next own system call."""
+        self._intercepted: set[int] = set()
+        """The threads with an errand that are outside a system call, and will stop at the start of their next one."""
         self._stops_at_entry: bool | None = None
         """Whether a thread stops at the start of a call once more after its seccomp stop, as it does in gVisor."""
         self.has_ended = False
@@ -59,6 +63,20 @@ class Tracer(shared.Tracer):
         ptrace.request(ptrace.SEIZE, thread.tid, shared.OPTIONS | ptrace.O_TRACESECCOMP)
         self._threads.traced[thread.tid] = thread
 
+    def send_on_errand(self, thread: Tracee, steps: Steps) -> None:
+        """Make a thread execute ``steps`` before its next system call. A call that is waiting restarts afterward."""
+        self._errands[thread.tid] = steps
+        with suppress(OSError):  # the thread was killed
+            ptrace.request(ptrace.INTERRUPT, thread.tid)
+
+    def _start_errand(self, thread: Tracee, is_inside: bool) -> None:
+        self._intercepted.remove(thread.tid)
+        registers = ptrace.Registers(thread.tid)
+        steps = _before_call(self._errands.pop(thread.tid), registers)
+        name, *args = next(steps)
+        self._operations[thread.tid] = _Operation(steps, registers, is_inside)
+        registers.replace_call(_NUMBERS[name], args)  # type: ignore[index, arg-type]
+
     def _on_status(self, tid: int, status: int) -> None:
         super()._on_status(tid, status)
         if tid == self._container.main_pid and not os.WIFSTOPPED(status):
@@ -67,6 +85,8 @@ class Tracer(shared.Tracer):
     def _forget(self, tid: int) -> Thread | None:
         self._operations.pop(tid, None)
         self._executing.discard(tid)
+        self._errands.pop(tid, None)
+        self._intercepted.discard(tid)
         thread = super()._forget(tid)
         if isinstance(thread, Tracee):
             thread.scratch.release()
@@ -78,7 +98,9 @@ class Tracer(shared.Tracer):
         thread = self._follow_exec(tid) if event == ptrace.EVENT_EXEC else self._threads.traced[tid]
         assert isinstance(thread, Tracee)
         pending_signal = 0
-        if event == ptrace.EVENT_SECCOMP:
+        if tid in self._intercepted and (event == ptrace.EVENT_SECCOMP or number == ptrace.SYSCALL_STOP):
+            self._start_errand(thread, is_inside=number == ptrace.SYSCALL_STOP)
+        elif event == ptrace.EVENT_SECCOMP:
             if tid not in self._operations:
                 self._on_call(thread)
         elif number == ptrace.SYSCALL_STOP:
@@ -96,6 +118,12 @@ class Tracer(shared.Tracer):
         elif number in shared.STOP_SIGNALS:
             return ptrace.request(ptrace.LISTEN, tid)
         is_stepping = tid in self._operations or tid in self._executing
+        if tid in self._errands and event == ptrace.EVENT_STOP and not is_stepping:
+            self._intercepted.add(tid)
+            self._signals.deliver(thread, 0)  # restarts a call that has failed with EINTR
+        elif tid in self._errands and event != ptrace.EVENT_STOP and tid not in self._intercepted:
+            ptrace.request(ptrace.INTERRUPT, tid)  # any other stop cancels the earlier request
+        is_stepping |= tid in self._intercepted
         return ptrace.request(ptrace.SYSCALL if is_stepping else ptrace.CONT, tid, pending_signal)
 
     def _is_ignored_by_main(self, thread: Tracee, number: int) -> bool:
@@ -198,6 +226,15 @@ def _result_of(err: Exception) -> int:
         return -(err.errno or errno.EIO)
     sys.excepthook(type(err), err, err.__traceback__)
     return -errno.EIO
+
+
+def _before_call(steps: Steps, registers: ptrace.Registers) -> Steps:
+    """Run ``steps`` instead of a thread's system call, and then make the thread repeat that call."""
+    yield ("getpid",)  # takes the place of the thread's call, even if there are no steps
+    with suppress(OSError):
+        yield from steps
+    registers.rewind()
+    return registers.result
 
 
 def _load(thread: Tracee, entry: int) -> Steps:

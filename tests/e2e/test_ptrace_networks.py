@@ -38,6 +38,7 @@ for kind, ip, port in map(str.split, endpoints):
     sock = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET, 2 if kind == "udp" else 1)
     if ":" in ip:
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, kind == "tcp6")
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind != "udp")
     sock.bind((ip, int(port)))
     if kind != "udp":
         sock.listen()
@@ -60,8 +61,8 @@ for kind, host, port in map(str.split, sys.argv[1:]):
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, 2 if kind == "udp" else 1) as sock:
             sock.settimeout(60)
-            if kind == "bound":
-                sock.bind(("", 0))
+            if kind.startswith("bound"):
+                sock.bind((kind.partition("=")[2], 0))
             sock.connect((host, int(port)))
             if kind == "udp":
                 sock.send(b"?")
@@ -70,6 +71,82 @@ for kind, host, port in map(str.split, sys.argv[1:]):
         print(errno.errorcode.get(err.errno, "unknown"))
 """
 """Prints the answer of each ``KIND HOST PORT``, or the error."""
+SENDER = """
+import ctypes, errno, socket, struct, sys
+libc = ctypes.CDLL(None, use_errno=True)
+def send_many(sock, family, ip, port):
+    address, data = (ctypes.create_string_buffer(text, 16) for text in
+                     (struct.pack("=H", family) + port.to_bytes(2) + socket.inet_aton(ip), b"?"))
+    vector = ctypes.create_string_buffer(struct.pack("PN", ctypes.addressof(data), 1))
+    header = struct.pack("PIPN32x", ctypes.addressof(address), 16, ctypes.addressof(vector), 1)
+    if libc.sendmmsg(sock.fileno(), ctypes.create_string_buffer(header), 1, 0) < 0:
+        raise OSError(ctypes.get_errno(), "")
+ways = [
+    (socket.AF_INET, 1, lambda sock, *address: sock.connect(address)),
+    (socket.AF_INET, 1, lambda sock, *address: sock.sendto(b"", socket.MSG_FASTOPEN, address)),
+    (socket.AF_INET6, 1, lambda sock, ip, port: sock.connect((f"::ffff:{ip}", port))),
+    (socket.AF_INET, 2, lambda sock, *address: sock.connect(address) or sock.send(b"?")),
+    (socket.AF_INET, 2, lambda sock, *address: sock.sendto(b"?", address)),
+    (socket.AF_INET6, 2, lambda sock, ip, port: sock.sendmsg([b"?"], [], 0, (f"::ffff:{ip}", port))),
+    (socket.AF_INET, 2, lambda sock, *address: send_many(sock, socket.AF_INET, *address)),
+    (socket.AF_INET, 2, lambda sock, *address: send_many(sock, socket.AF_UNSPEC, *address)),
+]
+for ip, port in map(str.split, sys.argv[1:]):
+    answers = set()
+    for family, kind, send in ways:
+        with socket.socket(family, kind) as sock:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 60, 0))
+            sock.setsockopt(socket.IPPROTO_IP, 11, 1)  # IP_RECVERR reports a refused datagram without a wait
+            if family == socket.AF_INET6:
+                sock.setsockopt(socket.IPPROTO_IPV6, 25, 1)
+            try:
+                send(sock, ip, int(port))
+                answers.add(sock.recv(99).split()[0].decode())
+            except OSError as err:
+                answers.add("refused" if err.errno == errno.ECONNREFUSED else errno.errorcode[err.errno])
+    print(*sorted(answers))
+"""
+"""Contacts each ``IP PORT`` with every protocol and system call, and prints the set of the servers' names or errors."""
+TALKER = """
+import os, select, signal, socket, sys, threading, time
+def talk(name, sock):
+    def read():
+        poll = select.epoll()
+        poll.register(sock, select.EPOLLIN)
+        while poll.poll() and (data := os.read(sock.fileno(), 99)):
+            os.write(1, b"".join(b"%s %c\\n" % (name.encode(), byte) for byte in data))
+        os.write(1, f"{name} closed\\n".encode())
+    threading.Thread(target=read).start()
+    sockets.append(sock)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+sockets = []
+for name, kind, host, port in map(str.split, sys.argv[1:]):
+    sock = socket.socket(type=2 if kind == "udp" else 1)
+    if host != "*":
+        sock.connect((host, int(port)))
+        if kind == "udp":
+            sock.send(b"")
+    else:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.bind(("", int(port)))
+        if kind == "tcp":
+            sock.listen()
+    sockets.append((name, sock, host))
+os.write(1, b"ready\\n")
+for name, sock, host in [sockets.pop(0) for _ in sys.argv[1:]]:
+    if host == "*" and sock.type == 2:
+        sock.connect(sock.recvfrom(9)[1])
+    talk(name, sock.accept()[0] if host == "*" and sock.type == 1 else sock)
+os.write(1, b"connected\\n")
+for letter in b"abcdef":
+    signal.sigwait([signal.SIGUSR1])
+    for sock in sockets:
+        try:
+            os.write(sock.fileno(), bytes([letter]))
+        except OSError:
+            pass
+"""
+"""Opens each ``NAME KIND HOST PORT``, and logs what arrives. SIGUSR1 sends the next letter on all connections."""
 NAME_SERVER = f"""
 from dnslib.server import DNSLogger, DNSServer
 from dnslib.zoneresolver import ZoneResolver
@@ -182,6 +259,10 @@ def ask(container: Container, *endpoints: str) -> list[str]:
     return execute(container, "python", "-Sc", CLIENT, *endpoints).splitlines()
 
 
+def contact(container: Container, *endpoints: str) -> list[str]:
+    return execute(container, "python", "-Sc", SENDER, *endpoints).splitlines()
+
+
 def ip_of(container: Container, network: str = "bridge") -> str:
     container.reload()
     return container.attrs["NetworkSettings"]["Networks"][network]["IPAddress"]
@@ -192,8 +273,10 @@ def shared_node() -> Iterator[Node]:
     with Computer() as computer, ExitStack() as stack:
         node = Node(computer, stack)
         node.outside(computer.pid, NAME_SERVER)
-        node.outside(computer.pid, SERVER, "host", "tcp 127.0.0.1 5000", "udp 127.0.0.1 5000")
-        node.outside(computer.world, SERVER, "far", f"tcp {FAR} 80")
+        node.outside(computer.pid, SERVER, "host", "tcp 0.0.0.0 5000", "udp 0.0.0.0 5000", "udp :: 5002")
+        node.outside(computer.pid, SERVER, "private", "tcp 127.0.0.1 5001", "udp 127.0.0.1 5001")
+        node.outside(computer.pid, SERVER, "resolver", "tcp 127.0.0.54 53", "udp 127.0.0.54 53")
+        node.outside(computer.world, SERVER, "far", f"tcp {FAR} 80", f"udp {FAR} 80")
         yield node
 
 
@@ -363,6 +446,153 @@ def test_a_container_without_a_network_reaches_only_itself(node: Node) -> None:
     assert answers == ["it 127.0.0.1", "it 192.0.2.1", "ENETUNREACH", "ENETUNREACH"]
 
 
+def test_a_client_that_closes_before_the_server_accepts_keeps_its_data(node: Node) -> None:
+    script = """
+import socket, sys
+own = socket.gethostbyname(socket.gethostname())
+server = socket.create_server(("", 80))
+server.settimeout(30)
+for host, source in [
+    *(("127.0.0.1", source) for source in [("127.0.0.1", 0), ("127.0.0.1", 81), ("", 0), ("", 82)]),
+    *((own, source) for source in [(own, 0), (own, 83), ("", 84), None]),
+]:
+    with socket.socket() as client:
+        if source:
+            client.bind(source)
+            port = client.getsockname()[1]
+            client.connect((host, 80))
+            client.send(b"hello")
+        else:
+            client.sendto(b"hello", socket.MSG_FASTOPEN, (host, 80))
+            port = client.getsockname()[1]
+    connection, peer = server.accept()
+    print(connection.recv(9).decode(), peer[1] == port)
+"""
+    container = node.serve("it")
+    assert execute(container, "python", "-Sc", script).splitlines() == ["hello True"] * 8
+    assert ask(container, f"bound={ip_of(container)} {FAR} 80") == [f"far {ADDRESS}"]
+
+
+def test_the_gateway_leads_only_to_servers_on_all_addresses_of_the_host(node: Node) -> None:
+    node.client.networks.create("other")
+    endpoints = "tcp 0.0.0.0 80", "udp 0.0.0.0 80"
+    for name, published in ("open", 7001), ("closed", ("127.0.0.1", 7002)):
+        node.serve(name, *endpoints, network="other", ports={"80/tcp": published, "80/udp": published})
+    client = node.serve("client")
+    answers = contact(client, *(f"{GATEWAY} {port}" for port in (5000, 5001, 7001, 7002)))
+    assert answers == ["host", "refused", "open", "refused"]
+    assert ask(client, f"udp {GATEWAY} 5002")[0].startswith("host ")
+
+
+def test_a_server_on_one_of_its_addresses_answers_only_there(node: Node) -> None:
+    for name, number in ("front", 1), ("back", 2):
+        node.client.networks.create(name, ipam=IPAMConfig(pool_configs=[IPAMPool(f"172.29.{number}.0/24")]))
+    front, back = "172.29.1.2", "172.29.2.2"
+    server = node.serve("server", network="front", ports={"80/tcp": 7000, "81/tcp": 7001})
+    node.client.networks.get("back").connect(server)
+    for name, ip, port in ("back", back, 80), ("front", front, 81), ("back", back, 82), ("front", front, 82):
+        node.serve(f"{name}{port}", f"tcp {ip} {port}", f"udp {ip} {port}", network_mode="container:server")
+    clients = {name: node.serve(f"in-{name}", network=name) for name in ("front", "back")}
+    assert contact(clients["front"], f"{front} 80", f"{front} 81", f"{front} 82") == ["refused", "front81", "front82"]
+    assert contact(clients["back"], f"{back} 80", f"{back} 81", f"{back} 82") == ["back80", "refused", "back82"]
+    assert contact(server, "127.0.0.1 80", f"{back} 80") == ["refused", "back80"]
+    # Ports are published on the network whose name comes first.
+    assert node.ask("tcp 127.0.0.1 7000")[0].startswith("back80 ")
+    assert node.ask("tcp 127.0.0.1 7001")[0] in ("closed", "ECONNRESET")
+    node.client.containers.get("back80").remove(force=True)
+    node.serve("all", "tcp 0.0.0.0 80", "udp 0.0.0.0 80", network_mode="container:server")
+    assert contact(clients["front"], f"{front} 80") == ["all"]
+
+
+@pytest.mark.parametrize("network", ["none", "inner"])
+def test_a_container_without_a_route_reaches_neither_the_host_nor_its_resolver(node: Node, network: str) -> None:
+    node.client.networks.create("inner", internal=True)
+    client = node.serve("client", "tcp 0.0.0.0 80", "udp 0.0.0.0 80", network=network)
+    answers = contact(client, "127.0.0.1 80", "127.0.0.54 53", f"{ADDRESS} 5000", f"{FAR} 80")
+    assert answers == ["client", "refused", "ENETUNREACH", "ENETUNREACH"]
+    assert ask(client, "tcp 2001:db8::1 80", "udp 2001:db8::1 80") == ["ENETUNREACH"] * 2
+
+
+@pytest.mark.parametrize("network", ["none", "other"])
+def test_the_port_of_a_udp_client_is_closed_to_other_networks(node: Node, network: str) -> None:
+    node.client.networks.create("other")
+    node.serve("neighbor", "udp 0.0.0.0 80", network=network)
+    neighbor = "localhost" if network == "none" else "neighbor"
+    script = f"""
+import signal, socket
+sock = socket.socket(type=2)
+sock.bind(("", 0))
+signal.signal(signal.SIGUSR1, lambda *_: sock.sendto(b"?", ("{neighbor}", 80)))
+print(sock.getsockname()[1], flush=True)
+print(sock.recv(99).decode().split()[0])
+"""
+    mode = "container:neighbor" if network == "none" else network
+    client = node.client.containers.run("box", ["python", "-Sc", script], detach=True, network_mode=mode)
+    port = int(until(client.logs))
+    send = "import socket; socket.socket(type=2).sendto(b'stranger', ('{}', {}))".format
+    stranger = node.serve("stranger")
+    for ip in GATEWAY, ADDRESS:
+        execute(stranger, "python", "-Sc", send(ip, port))
+    if network == "none":
+        node.run(send(ADDRESS, port), pid=node.computer.world)
+    client.kill("USR1")
+    client.wait()
+    assert client.logs().split()[1:] == [b"neighbor"]
+
+
+@pytest.mark.parametrize("leaver", ["server", "client"])
+def test_connections_are_silent_while_a_container_is_disconnected(node: Node, leaver: str) -> None:
+    node.client.networks.create("kept", internal=True)
+    cut = node.client.networks.create("cut", ipam=IPAMConfig(pool_configs=[IPAMPool("172.29.1.0/24")]))
+    talkers = {}
+
+    def start(name: str, *connections: str) -> Container:
+        talkers[name] = node.client.containers.create("box", ["python", "-Sc", TALKER, *connections], network="cut")
+        node.client.networks.get("kept").connect(talkers[name])
+        talkers[name].start()
+        until(lambda: b"ready" in talkers[name].logs())
+        return talkers[name]
+
+    def exchange(letter: str, *names: str) -> list[set[str]]:
+        """Send the next letter, wait for it on the connections ``names``, and return what each side has received."""
+        for talker in talkers.values():
+            talker.kill("USR1")
+        logs = lambda: [set(talker.logs().decode().splitlines()[2:]) for talker in talkers.values()]  # noqa: E731
+        until(lambda: all(f"{name} {letter}" in lines for name in names for lines in logs()))
+        return logs()
+
+    server = start("server", "tcp tcp * 80", "udp udp * 80", "kept tcp * 81")
+    near, kept = ip_of(server, "cut"), ip_of(server, "kept")
+    start("client", f"tcp tcp {near} 80", f"udp udp {near} 80", f"kept tcp {kept} 81")
+    until(lambda: all(b"connected" in talker.logs() for talker in talkers.values()))
+    exchange("a", "tcp", "udp", "kept")
+    ip = ip_of(talkers[leaver], "cut")
+    cut.disconnect(talkers[leaver])
+    exchange("b", "kept")
+    assert exchange("c", "kept") == [{"tcp a", "udp a", "kept a", "kept b", "kept c"}] * 2
+    cut.connect(talkers[leaver], ipv4_address=ip)
+    for lines in exchange("d", "tcp", "udp", "kept"):
+        assert {"tcp b", "tcp c"} <= lines
+
+
+def test_a_disconnected_container_loses_the_clients_of_its_published_port(node: Node) -> None:
+    net = node.client.networks.create("net")
+    command = ["python", "-Sc", TALKER, "host tcp * 80", "self tcp * 81", "self tcp localhost 81"]
+    server = node.client.containers.run("box", command, detach=True, network="net", ports={"80/tcp": 7001})
+    until(server.logs)
+    command = ["python", "-Sc", TALKER, "host tcp 127.0.0.1 7001", "self tcp * 7009", "self tcp 127.0.0.1 7009"]
+    client = node.client.containers.run("box", command, detach=True, network="host")
+    until(lambda: b"connected" in server.logs() and b"connected" in client.logs())
+    for letter in b"a", b"b", b"c":
+        for talker in server, client:
+            talker.kill("USR1")
+        for talker in server, client:
+            until(lambda: talker.logs().count(b"self " + letter) == 2 and b"host a" in talker.logs())  # noqa: B023
+        if letter == b"a":
+            net.disconnect(server)
+    assert b"host b" not in server.logs() + client.logs()
+
+
 def test_a_container_can_be_the_name_server_of_another(node: Node) -> None:
     node.client.networks.create("net")
     # It answers a query with the query itself, followed by one record for the name in the question.
@@ -398,10 +628,11 @@ def test_ports_and_names_survive_a_crash(node: Node) -> None:
 
 def test_what_needs_namespaces_names_the_isolation(node: Node) -> None:
     client = node.client
+    with_mac = client.api.create_endpoint_config(mac_address="02:00:00:00:00:01")
     for attempt in (
         lambda: client.networks.create("six", enable_ipv6=True),
         lambda: client.networks.create("apart", options={"com.docker.network.bridge.enable_icc": "false"}),
-        lambda: client.containers.run("box", "true", mac_address="02:00:00:00:00:01"),
+        lambda: client.containers.run("box", "true", network="bridge", networking_config={"bridge": with_mac}),
         lambda: client.containers.run("box", "true", ports={"80/sctp": 7001}),
     ):
         with pytest.raises(docker.errors.APIError, match="isolates containers with ptrace"):

@@ -5,6 +5,8 @@ explains how a container's address is mapped to a loopback address. The classes 
 classes, and override every method that needs network devices or nftables.
 """
 
+import asyncio
+import os
 import random
 import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -26,14 +28,18 @@ from knarr.cri_runtime.network.hostports import HostPort
 from knarr.cri_runtime.network.relay import Hop, Side
 from knarr.cri_runtime.ptrace_isolation import accounts, addresses
 from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
-from knarr.cri_runtime.ptrace_isolation.loopback_network import LoopbackNetwork
+from knarr.cri_runtime.ptrace_isolation.loopback_network import LoopbackNetwork, set_default_route
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Router, admits, vouch
 from knarr.dns.server import bind_sockets
 from knarr.dns.upstream import PORT
 from knarr.linux import host_access, procfs
+from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
+from knarr.linux.paths import Held
 
 _CAP_NET_BIND_SERVICE = 10
+_TRACERS_S = 3
+"""How long a change of networks waits for the tracers. A paused container updates its sockets only when it resumes."""
 
 
 def _refuse(features: Mapping[str, object]) -> None:
@@ -122,12 +128,22 @@ class LoopbackMember(Member):
     def _table(self) -> str:
         return f"{self._runtime.config['state']}/{addresses.TABLE}"
 
-    def hop_to(self, port: int) -> Hop:
+    def hop_to(self, port: Port) -> Hop:
         """Return the route by which the engine connects to one of the container's ports. Raises OSError."""
-        if not (self.netns and self.gateway):
+        kind = socket.SOCK_STREAM if port.protocol == "tcp" else socket.SOCK_DGRAM
+        ip = self.ips(self.gateway)[0] if self.netns and self.gateway else None
+        if not (ip and (server := addresses.find_server(self._table, ip, port.container_port, kind))):
             raise ConnectionRefusedError
-        server = addresses.endpoint(addresses.read_site(self.netns), port)
         return Hop(_VouchingSide(self._table, server), server)
+
+    async def move_to(self, desired: list[Network]) -> None:
+        """Connect the container to exactly the ``desired`` networks, and silence or revive the affected connections."""
+        before = [*self.networks]
+        await super().move_to(desired)
+        if self.netns and self.is_announced:  # a container that is only starting has no connections
+            networks = Path(self._table).parent
+            others = [*networks.glob("members/*"), *networks.glob("user-defined/*/members/*")]
+            await _notify_tracers([self.netns, *(others if self.networks != before else ())])
 
     async def serve_names(self, netns: Path, view: Callable[[], dns.View]) -> None:
         """Start the container's embedded DNS server, and tell the container's tracer to use it. Raises OSError."""
@@ -158,7 +174,25 @@ class LoopbackMember(Member):
         pass
 
     def _route(self, netns: Path, replaces: bool = True) -> None:
-        pass
+        self._routed = self._default_routes()
+        if self.gateway and len(self.networks) > 1:
+            set_default_route(netns, self.ips(self.gateway)[0])
+
+
+async def _notify_tracers(pods: list[Path]) -> None:
+    """Make the tracers of the pods with these ``netns`` directories check their connections, and wait for them."""
+    paths = [path for pod in set(map(Path.resolve, pods)) for path in pod.glob(f"{addresses.TRACER_PREFIX}*")]
+    with ExitStack() as stack, suppress(TimeoutError):
+        notifications = []
+        for path in paths:
+            sock = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
+            with suppress(OSError), Held(os.open(path.parent, O_PATH)) as directory:  # the tracer may have exited
+                sock.connect(f"/proc/self/fd/{directory:d}/{path.name}")
+                notifications.append(sock)
+        async with asyncio.timeout(_TRACERS_S):
+            for sock in notifications:
+                with suppress(ConnectionError):
+                    await asyncio.get_running_loop().sock_recv(sock, 1)
 
 
 class _RoutedUpstream(dns.ContainerUpstream):

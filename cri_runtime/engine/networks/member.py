@@ -102,11 +102,11 @@ class Member:
         """
         return ""
 
-    def hop_to(self, port: int) -> Hop:
+    def hop_to(self, port: Port) -> Hop:
         """Return the route by which the engine connects to one of the container's ports. Raises OSError."""
         if not self.gateway:
             raise ConnectionRefusedError
-        return Hop(_HERE, (self.ips(self.gateway)[0], port))
+        return Hop(_HERE, (self.ips(self.gateway)[0], port.container_port))
 
     async def serve_names(self, netns: Path, view: Callable[[], "View"]) -> None:
         """Start the embedded DNS server. Raises OSError."""

@@ -21,7 +21,7 @@ from knarr.cri_runtime.engine.errors import (
 )
 from knarr.cri_runtime.engine.events import Events
 from knarr.cri_runtime.engine.model.docker_types import Endpoint
-from knarr.cri_runtime.engine.model.record import Container
+from knarr.cri_runtime.engine.model.record import Container, Port
 from knarr.cri_runtime.engine.model.response_types import NetworkSettings
 from knarr.cri_runtime.engine.model.translate import SandboxConnections
 from knarr.cri_runtime.engine.networks import endpoints, files, ports
@@ -274,7 +274,7 @@ class Networks:
         if requested:
             container.save_state()
 
-    def _hop_to(self, container_id: str, port: int) -> Hop:
+    def _hop_to(self, container_id: str, port: Port) -> Hop:
         """Return the route by which the engine connects to a container's port. Raises OSError."""
         if not (member := self._members.get(container_id)):
             raise ConnectionRefusedError

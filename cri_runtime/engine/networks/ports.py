@@ -145,7 +145,7 @@ class Reservations:
     ``hop_to(container_id, port)`` must return the route to a container's port, or raise OSError.
     """
 
-    def __init__(self, hop_to: Callable[[str, int], Hop]) -> None:
+    def __init__(self, hop_to: Callable[[str, Port], Hop]) -> None:
         self._hop_to = hop_to
         self._held: dict[str, dict[Port, ExitStack]] = {}
         self._kernel: Netlink | None = None  # kept open, because closing takes the kernel about 10 ms
@@ -246,7 +246,7 @@ class Reservations:
             Side(),
             to_host_port(port).protocol,
             (address, port.host_port),
-            lambda *_: self._hop_to(owner, port.container_port),
+            lambda *_: self._hop_to(owner, port),
             resets=False,
         )
         sockets.callback(relay.close)

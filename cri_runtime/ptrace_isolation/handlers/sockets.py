@@ -5,6 +5,7 @@ import os
 import socket
 import stat
 import struct
+import time
 from collections.abc import Generator
 from contextlib import ExitStack, suppress
 
@@ -13,7 +14,7 @@ from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.id_emulation.paths import CWD, INT
 from knarr.cri_runtime.id_emulation.peers import CLIENT, SERVER
-from knarr.cri_runtime.ptrace_isolation import accounts, addresses
+from knarr.cri_runtime.ptrace_isolation import accounts, addresses, disconnection
 from knarr.cri_runtime.ptrace_isolation.addresses import Endpoint
 from knarr.cri_runtime.ptrace_isolation.handlers.entries import Creation
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, LOCALHOST_6, WILDCARDS, Socket
@@ -25,6 +26,7 @@ from knarr.linux.paths import Held
 
 _ADDRESS_BYTES = 128
 _UNIX, _INET, _INET6 = (struct.pack("=H", family) for family in (socket.AF_UNIX, socket.AF_INET, socket.AF_INET6))
+_UNSPECIFIED = bytes(2)
 _MAPPED = bytes(10) + b"\xff\xff"
 _LENGTH = struct.Struct("=i")
 _NAME = struct.Struct("=QI")
@@ -34,7 +36,7 @@ _PEER = struct.Struct("=iII")
 _BIND_TRIES = 20
 _SENDERS_MAX = 1024
 _HOSTS_MAX = 32
-_MSG_WAITFORONE = 0x10000
+_MSG_WAITFORONE, _MSG_FASTOPEN = 0x10000, 0x20000000
 
 
 def _parse(data: bytes) -> Endpoint | None:
@@ -67,7 +69,7 @@ def _known(thread: Tracee, fd: int) -> Socket:
     except FileNotFoundError:
         raise OSError(errno.EBADF, "no such descriptor") from None
     require(stat.S_ISSOCK(st.st_mode), errno.ENOTSOCK)
-    return thread.mounts.network.socket_of(st.st_ino)
+    return thread.mounts.network.socket_of(st.st_ino, lambda: disconnection.open_sockets(thread.table))
 
 
 def _option(thread: Tracee, fd: int, option: int) -> Steps:
@@ -153,6 +155,11 @@ def _destination(
     # sender on the host appears to have the gateway's address, which is unreachable on an internal network.
     on_host = _parse(known.senders.get(_pack(data, *endpoint), b"")) or network.route(*endpoint, kind)
     scope = addresses.scope_of(on_host) if on_host else 0
+    host = on_host or endpoint
+    if kind == socket.SOCK_DGRAM:
+        network.claim(known, endpoint[0])
+    if kind == socket.SOCK_DGRAM and not network.may_send(known, host):
+        return _pack(data, LOCALHOST, network.site)  # the pod's supervisor has bound this port, and never reads from it
     if on_host and scope and not accounts.may_reach(on_host, kind):
         require(kind == socket.SOCK_STREAM, errno.ECONNREFUSED)
         # Make the connection fail with ECONNREFUSED, by redirecting it to a port that the pod's supervisor has bound
@@ -162,7 +169,6 @@ def _destination(
     if kind == socket.SOCK_DGRAM and known.options != options:
         yield from _set_option(thread, fd, socket.IPPROTO_IP, accounts.IP_OPTIONS, options)
         known.options = options
-    host = on_host or endpoint
     if kind == socket.SOCK_DGRAM and known.on_host and not scope and ":" not in host[0] and host not in known.hosts:
         known.hosts = [host, *known.hosts][:_HOSTS_MAX]
         yield from _require_password(thread, fd, known)
@@ -186,9 +192,12 @@ def _bind_unix(thread: Tracee, fd: int, data: bytes) -> Steps:
     place = thread.locate(CWD, path)
     require(place.file is None, errno.EADDRINUSE)
     creation = Creation(thread, place, stat.S_IFSOCK | 0o777)
-    with ExitStack() as stack:
-        result = yield from _call(thread, "bind", fd, _short_address(stack, creation.host))
-    return result or creation.run(lambda host, mode: os.chmod(host, stat.S_IMODE(mode)))
+    with ExitStack() as stack, creation.staged(has_steps=False) as host:
+        result = yield from _call(thread, "bind", fd, _short_address(stack, host))
+        if result:
+            raise OSError(-result, "cannot bind")
+        os.chmod(host, stat.S_IMODE(creation.mode))
+    return 0
 
 
 # --- servers
@@ -201,36 +210,52 @@ def bind(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps:
         if (result := (yield from _bind_unix(thread, fd, data))) == 0 and len(data) > 2:
             known.local = data[:2] + data[2:].partition(b"\0")[0] + b"\0" if data[2] else data
         return result
+    data = yield from _with_family(thread, fd, data)
     endpoint = _parse(data)
     kind = yield from _type_of(thread, fd, known)
     # The address of a UDP client is not translated, because a socket that is bound to a loopback address cannot reach
     # other hosts.
     is_client = kind == socket.SOCK_DGRAM and endpoint and endpoint[0] in WILDCARDS and not endpoint[1]
-    if endpoint is None or is_client or thread.mounts.network.is_host:
+    network = thread.mounts.network
+    if endpoint is None or network.is_host:
         return (yield "bind", fd, address, size)
-    network, (ip, port) = thread.mounts.network, endpoint
+    if is_client and not network.is_isolated():
+        network.claim(known)
+        return (yield "bind", fd, address, size)
+    ip, port = endpoint
     network.require_own(ip)
-    if kind == socket.SOCK_STREAM and ip in WILDCARDS and not port and not known.local:
+    is_loopback = ip.startswith("127.") or ip == LOCALHOST_6
+    scope = network.scope_of(ip, port, known)
+    if kind == socket.SOCK_STREAM and not (is_loopback or port or known.local):
         known.local, known.is_bind_deferred = _pack(data, ip, network.ephemeral_port()), True
         return 0
     if kind == socket.SOCK_STREAM:
-        network.require_free(ip, port, network.scope_of(ip, known.is_v6_only))
-    else:
-        yield from _require_password(thread, fd, known)
+        network.require_free(ip, port, scope)
     return (yield from _bind(thread, fd, known, data, ip, port))
+
+
+def _with_family(thread: Tracee, fd: int, data: bytes) -> Generator[tuple[str | int, ...], int, bytes]:
+    """Replace the family AF_UNSPEC in an address for an IPv4 socket, for which Linux takes it as AF_INET."""
+    if data.startswith(_UNSPECIFIED) and (yield from _option(thread, fd, SO_DOMAIN)) == socket.AF_INET:
+        return _INET + data[2:]
+    return data
 
 
 def _bind(thread: Tracee, fd: int, known: Socket, like: bytes, ip: str, requested_port: int) -> Steps:
     network = thread.mounts.network
-    scope = network.scope_of(ip, known.is_v6_only)
+    kind = yield from _type_of(thread, fd, known)
+    if kind != socket.SOCK_STREAM:
+        yield from _require_password(thread, fd, known)
     for _ in range(_BIND_TRIES):
         port = requested_port or network.ephemeral_port()
+        scope = network.scope_of(ip, port, known)
+        announce = network.prepare_binding(ip, port, kind)
         on_host = addresses.endpoint(network.site, port, scope)
         result = yield from _call(thread, "bind", fd, _pack(like, *on_host))
         if requested_port or result != -errno.EADDRINUSE:
             break
     if result == 0:
-        network.note_server(ip, port, scope, (yield from _type_of(thread, fd, known)))
+        announce(scope)
         known.local = _pack(like, ip, port)
         known.on_host, known.is_bind_deferred = on_host, False
     return result
@@ -246,6 +271,7 @@ def listen(thread: Tracee, fd: int, backlog: int, *_: int) -> Steps:
         like, ip = (_INET6, "::") if family == socket.AF_INET6 else (_INET, "0.0.0.0")
         if result := (yield from _bind(thread, fd, known, like, *(_parse(known.local) or (ip, 0)))):
             return result
+    known.listens_since = known.listens_since or int(time.monotonic())
     return (yield "listen", fd, backlog)
 
 
@@ -259,7 +285,7 @@ def accept(thread: Tracee, fd: int, address: int, size: int, flags: int, *_: int
             return result
         data = memory.read(thread.tid, buffer, _LENGTH.unpack(memory.read(thread.tid, length, _LENGTH.size))[0])
         client = _parse(data)
-        if not (client and listener.on_host) or network.admits(client, listener.on_host):
+        if not (client and listener.on_host) or network.admits(client, listener.on_host, listener.listens_since):
             break
         yield "close", result  # the client is another user of the host, so reject the connection
     accepted = _known(thread, result)
@@ -268,6 +294,7 @@ def accept(thread: Tracee, fd: int, address: int, size: int, flags: int, *_: int
         peer = network.shown(*client)
         accepted.peer = _pack(data, *peer)
         accepted.local = _pack(data, network.own_address(peer[0]), local[1])
+        accepted.type, accepted.target, accepted.link = socket.SOCK_STREAM, data, network.link_from(client)
     if address:
         _report(thread, accepted.peer or _shown(thread, data), address, size)
     return result
@@ -294,29 +321,44 @@ def connect(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps:
         thread.table.peers.publish(thread.identity, CLIENT, thread.credentials)
     with ExitStack() as stack:
         translated = yield from _destination(thread, fd, stack, data)
-        requested, on_host = _parse(data), _parse(translated)
-        if requested and on_host and translated != data:
-            known.peer = _pack(data, LOCALHOST if requested[0] in WILDCARDS else requested[0], requested[1])
-            if (known.is_bind_deferred or not known.local) and known.type == socket.SOCK_STREAM:
-                yield from _bind_source(thread, fd, known, data, requested[0], on_host)
-        else:
-            known.peer = data if data.startswith(_UNIX) else b""
+        yield from _prepare_connection(thread, fd, known, data, translated)
         return (yield from _call(thread, "connect", fd, translated))
 
 
-def _bind_source(thread: Tracee, fd: int, known: Socket, like: bytes, ip: str, destination: Endpoint) -> Steps:
+def _prepare_connection(thread: Tracee, fd: int, known: Socket, data: bytes, translated: bytes) -> Steps:
+    """Prepare a socket that is about to connect to the address ``data``, whose real address is ``translated``."""
+    network = thread.mounts.network
+    requested, on_host = _parse(data), _parse(translated)
+    is_stream = known.type == socket.SOCK_STREAM
+    if is_stream and translated == known.target:  # programs repeat the call to see whether they are connected
+        return 0
+    known.target, known.is_silenced = translated, False
+    known.link = network.link_to(known, requested, on_host) if requested and on_host and not network.is_host else None
+    if not (requested and on_host and translated != data):
+        known.peer = data if data.startswith(_UNIX) else b""
+        return 0
+    known.peer = _pack(data, LOCALHOST if requested[0] in WILDCARDS else requested[0], requested[1])
+    if is_stream and (known.is_bind_deferred or not known.local):
+        yield from _bind_source(thread, fd, known, data, requested[0])
+    if is_stream and (source := known.on_host or known.source):
+        network.vouch(source, on_host)
+    return 0
+
+
+def _bind_source(thread: Tracee, fd: int, known: Socket, like: bytes, ip: str) -> Steps:
     """Bind a client's socket to a source address from which the server's tracer can identify the client's container.
 
     The source address also encodes whether the client is connecting to its own container's localhost.
     """
     network = thread.mounts.network
-    for _ in range(_BIND_TRIES):
-        source = network.source_for(ip, destination)
+    promised_port = int.from_bytes(known.local[2:4])
+    for attempt in range(_BIND_TRIES):
+        source = network.source_for(ip, 0 if attempt else promised_port)
         result = yield from _call(thread, "bind", fd, _pack(like, *source))
         if result != -errno.EADDRINUSE:
             break
     if result == 0:
-        known.is_bind_deferred = False
+        known.source, known.is_bind_deferred = source, False
         known.local = _pack(like, network.own_address(ip), int.from_bytes(socket.inet_aton(source[0])[2:]))
     return result
 
@@ -364,9 +406,35 @@ def describe_peer(thread: Tracee, fd: int, level: int, option: int, address: int
 # --- datagrams
 
 
+def _recipient(
+    thread: Tracee, fd: int, stack: ExitStack, data: bytes, flags: int
+) -> Generator[tuple[str | int, ...], int, bytes]:
+    """Translate the address of a send call, and prepare the socket if the call also connects or binds it."""
+    network = thread.mounts.network
+    data = yield from _with_family(thread, fd, data)
+    translated = yield from _destination(thread, fd, stack, data)
+    if network.is_host or not _parse(data):
+        return translated
+    known = _known(thread, fd)
+    if known.type == socket.SOCK_STREAM and flags & _MSG_FASTOPEN:
+        yield from _prepare_connection(thread, fd, known, data, translated)
+    elif known.type == socket.SOCK_DGRAM and not (known.local or known.target) and network.is_isolated():
+        # The kernel would bind the socket to all of the host's addresses, where other hosts could send to it.
+        name = yield from _real_name(thread, fd)
+        if (local := _parse(name)) and not local[1]:
+            yield from _bind(thread, fd, known, name, *local)
+    return translated
+
+
+def _real_name(thread: Tracee, fd: int) -> Generator[tuple[str | int, ...], int, bytes]:
+    buffer = thread.scratch.put(bytes(_ADDRESS_BYTES))
+    yield "getsockname", fd, buffer, thread.scratch.put(_LENGTH.pack(_ADDRESS_BYTES))
+    return memory.read(thread.tid, buffer, _ADDRESS_BYTES)
+
+
 def sendto(thread: Tracee, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
     with ExitStack() as stack:
-        data = yield from _destination(thread, fd, stack, _read(thread, address, size))
+        data = yield from _recipient(thread, fd, stack, _read(thread, address, size), flags)
         return (yield "sendto", fd, buffer, length, flags, thread.scratch.put(data), len(data))
 
 
@@ -378,7 +446,7 @@ def sendmsg(thread: Tracee, fd: int, message: int, flags: int, *_: int) -> Steps
 def _send(thread: Tracee, fd: int, header: bytes, flags: int) -> Steps:
     with ExitStack() as stack:
         if all(name := _NAME.unpack_from(header)):
-            data = yield from _destination(thread, fd, stack, _read(thread, *name))
+            data = yield from _recipient(thread, fd, stack, _read(thread, *name), flags)
             header = _NAME.pack(thread.scratch.put(data), len(data)) + header[_NAME.size :]
         return (yield "sendmsg", fd, thread.scratch.put(header), flags)
 

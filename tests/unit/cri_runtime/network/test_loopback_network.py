@@ -5,6 +5,7 @@ import os
 import socket
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -28,6 +29,7 @@ def traced(tmp_path: Path) -> Iterator[network.Network]:
     instance = network.Network(str(tmp_path), str(tmp_path))
     yield instance
     os.close(instance._connections)
+    os.close(instance._senders)
 
 
 async def test_a_dead_pod_loses_its_address_but_not_the_pod_that_has_its_site_now(tmp_path: Path) -> None:
@@ -45,13 +47,32 @@ async def test_a_dead_pod_loses_its_address_but_not_the_pod_that_has_its_site_no
 def test_vouching_admits_one_connection_to_one_server(traced: network.Network, tmp_path: Path) -> None:
     client, server = ("127.0.255.1", 50000), addresses.endpoint(40000, 80)
     network.vouch(str(tmp_path), client, server)
-    assert not traced.admits(client, addresses.endpoint(40000, 81))
-    assert traced.admits(client, server)
-    assert not traced.admits(client, server)
+    assert not traced.admits(client, addresses.endpoint(40000, 81), None)
+    assert traced.admits(client, server, None)
+    assert not traced.admits(client, server, None)
 
 
-def test_an_idle_server_is_remembered_after_many_other_sockets(traced: network.Network) -> None:
-    traced.socket_of(1).on_host = server = addresses.endpoint(40000, 80)
+def test_a_connection_may_wait_long_for_the_server_that_was_listening(
+    traced: network.Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, server = ("127.0.255.1", 50000), addresses.endpoint(40000, 80)
+    monkeypatch.setattr(network, "time", SimpleNamespace(monotonic=lambda: 1000))
+    traced.vouch(client, server)
+    monkeypatch.setattr(network, "time", SimpleNamespace(monotonic=lambda: 2000))
+    assert not traced.admits(client, server, listens_since=1500)
+    assert traced.admits(client, server, listens_since=900)
+
+
+def test_connections_from_one_source_to_two_servers_are_both_admitted(traced: network.Network) -> None:
+    client, servers = addresses.endpoint(40000, 20), [addresses.endpoint(40000, port) for port in (80, 81)]
+    for server in servers:
+        traced.vouch(client, server)
+    assert all(traced.admits(client, server, None) for server in servers)
+
+
+def test_an_open_socket_is_remembered_after_many_closed_ones(traced: network.Network) -> None:
+    first = traced.socket_of(1, set)
     for inode in range(2, 50_000):
-        traced.socket_of(inode)
-    assert traced.socket_of(1).on_host == server
+        traced.socket_of(inode, lambda: {1})
+    assert traced.socket_of(1, set) is first
+    assert len(traced.sockets) < 25_000

@@ -1,0 +1,129 @@
+"""Silences the connections of a network that a container has left, and revives them if the container returns.
+
+The tracer never sees read(2) and write(2), and may not be allowed to copy a container's descriptors. So after the
+engine has changed a container's networks, it connects to a Unix socket of each tracer. The tracer then interrupts the
+threads that have an affected socket, and makes them change that socket.
+"""
+
+import os
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+
+from knarr.cri_runtime.id_emulation.threads import Threads
+from knarr.cri_runtime.ptrace_isolation.addresses import TRACER_PREFIX
+from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Network, Socket
+from knarr.cri_runtime.ptrace_isolation.scratch import Steps
+from knarr.cri_runtime.ptrace_isolation.tracee import Tracee
+from knarr.linux import compat
+from knarr.linux.constants import O_PATH
+from knarr.linux.paths import Held
+
+_TCP_MD5SIG = 14
+_SIGNATURE_KEY = struct.Struct("=128s2xH4x80s")
+
+
+def listen(netns: str) -> socket.socket:
+    """Open the socket on which the engine tells this tracer that a container's networks have changed."""
+    listener = socket.socket(socket.AF_UNIX)
+    with Held(os.open(netns, O_PATH)) as directory:  # the whole path may be too long for a socket address
+        listener.bind(f"/proc/self/fd/{directory:d}/{TRACER_PREFIX}{os.urandom(8).hex()}")
+    listener.listen()
+    return listener
+
+
+def open_sockets(threads: Threads) -> set[int]:
+    """Return the inode numbers of the sockets that a container has open."""
+    return {inode for _, descriptors in _by_process(threads) for inode in descriptors.values()}
+
+
+def _by_process(threads: Threads) -> Iterator[tuple[list[Tracee], dict[int, int]]]:
+    """Yield the threads of each process, and the inode numbers of its sockets by descriptor."""
+    processes: dict[int, list[Tracee]] = {}
+    for thread in threads.traced.values():
+        assert isinstance(thread, Tracee)
+        with suppress(OSError):  # the thread has exited
+            processes.setdefault(thread.identity.pid, []).append(thread)
+    for members in processes.values():
+        for thread in members:  # a thread that has exited has no descriptors
+            with suppress(OSError):
+                if fds := os.listdir(f"/proc/{thread.tid}/fd"):
+                    yield members, {fd: inode for fd in map(int, fds) if (inode := _inode_of(thread, fd))}
+                    break
+
+
+def _inode_of(thread: Tracee, fd: int) -> int:
+    with suppress(OSError):  # the descriptor has been closed
+        kind, _, number = os.readlink(f"/proc/{thread.tid}/fd/{fd}").partition(":[")
+        return int(number[:-1]) if kind == "socket" else 0
+    return 0
+
+
+def errands(listener: socket.socket, network: Network, threads: Threads) -> Iterator[tuple[Tracee, Steps]]:
+    """Accept a notification, and yield the calls that each thread must make before it continues.
+
+    All threads of a process get the same errand, because any of them may be the next to use a socket.
+    """
+    notification, _ = listener.accept()
+    waiting = _Waiting(notification)
+    for members, descriptors in _by_process(threads):
+        known = {fd: network.sockets[inode] for fd, inode in descriptors.items() if inode in network.sockets}
+        if outdated := {fd: sock for fd, sock in known.items() if _is_outdated(network, sock)}:
+            waiting.sockets.update(outdated.values())
+            yield from ((thread, _update(thread, outdated, waiting)) for thread in members)
+    waiting.finish(None)
+
+
+class _Waiting:
+    """A notification, which is closed as soon as all outdated sockets have been updated."""
+
+    def __init__(self, notification: socket.socket) -> None:
+        self._notification = notification
+        self.sockets: set[Socket | None] = {None}
+        """The sockets that are still outdated. None is included until all processes have been searched."""
+
+    def finish(self, known: Socket | None) -> None:
+        self.sockets.discard(known)
+        if not self.sockets:
+            self._notification.close()
+
+
+def _is_outdated(network: Network, known: Socket) -> bool:
+    return known.link is not None and known.is_silenced == network.is_up(known.link)
+
+
+def _update(thread: Tracee, sockets: dict[int, Socket], waiting: _Waiting) -> Steps:
+    network = thread.mounts.network
+    for fd, known in sockets.items():
+        if known in waiting.sockets and _inode_of(thread, fd) == known.inode and _is_outdated(network, known):
+            silences = not known.is_silenced
+            yield from (_sign if known.type == socket.SOCK_STREAM else _redirect)(thread, fd, known, silences)
+            known.is_silenced = silences
+            thread.scratch.release()
+        waiting.finish(known)
+    return 0
+
+
+def _sign(thread: Tracee, fd: int, known: Socket, silences: bool) -> Steps:
+    """Give a TCP socket a signature key (RFC 2385) that its peer lacks, or remove that key.
+
+    While the socket has the key, each end drops the other's packets. A kernel without this feature can only end the
+    connection.
+    """
+    key = os.urandom(16) if silences else b""
+    value = _SIGNATURE_KEY.pack(known.target, len(key), key)
+    result = yield "setsockopt", fd, socket.IPPROTO_TCP, _TCP_MD5SIG, thread.scratch.put(value), len(value)
+    if silences and (result or compat.IS_GVISOR):  # gVisor ignores the option
+        yield "shutdown", fd, socket.SHUT_RDWR
+    return 0
+
+
+def _redirect(thread: Tracee, fd: int, known: Socket, silences: bool) -> Steps:
+    """Connect a UDP socket to the port that the pod's supervisor has bound and never reads, or back to its peer."""
+    # Linux accepts an IPv4 address even for an IPv6 socket.
+    nowhere = struct.pack(
+        "=H2s4s8x", socket.AF_INET, thread.mounts.network.site.to_bytes(2), socket.inet_aton(LOCALHOST)
+    )
+    address = nowhere if silences else known.target
+    return (yield "connect", fd, thread.scratch.put(address), len(address))
