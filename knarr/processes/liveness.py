@@ -59,6 +59,8 @@ def request_stacks(pid: int) -> None:
     status = procfs.status(pid)
     if status["State"][0] in "Tt":
         raise OSError("it is paused by a signal or a debugger; resume it first")
+    if "SigCgt" not in status:  # as in gVisor
+        raise OSError("this kernel does not show whether the process would survive the request")
     if not int(status["SigCgt"], 16) & 1 << (STACKS_SIGNAL - 1):  # the signal would kill it
         raise OSError("it is still starting")
     os.kill(pid, STACKS_SIGNAL)

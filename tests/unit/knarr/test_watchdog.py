@@ -178,3 +178,11 @@ def test_a_process_that_cannot_write_stacks_gets_no_signal() -> None:
         finally:
             process.send_signal(signal.SIGCONT)
     assert process.returncode == 0
+
+
+def test_no_signal_is_sent_if_the_kernel_does_not_list_handlers(monkeypatch: pytest.MonkeyPatch) -> None:
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        monkeypatch.setattr(procfs, "status", lambda _: {"State": "S (sleeping)", "TracerPid": "0"})  # as in gVisor
+        with pytest.raises(OSError, match="does not show"):
+            liveness.request_stacks(process.pid)
+    assert process.returncode == 0
