@@ -185,8 +185,12 @@ class EmulatedCgroups:
         signal_all(self._dir(path).name, signal.SIGKILL)
 
     def freeze(self, path: str, frozen: bool) -> None:
+        # The file says "1" whenever a process may be stopped, even if the caller dies between the two steps.
+        if not frozen:
+            signal_all(self._dir(path).name, signal.SIGCONT)
         (self._dir(path) / "cgroup.freeze").write_text(str(int(frozen)))
-        signal_all(self._dir(path).name, signal.SIGSTOP if frozen else signal.SIGCONT)
+        if frozen:
+            signal_all(self._dir(path).name, signal.SIGSTOP)
 
     def is_frozen(self, path: str) -> bool:
         return read(self._dir(path) / "cgroup.freeze") == "1"

@@ -56,7 +56,7 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
 @contextmanager
 def _paused(engine: Engine, container: Container, should_pause: bool) -> Iterator[None]:
     if paused_here := should_pause and container.is_running and not container.is_paused:
-        engine.containers.pause(container, True)
+        engine.containers.pause(container, True, is_temporary=True)
     try:
         yield
     finally:
