@@ -76,12 +76,13 @@ def _update_owners(home: Path, spec: Spec) -> None:
     upper = home / "upper"
     lower = [*map(Path, spec["lower"])]
     user = spec["process"]["uid"], spec["process"]["gid"]
-    if ("emulation" in spec and spec["emulation"].get("uses_ptrace", False)) != PRIVILEGES.uses_ptrace:
+    used_ptrace = "emulation" in spec and spec["emulation"].get("uses_ptrace", False)
+    if used_ptrace != PRIVILEGES.uses_ptrace:
         layer_marks.convert_marks(str(upper))
     if not is_adopted(upper) and old_records.is_old(upper):
         old_records.convert(upper, lower, user)
         owner_records.record_owner(upper, owner_records.ROOT)
-    if (home / single_id.MARKER).exists() and not PRIVILEGES.has_one_id:
+    if (used_ptrace or (home / single_id.MARKER).exists()) and not PRIVILEGES.has_one_id:
         adopt_layer(upper, user)
 
 

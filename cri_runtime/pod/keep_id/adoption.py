@@ -63,6 +63,21 @@ def adopt_volume(volume: SharedVolume, user: Ids, lower: Sequence[Path], mapping
     return [f"{cause}. Its files now belong to {owner[0]}:{owner[1]}. If that is wrong, run: {command}"]
 
 
+def adopt_as_root(top: Path) -> None:
+    """Set the real file owners in a volume that a node of root has used without namespaces.
+
+    The volume may also have files from a time with namespaces. Those have no stored owner, and keep their real one.
+    """
+    records = _records_in(top)
+
+    def choose(path: str, info: os.stat_result) -> Ids:
+        owner = records[path].owner if path in records else owner_records.ROOT
+        return (info.st_uid, info.st_gid) if owner == owner_records.ROOT else owner
+
+    volume_owners.change_owners(top, UNMAPPED, choose)
+    _remove_records(top)
+
+
 def is_adopted(upper: Path) -> bool:
     """Return whether :func:`adopt_layer` has already converted the file owners in the writable layer ``upper``.
 
@@ -96,6 +111,10 @@ def _apply(top: Path, mapping: Ids, owners: dict[str, Ids], default: Ids) -> Non
         return IdSwap(*mapping)(*PRIVILEGES.owner(*owners.get(path, default)))
 
     volume_owners.change_owners(top, mapping, choose)
+    _remove_records(top)
+
+
+def _remove_records(top: Path) -> None:
     for _, fd in _files_in(top):
         owner_records.remove(fd_path(fd), os.fstat(fd))
 

@@ -81,7 +81,8 @@ async def assign(
     """
     process_user = [(user.uid, user.gid)] if user.uid else []
     if not PRIVILEGES.is_confined:
-        return Mapping(warnings=await _adopt_volumes(runtime, config, user, lower))
+        await _adopt_volumes(runtime, config)
+        return Mapping()
     if PRIVILEGES.has_one_id:  # every user is the host user
         is_requested = config.annotations.get(KEEP_ID, NO_KEEP_ID) != NO_KEEP_ID
         return Mapping(named_users=process_user if is_requested else ())
@@ -115,20 +116,16 @@ async def assign(
     return Mapping(ids, bind_ids[0], named_users, warnings)
 
 
-async def _adopt_volumes(
-    runtime: RuntimeState, config: cri.ContainerConfig, user: User, lower: Sequence[Path]
-) -> list[str]:
+async def _adopt_volumes(runtime: RuntimeState, config: cri.ContainerConfig) -> None:
     """On a node that runs as root, convert the emulated file owners in a container's volumes to real owners.
 
-    Such volumes were written while the node was running without namespaces. Return any warnings.
+    Such volumes were written while the node was running without namespaces.
     """
-    warnings = []
     for volume in _sharing_of(config).volumes:
         async with runtime.volume_mapping(volume.path):
             record = (await _inspect(runtime, volume)).record
             if record and record.lacks_owners:
-                warnings += await in_thread(adoption.adopt_volume, volume, (user.uid, user.gid), lower, UNMAPPED)
-    return warnings
+                await in_thread(adoption.adopt_as_root, Path(volume.path))
 
 
 def with_volume_group(user: User, ids: Ids, config: cri.ContainerConfig, pod: cri.PodSandboxConfig) -> User:
