@@ -204,5 +204,6 @@ class Registers:
             syscall("ptrace", SETREGSET, self._tid, _NT_ARM_SYSTEM_CALL, vector, subject=self._tid)
 
     def _save(self, values: "ctypes.Array[ctypes.c_uint64] | None" = None) -> None:
-        vector = self._vector if values is None else _Vector(ctypes.addressof(values), 8 * _REGISTER_COUNT)
+        # Use a new vector each time, because gVisor changes its length.
+        vector = _Vector(ctypes.addressof(self._values if values is None else values), 8 * _REGISTER_COUNT)
         check(_ptrace(_SET, self._tid, _STATUS, vector), "ptrace", self._tid)
