@@ -4,6 +4,7 @@ See syscall(2) for the registers that a system call uses on each architecture.
 """
 
 import ctypes
+import errno
 import os
 import struct
 
@@ -122,6 +123,11 @@ class Registers:
     def result(self) -> int:
         """The result of the system call that has just ended, or its negated errno."""
         return ctypes.c_int64(self._values[_RESULT]).value
+
+    @property
+    def is_at_entry(self) -> bool:
+        """Whether a thread in a system call stop is about to make the call, instead of returning from it."""
+        return self.result == -errno.ENOSYS if IS_X86 else self._values[7] == 0
 
     def set_result(self, result: int) -> None:
         """Set the result that the system call returns to the thread."""

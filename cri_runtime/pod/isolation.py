@@ -114,8 +114,11 @@ class _Ptrace:
         return stage(layout, binds, path, has_contents, writable)
 
     def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
+        from knarr.cri_runtime.ptrace_isolation import tmpfs
+
         remove_tree(Path(path))
         Path(path).mkdir()
+        tmpfs.mark(path, flags, options)
         Path(path).chmod(int(options["mode"], 8))
 
     def unmount(self, path: str) -> None:

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from knarr.concurrency.tasks import run_all, shielded
+from knarr.concurrency.tasks import in_thread, run_all, shielded
 from knarr.cri_runtime.network.errors import HostPortTaken, NetworkError
 from knarr.cri_runtime.network.types import HostNetwork, PodIdentity
 from knarr.cri_runtime.pod import extensions, files, lifecycle, spec
@@ -26,7 +26,7 @@ from knarr.cri_runtime.pod.shim_client import Supervisor
 from knarr.cri_runtime.pod.state import RuntimeState, Sandbox, roll_back, sandbox_name
 from knarr.cri_runtime.pod.validate import has_user_namespace, validate_sandbox
 from knarr.cri_runtime.shim.messages import SYSCTL_STEP
-from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
+from knarr.cri_runtime.shim.supervisor import NETNS, SHARED, SHM
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.directories import remove_tree
 from knarr.linux.mount import umount2
@@ -182,6 +182,7 @@ class Sandboxes:
             config.annotations,
             dns if any(dns.values()) else {},
             config.annotations.get(extensions.LINEAGE, ""),
+            config.annotations.get(extensions.CONFINEMENT) == "internal",
         )
         netns = self._runtime.sandbox_state(record.id) / NETNS
         try:
@@ -280,8 +281,18 @@ class Sandboxes:
         _abort_execs(sandbox)
         await finalize_containers(self._runtime, record.id)  # those that the supervisor did not stop
         sandbox.ended = True
+        await self._discard_shm(sandbox)
         self._runtime.events.publish(record.id, record.id, Kind.STOPPED)
         log.info("sandbox stopped", extra={"sandbox": record.id[:13]})
+
+    async def _discard_shm(self, sandbox: Sandbox) -> None:
+        """Delete the /dev/shm of a stopped sandbox once no pod uses it. Without namespaces, its files are on disk."""
+        owner = _shm_owner(sandbox)
+        shm = self._runtime.sandbox_state(owner) / SHARED / SHM
+        if shm.exists() and all(
+            other.ended for other in self._runtime.sandboxes.values() if _shm_owner(other) == owner
+        ):
+            await in_thread(remove_tree, shm)
 
     async def _stop_containers(self, sandbox: Sandbox) -> None:
         if sandbox.supervisor is not None:
@@ -367,6 +378,11 @@ class Sandboxes:
             await supervisor[0].quit()
         unmount(state)
         remove_tree(state)
+
+
+def _shm_owner(sandbox: Sandbox) -> str:
+    config = sandbox.record.message
+    return extensions.trusted_annotation(config, config.annotations, extensions.IPC) or sandbox.record.id
 
 
 def _abort_execs(sandbox: Sandbox) -> None:

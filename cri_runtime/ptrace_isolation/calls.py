@@ -13,7 +13,7 @@ from knarr.cri_runtime.id_emulation.handlers.attributes import SECONDS, TIMESPEC
 from knarr.cri_runtime.id_emulation.handlers.entries import AT_REMOVEDIR
 from knarr.cri_runtime.id_emulation.handlers.processes import signed
 from knarr.cri_runtime.id_emulation.paths import CWD
-from knarr.cri_runtime.ptrace_isolation.handlers import attributes, entries, opening, processes, sockets
+from knarr.cri_runtime.ptrace_isolation.handlers import attributes, entries, opening, processes, sockets, space
 from knarr.cri_runtime.ptrace_isolation.handlers.attributes import set_times
 from knarr.cri_runtime.ptrace_isolation.scratch import Steps
 
@@ -22,11 +22,11 @@ Handler = Callable[..., int | Steps | None]
 HARMLESS = """
     alarm arch_prctl brk cachestat clock_getres clock_gettime clock_nanosleep close close_range copy_file_range dup dup2
     dup3 epoll_create epoll_create1 epoll_ctl epoll_pwait epoll_pwait2 epoll_wait eventfd eventfd2 exit exit_group
-    fadvise64 fallocate fdatasync flock fork fstatfs fsync ftruncate futex futex_requeue futex_wait futex_waitv
+    fadvise64 fallocate fdatasync flock fork fsync ftruncate futex futex_requeue futex_wait futex_waitv
     futex_wake get_mempolicy get_robust_list get_thread_area getcpu getitimer getpgid getpgrp getpid getppid getpriority
     getrandom getrlimit getrusage getsid gettid gettimeofday inotify_init inotify_init1 inotify_rm_watch io_cancel
     io_destroy io_getevents io_pgetevents io_setup io_submit ioprio_get lseek madvise map_shadow_stack mbind membarrier
-    memfd_create mincore mlock mlock2 mlockall mmap mprotect mremap mseal msgrcv msgsnd msync munlock munlockall munmap
+    memfd_create mincore mlock mlock2 mlockall mprotect mremap mseal msgrcv msgsnd msync munlock munlockall munmap
     nanosleep pause personality pipe pipe2 pkey_alloc pkey_free pkey_mprotect poll ppoll pread64 preadv preadv2 pselect6
     pwrite64 pwritev pwritev2 read readahead readv restart_syscall rseq rt_sigaction rt_sigpending rt_sigprocmask
     rt_sigreturn rt_sigsuspend rt_sigtimedwait sched_get_priority_max sched_get_priority_min sched_getaffinity
@@ -35,7 +35,7 @@ HARMLESS = """
     shmdt shutdown sigaltstack signalfd signalfd4 splice sync sync_file_range syncfs sysinfo tee time timer_create
     timer_delete timer_getoverrun timer_gettime timer_settime timerfd_create timerfd_gettime timerfd_settime times vfork
     vmsplice wait4 waitid write writev
-    clone fcntl ioctl getsockopt setsockopt prctl prlimit64 recvfrom sendto msgctl semctl shmctl
+    clone fcntl ioctl mmap getsockopt setsockopt prctl prlimit64 recvfrom sendto msgctl semctl shmctl
 """
 """The system calls that the kernel executes without involving the tracer.
 
@@ -93,7 +93,9 @@ HANDLERS: dict[str, Handler] = {
     "access": lambda t, path, requested, *_: attributes.faccessat(t, CWD, path, requested, 0),
     "readlinkat": attributes.readlinkat,
     "readlink": lambda t, *args: attributes.readlinkat(t, CWD, *args),
-    "statfs": attributes.statfs,
+    "statfs": lambda t, path, result, *_: space.statfs(t, CWD, path, result),
+    "fstatfs": lambda t, fd, result, *_: space.statfs(t, fd, DESCRIPTOR, result),
+    "mmap": space.map_code,
     "inotify_add_watch": attributes.add_watch,
     "truncate": attributes.truncate,
     "fchmodat2": attributes.fchmodat,

@@ -9,15 +9,22 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.cri_runtime.id_emulation.mounts import PROC, SHARED
+from knarr.cri_runtime.ptrace_isolation import terminals, tmpfs
 from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Union
+from knarr.cri_runtime.ptrace_isolation.workspace import Workspace, discard
 from knarr.cri_runtime.shim.rootfs import LINKS, NODES, find_device
+from knarr.linux.constants import MS_NODEV, MS_NOEXEC, MS_NOSUID
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from knarr.cri_runtime.shim.failures import Steps
     from knarr.cri_runtime.shim.spec import Mount as Row
     from knarr.cri_runtime.shim.spec import Spec
+
+_FIRST_MINOR = 0xFF000
+"""The minor number of the container's first emulated device. The kernel gives much lower ones to its own mounts."""
+_FLAG_NAMES = {MS_NOSUID: b",nosuid", MS_NODEV: b",nodev", MS_NOEXEC: b",noexec"}
 
 
 def _real(path: str) -> bytes:
@@ -29,7 +36,8 @@ def build(spec: "Spec", terminal: str, step: "Steps") -> Union:
 
     ``terminal`` is the host path of the container's terminal, or "" if the container has no terminal.
     """
-    root = Mount(b"", _real(spec["upper"]), tuple(map(_real, spec["lower"])))
+    workspace = _workspace_in(spec["work"], spec.get("durable", False))
+    root = Mount(b"", _real(spec["upper"]), tuple(map(_real, spec["lower"])), workspace=workspace)
     union = Union(root)
     rows = sorted(spec["mounts"], key=lambda row: row["target"].rstrip("/").count("/"))
     kinds = spec["emulation"]["mounts"]
@@ -41,12 +49,46 @@ def build(spec: "Spec", terminal: str, step: "Steps") -> Union:
         with suppress(OSError):  # the container can start without /etc/mtab
             etc = union.resolve(b"/etc", creates=stat.S_IFDIR)
             if union.child(etc, b"mtab") is None:
-                os.symlink(b"/proc/mounts", union.prepare_entry(etc, b"mtab"))
+                with union.creating(etc, b"mtab") as link:
+                    os.symlink(b"/proc/mounts", link)
     step("make the working directory", spec["process"]["cwd"])
     if not spec["process"].get("stays_out"):
         union.resolve(os.fsencode(spec["process"]["cwd"]), creates=stat.S_IFDIR)
+    step("protect paths")
+    _seal(union, spec)
     root.is_readonly = spec["readonly_rootfs"]
+    for number, mount in enumerate(mount for mount in union.mounts.values() if _has_own_device(mount)):
+        mount.device = os.makedev(0, _FIRST_MINOR + number)
     return union
+
+
+def _has_own_device(mount: Mount) -> bool:
+    """Return whether Docker would mount a new file system here, instead of binding a file of the host."""
+    return bool(mount.lowers or mount.tmpfs or (mount.target == b"/dev" and mount.has_records))
+
+
+def _workspace_in(work: str, is_durable: bool) -> Workspace:
+    """Create an empty workspace below the directory ``work``."""
+    os.makedirs(directory := _real(f"{work}/new"), 0o700, exist_ok=True)
+    for name in os.listdir(directory):  # a killed tracer has left these files
+        discard(directory + b"/" + name)
+    return Workspace(directory, is_durable)
+
+
+def _seal(union: Union, spec: "Spec") -> None:
+    """Apply the container's masked and read-only paths, skipping paths that do not exist."""
+    os.makedirs(empty := _real(f"{spec['work']}/empty"), 0o555, exist_ok=True)
+    for path in spec["masked"]:
+        with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+            node = union.resolve(os.fsencode(path))
+            is_directory = stat.S_ISDIR(node.st.st_mode)
+            union.attach(Mount(node.path, empty if is_directory else b"/dev/null", (), SHARED, is_directory))
+    for path in spec["readonly"]:
+        with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+            node = union.resolve(os.fsencode(path))
+            if node.mount.kind != PROC:  # the tracer refuses all writes to the host's settings
+                upper = node.upper if node.in_upper else b""
+                union.mounts[node.path] = Mount(node.path, upper, node.lowers, node.mount.kind, True)
 
 
 def _system_mounts(spec: "Spec", terminal: str) -> list[Mount]:
@@ -70,8 +112,20 @@ def _system_mounts(spec: "Spec", terminal: str) -> list[Mount]:
             for name, path in devices.items()
             if os.path.exists(path)
         ),
-        Mount(b"/dev/shm", _real(spec["shm"]), kind=spec["emulation"]["mounts"]["/dev/shm"]),
+        _bind(b"/dev/shm", spec["shm"], spec["emulation"]["mounts"]["/dev/shm"], False),
     ]
+
+
+def _bind(target: bytes, source: str, kind: str, is_readonly: bool) -> Mount:
+    mount = Mount(target, _real(source), kind=kind, is_readonly=is_readonly)
+    mount.tmpfs = tmpfs.read(mount.upper)
+    return mount
+
+
+def hide_foreign_terminals(union: Union, own: terminals.Terminals) -> None:
+    """Show only the terminals ``own`` in /dev/pts, unless the user has mounted the host's /dev on purpose."""
+    if (mount := union.mounts.get(terminals.DIRECTORY)) and mount.upper == terminals.DIRECTORY:
+        mount.shows = own.shows
 
 
 def _limit_mounts(spec: "Spec") -> Iterator[Mount]:
@@ -94,10 +148,12 @@ def _mount_of(row: "Row", kind: str) -> Mount:
     if not row.get("recursive", True):
         raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format("a bind mount without its submounts"))
     if "lower" not in row:
-        return Mount(target, _real(row["source"]), kind=kind, is_readonly=bool(row["readonly"]))
-    layers = Union(Mount(b"", b"" if row["readonly"] else _real(row["source"]), tuple(map(_real, row["lower"]))))
+        return _bind(target, row["source"], kind, bool(row["readonly"]))
+    upper = b"" if row["readonly"] else _real(row["source"])
+    workspace = _workspace_in(os.path.dirname(row["source"]), False) if upper else None
+    layers = Union(Mount(b"", upper, tuple(map(_real, row["lower"])), workspace=workspace))
     top = layers.resolve(os.fsencode(row["sub_path"]))
-    return Mount(target, b"" if row["readonly"] else layers.writable(top).upper, top.lowers)
+    return Mount(target, upper and layers.writable(top).upper, top.lowers, workspace=workspace)
 
 
 def mount_table(union: Union, has_ids: bool) -> bytes:
@@ -105,12 +161,16 @@ def mount_table(union: Union, has_ids: bool) -> bytes:
     lines = []
     for number, (path, mount) in enumerate(union.mounts.items(), start=1):
         target = (path or b"/").replace(b"\\", b"\\134").replace(b" ", b"\\040")
-        kind = b"proc" if mount.kind == PROC else b"overlay" if mount.lowers else b"none"
+        kind = b"proc" if mount.kind == PROC else b"overlay" if mount.lowers else b"tmpfs" if mount.device else b"none"
         access = b"ro" if mount.is_readonly else b"rw"
+        flags = b"".join(name for flag, name in _FLAG_NAMES.items() if mount.flags & flag)
+        size = b",size=%dk" % (mount.tmpfs.size_bytes >> 10) if mount.tmpfs and mount.tmpfs.size_bytes else b""
         if has_ids:
-            lines.append(b"%d 1 0:0 / %s %s - %s %s %s\n" % (number, target, access, kind, kind, access))
+            device = mount.device or union.top(mount).st.st_dev
+            start = b"%d 1 %d:%d / %s" % (number, os.major(device), os.minor(device), target)
+            lines.append(b"%s %s - %s %s %s\n" % (start, access + flags, kind, kind, access + size))
         else:
-            lines.append(b"%s %s %s %s 0 0\n" % (kind, target, kind, access))
+            lines.append(b"%s %s %s %s 0 0\n" % (kind, target, kind, access + flags + size))
     with open("/proc/self/mountinfo" if has_ids else "/proc/self/mounts", "rb") as own:
         cgroups = b"".join(line for line in own if b" /sys/fs/cgroup" in line)
     return b"".join(lines) + (re.sub(rb" /\S* (?=/sys/)", b" / ", cgroups) if _shows_limits(union) else cgroups)

@@ -21,10 +21,12 @@ CLONE_UNTRACED, F_SETOWN, TIOCSTI, IPV6_V6ONLY = 0x00800000, 8, 0x5412, 26
 NETLINK_ROUTE = 0
 _INTERNET = (socket.AF_INET, socket.AF_INET6)
 _SOCKET_TYPE = 0xF
+_PROT_EXEC, _MAP_ANONYMOUS = 4, 0x20
 
 _CONDITIONS: dict[str, list[tuple[Arg, ...]]] = {
     "clone": [(equals(0, 1 << bit, 1 << bit),) for bit in range(32) if (NEW_NAMESPACES | CLONE_UNTRACED) >> bit & 1],
     "prctl": [(equals(0, option),) for option in (*PRCTL_OPTIONS, PR_SET_DUMPABLE)],
+    "mmap": [(equals(2, _PROT_EXEC, _PROT_EXEC), equals(3, 0, _MAP_ANONYMOUS))],
     "prlimit64": [(Arg(0, Op.NE, 0),)],
     "fcntl": [(equals(1, F_SETOWN),)],
     "getsockopt": [(equals(1, socket.SOL_SOCKET), equals(2, option)) for option in (SO_PEERCRED, SO_PEERGROUPS)],

@@ -8,7 +8,7 @@ from contextlib import ExitStack, suppress
 from knarr.cri_runtime.id_emulation.emulator import Emulator
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.calls import REPORT_FD
-from knarr.cri_runtime.ptrace_isolation import addresses, container_files, fence, server
+from knarr.cri_runtime.ptrace_isolation import addresses, container_files, fence, server, tmpfs
 from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Network
 from knarr.cri_runtime.ptrace_isolation.server import TracerProcess
@@ -75,7 +75,8 @@ class TracedSupervisor(Supervisor):
             with open(f"{self.netns}/{addresses.SITE}", "wb") as file:
                 file.write(b"%d" % self._site[0].getsockname()[1])
         os.mkdir(f"{self._state}/{SHARED}")
-        make_shm(f"{self._state}/{SHARED}/{SHM}", None)
+        make_shm(shm := f"{self._state}/{SHARED}/{SHM}", None)
+        tmpfs.mark(shm, linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC, {"size": str(pod["shm_bytes"])})
         self._precreated = pod.get("ahead", False)
         if not self._precreated:
             self._apply_settings(pod, step)
@@ -104,9 +105,9 @@ class TracedSupervisor(Supervisor):
             readable.append(os.fsencode(os.path.dirname(oom_file)))
         own = os.path.dirname(spec["upper"]), os.path.dirname(spec["log_path"]), self._state, self.netns
         node = spec["emulation"]["peers"], _table_of(spec)
-        fence.restrict(
-            readable, [*(mount.upper for mount in mounts if not mount.is_readonly), *filter(None, own), *node]
-        )
+        writable = [mount.upper for mount in mounts if not mount.is_readonly]
+        workspaces = [mount.workspace.directory for mount in mounts if mount.workspace]
+        fence.restrict(readable, [*writable, *workspaces, *filter(None, own), *node])
         self.is_fenced = True
 
 

@@ -87,7 +87,10 @@ def _serve(sock: socket.socket, container: Container, peers: Peers) -> None:
         poll.register(fd, select.POLLIN)
     try:
         while not tracer.has_ended:
-            for fd, _ in poll.poll(ORPHAN_TIMEOUT_S * 1000 if tracer.has_newborn else None):
+            timeout_s = tracer.measure_tmpfs()
+            if tracer.has_newborn:
+                timeout_s = ORPHAN_TIMEOUT_S
+            for fd, _ in poll.poll(None if timeout_s is None else timeout_s * 1000):
                 if fd == children:
                     os.read(children, 4096)
                 elif changes and fd == changes.fileno():
@@ -117,5 +120,6 @@ def _accept(sock: socket.socket, container: Container, threads: Threads, tracer:
     with Held(fd), suppress(OSError):
         tracer.attach(thread)
         container.main_pid = container.main_pid or pid
+        container.terminals.add(os.readlink(b"/proc/%d/fd/0" % pid))
         os.write(fd, b"+")
     return True

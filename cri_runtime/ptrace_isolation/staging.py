@@ -15,7 +15,8 @@ from pathlib import Path
 
 from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.id_emulation.mounts import SHARED, VOLUME
-from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union, copy_file
+from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
+from knarr.cri_runtime.ptrace_isolation.workspace import Workspace, copy_file
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
@@ -33,12 +34,7 @@ def stage(
     The tree includes the directories and symbolic links that lead to ``path``. If ``has_contents`` is true, the tree
     also includes the file's data, or everything below ``path`` if that is a directory.
     """
-    union = Union(Mount(b"", os.fsencode(layout.upper_dir), tuple(map(os.fsencode, layout.lower_dirs))))
-    for source, target, is_readonly in sorted(binds, key=lambda bind: bind[1].count("/")):
-        kind = VOLUME if owner_records.is_volume(source) else SHARED
-        union.mount(Mount(os.fsencode(target), os.fsencode(source), kind=kind, is_readonly=is_readonly))
-    scratch = Path(tempfile.mkdtemp(prefix="view-", dir=Path(layout.upper_dir).parent))
-    try:
+    with _union_of(layout, binds) as (union, scratch):
         tree = _Tree(union, os.fsencode(scratch / "root"))
         top = tree.add_way(os.fsencode(path))
         if top and has_contents:
@@ -48,6 +44,33 @@ def stage(
             yield root
         if top and writable:
             _merge(union, tree.top + top.path, top, tree.staged)
+
+
+def remove_paths(
+    layout: ContainerLayout, binds: Sequence[tuple[str, str, bool]], files: Sequence[str], directories: Sequence[str]
+) -> None:
+    """Remove a container's ``files``, and then those of ``directories`` that are empty. Missing paths are skipped."""
+    with _union_of(layout, binds) as (union, _):
+        for is_directory, paths in ((False, files), (True, directories)):
+            for directory, name in (os.path.split(os.fsencode(path)) for path in paths):
+                with suppress(FileNotFoundError, OSError if is_directory else NotADirectoryError):
+                    parent = union.resolve(directory)
+                    node = union.child(parent, name) if stat.S_ISDIR(parent.st.st_mode) else None
+                    if node and stat.S_ISDIR(node.st.st_mode) == is_directory:
+                        union.remove(parent, name, node)
+
+
+@contextmanager
+def _union_of(layout: ContainerLayout, binds: Sequence[tuple[str, str, bool]]) -> Iterator[tuple[Union, Path]]:
+    """Yield a container's file tree, and a temporary directory beside its writable layer."""
+    scratch = Path(tempfile.mkdtemp(prefix="view-", dir=Path(layout.upper_dir).parent))
+    try:
+        lowers = tuple(map(os.fsencode, layout.lower_dirs))
+        union = Union(Mount(b"", os.fsencode(layout.upper_dir), lowers, workspace=Workspace(bytes(scratch), True)))
+        for source, target, is_readonly in sorted(binds, key=lambda bind: bind[1].count("/")):
+            kind = VOLUME if owner_records.is_volume(source) else SHARED
+            union.mount(Mount(os.fsencode(target), os.fsencode(source), kind=kind, is_readonly=is_readonly))
+        yield union, scratch
     finally:
         remove_tree(scratch)
 
@@ -139,8 +162,8 @@ def _merge_directory(
         union.remove(parent, name, old)
         old = None
     if old is None:
-        union.prepare_entry(parent, name)
-        union.make_directory(parent, name, 0o755)
+        with union.creating(parent, name) as new:
+            os.mkdir(new, 0o755)
     directory = old or union.resolve(parent.path + b"/" + name)
     _merge(union, host, directory, staged)
     # A directory has a stored owner only if the extracted archive has an entry for that directory.
@@ -159,12 +182,12 @@ def _replace_file(union: Union, host: bytes, parent: Node, name: bytes, old: Nod
     if not parent.mount.has_records:
         with Held(os.open(host, O_PATH | os.O_NOFOLLOW)) as fd:
             owner_records.remove(owner_records.fd_path(fd), os.fstat(fd))
-    target = union.prepare_entry(parent, name)
+    target = union.writable(parent).upper + b"/" + name
     try:
-        os.rename(host, target)
+        os.rename(host, target)  # this also replaces a whiteout
     except OSError as err:
         if err.errno != errno.EXDEV:
             raise
-        with suppress(FileNotFoundError):
-            os.unlink(target)
-        copy_file(host, target, os.lstat(host))
+        with Workspace(parent.upper, False).scratch() as copy:
+            copy_file(host, copy, os.lstat(host))
+            os.rename(copy, target)

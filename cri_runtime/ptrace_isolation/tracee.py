@@ -11,9 +11,11 @@ from knarr.cri_runtime.id_emulation.model.credentials import Credentials, requir
 from knarr.cri_runtime.id_emulation.mounts import PROC, SHARED, Mounts
 from knarr.cri_runtime.id_emulation.paths import CWD, INT, Caller, Place, Walk
 from knarr.cri_runtime.id_emulation.threads import Thread, Threads
+from knarr.cri_runtime.ptrace_isolation import container_files
 from knarr.cri_runtime.ptrace_isolation.loader import Image
 from knarr.cri_runtime.ptrace_isolation.network import Network
 from knarr.cri_runtime.ptrace_isolation.scratch import Scratch
+from knarr.cri_runtime.ptrace_isolation.terminals import Terminals
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
@@ -25,8 +27,6 @@ The container sees all of its layers on one device, even if they are stored on d
 """
 _ELSEWHERE = Mount(b"", b"/", kind=SHARED)
 """A placeholder mount for files that have no path in the container, such as pipes."""
-_REMOVED = Mount(b"", b"", (b"/",))
-"""A placeholder mount for files of the image that the container has removed but still has open."""
 
 
 class Container(Mounts):
@@ -44,10 +44,16 @@ class Container(Mounts):
         self.ipc_objects: set[tuple[str, int]] = set()
         self.reported: set[str] = set()
         """The unsupported calls that have already been reported in the container's log."""
-        sources = [(host, mount) for mount in union.mounts.values() for host in (mount.upper, *mount.lowers) if host]
+        self.terminals = Terminals()
+        container_files.hide_foreign_terminals(union, self.terminals)
+        self.tmpfs = [mount.tmpfs for mount in union.mounts.values() if mount.tmpfs]
         # If a directory is mounted twice, the tracer cannot tell through which mount a file was opened. To be safe, a
-        # read-only mount takes precedence over a writable one.
-        self._sources = dict(sorted(sources, key=lambda source: source[1].is_readonly))
+        # read-only mount takes precedence over a writable one. Otherwise the first does, such as /dev/null itself.
+        mounts = sorted(union.mounts.values(), key=lambda mount: not mount.is_readonly)
+        self._sources = {host: mount for mount in reversed(mounts) for host in (mount.upper, *mount.lowers) if host}
+        self._removed = Mount(b"", b"", (b"/",))
+        """A placeholder mount for files of the image that the container has removed but still has open."""
+        self._removed.device = union.mounts[b""].device
 
     def path_of(self, host: bytes) -> tuple[bytes, Mount, bool] | None:
         """Translate a host path into a path in the container.
@@ -74,7 +80,7 @@ class Container(Mounts):
         node = self.union.at(path)
         if node and (node.host == host or host in node.lowers or self.union.copies.get(host) == node.st.st_ino):
             return node
-        return Node(path, _REMOVED, b"", False, (host,), st)
+        return Node(path, self._removed, b"", False, (host,), st)
 
 
 class Directories:
@@ -192,13 +198,18 @@ class LayerFile(File):
     @property
     def identity(self) -> tuple[int, int] | None:
         node = self.node
-        if not node.mount.lowers:
+        if not node.mount.device:
             return None
         # A file that was copied to the writable layer keeps the inode number of its original, because programs that
         # walk a tree check that the inode numbers of directories do not change.
-        st = self.thread.mounts.union.originals.get(node.st.st_ino, node.st) if node.in_upper else node.st
-        device = self.thread.mounts.root_device
-        return device, st.st_ino if st.st_dev == device else st.st_ino | _OTHER_DEVICE
+        is_in_layer = node.in_upper and node.mount.lowers
+        st = self.thread.mounts.union.originals.get(node.st.st_ino, node.st) if is_in_layer else node.st
+        is_beside_root = st.st_dev == self.thread.mounts.root_device
+        return node.mount.device, st.st_ino if is_beside_root else st.st_ino | _OTHER_DEVICE
+
+    @property
+    def mount_flags(self) -> int:
+        return super().mount_flags | self.node.mount.flags
 
     def location(self) -> str:
         return os.fsdecode(self.node.path)
@@ -213,9 +224,12 @@ class LayerFile(File):
     def set_mode(self, mode: int) -> None:
         record = self.record
         on_disk = stat.S_IMODE(owner_records.usable_mode(stat.S_IFMT(self.mode) | mode))
+        # A stored mode overrides the one on disk. In this order, the file has the old or the new mode at every step.
+        if on_disk != mode:
+            owner_records.write(self.path, self.st, record.owner, record.is_open, mode)
         os.chmod(self.path, on_disk)
-        if on_disk != mode or record.mode is not None:
-            owner_records.write(self.path, self.st, record.owner, record.is_open, None if on_disk == mode else mode)
+        if on_disk == mode and record.mode is not None:
+            owner_records.write(self.path, self.st, record.owner, record.is_open)
 
     def drop_capabilities(self) -> None:
         if stat.S_ISREG(self.mode):

@@ -4,6 +4,7 @@ import errno
 import os
 import signal
 import sys
+import time
 from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation import signals
@@ -12,12 +13,14 @@ from knarr.cri_runtime.id_emulation.threads import Thread, Threads
 from knarr.cri_runtime.linux import ptrace
 from knarr.cri_runtime.linux.syscalls32 import numbers_of
 from knarr.cri_runtime.ptrace_isolation import calls, loader
+from knarr.cri_runtime.ptrace_isolation.handlers import space
 from knarr.cri_runtime.ptrace_isolation.scratch import Steps
 from knarr.cri_runtime.ptrace_isolation.tracee import Container, Tracee
 from knarr.linux import procfs
 
 _NUMBERS = numbers_of(ptrace.MACHINE)
 _HANDLERS = {_NUMBERS[name]: handler for name, handler in calls.HANDLERS.items() if name in _NUMBERS}
+_WRITES = {_NUMBERS[name]: name for name in space.WRITES}
 _FAULTS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGTRAP, signal.SIGSYS)
 
 
@@ -55,6 +58,8 @@ class Tracer(shared.Tracer):
         """The threads with an errand that are outside a system call, and will stop at the start of their next one."""
         self._stops_at_entry: bool | None = None
         """Whether a thread stops at the start of a call once more after its seccomp stop, as it does in gVisor."""
+        self._checks_writes = False
+        """Whether a tmpfs is full. All threads then stop at every system call, so that their writes can be refused."""
         self.has_ended = False
         """Whether the container's first process has exited."""
 
@@ -76,6 +81,21 @@ class Tracer(shared.Tracer):
         name, *args = next(steps)
         self._operations[thread.tid] = _Operation(steps, registers, is_inside)
         registers.replace_call(_NUMBERS[name], args)  # type: ignore[index, arg-type]
+
+    def measure_tmpfs(self) -> float | None:
+        """Measure each tmpfs that is due, and return the seconds until the next one is, or None if none will be."""
+        watched = [tmpfs for tmpfs in self._container.tmpfs if tmpfs.due_at is not None]
+        if not watched:
+            return None
+        for tmpfs in watched:
+            if (tmpfs.due_at or 0) <= time.monotonic():
+                tmpfs.measure()
+        was_checking, self._checks_writes = self._checks_writes, any(tmpfs.is_full for tmpfs in watched)
+        if self._checks_writes and not was_checking:
+            for tid in self._threads.traced.keys() - self._operations.keys() - self._executing:
+                with suppress(OSError):  # the thread has exited
+                    ptrace.request(ptrace.INTERRUPT, tid)
+        return max(0, min(tmpfs.due_at or 0 for tmpfs in watched) - time.monotonic())
 
     def _on_status(self, tid: int, status: int) -> None:
         super()._on_status(tid, status)
@@ -123,7 +143,7 @@ class Tracer(shared.Tracer):
             self._signals.deliver(thread, 0)  # restarts a call that has failed with EINTR
         elif tid in self._errands and event != ptrace.EVENT_STOP and tid not in self._intercepted:
             ptrace.request(ptrace.INTERRUPT, tid)  # any other stop cancels the earlier request
-        is_stepping |= tid in self._intercepted
+        is_stepping |= tid in self._intercepted or self._checks_writes
         return ptrace.request(ptrace.SYSCALL if is_stepping else ptrace.CONT, tid, pending_signal)
 
     def _is_ignored_by_main(self, thread: Tracee, number: int) -> bool:
@@ -166,6 +186,8 @@ class Tracer(shared.Tracer):
             operation = self._operations[tid] = _Operation(_load(thread, registers.counter), registers)
             operation.instruction = registers.plant_instruction()
             return self._advance(thread, operation, None)
+        if tid not in self._operations:
+            return self._check_write(thread)
         operation = self._operations[tid]
         if self._stops_at_entry is None:
             # Find out whether this stop is before or after the call. Before a call runs, the result register contains
@@ -184,6 +206,18 @@ class Tracer(shared.Tracer):
             ptrace.swap_signal_mask(tid, operation.mask)
             operation.mask = None
         return None
+
+    def _check_write(self, thread: Tracee) -> None:
+        """Refuse the system call at which a thread has stopped, if it is about to write to a tmpfs that is full."""
+        registers = ptrace.Registers(thread.tid)
+        if registers.number in _WRITES and registers.is_at_entry:
+            try:
+                space.check_write(thread, _WRITES[registers.number], registers.args)
+            except OSError as err:
+                if err.errno == errno.ENOSPC:
+                    steps = _refuse(errno.ENOSPC)
+                    registers.replace_call(_NUMBERS[str(next(steps)[0])], ())
+                    self._operations[thread.tid] = _Operation(steps, registers)
 
     def _advance(self, thread: Tracee, operation: _Operation, result: int | None) -> None:
         """Pass the result of an injected system call to the handler, and inject the next call that the handler yields.
@@ -215,6 +249,12 @@ class Tracer(shared.Tracer):
         if operation.mask is not None:
             ptrace.swap_signal_mask(tid, operation.mask)
         return operation.registers.set_result(result or 0)
+
+
+def _refuse(code: int) -> Steps:
+    """Fail a system call at its entry. It cannot simply be skipped, because the seccomp filter has yet to see it."""
+    yield ("getpid",)
+    return -code
 
 
 def _result_of(err: Exception) -> int:

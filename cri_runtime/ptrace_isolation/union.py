@@ -7,17 +7,17 @@ paths are bytes, and the container's root directory has the empty path. The func
 import errno
 import os
 import stat
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.id_emulation.mounts import RECORDED, VOLUME
+from knarr.cri_runtime.ptrace_isolation.tmpfs import Tmpfs
+from knarr.cri_runtime.ptrace_isolation.workspace import RENAME_EXCHANGE, RENAME_NOREPLACE, Workspace, copy_file, rename
 from knarr.linux import owner_records
-from knarr.linux.layer_marks import OPAQUE_XATTR, has_opaque_mark, is_whiteout, make_whiteout, mark_opaque
-from knarr.linux.libc import syscall
-from knarr.linux.paths import Held
+from knarr.linux.layer_marks import has_opaque_mark, is_whiteout, make_whiteout, mark_opaque
 from knarr.linux.privileges import PRIVILEGES
 
-RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 _CACHED_MAX = 50_000
 _LINKS_MAX = 40
 _NOTHING: "tuple[tuple[bytes, ...], os.stat_result | None]" = (), None
@@ -33,12 +33,13 @@ class Mount:
         lowers: tuple[bytes, ...] = (),
         kind: str = RECORDED,
         is_readonly: bool = False,
+        workspace: Workspace | None = None,
     ) -> None:
         """Describe a mount.
 
         ``upper`` is the host path of the writable layer or of a bind mount's source, or is empty if there is neither.
         ``lowers`` are the host paths of the read-only layers, topmost first. ``kind`` determines which user appears to
-        own the files (see ``id_emulation/mounts.py``).
+        own the files (see ``id_emulation/mounts.py``). A writable layer needs a ``workspace``.
         """
         self.target = target
         self.upper = upper
@@ -46,6 +47,17 @@ class Mount:
         self.kind = kind
         self.is_readonly = is_readonly or not upper
         self.has_records = kind in (RECORDED, VOLUME)
+        self.workspace = workspace
+        self.device = 0
+        """The device number that the container sees, or 0 for a bind mount, which shows that of its source."""
+        self.tmpfs: Tmpfs | None = None
+        self.shows: Callable[[bytes], bool] | None = None
+        """A test of whether the container may see an entry, for a directory that also has entries of the host."""
+
+    @property
+    def flags(self) -> int:
+        """The flags of mount(2) that the tracer must enforce, such as MS_NOEXEC."""
+        return self.tmpfs.flags if self.tmpfs else 0
 
 
 class Node:
@@ -98,8 +110,12 @@ class Union:
         point = self.resolve(mount.target, creates=stat.S_IFDIR if is_directory else stat.S_IFREG)
         require(stat.S_ISDIR(point.st.st_mode) == is_directory, errno.ENOTDIR)
         mount.target = point.path
-        self.mounts = {path: known for path, known in self.mounts.items() if not path.startswith(point.path + b"/")}
-        self.mounts[point.path] = mount
+        self.attach(mount)
+
+    def attach(self, mount: Mount) -> None:
+        """Add a mount whose target exists and contains no symbolic link. It hides the mounts below that target."""
+        self.mounts = {path: known for path, known in self.mounts.items() if not path.startswith(mount.target + b"/")}
+        self.mounts[mount.target] = mount
 
     # --- looking up
 
@@ -117,6 +133,8 @@ class Union:
         if mount := self.mounts.get(path):
             return self.top(mount)
         mount = parent.mount
+        if mount.shows and not mount.shows(name):
+            return None
         upper = parent.upper + b"/" + name
         st = _lstat(upper) if parent.in_upper else None
         lowers, lower_st = self._below(parent, name) if parent.lowers else _NOTHING
@@ -186,11 +204,9 @@ class Union:
         return node
 
     def _create_plain(self, parent: Node, name: bytes, kind: int) -> Node:
-        host = self.prepare_entry(parent, name)
-        if kind == stat.S_IFDIR:
-            self.make_directory(parent, name, 0o755)
-        else:
-            os.mknod(host, 0o644)
+        with self.creating(parent, name) as host:
+            os.mkdir(host, 0o755) if kind == stat.S_IFDIR else os.mknod(host, 0o644)
+        host = parent.upper + b"/" + name
         return Node(parent.path + b"/" + name, parent.mount, host, True, (), os.lstat(host))
 
     def entries(self, directory: Node) -> dict[bytes, "os.DirEntry[bytes]"]:
@@ -205,7 +221,8 @@ class Union:
         for name in repeated:  # only a name that occurs in several layers can be a whiteout
             if is_whiteout(entries[name].stat(follow_symlinks=False)):
                 del entries[name]
-        return entries
+        shows = directory.mount.shows
+        return {name: entry for name, entry in entries.items() if shows(name)} if shows else entries
 
     # --- changing
 
@@ -216,7 +233,7 @@ class Union:
             return node
         parent = self.writable(self.parent_of(node))
         if (st := _lstat(node.upper)) is None:
-            copy_file(node.lowers[0], node.upper, node.st)
+            _workspace_of(node).copy(node.lowers[0], node.upper, node.st)
             os.utime(parent.upper, ns=(parent.st.st_atime_ns, parent.st.st_mtime_ns))
             st = os.lstat(node.upper)
             self.copies[node.lowers[0]] = st.st_ino
@@ -226,78 +243,138 @@ class Union:
         node.lowers = node.lowers if stat.S_ISDIR(st.st_mode) else ()
         return node
 
-    def prepare_entry(self, parent: Node, name: bytes) -> bytes:
-        """Prepare to create ``name`` in the directory ``parent``, and return the host path at which to create it.
+    def is_direct(self, parent: Node, name: bytes) -> bool:
+        """Return whether a single system call on the host can create ``name``, because no whiteout is in the way."""
+        return not self._hides(parent, name)
 
-        The directory is copied to the writable layer, and any whiteout for ``name`` is removed.
+    @contextmanager
+    def creating(self, parent: Node, name: bytes, has_steps: bool = False) -> Iterator[bytes]:
+        """Yield the host path at which the caller must create the new file ``name`` of the directory ``parent``.
+
+        Pass ``has_steps`` if the caller needs several system calls for that. In a writable layer, the file then
+        appears only when the block has succeeded.
         """
         host = self.writable(parent).upper + b"/" + name
-        if self._hides(parent, name) and (st := _lstat(host)) and is_whiteout(st):
-            os.unlink(host)
-        return host
+        hides = self._hides(parent, name)
+        if not (hides or (has_steps and parent.mount.workspace)):
+            yield host
+            return
+        workspace = _workspace_of(parent)
+        with workspace.scratch() as new:
+            yield new
+            if not hides:
+                rename(new, host, RENAME_NOREPLACE)
+                return
+            require(_is_whiteout_at(host), errno.EEXIST)
+            if is_directory := stat.S_ISDIR(os.lstat(new).st_mode):
+                mark_opaque(new)
+            workspace.replace(new, host, is_directory)
 
     def _hides(self, parent: Node, name: bytes) -> bool:
         return bool(parent.lowers and self._below(parent, name)[1])
-
-    def make_directory(self, parent: Node, name: bytes, mode: int) -> None:
-        """Create the directory ``name`` in ``parent``. Call :meth:`prepare_entry` first."""
-        host = parent.upper + b"/" + name
-        os.mkdir(host, mode)
-        if self._hides(parent, name):
-            mark_opaque(host)
 
     def remove(self, parent: Node, name: bytes, node: Node) -> None:
         """Remove a file, or an empty directory."""
         self._check_movable(node)
         is_directory = stat.S_ISDIR(node.st.st_mode)
-        if is_directory:
-            self._clear(node)
+        hides = self._hides(parent, name)
+        require(not (is_directory and hides and self.entries(node)), errno.ENOTEMPTY)
         self.writable(parent)
-        if node.in_upper:
+        if not node.in_upper:
+            return make_whiteout(node.upper)
+        if hides:
+            with _whiteout(parent) as whiteout:
+                _workspace_of(parent).replace(whiteout, node.upper, is_directory)
+        else:
             (os.rmdir if is_directory else os.unlink)(node.upper)
-            self.originals.pop(node.st.st_ino if is_directory or node.st.st_nlink == 1 else 0, None)
-        if self._hides(parent, name):
-            make_whiteout(node.upper)
+        return self._forget_original(node)
+
+    def _forget_original(self, removed: Node) -> None:
+        if removed.in_upper and (stat.S_ISDIR(removed.st.st_mode) or removed.st.st_nlink == 1):
+            self.originals.pop(removed.st.st_ino, None)
 
     def _check_movable(self, node: Node) -> None:
         require(node.path not in self.mounts, errno.EBUSY)
         require(not node.mount.is_readonly, errno.EROFS)
-
-    def _clear(self, directory: Node) -> None:
-        """Check that a merged directory is empty, and remove its whiteouts."""
-        if directory.lowers:
-            require(not self.entries(directory), errno.ENOTEMPTY)
-            for name in os.listdir(directory.upper) if directory.in_upper else ():
-                os.unlink(directory.upper + b"/" + name)
 
     def rename(self, old_parent: Node, old: Node, parent: Node, name: bytes, new: Node | None, flags: int) -> None:
         """Rename ``old`` to ``name`` in the directory ``parent``. ``flags`` are those of renameat2(2).
 
         ``new`` is the file that currently has this name, if there is one.
         """
-        moved = [old, new] if new and flags & RENAME_EXCHANGE else [old]
+        moved = [(old, parent), (new, old_parent)] if new and flags & RENAME_EXCHANGE else [(old, parent)]
         for node in (old, new) if new else (old,):
             self._check_movable(node)
-        for node in (node for node in moved if stat.S_ISDIR(node.st.st_mode)):
+        for node in (node for node, _ in moved if stat.S_ISDIR(node.st.st_mode)):
             # Like overlayfs, refuse to rename a directory of a lower layer. Programs respond to EXDEV by copying.
             require(not node.lowers, errno.EXDEV)
             require(not any(path.startswith(node.path + b"/") for path in self.mounts), errno.EBUSY)
-        if new and len(moved) == 1 and stat.S_ISDIR(new.st.st_mode):
-            self._clear(new)
-        for node in moved:
+        if new and new.lowers and len(moved) == 1 and stat.S_ISDIR(new.st.st_mode):
+            require(not self.entries(new), errno.ENOTEMPTY)
+        for node, destination in moved:
             self.writable(node)
-        target = self.writable(parent).upper + b"/" + name if new else self.prepare_entry(parent, name)
-        syscall("renameat2", 0, old.upper, 0, target, flags)
-        old_name = old.path.rpartition(b"/")[2]
-        places = [(parent, target), (old_parent, old.upper)]
-        for node, (directory, host) in zip(moved, places, strict=False):
             # Like overlayfs, mark a moved directory as opaque, even if there is nothing below it to hide.
-            if stat.S_ISDIR(node.st.st_mode) and directory.lowers:
-                mark_opaque(host)
-        if new and new.in_upper and len(moved) == 1:
-            self.originals.pop(new.st.st_ino, None)
-        if len(moved) == 1 and self._hides(old_parent, old_name):
-            make_whiteout(old.upper)
+            if stat.S_ISDIR(node.st.st_mode) and destination.lowers:
+                mark_opaque(node.upper)
+        target = self.writable(parent).upper + b"/" + name
+        leaves_whiteout = self._hides(old_parent, old.path.rpartition(b"/")[2])
+        if len(moved) == 2 or not (leaves_whiteout or self._hides(parent, name)):
+            rename(old.upper, target, flags)
+        elif stat.S_ISDIR(old.st.st_mode):
+            self._move_directory(old, parent, name, new, leaves_whiteout)
+        elif leaves_whiteout:
+            _move_over_whiteout(old, target)
+        else:
+            os.rename(old.upper, target)
+        if new and len(moved) == 1:
+            self._forget_original(new)
+
+    def _move_directory(self, old: Node, parent: Node, name: bytes, new: Node | None, leaves_whiteout: bool) -> None:
+        """Move a directory by exchanging it with a whiteout, so that no deleted file shows at either of its names."""
+        target = parent.upper + b"/" + name
+        if new and not leaves_whiteout:
+            # The replaced directory may still hold whiteouts, so first swap it for an empty one that hides as much.
+            with _workspace_of(old).scratch() as empty:
+                copy_file(self.writable(new).upper, empty, new.st)
+                mark_opaque(empty)
+                _workspace_of(old).replace(empty, target, True)
+            os.rename(old.upper, target)
+            return
+        if new:
+            self.remove(parent, name, new)
+        if not _is_whiteout_at(target):
+            make_whiteout(target)
+        _workspace_of(old).replace(old.upper, target, True)
+        if not leaves_whiteout:
+            os.unlink(old.upper)
+
+
+def _workspace_of(node: Node) -> Workspace:
+    assert node.mount.workspace is not None
+    return node.mount.workspace
+
+
+@contextmanager
+def _whiteout(neighbor: Node) -> Iterator[bytes]:
+    """Yield the host path of a new whiteout, which can be moved into the writable layer of ``neighbor``."""
+    with _workspace_of(neighbor).scratch() as path:
+        make_whiteout(path)
+        yield path
+
+
+def _is_whiteout_at(host: bytes) -> bool:
+    return bool((st := _lstat(host)) and is_whiteout(st))
+
+
+def _move_over_whiteout(old: Node, target: bytes) -> None:
+    """Move a file that hides one of a lower layer, and leave a whiteout in its place.
+
+    For a moment, the file has both names, as rename(2) allows. The hidden file never shows.
+    """
+    with _whiteout(old) as whiteout, _workspace_of(old).scratch() as link:
+        os.link(old.upper, link, follow_symlinks=False)
+        os.rename(link, target)
+        os.rename(whiteout, old.upper)
 
 
 def _merge(directories: tuple[bytes, ...], name: bytes) -> tuple[tuple[bytes, ...], os.stat_result | None]:
@@ -326,30 +403,3 @@ def _made_usable(host: bytes, st: os.stat_result) -> os.stat_result:
         return st
     owner_records.make_usable(os.fsdecode(host), st)
     return os.lstat(host)
-
-
-def copy_file(source: bytes, target: bytes, st: os.stat_result) -> None:
-    """Copy a file of any type with its attributes. For a directory, the copy is empty."""
-    try:
-        if stat.S_ISLNK(st.st_mode):
-            os.symlink(owner_records.read_link(source), target)
-        elif stat.S_ISDIR(st.st_mode):
-            os.mkdir(target, 0o700)
-        else:
-            os.mknod(target, stat.S_IFMT(st.st_mode) | 0o600)
-        if stat.S_ISREG(st.st_mode):
-            with Held(os.open(source, os.O_RDONLY | os.O_NOFOLLOW)) as old, Held(os.open(target, os.O_WRONLY)) as new:
-                while os.sendfile(new, old, None, 1 << 30):
-                    pass
-        if not stat.S_ISLNK(st.st_mode):
-            for name in os.listxattr(source):
-                if name.startswith("user.") and name != OPAQUE_XATTR:
-                    os.setxattr(target, name, os.getxattr(source, name))
-            os.chmod(target, stat.S_IMODE(st.st_mode))
-        os.utime(target, ns=(st.st_atime_ns, st.st_mtime_ns), follow_symlinks=False)
-    except OSError as err:
-        # Remove a partial copy, because it would hide the original.
-        if err.errno != errno.EEXIST:
-            with suppress(OSError):
-                (os.rmdir if stat.S_ISDIR(st.st_mode) else os.unlink)(target)
-        raise

@@ -161,3 +161,28 @@ def test_the_processes_of_a_container_die_with_its_tracer(host):
     assert host.ctl("container", "wait", name) == "137\n"
     until(lambda: not Path(f"/proc/{pid}").exists())
     host.ctl("container", "rm", name)
+
+
+@pytest.mark.parametrize("accident", ["a failing write", "a kill", "a commit"])
+def test_a_file_of_the_image_stays_whole_if_its_copy_is_cut_short(host, accident):
+    steps = "FROM box\nRUN truncate -s 100M /big && chown 1000 /big"
+    host.run("ctl", "image", "build", "--network=none", "--tag=big", "-", input=steps)
+    name = host.ctl(*RUN, "-d", "big", "sleep", "600").strip()
+    tracer = int(procfs.status(int(host.ctl("container", "inspect", "--format={{.State.Pid}}", name)))["TracerPid"])
+    home = Path(f"/proc/{tracer}/fd/0").readlink()
+    look = ("stat", "-c", "%s %u", "/big")
+    if accident == "a failing write":
+        host.run("prlimit", f"--pid={tracer}", "--fsize=1000000")
+        assert host.run("ctl", "container", "exec", name, "touch", "/big", check=False).returncode
+    else:
+        host.ctl("container", "exec", "-d", name, "touch", "/big")
+        until(lambda: any(home.glob("work/new/*")) or (home / "upper/big").exists())
+    if accident == "a kill":
+        os.kill(tracer, signal.SIGKILL)
+        host.ctl("container", "wait", name)
+        host.ctl("container", "start", name)
+    elif accident == "a commit":
+        host.ctl("container", "commit", name, "committed")
+        assert host.ctl(*RUN, "--rm", "committed", *look) == f"{100 << 20} 1000\n"
+    assert host.ctl("container", "exec", name, *look) == f"{100 << 20} 1000\n"
+    host.ctl("container", "rm", "--force", name)

@@ -228,6 +228,8 @@ class Attempts:
         await self.networks.detach(container)
         await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
         await self._unmount_volumes(container)
+        if tmpfs.has_tmpfs(container):
+            await in_thread(tmpfs.discard_tmpfs, container.directory)
         await self.hand_over(container)  # a failed start may have left two sandboxes
 
     async def _unmount_volumes(self, container: Container) -> None:

@@ -17,6 +17,7 @@ from knarr.cri_runtime.pod.isolation import ISOLATION
 from knarr.cri_runtime.pod.users import open_in_layers
 from knarr.linux import constants as linux
 from knarr.linux import owner_records
+from knarr.linux.directories import remove_tree
 from knarr.linux.id_swap import IdSwap
 from knarr.linux.mount import umount2
 from knarr.linux.paths import Held
@@ -66,6 +67,12 @@ def unmount_tmpfs(directory: Path) -> None:
         with suppress(OSError):  # nothing is mounted there any more
             while True:
                 umount2(str(path), linux.MNT_DETACH)
+
+
+def discard_tmpfs(directory: Path) -> None:
+    """Delete what a stopped container has written to its tmpfs mounts. Without namespaces, those files are on disk."""
+    for path in directory.glob("tmpfs-*"):
+        remove_tree(path)
 
 
 @contextmanager

@@ -10,13 +10,13 @@ from knarr.cri_runtime.id_emulation.handlers import status
 from knarr.cri_runtime.id_emulation.handlers.arguments import AT_SYMLINK_NOFOLLOW, DESCRIPTOR, file_at, opened_file_at
 from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import require
-from knarr.cri_runtime.id_emulation.model.permissions import READ, WRITE
+from knarr.cri_runtime.id_emulation.model.permissions import EXECUTE, READ, WRITE
 from knarr.cri_runtime.id_emulation.mounts import PROC
 from knarr.cri_runtime.id_emulation.paths import CWD, INT
 from knarr.cri_runtime.ptrace_isolation.scratch import Steps
 from knarr.cri_runtime.ptrace_isolation.tracee import LayerFile, Tracee, layer_file, read_link
 from knarr.linux import owner_records
-from knarr.linux.constants import AT_EMPTY_PATH, AT_FDCWD
+from knarr.linux.constants import AT_EMPTY_PATH, AT_FDCWD, MS_NOEXEC
 
 IN_DONT_FOLLOW = 0x2000000
 
@@ -34,6 +34,7 @@ def faccessat(thread: Tracee, dirfd: int, path: int, requested: int, flags: int,
     permissions.check_access(who, file, requested)
     if requested & WRITE and stat.S_IFMT(file.mode) in (stat.S_IFREG, stat.S_IFDIR):
         require(not file.is_readonly, errno.EROFS)
+    require(not (requested & EXECUTE and stat.S_ISREG(file.mode) and file.node.mount.flags & MS_NOEXEC), errno.EACCES)
     require(file.keeps_owner or not requested or os.access(file.path, requested), errno.EACCES)
     return 0
 
@@ -45,11 +46,6 @@ def readlinkat(thread: Tracee, dirfd: int, path: int, address: int, size: int, *
     target = read_link(file)[: size & INT]
     memory.write(thread.tid, address, target)
     return len(target)
-
-
-def statfs(thread: Tracee, path: int, result: int, *_: int) -> Steps:
-    node = layer_file(file_at(thread, CWD, path)).node
-    return (yield "statfs", thread.scratch.put(node.host if node.in_upper else node.mount.upper or node.host), result)
 
 
 def add_watch(thread: Tracee, fd: int, path: int, mask: int, *_: int) -> Steps:

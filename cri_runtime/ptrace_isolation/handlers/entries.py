@@ -4,7 +4,8 @@ import errno
 import os
 import stat
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from knarr.cri_runtime.id_emulation import memory
 from knarr.cri_runtime.id_emulation.handlers import entries as shared
@@ -15,7 +16,8 @@ from knarr.cri_runtime.id_emulation.mounts import PROC, VOLUME
 from knarr.cri_runtime.id_emulation.paths import INT, Place
 from knarr.cri_runtime.ptrace_isolation.scratch import Steps
 from knarr.cri_runtime.ptrace_isolation.tracee import LayerFile, Tracee, layer_file
-from knarr.cri_runtime.ptrace_isolation.union import RENAME_EXCHANGE, RENAME_NOREPLACE, Node
+from knarr.cri_runtime.ptrace_isolation.union import Node
+from knarr.cri_runtime.ptrace_isolation.workspace import RENAME_EXCHANGE, RENAME_NOREPLACE, discard
 from knarr.linux import owner_records, procfs
 from knarr.linux.constants import AT_EMPTY_PATH, AT_FDCWD, O_PATH
 from knarr.linux.libc import syscall
@@ -28,10 +30,7 @@ _DT_UNKNOWN, _DT_DIR, _DT_REG, _DT_LNK = 0, 4, 8, 10
 
 
 class Creation:
-    """A file that a thread is about to create. The constructor checks the thread's permissions.
-
-    ``host`` is the path on the host at which the file must be created.
-    """
+    """A file that a thread is about to create. The constructor checks the thread's permissions."""
 
     def __init__(self, thread: Tracee, place: Place, mode: int) -> None:
         require(place.file is None, errno.EEXIST)
@@ -44,13 +43,29 @@ class Creation:
         self.mode_on_disk = owner_records.usable_mode(self.mode) if directory.keeps_owner else self.mode
         is_plain = self._owner == owner_records.ROOT and directory.kind != VOLUME and self.mode_on_disk == self.mode
         self.needs_record = directory.keeps_owner and not is_plain
-        self.host = thread.mounts.union.prepare_entry(directory.node, place.name)
+        self._union, self._parent, self._name = thread.mounts.union, directory.node, place.name
+        self._inherits_setgid = stat.S_ISDIR(mode) and directory.mode & stat.S_ISGID
+        self.host = self._union.writable(self._parent).upper + b"/" + place.name
+
+    @contextmanager
+    def staged(self, has_steps: bool = True) -> Iterator[bytes]:
+        """Yield the host path at which the caller must create the file, and then store the file's emulated owner."""
+        with self._union.creating(self._parent, self._name, has_steps and self.needs_record) as host:
+            yield host
+            if self._inherits_setgid and host != self.host:
+                os.chmod(host, stat.S_IMODE(self.mode_on_disk) | stat.S_ISGID)
+            if self.needs_record:
+                with Held(os.open(host, O_PATH | os.O_NOFOLLOW)) as fd:
+                    try:
+                        self.record(str(fd))
+                    except OSError:  # the disk is full, so remove the file instead of leaving it with the wrong owner
+                        discard(host)
+                        raise
 
     def run(self, make: Callable[[bytes, int], object]) -> int:
-        """Create the file by calling ``make`` with the host path and the mode, and store the file's emulated owner."""
-        make(self.host, self.mode_on_disk)
-        with Held(os.open(self.host, O_PATH | os.O_NOFOLLOW)) as fd:
-            self.record(str(fd))
+        """Create the file by calling ``make`` with the host path and the mode."""
+        with self.staged() as host:
+            make(host, self.mode_on_disk)
         return 0
 
     def record(self, path: str) -> None:
@@ -61,10 +76,7 @@ class Creation:
 
 
 def mkdirat(thread: Tracee, dirfd: int, path: int, mode: int, *_: int) -> int:
-    place = place_at(thread, dirfd, path)
-    parent = layer_file(place.directory).node
-    creation = Creation(thread, place, stat.S_IFDIR | mode & 0o1777)
-    return creation.run(lambda _, mode: thread.mounts.union.make_directory(parent, place.name, mode))
+    return Creation(thread, place_at(thread, dirfd, path), stat.S_IFDIR | mode & 0o1777).run(os.mkdir)
 
 
 def mknodat(thread: Tracee, dirfd: int, path: int, mode: int, *_: int) -> int:
@@ -96,8 +108,8 @@ def linkat(thread: Tracee, old_dirfd: int, old: int, dirfd: int, path: int, flag
     require(file.is_in_mount_of(place.directory), errno.EXDEV)
     require(not stat.S_ISDIR(file.mode))
     source = file.writable().node.host
-    host = thread.mounts.union.prepare_entry(layer_file(place.directory).node, place.name)
-    syscall("linkat", AT_FDCWD, source, AT_FDCWD, host, 0 if stat.S_ISLNK(file.mode) else shared.AT_SYMLINK_FOLLOW)
+    with thread.mounts.union.creating(layer_file(place.directory).node, place.name) as host:
+        syscall("linkat", AT_FDCWD, source, AT_FDCWD, host, 0 if stat.S_ISLNK(file.mode) else shared.AT_SYMLINK_FOLLOW)
     return 0
 
 
@@ -146,7 +158,7 @@ def getdents(thread: Tracee, fd: int, address: int, size: int, *_: int) -> Steps
     directory = thread.descriptor(fd)
     node = directory.node
     is_process_list = node.mount.kind == PROC and node.path == node.mount.target
-    if stat.S_ISDIR(directory.mode) and (node.lowers or is_process_list):
+    if stat.S_ISDIR(directory.mode) and (node.lowers or is_process_list or node.mount.shows):
         return _list(thread, directory, fd & INT, address, size & INT)
     return None
 

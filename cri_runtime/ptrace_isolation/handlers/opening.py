@@ -4,9 +4,11 @@ import errno
 import os
 import stat
 import struct
+import sys
+from contextlib import suppress
 
 from knarr.cri_runtime.id_emulation import memory, paths
-from knarr.cri_runtime.id_emulation.descriptors import NewDescriptor
+from knarr.cri_runtime.id_emulation.descriptors import NewDescriptor, require_free_descriptor
 from knarr.cri_runtime.id_emulation.handlers import opening as shared
 from knarr.cri_runtime.id_emulation.handlers import processes
 from knarr.cri_runtime.id_emulation.handlers.arguments import file_at
@@ -14,17 +16,20 @@ from knarr.cri_runtime.id_emulation.model import permissions
 from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.id_emulation.mounts import PROC
 from knarr.cri_runtime.id_emulation.paths import CWD, INT, Place
-from knarr.cri_runtime.ptrace_isolation import container_files
+from knarr.cri_runtime.ptrace_isolation import container_files, terminals
 from knarr.cri_runtime.ptrace_isolation.handlers import entries
 from knarr.cri_runtime.ptrace_isolation.loader import Elf, Image
 from knarr.cri_runtime.ptrace_isolation.scratch import Steps
 from knarr.cri_runtime.ptrace_isolation.tracee import LayerFile, Tracee, layer_file
-from knarr.linux.constants import AT_FDCWD, O_PATH
+from knarr.linux.constants import AT_FDCWD, MS_NOEXEC, O_PATH
 from knarr.linux.paths import Held
 
 _O_TMPFILE = 0o20000000
 _CREATING = os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
 _WRITING = 0o3 | os.O_TRUNC
+_RACES_MAX = 1000
+_MULTIPLEXER, _TIOCGPTN = os.makedev(5, 2), 0x80045430
+"""The device number of /dev/ptmx, and the request that returns the number of the terminal behind it."""
 _SCRIPTS_MAX = 5
 _FIRST_LINE_BYTES = 256
 _POINTER = struct.Struct("=Q")
@@ -35,20 +40,34 @@ def openat(thread: Tracee, dirfd: int, address: int, flags: int, mode: int, *_: 
     if flags & O_PATH:
         flags &= O_PATH | os.O_CLOEXEC | os.O_DIRECTORY | os.O_NOFOLLOW
     path = memory.read_string(thread.tid, address)
-    is_exclusive = flags & os.O_CREAT and flags & os.O_EXCL
-    follows = not (flags & os.O_NOFOLLOW or is_exclusive) or (path.endswith(b"/") and not flags & os.O_CREAT)
-    place = thread.locate(dirfd, path, follows)
-    if flags & os.O_CREAT:
-        require(not flags & os.O_DIRECTORY, errno.EINVAL)
+    if not flags & os.O_CREAT:
+        file = thread.find(dirfd, path, not flags & os.O_NOFOLLOW)
+        return (yield from (_create_unnamed(thread, file, flags, mode) if flags & _O_TMPFILE else _open(file, flags)))
+    require(not flags & (os.O_DIRECTORY | _O_TMPFILE), errno.EINVAL)
+    # Another process may create or remove the file between the lookup and the opening. Start again in that case.
+    for _attempt in range(_RACES_MAX):
+        place = thread.locate(dirfd, path, not flags & (os.O_NOFOLLOW | os.O_EXCL))
         require(not place.has_slash, errno.EISDIR)
-        if place.file is None:
-            return (yield from _create(thread, place, flags, mode))
-        require(not is_exclusive, errno.EEXIST)
-        require(not stat.S_ISDIR(place.file.mode), errno.EISDIR)
-        permissions.check_reopening(thread.credentials, place.directory, place.file, paths.PROTECTIONS)
-    file = layer_file(place.existing())
-    if flags & _O_TMPFILE:
-        return (yield from _create_unnamed(thread, file, flags, mode))
+        require(place.file is None or not flags & os.O_EXCL, errno.EEXIST)
+        require(place.file or (place.directory.kind != PROC and place.directory.st.st_nlink), errno.ENOENT)
+        with suppress(FileExistsError, FileNotFoundError):
+            result = yield from _open_or_create(thread, place, flags, mode)
+            if result not in (-errno.EEXIST, -errno.ENOENT):
+                return result
+        thread.scratch.release()
+    return -errno.ENOENT
+
+
+def _open_or_create(thread: Tracee, place: Place, flags: int, mode: int) -> Steps:
+    if place.file is None:
+        return _create(thread, place, flags, mode)
+    require(not stat.S_ISDIR(place.file.mode), errno.EISDIR)
+    permissions.check_reopening(thread.credentials, place.directory, place.file, paths.PROTECTIONS)
+    return _open(layer_file(place.file), flags)
+
+
+def _open(file: LayerFile, flags: int) -> Steps:
+    thread = file.thread
     if not flags & O_PATH:
         require(not stat.S_ISLNK(file.mode), errno.ELOOP)
         shared.check_opening(file, flags)
@@ -58,10 +77,22 @@ def openat(thread: Tracee, dirfd: int, address: int, flags: int, mode: int, *_: 
             # The kernel would clear the file's capabilities at the first write. The tracer does not see writes, so it
             # clears them now.
             file.drop_capabilities()
+            _expect_writes(file)
         elif file.kind == PROC and (copy := _substitute(file)):
             return (yield from _reopen(thread, copy.fd, flags))
     flags &= ~(0 if stat.S_ISLNK(file.mode) else os.O_NOFOLLOW) & ~os.O_CREAT
-    return (yield "openat", AT_FDCWD, thread.scratch.put(file.node.host), flags, 0)
+    fd = yield "openat", AT_FDCWD, thread.scratch.put(file.node.host), flags, 0
+    if fd >= 0 and file.st.st_rdev == _MULTIPLEXER and not flags & O_PATH:
+        address = thread.scratch.put(bytes(4))
+        if (yield "ioctl", fd, _TIOCGPTN, address) == 0:
+            number = int.from_bytes(memory.read(thread.tid, address, 4), sys.byteorder)
+            thread.mounts.terminals.add(b"%s/%d" % (terminals.DIRECTORY, number))
+    return fd
+
+
+def _expect_writes(file: LayerFile) -> None:
+    if file.node.mount.tmpfs:
+        file.node.mount.tmpfs.expect_writes()
 
 
 def _reopen(thread: Tracee, fd: int, flags: int) -> Steps:
@@ -71,10 +102,19 @@ def _reopen(thread: Tracee, fd: int, flags: int) -> Steps:
 
 def _create(thread: Tracee, place: Place, flags: int, mode: int) -> Steps:
     creation = entries.Creation(thread, place, stat.S_IFREG | mode & 0o7777)
-    if creation.needs_record:
-        creation.run(lambda host, mode: os.mknod(host, mode))
-        flags &= ~(_CREATING | os.O_TRUNC)  # truncating would clear the set-user-ID bit
-    return (yield "openat", AT_FDCWD, thread.scratch.put(creation.host), flags, stat.S_IMODE(creation.mode))
+    union, parent = thread.mounts.union, layer_file(place.directory).node
+    _expect_writes(layer_file(place.directory))
+    host = thread.scratch.put(creation.host)
+    if not creation.needs_record and union.is_direct(parent, place.name):
+        return (yield "openat", AT_FDCWD, host, flags | os.O_EXCL, stat.S_IMODE(creation.mode))
+    require_free_descriptor(thread.tid)
+    creation.run(os.mknod)
+    # Truncating would clear the set-user-ID bit.
+    fd = yield "openat", AT_FDCWD, host, flags & ~(_CREATING | os.O_TRUNC) | os.O_NOFOLLOW, 0
+    # Another thread may have taken the last descriptor in the meantime.
+    if fd == -errno.EMFILE and (created := union.child(parent, place.name)) and not created.st.st_size:
+        union.remove(parent, place.name, created)
+    return fd
 
 
 def _create_unnamed(thread: Tracee, directory: LayerFile, flags: int, mode: int) -> Steps:
@@ -133,7 +173,7 @@ def execveat(thread: Tracee, dirfd: int, address: int, argv: int, envp: int, fla
 
 def _opened_program(file: LayerFile) -> Held:
     require(not stat.S_ISLNK(file.mode), errno.ELOOP)
-    require(stat.S_ISREG(file.mode), errno.EACCES)
+    require(stat.S_ISREG(file.mode) and not file.node.mount.flags & MS_NOEXEC, errno.EACCES)
     permissions.check_access(file.who, file, permissions.EXECUTE)
     return Held(os.open(file.node.host, os.O_RDONLY))
 
@@ -141,11 +181,12 @@ def _opened_program(file: LayerFile) -> Held:
 def _read_pointers(thread: Tracee, address: int) -> bytes:
     """Read a null-terminated array of pointers from the thread's memory, and return it without the terminator."""
     data = b""
+    checked = 0
     while address:
-        page = memory.read(thread.tid, address, -address % 4096 + 7 & ~7 or 4096)
-        for index, (pointer,) in enumerate(_POINTER.iter_unpack(page)):
-            if not pointer:
-                return data + page[: index * _POINTER.size]
-        data += page
-        address += len(page)
+        # Read up to the end of the page, because the next may not be mapped. The array need not be aligned.
+        data += memory.read(thread.tid, address + len(data), 4096 - (address + len(data)) % 4096)
+        while checked + _POINTER.size <= len(data):
+            if not _POINTER.unpack_from(data, checked)[0]:
+                return data[:checked]
+            checked += _POINTER.size
     return data

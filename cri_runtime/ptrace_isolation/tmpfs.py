@@ -1,0 +1,88 @@
+"""Emulates a tmpfs with a directory on disk.
+
+The directory carries its mount options in an extended attribute, because a container's spec lists it as a bind mount.
+The tracer sees no writes, so it measures the directory from time to time, as the runtime does for memory limits.
+"""
+
+import os
+import time
+from contextlib import suppress
+
+from knarr.linux import owner_records
+
+_XATTR = f"{owner_records.PREFIX}tmpfs"
+_UNITS = "kmgtpe"
+_PAGE_BYTES = 4096
+_BUSY_S, _IDLE_S = 0.02, 2.0
+"""The time between two measurements of a tmpfs whose content is changing, and of one that has long been unchanged."""
+_BUSY_SHARE_MAX = 0.1
+"""The share of the tracer's time that the measurements may take."""
+
+
+def mark(path: str, flags: int, options: dict[str, str]) -> None:
+    """Turn an empty directory into a tmpfs. ``flags`` are those of mount(2), and ``options`` those of tmpfs(5)."""
+    size_bytes = _parse_size(options["size"]) if "size" in options else _parse_size(options.get("nr_blocks", "0")) << 12
+    os.setxattr(path, _XATTR, b"%d %d" % (flags, size_bytes))
+
+
+def _parse_size(text: str) -> int:
+    if text.endswith("%"):
+        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGESIZE") * int(text[:-1]) // 100
+    number = text.lower().rstrip(_UNITS)
+    return int(number) << 10 * (_UNITS.index(text[-1].lower()) + 1 if number != text else 0)
+
+
+def read(directory: bytes) -> "Tmpfs | None":
+    """Return the tmpfs that ``directory`` stands in for, or None if it is an ordinary directory."""
+    with suppress(OSError):
+        return Tmpfs(directory, *map(int, os.getxattr(directory, _XATTR).split()))
+    return None
+
+
+class Tmpfs:
+    """An emulated tmpfs, with the flags of mount(2). If ``size_bytes`` is 0, its size is not limited."""
+
+    def __init__(self, directory: bytes, flags: int, size_bytes: int) -> None:
+        self._directory = directory
+        self.flags = flags
+        self.size_bytes = -(-size_bytes // _PAGE_BYTES) * _PAGE_BYTES
+        self.used_bytes = 0
+        self.due_at: float | None = None
+        """The monotonic time of the next measurement, or None as long as nothing has been opened for writing."""
+        self._earliest_at = 0.0
+        self._delay_s = _BUSY_S
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the last measurement found no free space."""
+        return 0 < self.size_bytes <= self.used_bytes
+
+    def expect_writes(self) -> None:
+        """Measure frequently for a while, because a file is being opened for writing."""
+        if self.size_bytes:
+            self._delay_s = _BUSY_S
+            self.due_at = self._earliest_at
+
+    def measure(self) -> None:
+        """Update ``used_bytes``, unless the measurements would then take too much of the time."""
+        started_at = time.monotonic()
+        if started_at < self._earliest_at:
+            return
+        used_bytes = _used_bytes(self._directory)
+        self._delay_s = min(2 * self._delay_s, _IDLE_S) if used_bytes == self.used_bytes else _BUSY_S
+        self.used_bytes = used_bytes
+        self._earliest_at = started_at + (time.monotonic() - started_at) / _BUSY_SHARE_MAX
+        self.due_at = max(started_at + self._delay_s, self._earliest_at) if self.size_bytes else None
+
+
+def _used_bytes(top: bytes) -> int:
+    sizes: dict[int, int] = {}
+    pending = [top]
+    while pending:
+        with suppress(OSError), os.scandir(pending.pop()) as entries:  # the container may remove files at any time
+            for entry in entries:
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(entry.path)
+                elif entry.is_file(follow_symlinks=False):
+                    sizes[entry.inode()] = entry.stat(follow_symlinks=False).st_blocks * 512
+    return sum(sizes.values())
