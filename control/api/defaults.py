@@ -15,8 +15,6 @@ from knarr.control.api.formats import times
 from knarr.control.api.kind import Kind, load
 from knarr.control.api.kinds import by_message
 from knarr.control.api.pods.pull_policy import pull_policy
-from knarr.control.api.pods.qos import RESOURCES
-from knarr.control.api.pods.resources import HUGE_PAGES, container_total, text_of
 from knarr.control.api.serialization.fields import enum_of
 from knarr.protos.k8s import autoscaling_v2_pb2 as autoscaling
 from knarr.protos.k8s import batch_v1_pb2 as batch
@@ -91,26 +89,7 @@ def default_pod(pod: core.Pod) -> None:
         if pod.spec.hostNetwork:
             for port in container.ports:
                 _set_if_empty(port, hostPort=port.containerPort)
-    if pod.spec.HasField("resources"):
-        _default_pod_resources(pod)
     _set_if_absent(pod.spec, enableServiceLinks=True)
-
-
-def _default_pod_resources(pod: core.Pod) -> None:
-    """Fill in the default pod-level requests and huge page limits in ``spec.resources``."""
-    requests, limits = pod.spec.resources.requests, pod.spec.resources.limits
-    if requests or limits:
-        for name, value in container_total(pod, lambda resources: resources.limits).items():
-            if name.startswith(HUGE_PAGES) and name not in requests and name not in limits:
-                limits[name].string = text_of(name, value)
-    if not limits:
-        return
-    for name, value in container_total(pod, lambda resources: resources.requests).items():
-        if name in RESOURCES and name not in requests:
-            requests[name].string = text_of(name, value)
-    for name, limit in limits.items():
-        if name not in requests and (name in RESOURCES or name.startswith(HUGE_PAGES)):
-            requests[name].CopyFrom(limit)
 
 
 def default_pod_spec(spec: core.PodSpec) -> None:
@@ -403,8 +382,19 @@ def default_storage_driver(driver: CSIDriver) -> None:
 
 def default_taint_rule(rule: resource.DeviceTaintRule) -> None:
     """Record when the taint of a DeviceTaintRule was added."""
-    if not rule.spec.taint.HasField("timeAdded"):
-        rule.spec.taint.timeAdded.CopyFrom(times.now())
+    _default_taint(rule.spec.taint)
+
+
+def default_resource_slice(resource_slice: resource.ResourceSlice) -> None:
+    """Record when the taints of a ResourceSlice's devices were added."""
+    for device in resource_slice.spec.devices:
+        for taint in device.taints:
+            _default_taint(taint)
+
+
+def _default_taint(taint: resource.DeviceTaint) -> None:
+    if not taint.HasField("timeAdded"):
+        taint.timeAdded.CopyFrom(times.now())
 
 
 def default_resource_claim(claim: resource.ResourceClaim) -> None:

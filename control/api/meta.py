@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from knarr.control.api.formats import times
@@ -190,3 +190,12 @@ def _same(field: Field, one: MessageLike, other: MessageLike) -> bool:
     if field.pointer and one.HasField(field.name) != other.HasField(field.name):
         return False
     return equal(left, right) if field.message else bool(left == right)
+
+
+def newest_default(classes: Iterable[ApiObject], keys: Sequence[str]) -> str:
+    """Return the name of the newest class in which one of the annotations ``keys`` is "true", or "" if there is none.
+
+    Among classes of the same age, the first name wins.
+    """
+    marked = [obj.metadata for obj in classes if "true" in map(obj.metadata.annotations.get, keys)]
+    return min(((-metadata.creationTimestamp.seconds, metadata.name) for metadata in marked), default=(0, ""))[1]

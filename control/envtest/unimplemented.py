@@ -81,7 +81,7 @@ DEFAULT_ONLY = {
 }
 """Unimplemented flags that affect permissions or responses, mapped to their defaults. Other values are rejected."""
 
-INERT_PLUGINS = frozenset({"AlwaysAdmit", "JobValidation", "PodGroupProtection", "PodGroupWorkloadExists"})
+INERT_PLUGINS = frozenset({"AlwaysAdmit", "PodGroupProtection"})
 """Plugins that do nothing with the default feature gates."""
 REFUSED_PLUGINS = frozenset(
     {"AlwaysDeny", "EventRateLimit", "ImagePolicyWebhook", "NamespaceAutoProvision", "PodTolerationRestriction"}

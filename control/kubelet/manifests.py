@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from knarr.control.api.defaults import set_defaults
+from knarr.control.api.pods.pod_level import default_pod_level_requests
 from knarr.control.api.pods.references import containers_of
 from knarr.control.api.pods.staticpods import HASH, SOURCE
 from knarr.control.api.serialization.decode import DecodeError, from_json
@@ -56,6 +57,8 @@ def static_pod(text: str, path: str, node: str, warn: Callable[[str], None] | No
     if not pod.metadata.name:
         raise BadManifest("metadata.name: Required value")
     set_defaults(pod)
+    if pod.spec.resources.limits:  # deriving limits as well could change the QoS class of a pod that is running
+        default_pod_level_requests(pod)
     digest = hashlib.sha256(f"{node}\0{path}\0{text}".encode()).hexdigest()[:32]
     metadata = pod.metadata
     metadata.uid = digest

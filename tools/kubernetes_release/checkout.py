@@ -1,24 +1,19 @@
 """Find the packages and the release number in a checkout of Kubernetes."""
 
 import re
-from collections.abc import Iterable
 from pathlib import Path
 
 from tools.kubernetes_release.go_source import Declaration, Package
 
 
 class Checkout:
-    """A checkout of kubernetes/kubernetes, in which ``overlays`` such as kubernetes/api replace their modules."""
+    """A checkout of kubernetes/kubernetes."""
 
-    def __init__(self, root: Path, overlays: Iterable[Path] = ()) -> None:
+    def __init__(self, root: Path) -> None:
         self.root = root
         self.modules = {path.name: path for path in root.glob("staging/src/k8s.io/*")}
         if "component-base" not in self.modules:
-            raise SystemExit(
-                f"error: {root} is not a checkout of kubernetes/kubernetes; pass a single module with --overlay"
-            )
-        for path in overlays:
-            self.modules[_find(r"module k8s\.io/(\S+)", path / "go.mod")] = path
+            raise SystemExit(f"error: {root} is not a checkout of kubernetes/kubernetes")
         self.release = _find(r'DefaultKubeBinaryVersion = "(.+)"', self.path("component-base/version/base.go"))
         self._packages: dict[str, Package] = {}
 

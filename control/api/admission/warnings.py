@@ -23,6 +23,10 @@ from knarr.protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
+    from knarr.protos.k8s.admissionregistration_v1_pb2 import (
+        MutatingWebhookConfiguration,
+        ValidatingWebhookConfiguration,
+    )
     from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
     from knarr.protos.k8s.batch_v1_pb2 import CronJob, Job
     from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
@@ -37,6 +41,14 @@ INGRESS_CLASS = "kubernetes.io/ingress.class"
 RECYCLE = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning."
 TOPOLOGY_HINTS = "service.kubernetes.io/topology-aware-hints"
 TOPOLOGY_MODE = "service.kubernetes.io/topology-mode"
+EXCLUDED = "is excluded from admission webhooks; this rule will have no effect"
+REVIEWS = {
+    "authentication.k8s.io": ("selfsubjectreviews", "tokenreviews"),
+    "authorization.k8s.io": (
+        *("localsubjectaccessreviews", "selfsubjectaccessreviews", "selfsubjectrulesreviews", "subjectaccessreviews"),
+    ),
+}
+"""The resources that are never sent to admission webhooks, by API group."""
 DNS_CONFIG_MAPS = ("coredns", "coredns-custom", "kube-dns")
 DNS_ADVICE = (
     "knarr's built-in DNS server does not read this ConfigMap. To add a name, use an ExternalName Service or a pod's "
@@ -247,3 +259,19 @@ def endpoint_slice_warnings(endpoints: EndpointSlice, is_new: bool) -> Iterator[
     """The warnings about an EndpointSlice."""
     if is_new and endpoints.addressType == "FQDN":
         yield "spec.addressType: FQDN endpoints are deprecated"
+
+
+def webhook_warnings(
+    configuration: MutatingWebhookConfiguration | ValidatingWebhookConfiguration, is_new: bool
+) -> Iterator[str]:
+    """Warn about rules that name a resource which webhooks never see."""
+    rules = {
+        f"webhooks[{index}].rules[{number}]": entry.rule
+        for index, hook in enumerate(configuration.Webhooks)
+        for number, entry in enumerate(hook.rules)
+    }
+    for path, rule in rules.items():
+        for group in dict.fromkeys(rule.apiGroups):
+            for resource in dict.fromkeys(rule.resources) if group in REVIEWS else ():
+                if resource in REVIEWS[group]:
+                    yield f"{path}: {resource}.{group} {EXCLUDED}"

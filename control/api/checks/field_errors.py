@@ -124,12 +124,12 @@ class FieldErrors:
         else:
             self.required(path, detail)
 
-    def unique(self, path: str, values: Iterable[Hashable]) -> None:
-        """Report each list item that duplicates an earlier item."""
+    def unique(self, path: str, values: Iterable[Hashable], items: Sequence[Message] = ()) -> None:
+        """Report each value that duplicates an earlier one. If the values are keys of ``items``, show the item."""
         seen = set()
         for index, value in enumerate(values):
             if value in seen:
-                self.duplicate(f"{path}[{index}]", value)
+                self.duplicate(f"{path}[{index}]", items[index] if items else value)
             seen.add(value)
 
     def unique_name(self, path: str, name: str, rule: Callable[[str], Iterable[str]], seen: set[str]) -> None:
@@ -144,8 +144,13 @@ class FieldErrors:
 
     def immutable(self, path: str, new: object, old: object, detail: str = IMMUTABLE) -> None:
         """Report an error if ``new`` differs from ``old``. Protobuf messages are compared by their JSON form."""
-        if new != old and not (isinstance(new, Message) and isinstance(old, Message) and equal(new, old)):
+        if _differ(new, old):
             self.invalid(path, new, detail)
+
+    def unchanged(self, path: str, new: object, old: object, detail: str = IMMUTABLE) -> None:
+        """Like ``immutable``, but show null instead of the value, as Kubernetes' generated validation does."""
+        if _differ(new, old):
+            self.invalid(path, NULL, detail)
 
     def immutable_field(
         self, name: str, new: Message, old: Message, parent: str = "spec", detail: str = IMMUTABLE
@@ -170,6 +175,10 @@ class FieldErrors:
         if len(self.causes) < CAUSES_MAX:
             message, detail, path = (_truncate(text) for text in (message, detail, path))
             self.causes.append(Cause(reason, f"{message}: {detail}" if detail else message, path))
+
+
+def _differ(new: object, old: object) -> bool:
+    return new != old and not (isinstance(new, Message) and isinstance(old, Message) and equal(new, old))
 
 
 def _truncate(text: str) -> str:

@@ -46,6 +46,12 @@ NOT_SUBDOMAIN = regex_error(
     DNS_SUBDOMAIN.pattern,
     "example.com",
 )
+NOT_CASELESS = regex_error(
+    "an RFC 1123 subdomain must consist of alphanumeric characters, '-' or '.', and must start and end with an "
+    "alphanumeric character",
+    DNS_SUBDOMAIN.pattern,
+    "Example.com",
+)
 NOT_SEARCH = regex_error(
     "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must "
     "start and end with an alphanumeric character",
@@ -109,15 +115,30 @@ def _check_pattern(
     return problems if len(text) > MATCHED_MAX or pattern.fullmatch(text) else [*problems, message]
 
 
-def dns_label(text: str) -> list[str]:
+def dns_label(text: str, unit: str = "characters") -> list[str]:
     """Validate an RFC 1123 label, as used for the names of namespaces, containers and volumes."""
     is_dotted = len(text) <= MATCHED_MAX and DNS_SUBDOMAIN.fullmatch(text)
-    return _check_pattern(text, DNS_LABEL, 63, "must not contain dots" if is_dotted else NOT_LABEL)
+    return _check_pattern(text, DNS_LABEL, 63, "must not contain dots" if is_dotted else NOT_LABEL, unit)
 
 
 def dns_subdomain(text: str) -> list[str]:
     """Validate an RFC 1123 subdomain, as used for most object names."""
     return _check_pattern(text, DNS_SUBDOMAIN, 253, NOT_SUBDOMAIN)
+
+
+def short_name(text: str) -> list[str]:
+    """Validate an RFC 1123 label, in the words of Kubernetes' generated validation."""
+    return dns_label(text, "bytes")
+
+
+def long_name(text: str) -> list[str]:
+    """Validate an RFC 1123 subdomain, in the words of Kubernetes' generated validation."""
+    return _check_pattern(text, DNS_SUBDOMAIN, 253, NOT_SUBDOMAIN, "bytes")
+
+
+def caseless_name(text: str) -> list[str]:
+    """Validate an RFC 1123 subdomain that may contain uppercase letters."""
+    return _check_pattern(text.lower(), DNS_SUBDOMAIN, 253, NOT_CASELESS, "bytes")
 
 
 def dns_search(text: str) -> list[str]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from knarr.control.api.describers.common import Lines, events, head, indent_lines, local, visible_annotations
 from knarr.control.api.describers.volumes import volume_source
 from knarr.control.api.printers.common import NONE, UNSET, access_modes
-from knarr.control.api.storage.claims import DEFAULT_CLASS
+from knarr.control.api.storage.claims import DEFAULT_CLASS_KEYS
 
 if TYPE_CHECKING:
     from knarr.control.api.meta import ApiObject
@@ -104,7 +104,7 @@ def describe_storage_class(class_: StorageClass, recent_events: Sequence[core.Ev
     expansion = str(class_.allowVolumeExpansion) if class_.HasField("allowVolumeExpansion") else UNSET
     return [
         f"Name:\t{class_.metadata.name}",
-        f"IsDefaultClass:\t{'Yes' if annotations.get(DEFAULT_CLASS) == 'true' else 'No'}",
+        f"IsDefaultClass:\t{'Yes' if 'true' in map(annotations.get, DEFAULT_CLASS_KEYS) else 'No'}",
         f"Annotations:\t{_join_pairs(annotations)}",
         f"Provisioner:\t{class_.provisioner}",
         f"Parameters:\t{_join_pairs(class_.parameters)}",

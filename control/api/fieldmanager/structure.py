@@ -267,6 +267,7 @@ def remove(type_: Type, value: JSON, previous: Tree, owned: Tree) -> JSON:
     """Return ``value`` without the previously applied fields that no manager owns any more.
 
     A struct field counts as owned if anything inside it is owned. Removing a field also removes the defaults inside it.
+    As in Kubernetes, an object that loses all of its fields becomes null.
     """
     keys = []
     parts = []
@@ -280,6 +281,7 @@ def remove(type_: Type, value: JSON, previous: Tree, owned: Tree) -> JSON:
                 item = remove(inner, item, node, owned.get(key, {}))
                 if item == []:
                     continue
+                item = None if item == {} else item
         keys.append(key)
         parts.append(item)
     return _assemble(type_, parts, keys)

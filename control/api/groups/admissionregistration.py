@@ -12,6 +12,7 @@ KINDS = (
         categories="api-extensions",
         defaults="knarr.control.api.admission.webhook_defaults:default_webhooks",
         validation="knarr.control.api.validation.webhooks:validate_validating_webhooks",
+        warnings="knarr.control.api.admission.warnings:webhook_warnings",
         columns="NAME|WEBHOOKS=len(Webhooks)|AGE",
     ),
     GROUP.kind(
@@ -21,6 +22,7 @@ KINDS = (
         categories="api-extensions",
         defaults="knarr.control.api.admission.webhook_defaults:default_mutating_webhooks",
         validation="knarr.control.api.validation.webhooks:validate_mutating_webhooks",
+        warnings="knarr.control.api.admission.warnings:webhook_warnings",
         columns="NAME|WEBHOOKS=len(Webhooks)|AGE",
     ),
     GROUP.kind(

@@ -13,6 +13,7 @@ KINDS = (
         categories="all",
         defaults="knarr.control.api.defaults:default_job",
         validation="knarr.control.api.validation.jobs:validate_job",
+        create_validation="knarr.control.api.validation.jobs:validate_new_job",
         update_validation="knarr.control.api.validation.jobs:validate_job_update",
         status_validation="knarr.control.api.validation.jobstatus:validate_job_status",
         on_create="knarr.control.apiserver.admission.strategy:create_job",

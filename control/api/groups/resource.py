@@ -48,10 +48,10 @@ KINDS = (
         "ResourceSlice",
         "resourceslices",
         namespaced=False,
+        defaults="knarr.control.api.defaults:default_resource_slice",
         validation="knarr.control.api.validation.devices:validate_slice",
         update_validation="knarr.control.api.validation.devices:validate_slice_update",
         fields="knarr.control.api.selectable:RESOURCE_SLICE",
-        columns="NAME|NODE|DRIVER=spec.driver|POOL=spec.pool.name|AGE",
-        cells="knarr.control.api.printers.resource:slice_cells",
+        columns="NAME|NODE=spec.nodeName|DRIVER=spec.driver|POOL=spec.pool.name|AGE",
     ),
 )

@@ -16,7 +16,6 @@ KINDS = (
         update_validation="knarr.control.api.validation.storage:validate_storage_class_update",
         columns="NAME|PROVISIONER=provisioner|RECLAIMPOLICY=reclaimPolicy or Delete"
         "|VOLUMEBINDINGMODE=volumeBindingMode or Immediate|ALLOWVOLUMEEXPANSION=allowVolumeExpansion|AGE",
-        cells="knarr.control.api.printers.storage:storage_class_cells",
         description="knarr.control.api.describers.storage:describe_storage_class",
     ),
     GROUP.kind(
@@ -36,6 +35,8 @@ KINDS = (
         "CSINode",
         "csinodes",
         namespaced=False,
+        subresources="status",
+        on_status="knarr.control.apiserver.admission.strategy:keep_metadata",
         validation="knarr.control.api.validation.csi:validate_node",
         update_validation="knarr.control.api.validation.csi:validate_node_update",
         columns="NAME|DRIVERS=len(spec.drivers)|AGE",
@@ -46,7 +47,8 @@ KINDS = (
         namespaced=True,
         validation="knarr.control.api.validation.csi:validate_capacity",
         update_validation="knarr.control.api.validation.csi:validate_capacity_update",
-        columns="NAME|STORAGECLASSNAME=storageClassName|CAPACITY=capacity.string or <unset>",
+        columns="NAME|CREATED AT",
+        cells="knarr.control.api.printers.core:created_at",
     ),
     GROUP.kind(
         "VolumeAttachment",

@@ -6,10 +6,12 @@ groups compute the rest. ``common.py`` holds shared formatting helpers.
 This module is pure (it does no I/O).
 """
 
+from collections.abc import Iterable
 from functools import cache
 
 from knarr.control.api.kind import Kind, load
 from knarr.control.api.kinds import stored_kind
+from knarr.control.api.meta import ApiObject, newest_default
 from knarr.control.api.printers.model import Printer
 
 
@@ -20,6 +22,15 @@ def printer_of(kind: Kind) -> Printer:
 
         return CustomPrinter(kind)
     return _built_in(kind)
+
+
+def default_in(kind: Kind, listed: Iterable[ApiObject]) -> str:
+    """Return the name that a list's table marks with "(default)", which is the StorageClass that new claims get."""
+    if kind.native != "StorageClass":
+        return ""
+    from knarr.control.api.storage.claims import DEFAULT_CLASS_KEYS
+
+    return newest_default(listed, DEFAULT_CLASS_KEYS)
 
 
 @cache

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from knarr.control.api.printers.common import UNSET
+from knarr.control.api.printers.common import UNSET, selector
 
 if TYPE_CHECKING:
     from knarr.protos.k8s.admissionregistration_v1_pb2 import (
@@ -26,4 +26,6 @@ def binding_cells(
 ) -> dict[str, str]:
     """Compute the PARAMREF column for an admission policy binding."""
     reference = binding.spec.paramRef
-    return {"PARAMREF": f"{reference.namespace}/{reference.name}".lstrip("/") if reference.name else UNSET}
+    if reference.name:
+        return {"PARAMREF": f"{reference.namespace or '*'}/{reference.name}"}
+    return {"PARAMREF": selector(reference.selector) if reference.HasField("selector") else UNSET}

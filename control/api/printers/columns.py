@@ -36,10 +36,12 @@ class Columns:
         names += [key.rpartition("/")[2].upper() for key in self.label_columns]
         return names + (["LABELS"] if self.show_labels else [])
 
-    def row(self, obj: ApiObject, now_s: float) -> list[str]:
-        """Return the table row for one object."""
+    def row(self, obj: ApiObject, now_s: float, default: str = "") -> list[str]:
+        """Return the table row for one object. ``default`` is the result of ``default_in`` for its list."""
         printer = printer_of(self.kind)
         cells = printer.row(obj, now_s, self.wide)
+        if default and default == obj.metadata.name:
+            cells[0] += " (default)"
         if self.show_kind and printer.names[0] == "NAME":
             cells[0] = f"{label_of(self.kind)}/{cells[0]}"
         cells = ([obj.metadata.namespace] if self.with_namespace else []) + cells

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from knarr.control.api.printers.common import UNSET, age
+from knarr.control.api.printers.common import age
 
 if TYPE_CHECKING:
-    from knarr.protos.k8s.resource_v1_pb2 import DeviceTaintRule, ResourceClaim, ResourceSlice
+    from knarr.protos.k8s.resource_v1_pb2 import DeviceTaintRule, ResourceClaim
 
 
 def claim_cells(claim: ResourceClaim, now_s: float) -> dict[str, str]:
@@ -16,11 +16,6 @@ def claim_cells(claim: ResourceClaim, now_s: float) -> dict[str, str]:
     if claim.status.HasField("allocation"):
         states += ["allocated", "reserved"] if claim.status.reservedFor else ["allocated"]
     return {"STATE": ",".join(states or ["pending"])}
-
-
-def slice_cells(resource_slice: ResourceSlice, now_s: float) -> dict[str, str]:
-    """Compute the NODE column for a ResourceSlice."""
-    return {"NODE": resource_slice.spec.nodeName or ("<all>" if resource_slice.spec.allNodes else UNSET)}
 
 
 def taint_rule_cells(rule: DeviceTaintRule, now_s: float) -> dict[str, str]:

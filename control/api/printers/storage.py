@@ -7,15 +7,7 @@ from typing import TYPE_CHECKING
 from knarr.control.api.printers.common import UNSET
 
 if TYPE_CHECKING:
-    from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, StorageClass
-
-DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
-
-
-def storage_class_cells(class_: StorageClass, now_s: float) -> dict[str, str]:
-    """Compute the NAME column for a StorageClass, adding "(default)" to the default class."""
-    is_default = class_.metadata.annotations.get(DEFAULT_CLASS) == "true"
-    return {"NAME": class_.metadata.name + (" (default)" if is_default else "")}
+    from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
 
 
 def driver_cells(driver: CSIDriver, now_s: float) -> dict[str, str]:

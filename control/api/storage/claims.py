@@ -18,6 +18,7 @@ NODE_DISK = "knarr.io/node-disk"
 NO_PROVISIONER = "kubernetes.io/no-provisioner"
 
 DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
+DEFAULT_CLASS_KEYS = (DEFAULT_CLASS, "storageclass.beta.kubernetes.io/is-default-class")
 SELECTED_NODE = "volume.kubernetes.io/selected-node"
 """The PVC annotation in which the scheduler records the node that must be able to access the volume."""
 PROVISIONERS = ("volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner")

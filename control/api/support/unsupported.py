@@ -331,7 +331,7 @@ LIMITS = {
         "nodes that run on the same host are treated as a single node, unless the client is a pod on that host"
     ),
     "networking.NetworkPolicySpec.egress": (
-        "pods can always reach their own node and the cluster DNS, regardless of egress rules"
+        "pods can always reach their own node, but need a rule for its DNS server, Ingresses and Gateways"
     ),
     "networking.NetworkPolicySpec.ingress": (
         "ingress rules never block traffic from nodes, which includes requests that arrive through an Ingress"

@@ -25,7 +25,7 @@ def validate_address(address: IPAddress, errors: FieldErrors) -> None:
 
 def validate_address_update(new: IPAddress, old: IPAddress, errors: FieldErrors) -> None:
     """Check that an update does not change ``spec.parentRef``."""
-    errors.immutable_field("parentRef", new.spec, old.spec)
+    errors.unchanged("spec.parentRef", new.spec.parentRef, old.spec.parentRef)
 
 
 def validate_range(range_: ServiceCIDR, errors: FieldErrors) -> None:

@@ -27,7 +27,7 @@ def validate_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler, errors: Fie
     spec = scaler.spec
     errors.at_least("spec.minReplicas", spec.minReplicas, 0)
     if not spec.maxReplicas:
-        errors.required("spec.maxReplicas", "must be set and greater than 0")
+        errors.required("spec.maxReplicas")
     else:
         errors.at_least("spec.maxReplicas", spec.maxReplicas, 1)
     if spec.maxReplicas < spec.minReplicas:

@@ -48,7 +48,9 @@ def _validate_conditions(request: CertificateSigningRequest, errors: FieldErrors
             errors.duplicate(f"{path}.type", condition.type)
         seen.add(condition.type)
     if {APPROVED, DENIED} <= seen:
-        errors.invalid("status.conditions", None, "Approved and Denied conditions are mutually exclusive")
+        decisions = [f'conditions[{{"type": "{type_}"}}]' for type_ in (APPROVED, DENIED)]
+        message = f"must specify at most one of: `{'`, `'.join(decisions)}`"
+        errors.invalid("status.conditions", f"{{{', '.join(decisions)}}}", message)
 
 
 def validate_request_update(

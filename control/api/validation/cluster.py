@@ -4,7 +4,7 @@ import re
 
 from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks import names
-from knarr.control.api.checks.field_errors import FieldErrors
+from knarr.control.api.checks.field_errors import NULL, FieldErrors
 from knarr.control.api.checks.go_format import go_json
 from knarr.control.api.validation.objectmeta import validate_finalizer_domain
 from knarr.control.api.validation.placement import EFFECTS
@@ -50,12 +50,12 @@ def validate_node(node: core.Node, errors: FieldErrors) -> None:
 
 def validate_node_update(new: core.Node, old: core.Node, errors: FieldErrors) -> None:
     """Forbid changes to a Node's external ID, and to its provider ID and pod CIDRs once they are set."""
-    message = 'node updates may not change {} except from "" to valid'
     before = [*old.spec.podCIDRs] or [old.spec.podCIDR]
     if any(before) and ([*new.spec.podCIDRs] or [new.spec.podCIDR]) != before:
-        errors.forbidden("spec.podCIDRs", message.format("podCIDR"))
+        errors.forbidden("spec.podCIDRs", 'node updates may not change podCIDR except from "" to valid')
     if old.spec.providerID and new.spec.providerID != old.spec.providerID:
-        errors.forbidden("spec.providerID", message.format("providerID"))
+        change = "modified" if new.spec.providerID else "cleared"
+        errors.invalid("spec.providerID", NULL, f"field cannot be {change} once set")
     if new.spec.externalID != old.spec.externalID:
         errors.forbidden("spec.externalID", "may not be updated")
 

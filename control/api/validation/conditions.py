@@ -42,15 +42,14 @@ def validate_conditions(conditions: Sequence[Condition], errors: FieldErrors, pa
     for index, condition in enumerate(conditions):
         at = f"{path}[{index}]"
         if condition.type in seen:
-            errors.duplicate(f"{at}.type", condition.type)
+            errors.duplicate(at, condition.type)
         seen.add(condition.type)
         _validate_condition(condition, at, errors)
 
 
 def _validate_condition(condition: Condition, path: str, errors: FieldErrors) -> None:
-    errors.invalid_for_each(f"{path}.type", condition.type, names.qualified(condition.type))
-    if condition.status not in STATUSES:
-        errors.not_supported(f"{path}.status", condition.status, STATUSES)
+    errors.name(f"{path}.type", condition.type, names.qualified, "is required")
+    errors.one_of(f"{path}.status", condition.status, STATUSES)
     if condition.observedGeneration < 0:
         message = "must be greater than or equal to zero"
         errors.invalid(f"{path}.observedGeneration", condition.observedGeneration, message)

@@ -111,7 +111,7 @@ def validate_attachment(attachment: storage.VolumeAttachment, errors: FieldError
     """Validate a VolumeAttachment's attacher, source, node name and status."""
     spec = attachment.spec
     source = attachment.spec.source
-    volume_sources.validate_driver(spec.attacher, "spec.attacher", errors)
+    volume_sources.validate_caseless_driver(spec.attacher, "spec.attacher", errors)
     if source.HasField("persistentVolumeName") and source.HasField("inlineVolumeSpec"):
         errors.forbidden("spec.source", ONE_SOURCE)
     elif source.HasField("persistentVolumeName"):
@@ -134,7 +134,7 @@ def validate_attachment_update(
     new: storage.VolumeAttachment, old: storage.VolumeAttachment, errors: FieldErrors
 ) -> None:
     """Forbid changes to a VolumeAttachment's spec, because the driver may already be acting on it."""
-    errors.immutable("spec", new.spec, old.spec)
+    errors.unchanged("spec", new.spec, old.spec)
 
 
 def validate_attributes_class(class_: storage.VolumeAttributesClass, errors: FieldErrors) -> None:

@@ -1,6 +1,6 @@
 """Validation of DeviceClasses, DeviceTaintRules, ResourceSlices, ResourceClaims and ResourceClaimTemplates.
 
-The rules come from Kubernetes' API reference for resource.k8s.io/v1.
+Source: Kubernetes, pkg/apis/resource/validation.
 """
 
 import re
@@ -11,17 +11,26 @@ from typing import Any
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import NULL, FieldErrors
 from knarr.control.api.serialization.fields import enum_of
+from knarr.control.api.validation.capacities import validate_request_policy
 from knarr.control.api.validation.conditions import validate_conditions
 from knarr.control.api.validation.objectmeta import validate_annotations, validate_labels
 from knarr.control.api.validation.placement import validate_node_selector
 from knarr.control.api.validation.resources import is_extended
-from knarr.control.api.validation.volume_sources import validate_driver
+from knarr.control.api.validation.volume_sources import DRIVER_MAX, validate_caseless_driver, validate_driver
 from knarr.protos.k8s import resource_v1_pb2 as resource
 
 LIST_MAX, ALTERNATIVES_MAX, DEVICES_MAX, RESERVED_MAX = 32, 8, 128, 256
 ATTRIBUTES_MAX = 32
 POOL_MAX = 253
-RULE_CONDITIONS_MAX = 8
+STATUS_CONDITIONS_MAX = 8
+ADVANCED_DEVICES_MAX = 64
+"""The maximum number of devices in a ResourceSlice that uses taints or counters."""
+TAINTS_MAX = 16
+COUNTER_SETS_MAX = 8
+CONSUMPTIONS_MAX = 2
+ADDRESSES_MAX = 16
+DATA_BYTES_MAX = 10 << 10
+UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 IDENTIFIER_MAX, VALUE_MAX, CONDITIONS_MAX = 32, 64, 4
 IDENTIFIER = "[A-Za-z_][A-Za-z0-9_]*"
 NOT_IDENTIFIER = names.regex_error(
@@ -55,13 +64,13 @@ def validate_claim(claim: resource.ResourceClaim, errors: FieldErrors) -> None:
     if status.reservedFor and not status.HasField("allocation"):
         errors.forbidden("status.reservedFor", "may not be specified when `allocated` is not set")
     errors.max_items("status.reservedFor", status.reservedFor, RESERVED_MAX)
-    errors.unique("status.reservedFor", (consumer.uid for consumer in status.reservedFor))
+    errors.unique("status.reservedFor", (consumer.uid for consumer in status.reservedFor), status.reservedFor)
     for index, consumer in enumerate(status.reservedFor):
         for name in ("resource", "name", "uid"):
             if not getattr(consumer, name):
                 errors.required(f"status.reservedFor[{index}].{name}")
     allocated = {*map(_device_id, status.allocation.devices.results)}
-    errors.unique("status.devices", map(_device_id, status.devices))
+    errors.unique("status.devices", map(_device_id, status.devices), status.devices)
     for index, device in enumerate(status.devices):
         _validate_device_status(device, f"status.devices[{index}]", errors)
         if _device_id(device) not in allocated:
@@ -76,14 +85,29 @@ def validate_claim_update(new: resource.ResourceClaim, old: resource.ResourceCla
         message = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set"
         errors.forbidden("status.reservedFor", message)
     if old.status.HasField("allocation") and new.status.HasField("allocation"):
-        errors.immutable("status.allocation", new.status.allocation, old.status.allocation)
-        return
-    requests = {request.name for request in new.spec.devices.requests}
-    for index, result in enumerate(new.status.allocation.devices.results):
-        path = f"status.allocation.devices.results[{index}]"
-        if result.request.partition("/")[0] not in requests:
-            errors.invalid(f"{path}.request", result.request, NOT_REQUEST)
-        _validate_device_id(result, path, errors)
+        message = "field cannot be modified once set"
+        errors.unchanged("status.allocation", new.status.allocation, old.status.allocation, message)
+    elif new.status.HasField("allocation"):
+        _validate_allocation(new.status.allocation, new.spec.devices, "status.allocation", errors)
+
+
+def _validate_allocation(
+    allocation: resource.AllocationResult, claim: resource.DeviceClaim, path: str, errors: FieldErrors
+) -> None:
+    errors.max_items(f"{path}.devices.results", allocation.devices.results, LIST_MAX)
+    for index, result in enumerate(allocation.devices.results):
+        at = f"{path}.devices.results[{index}]"
+        _validate_request_name(result.request, claim, f"{at}.request", errors)
+        _validate_device_id(result, at, errors)
+        _validate_binding_conditions(result, at, errors)
+        _validate_tolerations(result.tolerations, f"{at}.tolerations", errors)
+    _validate_configs(allocation.devices.config, f"{path}.devices.config", errors, 2 * LIST_MAX)
+    for index, config in enumerate(allocation.devices.config):
+        at = f"{path}.devices.config[{index}]"
+        errors.one_of(f"{at}.source", config.source, enum_of(config, "source"))
+        _validate_request_names(config.requests, claim, f"{at}.requests", errors)
+    if allocation.HasField("nodeSelector"):
+        validate_node_selector(allocation.nodeSelector, f"{path}.nodeSelector", errors)
 
 
 def _device_id(device: AllocatedDevice) -> tuple[str, ...]:
@@ -94,6 +118,9 @@ def _validate_device_id(device: AllocatedDevice, path: str, errors: FieldErrors)
     validate_driver(device.driver, f"{path}.driver", errors)
     _validate_pool_name(device.pool, f"{path}.pool", errors)
     errors.invalid_for_each(f"{path}.device", device.device, names.dns_label(device.device))
+    if device.HasField("shareID") and not UUID.fullmatch(device.shareID):
+        message = "must be a lowercase UUID in 8-4-4-4-12 format"
+        errors.invalid(f"{path}.shareID", device.shareID, message)
 
 
 def _validate_pool_name(name: str, path: str, errors: FieldErrors) -> None:
@@ -108,7 +135,11 @@ def _validate_pool_name(name: str, path: str, errors: FieldErrors) -> None:
 
 def _validate_device_status(device: resource.AllocatedDeviceStatus, path: str, errors: FieldErrors) -> None:
     _validate_device_id(device, path, errors)
+    errors.max_items(f"{path}.conditions", device.conditions, STATUS_CONDITIONS_MAX)
     validate_conditions(device.conditions, errors, f"{path}.conditions")
+    if device.data.raw:
+        _validate_data(device.data.raw, f"{path}.data", errors)
+    errors.max_items(f"{path}.networkData.ips", device.networkData.ips, ADDRESSES_MAX)
     for name, limit in NETWORK_BYTES_MAX.items():
         if len(getattr(device.networkData, name).encode()) > limit:
             errors.too_long(f"{path}.networkData.{name}", limit)
@@ -119,8 +150,8 @@ def _validate_device_status(device: resource.AllocatedDeviceStatus, path: str, e
             errors.invalid(f"{path}.networkData.ips[{index}]", address, message)
 
 
-def _validate_item_names(items: Sequence[Any], path: str, errors: FieldErrors) -> None:
-    errors.unique(path, (item.name for item in items))
+def _validate_item_names(items: Sequence[Any], path: str, errors: FieldErrors, shows_items: bool = True) -> None:
+    errors.unique(path, (item.name for item in items), items if shows_items else ())
     for index, item in enumerate(items):
         errors.invalid_for_each(f"{path}[{index}].name", item.name, names.dns_label(item.name))
 
@@ -138,7 +169,7 @@ def validate_spec_update(
     errors: FieldErrors,
 ) -> None:
     """Forbid any change to ``spec``."""
-    errors.immutable("spec", new.spec, old.spec)
+    errors.unchanged("spec", new.spec, old.spec)
 
 
 def _validate_device_claim(claim: resource.DeviceClaim, path: str, errors: FieldErrors) -> None:
@@ -166,11 +197,7 @@ def _validate_device_claim(claim: resource.DeviceClaim, path: str, errors: Field
         _validate_request_names(constraint.requests, claim, f"{path}.constraints[{index}].requests", errors)
         field = "matchAttribute" if constraint.HasField("matchAttribute") else "distinctAttribute"
         if constraint.HasField(field):
-            at = f"{path}.constraints[{index}].{field}"
-            attribute = getattr(constraint, field)
-            _validate_attribute_name(attribute, at, errors)
-            if "/" not in attribute:
-                errors.invalid(at, attribute, "a fully qualified name must be a domain and a name separated by a slash")
+            _validate_qualified_attribute(getattr(constraint, field), f"{path}.constraints[{index}].{field}", errors)
         else:
             message = 'exactly one of "matchAttribute" or "distinctAttribute" is required, but multiple fields are set'
             errors.required(f"{path}.constraints[{index}]", message)
@@ -183,11 +210,8 @@ def _validate_request(
     request: resource.ExactDeviceRequest | resource.DeviceSubRequest, path: str, errors: FieldErrors
 ) -> None:
     """Check the class, the selectors, the count and the tolerations of a device request."""
-    if not request.deviceClassName:
-        errors.required(f"{path}.deviceClassName")
-    else:
-        problems = names.dns_subdomain(request.deviceClassName)
-        errors.invalid_for_each(f"{path}.deviceClassName", request.deviceClassName, problems)
+    rule = names.long_name if isinstance(request, resource.DeviceSubRequest) else names.dns_subdomain
+    errors.name(f"{path}.deviceClassName", request.deviceClassName, rule)
     _validate_selectors(request.selectors, f"{path}.selectors", errors)
     errors.one_of(f"{path}.allocationMode", request.allocationMode, enum_of(request, "allocationMode"))
     if request.allocationMode == "All" and request.count:
@@ -196,8 +220,12 @@ def _validate_request(
         errors.invalid(f"{path}.count", request.count, "must be greater than zero")
     for name in request.capacity.requests:
         _validate_attribute_name(name, f"{path}.capacity.requests", errors)
-    for index, toleration in enumerate(request.tolerations):
-        at = f"{path}.tolerations[{index}]"
+    _validate_tolerations(request.tolerations, f"{path}.tolerations", errors)
+
+
+def _validate_tolerations(tolerations: Sequence[resource.DeviceToleration], path: str, errors: FieldErrors) -> None:
+    for index, toleration in enumerate(tolerations):
+        at = f"{path}[{index}]"
         if toleration.key:
             errors.name(f"{at}.key", toleration.key, names.qualified)
         if toleration.operator == "Equal":
@@ -219,35 +247,47 @@ def _validate_selectors(selectors: Sequence[resource.DeviceSelector], path: str,
         validate_selector(selector.cel.expression, f"{path}[{index}].cel.expression", errors)
 
 
-def _validate_configs(configs: Sequence[Any], path: str, errors: FieldErrors) -> None:
-    errors.max_items(path, configs, LIST_MAX)
+def _validate_configs(configs: Sequence[Any], path: str, errors: FieldErrors, limit: int = LIST_MAX) -> None:
+    errors.max_items(path, configs, limit)
     for index, config in enumerate(configs):
         at = f"{path}[{index}].opaque"
         if not config.deviceConfiguration.HasField("opaque"):
             errors.required(at)
             continue
         opaque = config.deviceConfiguration.opaque
-        validate_driver(opaque.driver, f"{at}.driver", errors)
-        if not opaque.parameters.raw:
-            errors.required(f"{at}.parameters")
-        elif not opaque.parameters.raw.lstrip().startswith(b"{"):
-            errors.invalid(f"{at}.parameters", "<value omitted>", "must be a valid JSON object")
+        validate_caseless_driver(opaque.driver, f"{at}.driver", errors)
+        _validate_data(opaque.parameters.raw, f"{at}.parameters", errors)
+
+
+def _validate_data(raw: bytes, path: str, errors: FieldErrors) -> None:
+    """Check that the data for a driver is a small JSON object."""
+    if not raw:
+        errors.required(path)
+    elif len(raw) > DATA_BYTES_MAX:
+        errors.too_long(path, DATA_BYTES_MAX)
+    elif not raw.lstrip().startswith(b"{"):
+        errors.invalid(path, "<value omitted>", "must be a valid JSON object")
 
 
 def _validate_request_names(
     requests: Sequence[str], claim: resource.DeviceClaim, path: str, errors: FieldErrors
 ) -> None:
-    """Check that each name refers to a request in the claim, or to a subrequest as ``request/subrequest``."""
+    errors.max_items(path, requests, LIST_MAX)
+    errors.unique(path, requests)
+    for index, name in enumerate(requests):
+        _validate_request_name(name, claim, f"{path}[{index}]", errors)
+
+
+def _validate_request_name(name: str, claim: resource.DeviceClaim, path: str, errors: FieldErrors) -> None:
+    """Check that the name refers to a request in the claim, or to a subrequest as ``request/subrequest``."""
     known = {request.name for request in claim.requests}
     known |= {
         f"{request.name}/{subrequest.name}" for request in claim.requests for subrequest in request.firstAvailable
     }
-    errors.unique(path, requests)
-    for index, name in enumerate(requests):
-        for part in name.split("/"):
-            errors.invalid_for_each(f"{path}[{index}]", part, names.dns_label(part))
-        if name not in known:
-            errors.invalid(f"{path}[{index}]", name, NOT_REQUEST)
+    for part in name.split("/"):
+        errors.invalid_for_each(path, part, names.dns_label(part))
+    if name not in known:
+        errors.invalid(path, name, NOT_REQUEST)
 
 
 def validate_slice(resource_slice: resource.ResourceSlice, errors: FieldErrors) -> None:
@@ -265,8 +305,10 @@ def validate_slice(resource_slice: resource.ResourceSlice, errors: FieldErrors) 
     if spec.sharedCounters and spec.devices:
         errors.invalid("spec", "", "only one of `sharedCounters` or `devices` is allowed")
     _validate_counters(spec.sharedCounters, "name", "spec.sharedCounters", errors)
-    errors.max_items("spec.devices", spec.devices, DEVICES_MAX)
-    _validate_item_names(spec.devices, "spec.devices", errors)
+    errors.max_items("spec.sharedCounters", spec.sharedCounters, COUNTER_SETS_MAX)
+    is_advanced = any(device.taints or device.consumesCounters for device in spec.devices)
+    errors.max_items("spec.devices", spec.devices, ADVANCED_DEVICES_MAX if is_advanced else DEVICES_MAX)
+    _validate_item_names(spec.devices, "spec.devices", errors, shows_items=False)
     for index, device in enumerate(spec.devices):
         _validate_device(device, f"spec.devices[{index}]", errors)
         if spec.perDeviceNodeSelection:
@@ -299,11 +341,24 @@ def _validate_nodes(owner: Any, fields: Sequence[str], path: str, errors: FieldE
 
 
 def _validate_counters(sets: Sequence[Any], key: str, path: str, errors: FieldErrors) -> None:
-    errors.unique(path, (getattr(item, key) for item in sets))
+    errors.unique(path, (getattr(item, key) for item in sets), sets)
     for index, item in enumerate(sets):
-        errors.name(f"{path}[{index}].{key}", getattr(item, key), names.dns_label)
+        errors.name(f"{path}[{index}].{key}", getattr(item, key), names.short_name)
+        errors.max_items(f"{path}[{index}].counters", item.counters, LIST_MAX)
         for name in sorted(item.counters) or [""]:
-            errors.name(f"{path}[{index}].counters", name, names.dns_label)
+            errors.name(f"{path}[{index}].counters", name, names.short_name)
+
+
+def _validate_qualified_attribute(name: str, path: str, errors: FieldErrors) -> None:
+    domain, slash, identifier = name.rpartition("/")
+    if len(domain) > DRIVER_MAX:
+        errors.too_long(path, DRIVER_MAX)
+    if slash:
+        problems = [f"prefix: {problem}" for problem in names.long_name(domain)]
+        errors.invalid_for_each(path, domain, problems if domain else ["prefix must not be empty"])
+    else:
+        errors.invalid(path, name, "a fully qualified name must be a domain and a name separated by a slash")
+    _validate_attribute_name(identifier, path, errors)
 
 
 def _validate_attribute_name(name: str, path: str, errors: FieldErrors) -> None:
@@ -316,7 +371,9 @@ def _validate_attribute_name(name: str, path: str, errors: FieldErrors) -> None:
         errors.invalid(path, identifier, NOT_IDENTIFIER)
 
 
-def _validate_binding_conditions(device: resource.Device, path: str, errors: FieldErrors) -> None:
+def _validate_binding_conditions(
+    device: resource.Device | resource.DeviceRequestAllocationResult, path: str, errors: FieldErrors
+) -> None:
     for field, other in permutations(("bindingConditions", "bindingFailureConditions")):
         conditions = getattr(device, field)
         at = f"{path}.{field}"
@@ -326,18 +383,17 @@ def _validate_binding_conditions(device: resource.Device, path: str, errors: Fie
             errors.invalid_for_each(f"{at}[{index}]", condition, names.qualified(condition))
         if not conditions and getattr(device, other):
             errors.invalid(at, NULL, f"{field} are required to use {other}")
+    for index, condition in enumerate(device.bindingFailureConditions):
+        if condition in device.bindingConditions[:CONDITIONS_MAX]:
+            message = "bindingFailureConditions must not overlap with bindingConditions"
+            errors.invalid(f"{path}.bindingFailureConditions[{index}]", condition, message)
 
 
 def _validate_device(device: resource.Device, path: str, errors: FieldErrors) -> None:
-    if len(device.attributes) + len(device.capacity) > ATTRIBUTES_MAX:
-        errors.invalid(path, None, f"may have at most {ATTRIBUTES_MAX} attributes and capacities together")
+    if (count := len(device.attributes) + len(device.capacity)) > ATTRIBUTES_MAX:
+        errors.invalid(path, count, f"the total number of attributes and capacities must not exceed {ATTRIBUTES_MAX}")
     for name, attribute in device.attributes.items():
-        if len(attribute.ListFields()) != 1:
-            errors.invalid(
-                f"{path}.attributes[{name}]",
-                attribute if attribute.ListFields() else "",
-                "exactly one value must be specified",
-            )
+        _validate_one_value(attribute, f"{path}.attributes[{name}]", errors)
         _validate_attribute_name(name, f"{path}.attributes", errors)
         if attribute.HasField("version") and not SEMVER.fullmatch(attribute.version):
             message = "must be a string compatible with semver.org spec 2.0.0"
@@ -349,10 +405,23 @@ def _validate_device(device: resource.Device, path: str, errors: FieldErrors) ->
         _validate_attribute_name(name, f"{path}.capacity", errors)
         if capacity.HasField("requestPolicy") and not device.allowMultipleAllocations:
             errors.forbidden(f"{path}.capacity[{name}].requestPolicy", "allowMultipleAllocations must be true")
+        else:
+            validate_request_policy(capacity, f"{path}.capacity[{name}].requestPolicy", errors)
+    errors.max_items(f"{path}.consumesCounters", device.consumesCounters, CONSUMPTIONS_MAX)
+    errors.max_items(f"{path}.taints", device.taints, TAINTS_MAX)
     _validate_counters(device.consumesCounters, "counterSet", f"{path}.consumesCounters", errors)
     _validate_binding_conditions(device, path, errors)
     for index, taint in enumerate(device.taints):
         _validate_taint(taint, f"{path}.taints[{index}]", errors)
+
+
+def _validate_one_value(attribute: resource.DeviceAttribute, path: str, errors: FieldErrors) -> None:
+    chosen = [field.name for field, _ in attribute.ListFields()]
+    choices = "one of: `int`, `bool`, `string`, `version`, `ints`, `bools`, `strings`, `versions`"
+    if not chosen:
+        errors.invalid(path, "", f"must specify {choices}")
+    elif len(chosen) > 1:
+        errors.invalid(path, f"{{{', '.join(chosen)}}}", f"must specify exactly {choices}")
 
 
 def _validate_taint(taint: resource.DeviceTaint, path: str, errors: FieldErrors) -> None:
@@ -378,5 +447,5 @@ def validate_taint_rule(rule: resource.DeviceTaintRule, errors: FieldErrors) -> 
     if selector.HasField("device"):
         errors.invalid_for_each("spec.deviceSelector.device", selector.device, names.dns_label(selector.device))
     _validate_taint(rule.spec.taint, "spec.taint", errors)
-    errors.max_items("status.conditions", rule.status.conditions, RULE_CONDITIONS_MAX)
+    errors.max_items("status.conditions", rule.status.conditions, STATUS_CONDITIONS_MAX)
     validate_conditions(rule.status.conditions, errors, "status.conditions")

@@ -65,7 +65,7 @@ def validate_endpoint_slice(obj: discovery.EndpointSlice, errors: FieldErrors) -
 def _validate_endpoint(endpoint: discovery.Endpoint, type_: str, path: str, errors: FieldErrors) -> None:
     at = f"{path}.addresses"
     if not endpoint.addresses:
-        errors.required(at, "must contain at least 1 address")
+        errors.required(at)
     elif len(endpoint.addresses) > ADDRESSES_MAX:
         errors.too_many(at, len(endpoint.addresses), ADDRESSES_MAX)
     for index, address in enumerate(endpoint.addresses):
@@ -129,4 +129,4 @@ def validate_endpoint_slice_update(
     new: discovery.EndpointSlice, old: discovery.EndpointSlice, errors: FieldErrors
 ) -> None:
     """Forbid changes to an EndpointSlice's address type."""
-    errors.immutable("addressType", new.addressType, old.addressType)
+    errors.unchanged("addressType", new.addressType, old.addressType)

@@ -120,13 +120,13 @@ def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, error
     """Validate a PriorityLevelConfiguration's type, concurrency shares and queuing settings."""
     spec = level.spec
     is_exempt = level.metadata.name == EXEMPT
-    errors.enum("spec", spec, "type")
+    errors.one_of("spec.type", spec.type, enum_of(spec, "type"))
     if (spec.type == "Exempt") != is_exempt:
         errors.invalid("spec.type", spec.type, f"must be 'Exempt' if and only if `name` is {EXEMPT!r}")
-    for type_, name, other in (("Exempt", "exempt", "limited"), ("Limited", "limited", "exempt")):
-        if spec.type == type_ and spec.HasField(other):
-            errors.forbidden(f"spec.{other}", f"must be nil if the type is {type_}")
-        if spec.HasField(name):
+    for type_, name in (("Exempt", "exempt"), ("Limited", "limited")):
+        if spec.type != type_ and spec.HasField(name):
+            errors.forbidden(f"spec.{name}", "")
+        elif spec.HasField(name):
             share = spec.limited if name == "limited" else spec.exempt
             if (shares := share.nominalConcurrencyShares) < 0:
                 errors.invalid(f"spec.{name}.nominalConcurrencyShares", shares, "must be a non-negative integer")
@@ -135,7 +135,7 @@ def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, error
                     f"spec.{name}.lendablePercent", share.lendablePercent, "must be between 0 and 100, inclusive"
                 )
     if spec.type == "Limited" and not spec.HasField("limited"):
-        errors.required("spec.limited", "must not be empty when type is Limited")
+        errors.required("spec.limited")
     elif spec.type == "Limited":
         if (percent := spec.limited.borrowingLimitPercent) < 0:
             errors.invalid(
@@ -145,13 +145,13 @@ def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, error
 
 
 def _validate_response(response: flowcontrol.LimitResponse, path: str, errors: FieldErrors) -> None:
-    errors.enum(path, response, "type")
-    if response.type == "Reject" and response.HasField("queuing"):
-        errors.forbidden(f"{path}.queuing", "must be nil if limited.limitResponse.type is not Limited")
+    errors.one_of(f"{path}.type", response.type, enum_of(response, "type"))
+    if response.type != "Queue" and response.HasField("queuing"):
+        errors.forbidden(f"{path}.queuing", "")
     if response.type != "Queue":
         return
     if not response.HasField("queuing"):
-        errors.required(f"{path}.queuing", "must not be empty if limited.limitResponse.type is Limited")
+        errors.required(f"{path}.queuing")
         return
     queuing = response.queuing
     for name in ("queues", "handSize", "queueLengthLimit"):

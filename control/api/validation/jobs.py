@@ -39,11 +39,8 @@ SCHEDULING = ("nodeSelector", "tolerations", "schedulingGates")
 
 
 def validate_job(job: batch.Job, errors: FieldErrors) -> None:
-    """Check the pod labels, the spec and the selector, and that the job's name yields valid pod hostnames."""
+    """Check the spec and the selector, and that the job's name yields valid pod hostnames."""
     spec = job.spec
-    if not spec.manualSelector and spec.HasField("selector"):
-        _validate_pod_labels(job, errors)
-        _validate_generated_selector(job, errors)
     _validate_job_spec(spec, "spec", errors)
     if not spec.HasField("selector"):
         errors.required("spec.selector")
@@ -56,6 +53,13 @@ def validate_job(job: batch.Job, errors: FieldErrors) -> None:
         if names.dns_label(hostname):
             message = f"will not able to create pod with invalid DNS label: {hostname}"
             errors.invalid("metadata.name", job.metadata.name, message)
+
+
+def validate_new_job(job: batch.Job, errors: FieldErrors) -> None:
+    """Check the pod labels and the selector of a new Job, unless it has ``manualSelector``."""
+    if not job.spec.manualSelector and job.spec.HasField("selector"):
+        _validate_pod_labels(job, errors)
+        _validate_generated_selector(job, errors)
 
 
 def _validate_pod_labels(job: batch.Job, errors: FieldErrors) -> None:

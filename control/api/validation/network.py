@@ -60,7 +60,7 @@ def _validate_policy_port(port: networking.NetworkPolicyPort, path: str, errors:
         errors.invalid_for_each(f"{path}.port", number, names.port(number))
         if port.HasField("endPort"):
             if port.endPort < number:
-                errors.invalid(f"{path}.endPort", number, "must be greater than or equal to `port`")
+                errors.invalid(f"{path}.endPort", port.endPort, "must be greater than or equal to `port`")
             errors.invalid_for_each(f"{path}.endPort", port.endPort, names.port(port.endPort))
         return
     if port.HasField("endPort"):

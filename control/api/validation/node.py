@@ -13,10 +13,7 @@ from knarr.protos.k8s.node_v1_pb2 import RuntimeClass
 
 def validate_runtime_class(class_: RuntimeClass, errors: FieldErrors) -> None:
     """Check the handler name, the pod overhead and the scheduling constraints."""
-    if class_.handler:
-        errors.invalid_for_each("handler", class_.handler, names.dns_label(class_.handler))
-    else:
-        errors.required("handler")
+    errors.name("handler", class_.handler, names.short_name)
     validate_requirements(ResourceRequirements(limits=class_.overhead.podFixed), "overhead", errors)
     validate_labels(class_.scheduling.nodeSelector, "scheduling.nodeSelector", errors)
     validate_tolerations(class_.scheduling.tolerations, "scheduling.tolerations", errors)
@@ -28,5 +25,4 @@ def validate_runtime_class(class_: RuntimeClass, errors: FieldErrors) -> None:
 
 def validate_runtime_class_update(new: RuntimeClass, old: RuntimeClass, errors: FieldErrors) -> None:
     """Forbid changes to a RuntimeClass's handler, because existing pods use that handler."""
-    if new.handler != old.handler:
-        errors.invalid("handler", new.handler, "field is immutable")
+    errors.unchanged("handler", new.handler, old.handler)

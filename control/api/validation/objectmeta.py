@@ -11,6 +11,7 @@ from knarr.protos.k8s.core_v1_pb2 import NodeSelectorRequirement
 from knarr.protos.k8s.meta_v1_pb2 import LabelSelector, LabelSelectorRequirement, ObjectMeta
 
 ANNOTATIONS_BYTES_MAX = 256 << 10
+STATIC_SUFFIX = ".static.k8s.io"
 SELECTOR_OPERATORS = enum_of(LabelSelectorRequirement, "operator")
 FINALIZERS = ("kubernetes", "orphan", "foregroundDeletion")
 """The standard finalizers, which are allowed without a domain prefix."""
@@ -27,6 +28,9 @@ def validate_meta(meta: ObjectMeta, kind: Kind, errors: FieldErrors) -> None:
         errors.invalid_for_each("metadata.name", meta.name, rule(meta.name))
     elif not meta.generateName:
         errors.required("metadata.name", "name or generateName is required")
+    if kind.group == "admissionregistration.k8s.io" and meta.name.endswith(STATIC_SUFFIX):
+        reserved = "are reserved for static manifest-based configurations and cannot be managed via the API"
+        errors.invalid("metadata.name", meta.name, f'names ending with "{STATIC_SUFFIX}" {reserved}')
     _validate_namespace(meta, kind, errors)
     validate_common_meta(meta, "metadata", errors)
     for index, finalizer in enumerate(() if kind.custom else meta.finalizers):  # old operators use bare names
@@ -69,14 +73,15 @@ def validate_annotations(annotations: Mapping[str, str], path: str, errors: Fiel
 
 def _validate_owners(meta: ObjectMeta, path: str, errors: FieldErrors) -> None:
     controller = ""
-    for owner in meta.ownerReferences:
-        if not owner.apiVersion.rpartition("/")[2] or names.group_version(owner.apiVersion):
-            errors.invalid(f"{path}.apiVersion", owner.apiVersion, "version must not be empty")
-        for name in ("kind", "name", "uid"):
+    for index, owner in enumerate(meta.ownerReferences):
+        at = f"{path}[{index}]"
+        if owner.apiVersion and (owner.apiVersion.endswith("/") or names.group_version(owner.apiVersion)):
+            errors.invalid(f"{at}.apiVersion", owner.apiVersion, "must be <group>/<version> or <version>")
+        for name in ("apiVersion", "kind", "name", "uid"):
             if not getattr(owner, name):
-                errors.invalid(f"{path}.{name}", "", "must not be empty")
+                errors.required(f"{at}.{name}", "must not be empty")
         if (owner.apiVersion, owner.kind) == ("v1", "Event"):
-            errors.invalid(path, owner, "/v1, Kind=Event is disallowed from being an owner")
+            errors.invalid(at, owner, "/v1, Kind=Event is disallowed from being an owner")
         if owner.controller and controller:
             both = f"{controller} and {owner.kind}/{owner.name}"
             message = f'Only one reference can have Controller set to true. Found "true" in references for {both}'

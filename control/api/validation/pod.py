@@ -5,14 +5,14 @@ Containers, volumes, placement and security have their own modules. Updates are 
 
 import re
 from collections.abc import Mapping
-from operator import attrgetter
 
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.checks.go_format import go_json
 from knarr.control.api.formats.quantity import QuantityError
 from knarr.control.api.pods import apparmor
-from knarr.control.api.pods.resources import HUGE_PAGES, amounts, container_total, text_of
+from knarr.control.api.pods.pod_level import container_totals
+from knarr.control.api.pods.resources import HUGE_PAGES, amount, amounts
 from knarr.control.api.serialization.fields import enum_of
 from knarr.control.api.validation.containers import (
     Pod,
@@ -179,10 +179,14 @@ def _validate_containers_fit(spec: core.PodSpec, path: str, errors: FieldErrors)
     pod = core.Pod(spec=spec)
     for field in ("requests", "limits"):
         pod_level = getattr(spec.resources, field)
-        total = container_total(pod, attrgetter(field))
+        totals = container_totals(pod, field)
         for name, value in sorted(amounts(pod_level).items()):
-            if total.get(name, value) > value and (field == "requests" or name.startswith(HUGE_PAGES)):
-                aggregate = f"aggregate container {field} of {text_of(name, total[name])}"
+            if (
+                name in totals
+                and amount(name, totals[name]) > value
+                and (field == "requests" or name.startswith(HUGE_PAGES))
+            ):
+                aggregate = f"aggregate container {field} of {totals[name]}"
                 errors.invalid(
                     f"{path}.{field}[{name}]", pod_level[name].string, f"must be greater than or equal to {aggregate}"
                 )

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import FieldErrors, Verbatim
 from knarr.control.api.checks.go_format import go_json
+from knarr.control.api.formats.quantity import resource_value
 from knarr.control.api.pods.restarts import can_restart_all, should_restart
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -31,7 +32,8 @@ def validate_pod_status(new: core.Pod, old: core.Pod, errors: FieldErrors) -> No
     for field, containers in (("containerStatuses", spec.containers), ("initContainerStatuses", spec.initContainers)):
         specs = {container.name: container for container in containers}
         for index, container_status in enumerate(getattr(status, field)):
-            _validate_resources(container_status, specs.get(container_status.name), f"status.{field}[{index}]", errors)
+            path = f"status.{field}[{index}]"
+            _validate_resources(container_status, specs.get(container_status.name), status, path, errors)
     for index, container_status in enumerate(status.ephemeralContainerStatuses):
         if container_status.allocatedResourcesStatus:
             path = f"status.ephemeralContainerStatuses[{index}].allocatedResourcesStatus"
@@ -79,7 +81,7 @@ def _validate_transitions(new: core.Pod, old: core.Pod, errors: FieldErrors) -> 
 
 
 def _validate_resources(
-    status: core.ContainerStatus, spec: core.Container | None, path: str, errors: FieldErrors
+    status: core.ContainerStatus, spec: core.Container | None, pod: core.PodStatus, path: str, errors: FieldErrors
 ) -> None:
     """Validate the user and group IDs and the device health entries in a container's status."""
     user = status.user.linux
@@ -91,7 +93,7 @@ def _validate_resources(
     for index, resource in enumerate(status.allocatedResourcesStatus):
         at = f"{path}.allocatedResourcesStatus[{index}]"
         if spec is not None:
-            _validate_allocated(resource.name, spec, f"{at}.name", errors)
+            _validate_allocated(resource.name, spec, pod.extendedResourceClaimStatus, f"{at}.name", errors)
         seen: set[str] = set()
         for number, device in enumerate(resource.resources):
             _validate_device(device, f"{at}.resources[{number}]", errors)
@@ -100,15 +102,25 @@ def _validate_resources(
             seen.add(device.resourceID)
 
 
-def _validate_allocated(name: str, spec: core.Container, path: str, errors: FieldErrors) -> None:
+def _validate_allocated(
+    name: str, spec: core.Container, extended: core.PodExtendedResourceClaimStatus, path: str, errors: FieldErrors
+) -> None:
     if name.startswith("claim:"):
         claims = {
             f"claim:{claim.name}/{claim.request}" if claim.request else f"claim:{claim.name}"
             for claim in spec.resources.claims
         }
+        claims |= {
+            f"claim:{extended.resourceClaimName}/{mapping.requestName}"
+            for mapping in extended.requestMappings
+            if mapping.containerName == spec.name and resource_value(spec.resources.requests, mapping.resourceName)
+        }
         if name not in claims:
-            forms = "'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty"
-            errors.invalid(path, name, f"must match one of the container's resource claims in a format {forms}")
+            message = (
+                "must match one of the container's resource claims as 'claim:<claimName>/<requestName>' when "
+                "container.resources.claims[*].request is set or 'claim:<claimName>' when it is empty"
+            )
+            errors.invalid(path, name, message)
     elif name not in spec.resources.requests:
         errors.invalid(path, name, "must match one of the container's resource requests")
 

@@ -150,7 +150,7 @@ def validate_validating_binding(binding: admission.ValidatingAdmissionPolicyBind
     validate_binding(binding, errors)
     actions = binding.spec.validationActions
     if not actions:
-        errors.required("spec.validationActions", "at least one validation action is required")
+        errors.required("spec.validationActions")
     for index, action in enumerate(actions):
         if action not in ACTIONS:
             errors.not_supported(f"spec.validationActions[{index}]", action, ACTIONS)

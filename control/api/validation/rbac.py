@@ -2,7 +2,6 @@
 
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import NULL, FieldErrors
-from knarr.control.api.checks.go_format import go_json
 from knarr.control.api.serialization.fields import enum_of
 from knarr.control.api.validation.objectmeta import validate_selector
 from knarr.protos.k8s import rbac_v1_pb2 as rbac
@@ -16,7 +15,7 @@ def validate_role(role: rbac.Role | rbac.ClusterRole, errors: FieldErrors) -> No
     for index, rule in enumerate(role.rules):
         path = f"rules[{index}]"
         if not rule.verbs:
-            errors.required(f"{path}.verbs", "verbs must contain at least one value")
+            errors.required(f"{path}.verbs")
         if rule.nonResourceURLs:
             _validate_urls(rule, isinstance(role, rbac.Role), f"{path}.nonResourceURLs", errors)
             continue
@@ -86,5 +85,4 @@ def validate_binding_update(
     errors: FieldErrors,
 ) -> None:
     """Forbid changes to ``roleRef``, so that a binding cannot be switched to a role that the user may not grant."""
-    if new.roleRef != old.roleRef:
-        errors.invalid("roleRef", go_json(new.roleRef), "cannot change roleRef")
+    errors.immutable("roleRef", new.roleRef, old.roleRef)

@@ -1,13 +1,14 @@
 """Validate in-place changes to the resource requests and limits of a pod.
 
-Source: kubernetes.io, Resize CPU and Memory Resources assigned to Containers.
+Source: ValidatePodResize in Kubernetes' pkg/apis/core/validation.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.meta import copy_of, equal
 from knarr.control.api.pods.qos import RESOURCES, qos_class
+from knarr.control.api.pods.staticpods import is_mirror
 from knarr.control.api.serialization.fields import enum_of
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -31,33 +32,56 @@ def validate_resize_policy(
 
 def validate_resize(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
     """Check that a resize changes only CPU and memory, and keeps the pod's QoS class."""
-    if [path for path, _ in _containers(new)] != [path for path, _ in _containers(old)] or any(
-        one.name != other.name for (_, one), (_, other) in zip(_containers(new), _containers(old), strict=True)
-    ):
-        errors.forbidden("spec.containers", "a resize may not add, remove, rename or reorder containers")
+    is_static = is_mirror(old)
+    if is_static or old.spec.os.name == "windows":
+        errors.forbidden("[]", f"{'static' if is_static else 'windows'} pods cannot be resized")
         return
-    for (path, container), (_, before) in zip(_containers(new), _containers(old), strict=True):
-        is_resized = not equal(container.resources, before.resources)
-        if is_resized and path.startswith("spec.initContainers") and container.restartPolicy != "Always":
-            errors.forbidden(
-                f"{path}.resources", "init containers can only be resized if their restartPolicy is Always"
-            )
-        _validate_change(container.resources, before.resources, f"{path}.resources", errors)
-    _validate_change(new.spec.resources, old.spec.resources, "spec.resources", errors)
     if qos_class(new) != qos_class(old):
-        detail = f"the pod's QoS class may not change: it is {qos_class(old)} and would be {qos_class(new)}"
-        errors.invalid("spec", qos_class(new), detail)
+        errors.invalid("spec", new.status.qosClass, "Pod QOS Class may not change as a result of resizing")
+    _validate_removals(new.spec.resources, old.spec.resources, "spec.resources", "pod-level resource", errors)
+    if not equal(_immutable_part(new.spec.resources), _immutable_part(old.spec.resources)):
+        errors.forbidden("spec", "only cpu and memory resources are mutable at pod-level")
+    known = len(errors.causes)
+    for field in ("containers", "initContainers"):
+        _validate_names(getattr(new.spec, field), getattr(old.spec, field), field, errors)
+    if len(errors.causes) > known:
+        return
+    for index, (container, before) in enumerate(zip(new.spec.initContainers, old.spec.initContainers, strict=True)):
+        _validate_init_container(container, before, f"spec.initContainers[{index}]", errors)
+    for index, (container, before) in enumerate(zip(new.spec.containers, old.spec.containers, strict=True)):
+        _validate_removals(
+            container.resources, before.resources, f"spec.containers[{index}].resources", "resource", errors
+        )
+        if not equal(_immutable_part(container.resources), _immutable_part(before.resources)):
+            errors.forbidden("spec", "only cpu and memory resources are mutable")
 
 
-def _validate_change(
-    new: core.ResourceRequirements, old: core.ResourceRequirements, path: str, errors: FieldErrors
+def _validate_names(
+    new: Sequence[core.Container], old: Sequence[core.Container], field: str, errors: FieldErrors
 ) -> None:
-    if not equal(_immutable_part(new), _immutable_part(old)):
-        errors.forbidden(path, "only cpu and memory can be resized")
+    if len(new) != len(old):
+        errors.forbidden(f"spec.{field}", f"{field} may not be added or removed on resize")
+        return
+    for index, (container, before) in enumerate(zip(new, old, strict=True)):
+        if container.name != before.name:
+            errors.forbidden(f"spec.{field}[{index}].name", f"{field} may not be renamed or reordered on resize")
+
+
+def _validate_init_container(new: core.Container, old: core.Container, path: str, errors: FieldErrors) -> None:
+    _validate_removals(new.resources, old.resources, f"{path}.resources", "resource", errors)
+    if not equal(_immutable_part(new.resources), _immutable_part(old.resources)):
+        errors.forbidden(path, "only cpu and memory resources for init or sidecar containers are mutable")
+    needs_restart = any(policy.restartPolicy == "RestartContainer" for policy in new.resizePolicy)
+    if needs_restart and new.restartPolicy != "Always" and not equal(new, old):
+        errors.forbidden(path, "non-sidecar init containers with a resize policy of RestartContainer cannot be resized")
+
+
+def _validate_removals(
+    new: core.ResourceRequirements, old: core.ResourceRequirements, path: str, subject: str, errors: FieldErrors
+) -> None:
     for field in ("requests", "limits"):
-        for name in RESOURCES:
-            if name in getattr(old, field) and name not in getattr(new, field):
-                errors.forbidden(f"{path}.{field}[{name}]", "can be changed, but not removed")
+        if {*getattr(old, field)} - {*getattr(new, field)}:
+            errors.forbidden(f"{path}.{field}", f"{subject} {field} cannot be removed")
 
 
 def _immutable_part(resources: core.ResourceRequirements) -> core.ResourceRequirements:
@@ -67,9 +91,3 @@ def _immutable_part(resources: core.ResourceRequirements) -> core.ResourceRequir
         for name in RESOURCES:
             amounts.pop(name, None)
     return fixed
-
-
-def _containers(pod: core.Pod) -> Iterator[tuple[str, core.Container]]:
-    for field in ("initContainers", "containers"):
-        for index, container in enumerate(getattr(pod.spec, field)):
-            yield f"spec.{field}[{index}]", container

@@ -10,16 +10,10 @@ def validate_access_review(
     """Check that an access review is unnamed, identifies a subject, and asks about either a resource or a URL path."""
     spec = review.spec
     is_local = isinstance(review, pb.LocalSubjectAccessReview)
-    has_resource = spec.HasField("resourceAttributes")
     has_path = spec.HasField("nonResourceAttributes")
-    if has_resource and has_path:
-        errors.invalid("spec.nonResourceAttributes", None, "cannot be specified in combination with resourceAttributes")
-    if not has_resource and not has_path:
-        errors.invalid(
-            "spec.resourceAttributes",
-            NULL,
-            "exactly one of nonResourceAttributes or resourceAttributes must be specified",
-        )
+    if spec.HasField("resourceAttributes") == has_path:
+        message = "exactly one of nonResourceAttributes or resourceAttributes must be specified"
+        errors.invalid("spec", spec.nonResourceAttributes if has_path else NULL, message)
     if isinstance(spec, pb.SubjectAccessReviewSpec) and not spec.user and not spec.groups:
         errors.invalid("spec.user", "", "at least one of user or group must be specified")
     if review.metadata.name:

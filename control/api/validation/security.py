@@ -31,7 +31,7 @@ def validate_pod_security(spec: core.PodSpec, path: str, errors: FieldErrors) ->
         _validate_id(group, f"{at}.supplementalGroups[{index}]", errors)
     if spec.shareProcessNamespace and spec.hostPID:
         message = "ShareProcessNamespace and HostPID cannot both be enabled"
-        errors.invalid(f"{at}.shareProcessNamespace", True, message)
+        errors.invalid(f"{path}.shareProcessNamespace", True, message)
     _validate_sysctls(spec, f"{at}.sysctls", errors)
     errors.enum(at, security, "fsGroupChangePolicy")
     _validate_profiles(security, at, errors)

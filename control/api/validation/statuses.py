@@ -71,7 +71,9 @@ def validate_daemon_set_status(new: apps.DaemonSet, old: apps.DaemonSet, errors:
 def validate_autoscaler_status(
     new: autoscaling.HorizontalPodAutoscaler, old: autoscaling.HorizontalPodAutoscaler, errors: FieldErrors
 ) -> None:
-    """Check that an autoscaler's current and desired replica counts are not negative."""
+    """Check that an autoscaler's replica counts and observed generations are not negative."""
+    for index, condition in enumerate(new.status.conditions):
+        errors.at_least(f"status.conditions[{index}].observedGeneration", condition.observedGeneration, 0)
     _validate_counts(new.status, ("currentReplicas", "desiredReplicas"), errors)
 
 

@@ -165,7 +165,6 @@ def _validate_topologies(storage_class: StorageClass, errors: FieldErrors) -> No
 
 def validate_storage_class_update(new: StorageClass, old: StorageClass, errors: FieldErrors) -> None:
     """Forbid changes to a StorageClass's provisioning settings, because existing claims rely on them."""
-    if dict(new.parameters) != dict(old.parameters):
-        errors.invalid("parameters", dict(sorted(new.parameters.items())) or NULL, "field is immutable")
+    errors.unchanged("parameters", dict(new.parameters), dict(old.parameters))
     for name in ("provisioner", "reclaimPolicy", "volumeBindingMode"):
-        errors.immutable(name, getattr(new, name), getattr(old, name))
+        errors.unchanged(name, getattr(new, name), getattr(old, name))

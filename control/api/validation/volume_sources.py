@@ -201,6 +201,13 @@ def validate_driver(name: str, path: str, errors: FieldErrors) -> None:
     errors.invalid_for_each(path, name, names.dns_subdomain(name.lower()))
 
 
+def validate_caseless_driver(name: str, path: str, errors: FieldErrors) -> None:
+    """Check the name of a driver, in the words of Kubernetes' generated validation."""
+    if len(name) > DRIVER_MAX:
+        errors.too_long(path, DRIVER_MAX, "character")
+    errors.name(path, name, names.caseless_name)
+
+
 def check_csi_volume(source: core.CSIPersistentVolumeSource, path: str, errors: FieldErrors) -> None:
     """Validate a PersistentVolume's CSI source, including its Secret references."""
     validate_driver(source.driver, f"{path}.driver", errors)

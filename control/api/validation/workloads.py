@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from knarr.control.api.checks import names
-from knarr.control.api.checks.field_errors import NULL, FieldErrors
+from knarr.control.api.checks.field_errors import IMMUTABLE, NULL, FieldErrors
 from knarr.control.api.checks.go_format import go_json
 from knarr.control.api.formats import selectors
 from knarr.control.api.meta import copy_of, equal
@@ -264,28 +264,15 @@ def validate_fixed_selector(
     errors.immutable_field("selector", new.spec, old.spec)
 
 
-STATEFUL_MUTABLE = (
-    "replicas",
-    "ordinals",
-    "template",
-    "updateStrategy",
-    "revisionHistoryLimit",
-    "persistentVolumeClaimRetentionPolicy",
-    "minReadySeconds",
-)
-
-
 def validate_stateful_set_update(new: apps.StatefulSet, old: apps.StatefulSet, errors: FieldErrors) -> None:
     """Forbid changes to a StatefulSet's immutable fields, such as its selector and volume claim templates."""
-    before, after = copy_of(old.spec), copy_of(new.spec)
-    for name in STATEFUL_MUTABLE:
-        before.ClearField(name)
-        after.ClearField(name)
+    for name in ("selector", "serviceName", "podManagementPolicy"):
+        errors.immutable_field(name, new.spec, old.spec)
+    after, before = (apps.StatefulSetSpec(volumeClaimTemplates=obj.spec.volumeClaimTemplates) for obj in (new, old))
     for claim in (*before.volumeClaimTemplates, *after.volumeClaimTemplates):
         claim.ClearField("status")
     if not equal(after, before):
-        known = ", ".join(f"'{name}'" for name in STATEFUL_MUTABLE[:-1]) + f" and '{STATEFUL_MUTABLE[-1]}'"
-        errors.forbidden("spec", f"updates to statefulset spec for fields other than {known} are forbidden")
+        errors.invalid("spec.volumeClaimTemplates", new.spec.volumeClaimTemplates or NULL, IMMUTABLE)
 
 
 def validate_controller_revision(revision: apps.ControllerRevision, errors: FieldErrors) -> None:

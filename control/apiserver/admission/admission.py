@@ -15,7 +15,15 @@ from knarr.control.api import meta
 from knarr.control.api.admission import limits, quotas
 from knarr.control.api.admission.warnings import STORAGE_CLASS
 from knarr.control.api.cluster.nodes import ALLOW_UNENFORCED, POLICY_OBSTACLE
-from knarr.control.api.errors import NAMESPACE_TERMINATING, Cause, MethodNotAllowed, about, forbidden, not_found
+from knarr.control.api.errors import (
+    NAMESPACE_TERMINATING,
+    Cause,
+    MethodNotAllowed,
+    about,
+    forbidden,
+    invalid,
+    not_found,
+)
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_name
 from knarr.control.api.meta import ApiObject
@@ -51,8 +59,8 @@ RUNTIMES = by_name("runtimeclasses")
 NODES = by_name("nodes")
 PODS = by_name("pods")
 DEFAULT_CLASSES = {
-    "PersistentVolumeClaim": (CLASSES, claims.DEFAULT_CLASS, "storageClassName"),
-    "Ingress": (INGRESS_CLASSES, ingress.DEFAULT_CLASS, "ingressClassName"),
+    "PersistentVolumeClaim": (CLASSES, claims.DEFAULT_CLASS_KEYS, "storageClassName"),
+    "Ingress": (INGRESS_CLASSES, (ingress.DEFAULT_CLASS,), "ingressClassName"),
 }
 ADMISSION_INPUTS = frozenset(
     {NAMESPACES, CLASSES, INGRESS_CLASSES, RUNTIMES, PRIORITIES, RANGES, QUOTAS, DEFINITIONS, *rbac.KINDS}
@@ -255,13 +263,12 @@ def _default_class(native: str, request: Request, feed: Feed) -> None:
     """
     if request.verb != "create" or request.obj is None or request.kind.native != native:
         return
-    classes, annotation, field = DEFAULT_CLASSES[request.kind.kind]
+    classes, annotations, field = DEFAULT_CLASSES[request.kind.kind]
     if request.obj.spec.HasField(field) or ingress.LEGACY_CLASS in request.obj.metadata.annotations:
         return
     known = (entry.obj for entry in feed.cache(classes).items(classes.registry_prefix))
-    defaults = [class_ for class_ in known if class_.metadata.annotations.get(annotation) == "true"]
-    if defaults:
-        setattr(request.obj.spec, field, max(defaults, key=_creation_time).metadata.name)
+    if name := meta.newest_default(known, annotations):
+        setattr(request.obj.spec, field, name)
 
 
 def _annotated_class(request: Request, feed: Feed) -> None:
@@ -301,10 +308,6 @@ def _enforceable_policy(request: Request, feed: Feed) -> None:
             warnings.add(text)
 
 
-def _creation_time(obj: ApiObject) -> int:
-    return obj.metadata.creationTimestamp.seconds
-
-
 def _storage_protection(request: Request, feed: Feed) -> None:
     """Add the protection finalizer to a new claim or volume, which prevents its removal while it is in use."""
     finalizer = PROTECTION.get(request.kind.native)
@@ -337,13 +340,14 @@ def _admin_access(request: Request, feed: Feed) -> None:
         return
     obj: Any = request.obj
     spec = obj.spec if request.kind.native == "ResourceClaim" else obj.spec.spec
-    if any(device_request.exactly.adminAccess for device_request in spec.devices.requests):
+    if indexes := [index for index, wanted in enumerate(spec.devices.requests) if wanted.exactly.adminAccess]:
         namespace = _namespace(feed.cache(NAMESPACES), request.namespace)
         if namespace is None or namespace.metadata.labels.get(devices.ADMIN_ACCESS) != "true":
             reason = (
                 f"admin access to devices requires the `{devices.ADMIN_ACCESS}: true` label on the containing namespace"
             )
-            raise forbidden(request.kind, request.name, reason)
+            path = f"spec.devices.requests[{indexes[0]}].adminAccess"
+            raise invalid(request.kind, request.name, [Cause("FieldValueForbidden", f"Forbidden: {reason}", path)])
 
 
 def _no_escalation(request: Request, feed: Feed) -> None:

@@ -16,6 +16,7 @@ from knarr.control.api.kind import Kind, load
 from knarr.control.api.meta import ApiObject, copy_of, equal, set_condition
 from knarr.control.api.pods.apparmor import annotated_profile
 from knarr.control.api.pods.label_keys import merge_label_keys
+from knarr.control.api.pods.pod_level import default_pod_level
 from knarr.control.api.pods.qos import qos_class
 from knarr.control.apiserver.admission import custom_strategy
 from knarr.formats.units import is_number
@@ -141,8 +142,8 @@ def prepare(kind: Kind, new: Any, old: Any, subresource: str, now: Time) -> None
         prepare_ephemeral_update(new, old)
         set_defaults(new, kind)
     elif subresource == "resize":
-        prepare_resize_update(new, old)
         set_defaults(new, kind)
+        prepare_resize_update(new, old)
     elif subresource != "binding":
         set_defaults(new, kind)  # first, so that a field omitted from a manifest does not count as a change
         prepare_update(kind, new, old)
@@ -243,7 +244,6 @@ def prepare_resize_update(new: core.Pod, old: core.Pod) -> None:
     sent: core.Pod = copy_of(new)
     new.CopyFrom(old)
     new.metadata.resourceVersion = sent.metadata.resourceVersion
-    new.spec.ClearField("resources")
     if sent.spec.HasField("resources"):
         new.spec.resources.CopyFrom(sent.spec.resources)
     for requested, existing in (
@@ -257,7 +257,15 @@ def prepare_resize_update(new: core.Pod, old: core.Pod) -> None:
             result.resources.CopyFrom(container.resources)
             del result.resizePolicy[:]
             result.resizePolicy.extend(container.resizePolicy)
-    new.metadata.generation = old.metadata.generation + (new.spec != old.spec)
+    if qos_class(_with_pod_level(old)) == qos_class(old):  # releases up to 0.9 derived no pod-level limits
+        default_pod_level(new)
+    new.metadata.generation = old.metadata.generation + (not equal(new.spec, old.spec))
+
+
+def _with_pod_level(pod: core.Pod) -> core.Pod:
+    completed: core.Pod = copy_of(pod)
+    default_pod_level(completed)
+    return completed
 
 
 def _keep_identity(new: ObjectMeta, old: ObjectMeta) -> None:
@@ -286,6 +294,7 @@ def _has(obj: ApiObject, field: str) -> bool:
 def create_pod(pod: core.Pod) -> None:
     """Set a new pod's initial status, and the fields that are derived from its labels and annotations."""
     pod.status.phase = "Pending"
+    default_pod_level(pod)
     pod.status.qosClass = qos_class(pod)
     if pod.spec.schedulingGates:
         message = "Scheduling is blocked due to non-empty scheduling gates"
@@ -327,8 +336,10 @@ def update_namespace(new: core.Namespace, old: core.Namespace) -> None:
 
 
 def update_pod(new: core.Pod, old: core.Pod) -> None:
-    """Keep a pod's QoS class. Also keep its priority and preemption policy if the update omits them."""
+    """Keep a pod's QoS class. Also keep its priority, preemption policy and resources if the update omits them."""
     new.status.qosClass = old.status.qosClass
+    if old.spec.HasField("resources") and not new.spec.HasField("resources"):
+        new.spec.resources.CopyFrom(old.spec.resources)
     for name in ("priority", "preemptionPolicy"):
         if old.spec.HasField(name) and not new.spec.HasField(name):
             setattr(new.spec, name, getattr(old.spec, name))

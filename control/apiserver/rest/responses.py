@@ -13,6 +13,7 @@ from knarr.control.api import errors
 from knarr.control.api.codec import to_envelope, to_json, to_yaml
 from knarr.control.api.kind import Kind
 from knarr.control.api.meta import ApiObject
+from knarr.control.api.printers import default_in
 from knarr.control.api.serialization.encode import encode
 from knarr.control.api.status import to_status
 from knarr.control.apiserver.objects.reader import Listing
@@ -137,7 +138,8 @@ async def list_response(kind: Kind, page: Listing, form: Form, include: str, tex
     if form.transform == "Table":
         now = time.time()
         head = table(kind, [], now, include, metadata)
-        rows = await _map_in_steps(page.items, lambda obj: _row(kind, obj, now, include, texts))
+        default = default_in(kind, page.items)
+        rows = await _map_in_steps(page.items, lambda obj: _row(kind, obj, now, include, default, texts))
         return JsonResponse(_with_parts(head, "rows", rows))
     if form.transform:
         type_meta = {"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}
@@ -153,11 +155,11 @@ async def list_response(kind: Kind, page: Listing, form: Form, include: str, tex
     return JsonResponse(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
 
 
-def _row(kind: Kind, obj: ApiObject, now_s: float, include: str, texts: JsonCache) -> bytes:
+def _row(kind: Kind, obj: ApiObject, now_s: float, include: str, default: str, texts: JsonCache) -> bytes:
     """Encode an object as a Table row, reusing the cached JSON of its metadata if possible."""
     if include in ("Object", "None"):
-        return dumps(row_of(kind, obj, now_s, include))
-    row = dumps(row_of(kind, obj, now_s, "None"))
+        return dumps(row_of(kind, obj, now_s, include, default))
+    row = dumps(row_of(kind, obj, now_s, "None", default))
     return b'%b,"object":{%b,"metadata":%b}}' % (row[:-1], PARTIAL, texts.of(obj, "metadata"))
 
 

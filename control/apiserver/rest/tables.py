@@ -66,10 +66,12 @@ def _custom_column(column: CustomResourceColumnDefinition) -> dict[str, Any]:
     }
 
 
-def row_of(kind: Kind, obj: Any, now_s: float, include: str) -> dict[str, Any]:
-    """Build the Table row for an object."""
+def row_of(kind: Kind, obj: Any, now_s: float, include: str, default: str = "") -> dict[str, Any]:
+    """Build the Table row for an object. ``default`` is the result of ``default_in`` for its list."""
     check_size(obj)
     cells = cells_of(kind, obj, now_s) if kind.custom else list(printer_of(kind).cells(obj, now_s))
+    if default and default == obj.metadata.name:
+        cells[0] = f"{default} (default)"
     row: dict[str, Any] = {"cells": cells}
     if kind.native == "Pod" and obj.status.phase in ("Succeeded", "Failed"):
         row["conditions"] = [{"type": "Completed", "status": "True", "reason": obj.status.phase}]

@@ -12,6 +12,7 @@ from knarr.control.api.admission.warnings import deprecations
 from knarr.control.api.formats.selector_parser import name_selector
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import UnknownKind
+from knarr.control.api.printers import default_in
 from knarr.control.api.printers.columns import Columns
 from knarr.control.apiserver.auth.authorization import authorize
 from knarr.control.apiserver.identity import User
@@ -33,11 +34,12 @@ async def tables(registry: Registry, user: User, request: pb.TablesRequest) -> p
                 continue
             by_kind.setdefault(kind, []).extend(await _objects(registry, user, kind, resource.names, request))
     response = pb.TablesResponse(namespaced=all(kind.namespaced for kind in by_kind))
+    is_list = not any(resource.names for resource in request.wanted)
     for kind, objects in by_kind.items():
         response.warnings.extend(deprecations(kind))
         if objects:
             columns = _columns(kind, request, len(by_kind) > 1)
-            response.tables.append(await _table(columns, objects))
+            response.tables.append(await _table(columns, objects, is_list=is_list))
     return response
 
 
@@ -77,7 +79,7 @@ async def watch_tables(registry: Registry, user: User, request: pb.TablesRequest
             if name and not page.items:
                 raise errors.not_found(kind, name)
             if page.items and not only_changes:
-                yield await _table(columns, page.items, page.revision)
+                yield await _table(columns, page.items, page.revision, is_list=not name)
             version = str(page.revision)
             only_changes = True
         try:
@@ -113,7 +115,8 @@ async def _objects(
     return (await registry.list(selection)).items
 
 
-async def _table(columns: Columns, objects: list[Any], revision: int = 0) -> pb.Table:
+async def _table(columns: Columns, objects: list[Any], revision: int = 0, is_list: bool = False) -> pb.Table:
+    default = default_in(columns.kind, objects) if is_list else ""
     header = columns.header()
     now = time.time()
     table = pb.Table(columns=len(header), cells=header, resource_version=str(revision or ""))
@@ -121,7 +124,7 @@ async def _table(columns: Columns, objects: list[Any], revision: int = 0) -> pb.
     def cells(at: int) -> list[str]:
         batch = objects[at : at + STEP]
         check_size(*batch)
-        return [cell for obj in batch for cell in columns.row(obj, now)]
+        return [cell for obj in batch for cell in columns.row(obj, now, default)]
 
     for at in range(0, len(objects), STEP):
         table.cells.extend(await compute(cells, at))

@@ -180,12 +180,11 @@ class ClaimController(Controller):
         """Give the newest default class to a claim that was created while there was none. Return whether it did so."""
         if claim.spec.volumeName or claim.spec.HasField("storageClassName"):
             return False
-        classes = (storage_class.metadata for storage_class in self.classes.list())
-        defaults = [metadata for metadata in classes if metadata.annotations.get(claims.DEFAULT_CLASS) == "true"]
-        if not defaults:
+        default = meta.newest_default(self.classes.list(), claims.DEFAULT_CLASS_KEYS)
+        if not default:
             return False
         changed: core.PersistentVolumeClaim = meta.copy_of(claim)
-        changed.spec.storageClassName = max(defaults, key=lambda metadata: metadata.creationTimestamp.seconds).name
+        changed.spec.storageClassName = default
         await self.client.update(changed)
         return True
 

@@ -156,7 +156,6 @@ class Members:
     def next_step(self) -> tuple[list[int], list[core.Pod]]:
         """Return the ordinals that need a new pod, and the pods to delete now."""
         ordered = self.owner.spec.podManagementPolicy != "Parallel"
-        has_limit = self.owner.spec.updateStrategy.rollingUpdate.HasField("maxUnavailable")
         create: list[int] = []
         delete: list[core.Pod] = []
         for ordinal in self.desired:
@@ -166,7 +165,7 @@ class Members:
             if pod is None:
                 create.append(ordinal)
             elif not meta.is_deleting(pod) and (
-                meta.pod_is_finished(pod) or ((ordered or has_limit) and self._is_stuck(ordinal, pod))
+                meta.pod_is_finished(pod) or (ordered and self._is_stuck(ordinal, pod))
             ):
                 delete.append(pod)
             if ordered:
@@ -180,7 +179,7 @@ class Members:
             delete += [] if waits else [pod]
             if ordered:
                 return create, delete
-        return create, [*delete, *self._renew(delete)] if has_limit else delete or self._renew_highest()
+        return create, [*delete, *self._renew(delete)]
 
     def blocks_kubernetes(self, pod: core.Pod) -> bool:
         """Return whether Kubernetes would pause the StatefulSet until ``pod`` becomes ready."""
@@ -217,23 +216,10 @@ class Members:
         staying = (pod for ordinal, pod in self.pods.items() if ordinal in self.desired)
         return all(self.checker.is_available(pod) for pod in staying if self.checker.is_current(pod))
 
-    def _renew_highest(self) -> list[core.Pod]:
-        """Return the outdated pod with the highest ordinal, if all pods with higher ordinals are available.
-
-        This rule is used if the StatefulSet has no maxUnavailable.
-        """
-        for ordinal in reversed(self.desired):
-            pod = self.pods.get(ordinal)
-            if pod is not None and self._is_outdated(ordinal, pod) and not meta.is_deleting(pod):
-                return [pod]
-            if not self.checker.is_available(pod):
-                break
-        return []
-
     def _renew(self, condemned: Sequence[core.Pod]) -> Iterable[core.Pod]:
-        """Return the outdated pods to replace without exceeding maxUnavailable.
+        """Return the outdated pods to replace.
 
-        Unavailable pods come first, followed by the pods with the highest ordinals.
+        All unavailable ones are replaced at once. The others follow from the highest ordinal, as maxUnavailable allows.
         """
         missing_max = self.owner.spec.updateStrategy.rollingUpdate.maxUnavailable
         max_unavailable = max(1, scaled_value(missing_max, len(self.desired), math.floor))
@@ -246,13 +232,10 @@ class Members:
             and not meta.is_deleting(pod)
             and pod not in condemned
         ]
-        in_progress = len(missing.difference(outdated))
-        for ordinal in sorted(outdated, key=lambda ordinal: ordinal not in missing):
-            if (in_progress if ordinal in missing else len(missing)) >= max_unavailable:
-                return
-            missing.add(ordinal)
-            in_progress += 1
-            yield self.pods[ordinal]
+        available = [ordinal for ordinal in outdated if ordinal not in missing]
+        chosen = [ordinal for ordinal in outdated if ordinal in missing]
+        chosen += available[: max(0, max_unavailable - len(missing))]
+        return [self.pods[ordinal] for ordinal in chosen]
 
     def status(self) -> tuple[apps.StatefulSetStatus, float | None]:
         """Return the status, and the seconds until the next pod becomes available, or None if no pod is waiting."""

@@ -5,6 +5,7 @@ This module is pure (it does no I/O).
 
 from collections.abc import Iterable
 
+from knarr.control.api.pods.annotations import NETWORK, NO_NETWORK
 from knarr.control.api.pods.restarts import can_restart_all
 from knarr.control.kubelet.decisions.restart import is_sidecar
 from knarr.control.kubelet.decisions.status_inputs import Observed, time_of
@@ -21,9 +22,10 @@ def set_conditions(observed: Observed, status: core.PodStatus) -> None:
     """Add the conditions to ``status``, which must already have its phase and its container statuses."""
     scheduled = core.PodCondition(type="PodScheduled", status="True")
     sandbox = observed.runtime.sandbox
+    needs_address = not observed.pod.spec.hostNetwork and observed.pod.metadata.annotations.get(NETWORK) != NO_NETWORK
     network = core.PodCondition(
         type="PodReadyToStartContainers",
-        status=_bool(sandbox is not None and bool(sandbox.ips or observed.pod.spec.hostNetwork)),
+        status=_bool(sandbox is not None and (bool(sandbox.ips) or not needs_address)),
     )
     initialized = _initialized_condition(observed, status)
     ready = _containers_ready(observed, status)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.formats.selector_parser import name_selector
 from knarr.control.api.kind import Kind
+from knarr.control.api.printers import default_in
 from knarr.control.api.printers.columns import Columns
 from knarr.control.client import Client, errors
 from knarr.control.commands.listing import list_all
@@ -228,7 +229,8 @@ def _print(requests: Sequence[Request], results: list[tuple[Kind, list[Any]]], o
             text = format_objects(options.output, everything, as_list=not single, headers=options.headers)
             cli.echo(text, nl=False, raw=True)
         return
-    tables = [Table(kind, options).render(objects) for kind, objects in results if objects]
+    is_list = not any(request.names for request in requests)
+    tables = [Table(kind, options).render(objects, is_list=is_list) for kind, objects in results if objects]
     cli.echo(("\n" if options.headers else "").join(tables), nl=False)
     if not tables and not failed and not options.ignore_not_found:
         cli.echo(_no_resources_message(requests, options), err=True)
@@ -256,10 +258,11 @@ class Table:
         )
         self._lines = StreamingTable()
 
-    def render(self, objects: Sequence[Any], headers: bool = True) -> str:
-        """The table's lines for ``objects``."""
+    def render(self, objects: Sequence[Any], headers: bool = True, is_list: bool = False) -> str:
+        """The table's lines for ``objects``. As in Kubernetes, only a list shows which class is the default."""
+        default = default_in(self.kind, objects) if is_list else ""
         now = time.time() if self.options.now is None else self.options.now
-        lines = [self.columns.row(obj, now) for obj in objects]
+        lines = [self.columns.row(obj, now, default) for obj in objects]
         if headers and self.options.headers:
             lines.insert(0, self.columns.header())
         return self._lines.text(lines)
@@ -293,7 +296,7 @@ async def _follow(client: Client, request: Request, options: Options, only_chang
         if request.names and not page.items:
             raise errors.not_found(request.kind, request.names[0])
         if page.items and not only_changes:
-            _show(table, page.items, options, headers=table.is_empty)
+            _show(table, page.items, options, headers=table.is_empty, is_list=not request.names)
         only_changes = True
         try:
             await _changes(client, request.kind, namespace, fields, page.resource_version, table, options)
@@ -314,9 +317,11 @@ async def _changes(
                     _show(table, [event.object], options, headers=table.is_empty, change=event.type)
 
 
-def _show(table: Table, objects: Sequence[Any], options: Options, headers: bool, change: str = "ADDED") -> None:
+def _show(
+    table: Table, objects: Sequence[Any], options: Options, headers: bool, change: str = "ADDED", is_list: bool = False
+) -> None:
     if options.output.is_table:
-        cli.echo(table.render(objects, headers), nl=False)
+        cli.echo(table.render(objects, headers, is_list), nl=False)
     else:
         for obj in objects:
             _show_document(obj, options, change)

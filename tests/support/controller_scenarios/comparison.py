@@ -144,22 +144,17 @@ def _template_hashes(objects: Json) -> dict[str, str]:
     return images
 
 
-NEWER = ("ScaledToZero", "Unused")
-"""The conditions that Kubernetes sets by default only since 1.37, which is newer than the judge."""
-
-
 def normalize(value: Any) -> Any:
     if isinstance(value, list):
         if value and all(isinstance(item, dict) and {"type", "status"} <= item.keys() for item in value):
-            return {condition["type"]: normalize(condition) for condition in value if condition["type"] not in NEWER}
+            return {condition["type"]: normalize(condition) for condition in value}
         return sorted(map(normalize, value), key=repr)
     if isinstance(value, dict):
         if value.get("reason") in ("NewReplicaSetCreated", "FoundNewReplicaSet"):
             # A stuck rollout keeps this reason if the controller sees all new pods at once, which depends on timing.
             name = value["message"].split()[-1]
             value = value | {"reason": "ReplicaSetUpdated", "message": f"ReplicaSet {name} is progressing."}
-        result = {key: normalize(value[key]) for key in sorted(value) if key not in COUNTERS and value[key] is not None}
-        return {key: item for key, item in result.items() if (key, item) != ("conditions", {})}
+        return {key: normalize(value[key]) for key in sorted(value) if key not in COUNTERS and value[key] is not None}
     return value
 
 

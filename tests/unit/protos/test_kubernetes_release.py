@@ -33,13 +33,7 @@ def findings(table: Path, ours: FileDescriptorSet, *changed: tables.Row) -> list
 def test_the_tables_belong_to_the_release() -> None:
     releases = {table.name: tables.read_header(table, "release") for table in GENERATED}
     releases["newer_release.py"] = newer_release.BASE
-    assert [name for name, label in releases.items() if label.split()[0] != KUBERNETES_MINOR] == [], ADVICE
-
-
-def test_the_manual_says_if_the_tables_come_partly_from_an_earlier_release() -> None:
-    _, _, earlier = tables.read_header(tables.TABLES / facts.OBJECTS, "release").partition(" over ")
-    page = (tables.ROOT / "docs/reference/conformance.md").read_text()
-    assert re.findall(r"still comes? from the sources of (1\.\d+)", page) == ([earlier] if earlier else []), ADVICE
+    assert [name for name, label in releases.items() if label != KUBERNETES_MINOR] == [], ADVICE
 
 
 def test_knarr_differs_from_the_tables_exactly_where_that_is_accepted(ours: FileDescriptorSet) -> None:
@@ -106,25 +100,23 @@ message Mast { optional string rig = 1; }
 """
 
 
-def test_facts_are_read_from_a_checkout_and_its_overlay(tmp_path: Path) -> None:
+def test_facts_are_read_from_a_checkout(tmp_path: Path) -> None:
     staged = {
         "component-base/version/base.go": 'DefaultKubeBinaryVersion = "1.98"',
-        "api/ships/v1/generated.proto": "the overlay replaces this file",
+        "api/ships/v1/types.go": SHIP_GO,
+        "api/ships/v1beta1/types.go": SHIP_GO,
+        "api/ships/v1/generated.proto": SHIP_PROTO,
         **dict.fromkeys(facts.NODE_APIS.values(), 'syntax = "proto3";'),
         **{f"{group}/doc.go": "" for group in facts.OTHER_MODULES.values()},
     }
     files = {f"staging/src/k8s.io/{name}": text for name, text in staged.items()} | {
-        "overlay/go.mod": "module k8s.io/api",
-        "overlay/ships/v1/types.go": SHIP_GO,
-        "overlay/ships/v1beta1/types.go": SHIP_GO,
-        "overlay/ships/v1/generated.proto": SHIP_PROTO,
         "api/discovery/api__v1.json": '{"groupVersion": "v1", "resources": [{"name": "a"}, {"name": "a/status"}]}',
         facts.GATES: "[{name: Oars, versionedSpecs: [{default: false}, {default: true, preRelease: Beta}]}]",
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    checkout = Checkout(tmp_path, [tmp_path / "overlay"])
+    checkout = Checkout(tmp_path)
     ships = "k8s.io.api.ships.v1"
     _, rows = facts.extract(checkout, FileDescriptorSet(file=[{"package": ships}]))[facts.OBJECTS]
     assert ["|".join(row).replace(f"{ships}.", "") for row in rows] == [

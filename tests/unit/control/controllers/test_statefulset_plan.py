@@ -379,15 +379,16 @@ def test_order_is_preserved_and_the_set_converges_after_any_sequence_of_events(
     assert cluster.run() == []
 
 
-@pytest.mark.parametrize(("has_limit", "first"), [(True, "web-0"), (False, "web-2")])
-def test_a_parallel_rollout_starts_at_an_unready_pod_only_with_max_unavailable(has_limit: bool, first: str) -> None:
+@pytest.mark.parametrize("has_limit", [True, False])
+def test_a_parallel_rollout_starts_with_all_unready_pods(has_limit: bool) -> None:
     cluster = FakeCluster(stateful(podManagementPolicy="Parallel"))
     if not has_limit:  # as in a StatefulSet that an earlier release has stored
         cluster.owner.spec.updateStrategy.rollingUpdate.ClearField("maxUnavailable")
     cluster.run()
-    mark(cluster.pods["web-0"], ready=False, phase="Pending")
+    mark(cluster.pods["web-0"], ready=False)
+    mark(cluster.pods["web-1"], ready=False)
     change(cluster.owner, "app:2")
-    assert [pod.metadata.name for pod in cluster.step().delete] == [first]
+    assert [pod.metadata.name for pod in cluster.step().delete] == ["web-1", "web-0"]
     assert not cluster.step().delete
 
 
