@@ -92,7 +92,7 @@ def dev(
         "--run-on",
         type=cli.choice("pods", "engine"),
         help="Run a Compose project on pods, or on the Compose engine. By default, an existing "
-        "project stays where it is, and a new one runs on pods unless it needs the engine.",
+        "project stays where it is, and a new one runs on the engine.",
     ),
     exec_service: str | None = cli.option(
         "--exec",
@@ -137,15 +137,15 @@ def dev(
         help="Take ownership of the objects and data that 'ctl dev' deployed from DIRECTORY.",
     ),
 ) -> None:
-    """Build the application in this directory, run it in the local cluster, and update it when you
-    save a file.
+    """Build the application in this directory, run it, and update it when you save a file.
 
     It deploys compose.yaml or skaffold.yaml, or else the project's manifests or chart, with images
     built from its Dockerfiles. It prints URLs, logs and the cause of each failure. A change
     rebuilds the image, unless a rule in compose.yaml or skaffold.yaml syncs the file. The
     application keeps running after Ctrl-C.
 
-    It starts the cluster if necessary. In a terminal, it asks for any missing settings, and
+    A Compose project runs as Docker containers, and other projects run in the local cluster. It
+    starts the cluster if necessary. In a terminal, it asks for any missing settings, and
     remembers your answers.
 
     If you name services, only those services and their dependencies run. In a terminal, press ? to

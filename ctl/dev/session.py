@@ -5,6 +5,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 
+from knarr.containers.dev_projects import claim_notice
 from knarr.control.client import Client
 from knarr.ctl.client.advice import suggest
 from knarr.ctl.client.context import Context
@@ -23,7 +24,7 @@ from knarr.ctl.dev.project.startup import own_annotations, settle_files
 from knarr.ctl.dev.targets.engine.resources import Resources
 from knarr.ctl.dev.targets.engine.target import Engine
 from knarr.ctl.dev.targets.existing import find_engine, presence_on_pods
-from knarr.ctl.dev.targets.origin import Origin, image_owner
+from knarr.ctl.dev.targets.origin import Origin, image_owner, project_id
 from knarr.ctl.dev.targets.pods.objects.objects import Objects
 from knarr.ctl.dev.targets.pods.target import PodTarget
 from knarr.ctl.dev.targets.target import Target
@@ -34,6 +35,15 @@ from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.loop import Loop
 from knarr.rpc.blocking_client import run_blocking
+
+STAYS_ON_PODS = """New Compose projects run on the engine, which behaves as Docker does.
+On pods, a container loses the files outside its volumes when it restarts, a service that fails runs again even without
+a restart policy, and a service that has completed may run again when the cluster restarts.
+To move this project to the engine:
+  1. Export its data, for example with 'ctl compose exec -T db pg_dumpall -U postgres > dump.sql'.
+  2. Run '{dev} --down', which keeps the volumes, and then '{dev} --run-on engine'.
+     To keep migrations from running before the import, add the name of the database's service to that command.
+  3. Import the data. When you have checked it, delete the old volumes with '{dev} --down --volumes --run-on pods'."""
 
 
 def develop(
@@ -133,10 +143,11 @@ def _place(context: Context, client: Client, origin: Origin, project: Project | 
     if engine := find_engine(context, origin):
         existing[ENGINE] = engine.presence(project)
     placement = choose_placement(project, run_on, existing, _down_command(context))
-    if placement.runs_on == ENGINE:
+    if placement.runs_on == ENGINE and existing[PODS]:
         report_progress(str(placement))
-    elif placement.differences and not run_on:
-        report_progress(f"{placement} The differences below do not apply with --run-on engine.")
+    elif placement.runs_on == PODS and not run_on and claim_notice(context.layout.state_dir, project_id(*origin)):
+        command = suggest(f"ctl dev -n {context.namespace}" if context.namespace else "ctl dev")
+        report_progress(f"{placement} {STAYS_ON_PODS.format(dev=command)}")
     if placement.warning:
         warn(placement.warning)
     return placement

@@ -39,7 +39,19 @@ def write_record(state_dir: Path, project_id: str, record: Record) -> None:
 def remove_record(state_dir: Path, project_id: str) -> None:
     """Remove a project's record, if there is one."""
     with suppress(OSError):
+        _notice_path(state_dir, project_id).unlink(missing_ok=True)
         _path(state_dir, project_id).unlink()
+
+
+def claim_notice(state_dir: Path, project_id: str) -> bool:
+    """Record that the user is told how a project on pods differs from Docker. Return False if that happened before."""
+    path = _notice_path(state_dir, project_id)
+    is_first = True
+    with suppress(OSError):
+        is_first = not path.exists()
+        path.parent.mkdir(exist_ok=True)
+        path.touch()
+    return is_first
 
 
 def read_records(state_dir: Path) -> list[Record]:
@@ -65,3 +77,7 @@ def find_record(state_dir: Path, name: str, directory: Path | None) -> Record | 
 
 def _path(state_dir: Path, project_id: str) -> Path:
     return state_dir / DIRECTORY / f"{project_id}.json"
+
+
+def _notice_path(state_dir: Path, project_id: str) -> Path:
+    return state_dir / DIRECTORY / f"{project_id}.notice"

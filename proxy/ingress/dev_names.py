@@ -24,12 +24,14 @@ GRPC = {"name": "content-type", "type": "RegularExpression", "value": "applicati
 class DevNames(NamedTuple):
     """The Services to which ``ctl dev`` has assigned HTTPS hostnames, and where to serve them.
 
-    The server listens on ``ports`` at 127.0.0.1, and also at ``pod_address`` if that is set.
+    The server listens on ``ports`` at 127.0.0.1, and also at ``pod_address`` if that is set. It asks the Docker engine
+    at ``engine_socket`` for the addresses of Compose containers.
     """
 
     services: Sequence[Service] = ()
     ports: Sequence[int] = ()
     pod_address: str = ""
+    engine_socket: str = ""
 
 
 def ports_left_by(load_balancers: Iterable[Service], ports: Sequence[int]) -> list[int]:
@@ -45,7 +47,7 @@ def add_dev_names(planner: Planner, dev_names: DevNames) -> None:
     Call this after adding Ingresses and Gateways, whose hostnames take precedence. If two Services request the same
     hostname, the older Service gets it.
     """
-    services, ports, pod_address = dev_names
+    services, ports, pod_address, planner.engine_socket = dev_names
     if not services or not ports or not planner.local_ca:
         return
     router = planner.routers.get(ROUTER) or {"port": HTTPS_PORT, "tls": True, "hosts": {"": []}, "certificates": []}

@@ -5,7 +5,7 @@
     {"listeners": [{"address", "port", "router", "sources": [CIDR], "private"}],
      "routers": {name: {"port", "tls", "hosts": {pattern: [route]}, "certificates": [[pattern, PEM]], "self_signed"}},
      "targets": {name: {"backends": [[address, port]], "policy", "affinity_s", "protocol"}},
-     "local_ca": directory}
+     "local_ca": directory, "engine_socket": path}
 
     route = {"hostname": pattern, "match", "backends": [{"target", "weight", "filters"}], "access",
              "timeout_s", "private": {"closed_to": [[first, last]]}}
@@ -114,6 +114,8 @@ class Planner:
         self.directory = directory
         self.lowest_port = lowest_port
         self.local_ca = local_ca
+        self.engine_socket = ""
+        """The socket of the Docker engine, if a backend may be one of its containers."""
         self._listeners: list[Plan] = []
         self.routers: dict[str, Plan] = {}
         self.targets: dict[str, Plan] = {}
@@ -125,7 +127,8 @@ class Planner:
         if not self.routers:
             return {}
         plan: Plan = {"listeners": self._listeners, "routers": self.routers, "targets": self.targets}
-        return plan | ({"local_ca": self.local_ca} if self.local_ca else {})
+        paths = {"local_ca": self.local_ca, "engine_socket": self.engine_socket}
+        return plan | {key: path for key, path in paths.items() if path}
 
     def add_listener(self, router: str, address: str, port: int, is_private: bool = False) -> None:
         """Add a listening address and port for ``router``, unless another listener already uses them."""

@@ -74,6 +74,7 @@ class ServerState:
 
     def follow(self, plan: Mapping[str, Any]) -> None:
         """Switch to a new routing table. Requests in progress keep their backends."""
+        self.pool.engine_socket = plan.get("engine_socket", "")
         targets = plan["targets"]
         for name in self.balancers.keys() - targets.keys():
             del self.balancers[name]

@@ -8,11 +8,13 @@ from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property, partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from knarr.concurrency.tasks import TaskSet
+from knarr.containers import container_hosts
 from knarr.network.host_names import is_ip
 from knarr.proxy.ingress.headers import ResponseHeaders, extract_block
 from knarr.proxy.ingress.messages import CHUNKED, LAST_CHUNK, SWITCHING, WITHOUT_BODY, Response, chunk, request_head
@@ -220,13 +222,15 @@ class Pool:
     def __init__(self, tasks: TaskSet) -> None:
         self._tasks = tasks
         self._idle: dict[Address, list[Upstream]] = defaultdict(list)
+        self.engine_socket = ""
+        """The socket of the Docker engine that knows the addresses of containers, if there is one."""
 
     @cached_property
     def _http2(self) -> "Http2Pool":
         """The HTTP/2 connections. Most clusters have none, so their code is loaded on first use."""
         from knarr.proxy.ingress.http2_upstream import Http2Pool
 
-        return Http2Pool(_open, self._tasks)
+        return Http2Pool(self._open, self._tasks)
 
     def take(self, address: Address, may_repeat: bool = True) -> "Upstream | Call | None":
         """Return a pooled connection to ``address``, or None if there is none.
@@ -258,7 +262,7 @@ class Pool:
         """Open a new connection. Raises OSError, TimeoutError."""
         if address[2] in HTTP2:
             return await self._http2.connect(address)
-        upstream: Upstream = await _open(address, lambda: Upstream(self, address))
+        upstream: Upstream = await self._open(address, lambda: Upstream(self, address))
         return upstream
 
     def close(self) -> None:
@@ -268,14 +272,17 @@ class Pool:
         if "_http2" in self.__dict__:
             self._http2.close()
 
+    async def _open(self, address: Address, protocol: Any) -> Any:
+        return await _open(address, protocol, self.engine_socket)
 
-async def _open(address: Address, protocol: Any) -> Any:
+
+async def _open(address: Address, protocol: Any, engine_socket: str) -> Any:
     """Connect to a backend. Raises OSError, TimeoutError."""
     host, port, kind = address
     secure = _unverified_context("h2" if kind in HTTP2 else "http/1.1") if kind in TLS else None
     name = host if secure else None
     async with asyncio.timeout(CONNECT_TIMEOUT_S):
-        *others, last = await _resolve(host)
+        *others, last = await _resolve(host, engine_socket)
         connect = partial(asyncio.get_running_loop().create_connection, protocol, ssl=secure, server_hostname=name)
         for candidate in others:
             with suppress(OSError):
@@ -283,10 +290,12 @@ async def _open(address: Address, protocol: Any) -> Any:
         return (await connect(last, port))[1]
 
 
-async def _resolve(host: str) -> list[str]:
+async def _resolve(host: str, engine_socket: str) -> list[str]:
     """Resolve a backend's host to IP addresses. Only ExternalName Services need a DNS lookup. Raises OSError."""
     if is_ip(host):
         return [host]
+    if engine_socket and host.endswith(container_hosts.SUFFIX):
+        return [await container_hosts.resolve_container(Path(engine_socket), host)]
     entries = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     if addresses := [str(entry[4][0]) for entry in entries if not is_host_local(str(entry[4][0]))]:
         return addresses

@@ -27,7 +27,7 @@ COPY src src
 RUN cat src/* | sha256sum >index.html
 CMD ["httpd", "-f", "-p", "8000"]
 """
-READY = re.compile(r"^(?:\w+/)?(\w+) is ready\b")
+READY = re.compile(r"^service (\w+) is ready\b")
 
 
 def run(rounds: int, seconds: float) -> Section:
@@ -75,7 +75,6 @@ def _knarr(instance: Cluster, project: Path) -> float:
     if waiting:
         raise Skip(f"ctl dev: {line}")
     subprocess.run(instance.command("dev", "--down", "--volumes"), cwd=project, check=True, capture_output=True)
-    instance.ctl("delete", "pods", "--all")  # waits, so that their termination does not slow down the peer
     return duration_s
 
 

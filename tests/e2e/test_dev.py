@@ -376,9 +376,9 @@ def test_checkouts_run_their_own_builds_and_remove_their_images(app: Directory) 
     def pinned() -> list[str]:
         return re.findall(r"^checkout +dev-\S+", app.sh("ctl image ls"), re.M)
 
-    with other.running("ctl dev -n co-other"):
+    with other.running("ctl dev -n co-other --run-on pods"):
         expect("co-other", "other 1")
-    with app.running("ctl dev -n co-main") as output:
+    with app.running("ctl dev -n co-main --run-on pods") as output:
         expect("co-main", "main 1")
         assert output.path.read_text().count("Image checkout Building") <= 1
         other.sh("ctl compose build z web && ctl delete pods --all -n co-other")

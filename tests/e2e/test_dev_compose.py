@@ -165,7 +165,7 @@ def test_ports_are_at_their_addresses_before_the_pod_is_ready(project: Directory
     waiting = server("late", "8409:8000", depends_on={"web": {"condition": "service_healthy"}})
     project.save("compose.yaml", json.dumps({"services": {"web": web, "late": waiting}}))
     project.host.prepare("ctl up")
-    with project.running(f"ctl dev {namespace}") as output:
+    with project.running(f"ctl dev {namespace} --run-on pods") as output:
         output.expect("deployment/late is waiting for web to be healthy")
         for place in ("127.0.0.1:15432", "localhost:8400", f"{ADDRESS}:8401"):
             project.expect_page(place, "one")
@@ -218,14 +218,14 @@ def test_the_holder_of_a_taken_port_is_named(project: Directory) -> None:
     project.save("compose.yaml", json.dumps({"services": {"web": server("compose", "8410:8000")}}))
     other.save("compose.yaml", json.dumps({"services": {"web": server("other", "8411:8000")}}))
     project.sh("ctl up && ctl compose up -d")
-    with other.running(f"ctl dev -n {name}-other") as output:
+    with other.running(f"ctl dev -n {name}-other --run-on pods") as output:
         output.expect("service/web-published: http://localhost:8411")
     listen = "import socket, sys; s = socket.create_server(('127.0.0.1', 8412)); print(flush=True); sys.stdin.read()"
     project.host.hold(project.host.as_user, f'exec python3 -c "{listen}"')
     ports = ("8410:8000", "8411:8000", "8412:8000", "8413:8000")
     project.save("compose.yaml", json.dumps({"services": {"web": server("dev", *ports)}}))
     for _ in range(2):  # the second run must not take its own port for another's
-        with project.running(f"ctl dev -n {name}") as output:
+        with project.running(f"ctl dev -n {name} --run-on pods") as output:
             output.expect(f"port 8410 .* {name}-web-1 of the Compose project {name} .* engine -p {name} stop'")
             output.expect(f"port 8411 .* deployment/web in namespace {name}-other has it")
             output.expect(r"port 8412 .* python3 \(pid \d+\) has it")
@@ -247,10 +247,10 @@ def test_a_replaced_file_reaches_the_pod_and_a_failed_job_runs_again(project: Di
     migrate = {"image": "compose-tools", "volumes": [".:/src"], "command": "sh -c 'echo >> /src/runs; cat /src/page'"}
     project.save("compose.yaml", json.dumps({"services": {"web": web, "migrate": migrate}}))
     project.host.prepare("ctl up")
-    with project.running(f"ctl dev {namespace}") as output:
+    with project.running(f"ctl dev {namespace} --run-on pods") as output:
         output.expect("job/migrate is not ready")
     project.save("page", "one")
-    with project.running(f"ctl dev {namespace}"):
+    with project.running(f"ctl dev {namespace} --run-on pods"):
         project.expect_page("localhost:8420", "one")
         project.save("page", "two")
         project.expect_page("localhost:8420", "two")

@@ -42,7 +42,7 @@ def test_the_commands_act_on_the_pods(project: Directory) -> None:
     project.save("compose.yaml", FILE)
     project.save("fetch.py", FETCH)
     project.host.prepare("ctl up")
-    with project.running(f"{dev} --file compose.yaml") as output:
+    with project.running(f"{dev} --run-on pods --file compose.yaml") as output:
         output.expect("deployment/db is ready")
         output.expect("job/seed has completed")
         rows = map(json.loads, project.sh("ctl compose ps -a --format json").splitlines())

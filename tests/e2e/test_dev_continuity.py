@@ -1,12 +1,14 @@
 """What a Compose service keeps when ``ctl dev`` replaces its pod: its volumes and its address."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
 from e2e import test_dev_compose
 from e2e.test_dev import Directory
 from support import releases
+from support.waiting import until
 
 pytestmark = test_dev_compose.pytestmark
 host = test_dev_compose.host
@@ -30,6 +32,13 @@ rows = [open(f"/{name}/rows").read() for name in sys.argv[1:]]
 print("start", os.environ["N"], "has", *rows, "at", socket.gethostbyname(socket.gethostname()), flush=True)
 time.sleep(999)
 """
+# Prints the network interfaces, and whether there is a route out of the cluster. No packet is sent.
+REACH = """
+import socket, time
+has_route = socket.socket(type=socket.SOCK_DGRAM).connect_ex(("192.0.2.1", 9)) == 0
+print("has", ",".join(name for _, name in socket.if_nameindex() if name in ("lo", "eth0")), has_route, flush=True)
+time.sleep(999)
+"""
 
 
 def save_project(project: Directory, number: int, names: str, **settings: object) -> None:
@@ -46,7 +55,7 @@ def dev(project: Directory) -> str:
     project.save("db/Dockerfile", DOCKERFILE)
     project.save("db/seed/rows", "s")
     project.host.prepare("ctl up")
-    return f"ctl dev -n {project.path.name}"
+    return f"ctl dev -n {project.path.name} --run-on pods"
 
 
 def test_volumes_and_the_address_outlive_a_pod(project: Directory, dev: str) -> None:
@@ -74,6 +83,21 @@ def test_an_image_is_pulled_to_learn_its_volumes(project: Directory, dev: str) -
         save_project(project, 2, "data", image=image)
         assert output.expect(r"start 2 has (\w+) ")[1] == "s12"
         assert output.path.read_text().count("start 1") == 1
+    project.sh(f"{dev} --down --volumes")
+
+
+def test_a_confined_service_has_no_way_out_from_its_start(project: Directory, dev: str) -> None:
+    common = {"image": "compose-tools", "command": ["python3", "-c", REACH], "stop_grace_period": "0s"}
+    services = {"alone": {"network_mode": "none"}, "inside": {"networks": ["back"]}, "open": {}}
+    model = {"services": {name: common | more for name, more in services.items()}}
+    project.save("compose.yaml", json.dumps(model | {"networks": {"back": {"internal": True}}}))
+    with project.running(dev) as output:
+        for name, expected in (("alone", "lo False"), ("inside", "lo,eth0 False"), ("open", "lo,eth0 True")):
+            until(lambda: re.search(rf"{name} +\| has {expected}\n", output.path.read_text()), name)  # noqa: B023
+        services["open"] = {"volumes_from": ["alone"]}
+        model = {"services": {name: common | more for name, more in services.items()}}
+        project.save("compose.yaml", json.dumps(model | {"networks": {"back": {"internal": True}}}))
+        output.expect("pods cannot enforce .* service open: volumes_from")
     project.sh(f"{dev} --down --volumes")
 
 

@@ -73,9 +73,9 @@ def test_debuggers_attach_to_programs_that_wait_for_them(project: Directory) -> 
     namespace = f"-n {project.path.name}"
     source = f"{project.path}/api/main.py"
     with project.running(f"ctl dev {namespace}") as output:
-        output.expect(r"service/api-local: \w+://localhost:5678")
-        output.expect(r"service/web-local: \w+://localhost:9229")
-        assert "127.0.0.1:5678" in project.sh(f"ctl url api {namespace} && ctl describe service api-local {namespace}")
+        output.expect(r"service api: \w+://localhost:5678")
+        output.expect(r"service web: \w+://localhost:9229")
+        assert "127.0.0.1:5678" in project.sh(f"ctl url api {namespace}")
         assert project.host.run("python3", "-c", DEBUG_CLIENT, json.dumps(python), source).stdout == f"{source} 42\n"
         (command,) = re.findall(r"`(node inspect .*?)`", text)
         assert command.endswith(f"{node['address']}:{node['port']}")
@@ -102,7 +102,7 @@ def test_user_1000_writes_to_a_bind_mount(project: Directory) -> None:
     assert "Permission denied" in project.sh("ctl compose run --rm app", check=False)
     project.sh("chmod g+w data && ctl up")
     with project.running(f"env APP_USER=1000:0 ctl dev -n {project.path.name}") as output:
-        output.expect("deployment/app has completed")
+        output.expect("service app has completed")
     assert project.sh("cat data/file && rm -rf data") == "written\n"
     project.sh(f"ctl dev --down -n {project.path.name}")
     check_page(shell_in(project), DOCS / "operate/bind-mounts.md")
@@ -129,7 +129,7 @@ def test_uninstalling_leaves_nothing(project: Directory) -> None:
     service = {"image": "compose-tools", "user": "1000", "command": "sleep 999", "volumes": ["data:/data"]}
     project.save("compose.yaml", json.dumps({"services": {"app": service}, "volumes": {"data": {}}}))
     project.sh("ctl up && ctl compose up -d && ctl envtest")
-    with project.running(f"ctl dev -n {project.path.name}") as output:
+    with project.running(f"ctl dev -n {project.path.name} --run-on pods") as output:
         output.expect("deployment/app is ready")
     assert processes()
     check_page(shell_in(project), DOCS / "operate/uninstall.md")

@@ -129,7 +129,7 @@ def test_a_healthy_project_raises_no_alarm(app: Directory, dev: str, source: str
             web={"build": ".", "ports": ["8500:8000"], "stop_grace_period": grace, "depends_on": migrated},
         )
     with collecting_alarms(app) as alarms:
-        with app.running(dev + (" --run-on engine" if source == "engine" else "")) as output:
+        with app.running(dev if source == "manifests" else f"{dev} --run-on {source}") as output:
             url = output.expect(r"service.web\S*: (\S+)\n")[1]
             app.expect_page(url, "one")
             app.save("site/index.html", "two")
@@ -196,7 +196,6 @@ def test_the_engine_keeps_addresses_and_data(app: Directory, dev: str) -> None:
     backend = {"build": ".", "volumes": mounts, "depends_on": ["first"]}
     save_services(app, first=shell("true"), back_end=backend, proxy=proxy)
     with app.running(dev) as output:
-        output.expect("Running on the Compose engine, because pods would change")
         output.expect("sees the backend: True")
         url = output.expect(r"service proxy: (\S+)\n")[1]
         app.sh(f"{dev} --exec back_end -- sh -c 'for d in image anonymous named; do echo kept > /site/$d/row; done'")
@@ -211,8 +210,7 @@ def test_the_engine_keeps_addresses_and_data(app: Directory, dev: str) -> None:
     app.sh(f"{dev} --down")
     app.save("server.py", SERVER)
     app.path = app.path.rename(app.path.with_name("renamed"))
-    with app.running(dev) as output:
-        output.expect("because the project's volumes are there")
+    with app.running(dev):
         for name in ("image", "anonymous", "named"):
             app.expect_page(f"{url}/{name}/row", "kept")
     app.sh("cp -a . ../clone && cd .. && rm -r renamed && mv clone renamed")
@@ -232,7 +230,7 @@ def test_the_engine_leaves_what_others_created(app: Directory, dev: str) -> None
     app.sh(f"ctl compose -p {name} up -d")
     assert f"belongs to the project {name} in {app.path}:" in twin.sh(f"! {dev} --run-on engine")
     with app.running(dev) as output:
-        output.expect("(?s)because the project exists there.*Updating the containers of 'compose up'.*db is ready")
+        output.expect("(?s)Updating the containers of 'compose up'.*db is ready")
         save_services(app, db=shell("echo two", volumes=["data:/data"]), added=shell("true"))
         output.expect(r"db +\| two")
         output.expect("added is ready")
@@ -246,7 +244,7 @@ def test_the_engine_leaves_what_others_created(app: Directory, dev: str) -> None
 def test_a_project_stays_on_pods_with_its_data(app: Directory, dev: str) -> None:
     db = shell("echo found $(cat /data/row).; echo row > /data/row", volumes=["data:/data"])
     save_services(app, db=db)
-    with app.running(dev) as output:
+    with app.running(f"{dev} --run-on pods") as output:
         output.expect(r"found \.")
     assert "its data cannot be moved" in app.sh(f"! {dev} --run-on engine")
     app.sh(f"{dev} --down")

@@ -146,7 +146,7 @@ def test_a_service_that_is_stopped_and_whose_port_is_taken(shop: Shop) -> None:
     shop.define({"services": {"db": SERVICE | {"ports": ["18432:80"]}}}, file="compose.yaml")
     shop.sh("ctl compose -p other up -d")
     execute = f"{shop.dev} --exec db -- sh -c true"
-    start = re.search("start it with '(.*)'", shop.sh(execute, check=False))[1]
+    start = re.search("start it with '(.*)'", shop.sh(execute, check=False))[1] + " --run-on pods"
     shop.sh(re.search("is not opened.* run '(.*?)'", shop.start(start))[1])
     assert "is not opened" not in shop.start(start)
     until(lambda: shop.sh(f"{execute} && echo done"), "the container", TIMEOUT_S, retry_on=AssertionError)

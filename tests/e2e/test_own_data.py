@@ -116,9 +116,11 @@ def test_databases_and_images_survive_a_purge_in_a_full_backup(sh: Shell, nodes:
     assert [name for name in used - list_files() if not is_left_out(name)] == []
     assert "# edited" in sh("cat state/registries.toml")
     sh.as_root("test -d disk/lost+found; umount -l disk")
+    sh("ctl container run --name early db:1 python3 -V")  # the control plane has not assigned a pod range yet
     sh("ctl up")
     assert query_both() == ["999 start stop start\n", "0 start stop start\n"]
     assert sh("ctl container volume ls -q --filter label=kept=yes") == "data\n"
+    sh("ctl down; ctl container start -a early")
 
 
 @pytest.mark.long

@@ -143,12 +143,15 @@ def test_a_save_on_the_host_changes_the_response_of_each_printed_url(lima: Lima)
         (lima.home / "shop/www/index.html").write_text("second")
         for url in urls:
             wait_for_page(lima, f"--cacert ca.crt {url}", "second")
-        lima.host("kubectl exec deployment/web -- busybox sh -c 'echo -n stored >/www/data/file'")
+        lima.host("docker exec shop-web-1 busybox sh -c 'echo -n stored >/www/data/file'")
 
 
 def test_the_links_of_ctl_url_and_ctl_ui_open_on_the_host(lima: Lima) -> None:
-    lima.shell("ctl expose deployment web --name=inner --port=80 --target-port=8080")
-    wait_for_page(lima, lima.shell("ctl url service/inner").strip(), "second")
+    wait_for_page(lima, lima.shell("ctl url service/web").strip(), "second")
+    lima.shell(
+        "ctl create deployment inner --image=shop-web && ctl expose deployment inner --port=80 --target-port=8080"
+    )
+    wait_for_page(lima, lima.shell("ctl url service/inner --timeout=5m").strip(), "first")
     output = lima.shell("ctl ui")
     assert "ssh -L" not in output
     link = re.search(r"http://[^#\s]+", output)[0]

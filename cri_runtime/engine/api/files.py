@@ -4,14 +4,29 @@ import base64
 import json
 import tempfile
 from contextlib import aclosing
+from typing import TypedDict
 
 from aiohttp import web
 
-from knarr.cri_runtime.engine.api.httputils import bool_param, container_of, engine_of, json_response
+from knarr.cri_runtime.engine.api.httputils import (
+    body_of,
+    bool_param,
+    container_of,
+    engine_of,
+    json_response,
+    no_content,
+)
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.streams.files import clean_path, stat_of
 
 routes = web.RouteTableDef()
+
+
+class Removal(TypedDict):
+    """The absolute paths to remove from a container. A directory is removed only if it is empty by then."""
+
+    Files: list[str] | None
+    Directories: list[str] | None
 
 
 @routes.get("/containers/{name}/archive")
@@ -41,6 +56,15 @@ async def put_archive(request: web.Request) -> web.Response:
         await engine_of(request).streams.files.put(container, path, archive, as_user, replace)
     _publish(request, container, "extract-to-dir")
     return web.Response()
+
+
+@routes.post("/knarr/containers/{name}/remove-files")
+async def remove_files(request: web.Request) -> web.Response:
+    """Remove files and empty directories from a container, which need not be running. File sync uses this."""
+    removal = await body_of(request, Removal)
+    files = engine_of(request).streams.files
+    await files.remove(container_of(request), removal["Files"] or (), removal["Directories"] or ())
+    return no_content()
 
 
 @routes.get("/containers/{name}/export")

@@ -4,7 +4,7 @@ import lzma
 import os
 import posixpath
 import stat
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -83,6 +83,17 @@ def unpack_archive(
         unpacker.unpack(map(noted, read_archive(archive, _decompressed)))
     _record(root, requested)
     sync_paths(root, [*written])
+
+
+def remove_paths(root: int, files: Sequence[str], directories: Sequence[str]) -> None:
+    """Remove ``files``, and then those of ``directories`` that are empty. Missing paths are skipped. Raises OSError."""
+    for remove, paths, kept in ((os.unlink, files, IsADirectoryError), (os.rmdir, directories, OSError)):
+        for directory, name in map(posixpath.split, paths):
+            with (
+                suppress(FileNotFoundError, NotADirectoryError, kept),
+                Held(openat2(root, directory, O_PATH)) as parent,
+            ):
+                remove(name, dir_fd=parent)
 
 
 def _record(root: int, requested: dict[Rel, tuple[Owner, int]]) -> None:

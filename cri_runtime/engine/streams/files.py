@@ -2,11 +2,12 @@
 
 import asyncio
 import errno
+import json
 import os
 import posixpath
 import stat
 import time
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
@@ -20,7 +21,7 @@ from knarr.cri_runtime.engine.errors import BadRequest, EngineError, NotFound
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import PathStat
 from knarr.cri_runtime.engine.runtime import Runtime, runtime_paths
-from knarr.cri_runtime.engine.streams.archives import pack_path, unpack_archive
+from knarr.cri_runtime.engine.streams.archives import pack_path, remove_paths, unpack_archive
 from knarr.cri_runtime.engine.volumes import Volumes
 from knarr.cri_runtime.id_emulation.old_records import prepare_export
 from knarr.cri_runtime.images.layers.changes import changes_in
@@ -95,6 +96,16 @@ class Files:
         self, container: Container, stack: AsyncExitStack, path: str, has_contents: bool, is_writing: bool
     ) -> int:
         layout = await self._runtime.layout(container.cri_id)
+        binds = await self._mount_volumes(container, stack)
+        is_readonly = container.host["ReadonlyRootfs"]
+        # With ptrace, the caller writes to a copy of the files. Read-only mounts must therefore be checked here.
+        if is_writing and not ISOLATION.shows_running_root:
+            _require_writable(path, is_readonly, binds)
+        writable = is_writing and not (is_readonly and ISOLATION.shows_running_root)
+        return await _open_tree(stack, ISOLATION.open_root(layout, binds, path, has_contents, writable))
+
+    async def _mount_volumes(self, container: Container, stack: AsyncExitStack) -> list[Bind]:
+        """Mount the container's volumes until ``stack`` closes, and return them along with its bind mounts."""
         binds: list[Bind] = []
         for mount in container.mounts:
             source = Path(mount.source)
@@ -104,12 +115,25 @@ class Files:
                 source = resolve_subpath(Path(volume), mount.subpath)
             if mount.kind != "tmpfs" and source.exists():
                 binds.append((str(source), mount.target, mount.readonly))
-        is_readonly = container.host["ReadonlyRootfs"]
-        # With ptrace, the caller writes to a copy of the files. Read-only mounts must therefore be checked here.
-        if is_writing and not ISOLATION.shows_running_root:
-            _require_writable(path, is_readonly, binds)
-        writable = is_writing and not (is_readonly and ISOLATION.shows_running_root)
-        return await _open_tree(stack, ISOLATION.open_root(layout, binds, path, has_contents, writable))
+        return binds
+
+    async def remove(self, container: Container, files: Sequence[str], directories: Sequence[str]) -> None:
+        """Remove ``files``, and then those of ``directories`` that are empty. Raises EngineError, OSError."""
+        for path in (*files, *directories):
+            if "\0" in path or path != clean_path(path) or posixpath.basename(path) in ("", "."):
+                raise BadRequest(f"cannot remove {json.dumps(path)}: the path must be absolute and normalized")
+        if ISOLATION.shows_running_root:
+            async with self.root_of(container, "/", durable=True) as root:
+                await in_thread(remove_paths, root, files, directories)
+            return
+        from knarr.cri_runtime.ptrace_isolation import staging  # imported late, because few nodes need it
+
+        async with container.lock, AsyncExitStack() as stack:
+            layout = await self._runtime.layout(container.cri_id)
+            binds = await self._mount_volumes(container, stack)
+            for path in (*files, *directories):
+                _require_writable(path, container.host["ReadonlyRootfs"], binds)
+            await in_thread(staging.remove_paths, layout, binds, files, directories)
 
     async def put(self, container: Container, path: str, archive: BinaryIO, as_user: bool, replace: bool) -> None:
         """Extract a tar archive into the container's directory ``path``. Raises EngineError, OSError.

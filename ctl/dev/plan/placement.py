@@ -1,10 +1,10 @@
 """Chooses whether a Compose project runs as Kubernetes pods or on the Compose engine.
 
-Pods and the engine use different volumes, so a project is never moved automatically. The first applicable rule wins:
+A new project runs on the engine, which behaves as Docker does. Pods and the engine use different volumes, so a project
+is never moved automatically. The first applicable rule wins:
 
 1. Follow ``--run-on``. This fails if ``ctl dev`` still has containers in the other place.
 2. Use the place where more of the project already exists, as ranked by ``Presence``.
-3. Use pods unless the project needs something that only the engine offers.
 """
 
 from collections.abc import Mapping, Sequence
@@ -75,7 +75,7 @@ def choose_placement(
 
 
 def _apply_rules(requested: str, presence: Mapping[str, Presence], differences: Sequence[str]) -> Placement:
-    """Choose pods or the engine based on ``--run-on``, then existing data, then compatibility. Raises CtlError."""
+    """Choose pods or the engine based on ``--run-on``, and then on existing data. Raises CtlError."""
     if requested:
         return Placement(requested, f"of --run-on {requested}", differences)
     if presence[PODS] != presence[ENGINE]:
@@ -86,9 +86,4 @@ def _apply_rules(requested: str, presence: Mapping[str, Presence], differences: 
         fail(
             "the project has data both on pods and on the Compose engine: choose with --run-on pods or --run-on engine"
         )
-    if not differences:
-        return Placement(PODS, "the project needs nothing that only the Compose engine offers", differences)
-    reason = f"pods would change the application: {differences[0].rstrip('.')}"
-    if len(differences) > 1:
-        reason += f" (and {len(differences) - 1} more)"
-    return Placement(ENGINE, reason, differences)
+    return Placement(ENGINE, "that is the default for a Compose project", differences)

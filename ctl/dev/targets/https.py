@@ -2,7 +2,7 @@
 
 The hostnames are stored in a Service annotation, which the cluster's proxy reads. They therefore keep working after
 ``ctl dev`` exits, and disappear with the Service. A Compose container has no Service, so it gets an "alias", which is
-an ExternalName Service that points to the container's address.
+an ExternalName Service that points to the container (see ``knarr/containers/container_hosts.py``).
 """
 
 import math

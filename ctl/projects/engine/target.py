@@ -15,17 +15,19 @@ from knarr.ctl.projects.engine.containers import Container, containers_of, run_h
 from knarr.ctl.projects.engine.engine_requests import exec_body
 from knarr.ctl.projects.engine.images import ensure_images
 from knarr.ctl.projects.engine.logs import Logs
+from knarr.ctl.projects.engine.sync_records import SyncRecord
 from knarr.ctl.projects.engine.up import Up
-from knarr.ctl.projects.progress import report_progress
+from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.loop import NeedsRebuild, Overlays
-from knarr.ctl.projects.watch.overlay import Entries, Overlay, archive, plan_sync, removal_commands
-from knarr.ctl.projects.watch.rules import has_sync_rules
+from knarr.ctl.projects.watch.overlay import Entries, Overlay, archive, deleted_paths, find_corrections, plan_sync
+from knarr.ctl.projects.watch.rules import Rule, rules_of
 
 
 class Containers:
     """Deploys services and syncs files for ``ctl compose watch``.
 
-    Files are copied through the engine's API, so the container needs neither tar nor write permission.
+    Files are copied and removed through the engine's API, so the container needs no programs and no write permission.
+    A container is replaced only if its settings or its image have changed, because that deletes the container's files.
     """
 
     def __init__(
@@ -42,10 +44,12 @@ class Containers:
         self._logs = logs
         self._timeout = timeout
         self.is_started = False
-        self._stale: set[str] = set()
-        """The services whose containers may have files that an earlier run has synced."""
+        self._started: set[str] = set()
+        """The services that have been started during this run."""
+        self._completed: set[str] = set()
+        """The IDs of the containers that had completed during this run when the last deployment began."""
         self._present: dict[str, Entries] = {}
-        """The synced files that each container has received, keyed by container ID."""
+        """The synced files that each container has received in this run or an earlier one, keyed by container ID."""
         self._hooked: set[str] = set()
         """The IDs of the containers in which earlier ``sync+exec`` commands have been replayed."""
         self._followed: set[str] = set()
@@ -58,49 +62,78 @@ class Containers:
 
     def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
         """Create and start the containers of new or rebuilt services, except for the services in ``held``."""
-        self._find_stale()
+        self._begin_deployment()
         names = self.project.services if rebuilt is None else [*rebuilt, *self.project.restarted_with(rebuilt)]
         if due := [name for name in names if name not in held]:
             project = self.project.choose(due, with_dependencies=False)
             ensure_images(self._context, self._client, project, False, None if rebuilt is None else "missing")
             is_late = any(not self._containers(name) for name in due)  # its dependencies may still be starting
             steps = Up(self._client, project, self._timeout, self.project.services if is_late else ())
+            steps.completed = self._completed
             # A changed network stops all its containers, also those that still wait for their builds.
             (Up(self._client, self.project, self._timeout) if rebuilt is None else steps).create_resources()
             self._bring_up(steps, {name: overlays[name] for name in due})
 
-    def _find_stale(self) -> None:
-        if not self.is_started:
-            self._stale = {name for name in self.project.services if has_sync_rules(self.project, name)}
+    def _begin_deployment(self) -> None:
+        """Find the completed containers. Call this before any container is stopped, since that may exit with 0 too."""
         self.is_started = True
+        started = [container for container in self._containers() if container.service in self._started]
+        self._completed = {container.id for container in started if self._has_completed(container)}
+
+    def _has_completed(self, container: Container) -> bool:
+        """Return whether a container has exited with code 0. For a server, even that counts as a crash."""
+        is_server = self.project.services[container.service].get("ports") and not self.project.is_task(
+            container.service
+        )
+        if container.summary["State"] != "exited" or is_server:
+            return False
+        return self._client.inspect_container(container.path)["State"]["ExitCode"] == 0
 
     def _bring_up(self, steps: Up, overlays: Overlays) -> None:
-        """Create the services' containers, copy the synced files into them, and start them."""
-
-        def recreates(name: str) -> bool | None:
-            """Return True if a service's containers may hold obsolete synced files, and None otherwise."""
-            synced = {path for container in self._containers(name) for path in self._present.get(container.id, ())}
-            return True if name in self._stale or synced - {*overlays[name].entries} else None
-
-        steps.create(recreates)
-        self._stale.difference_update(overlays)
+        """Create the services' containers, bring their synced files up to date, and start them."""
+        steps.create()
+        hooks: list[tuple[Container, Hook]] = []
         for name, overlay in overlays.items():
             for container in self._containers(name):
-                self._copy(container, overlay)
+                rules = self._correct(container, overlay)
+                self._apply(container, overlay)
+                hooks += [(container, rule.hook) for rule in rules if rule.action == "sync+exec" and rule.hook]
+                if any(rule.action == "sync+restart" for rule in rules):
+                    steps.completed.discard(container.id)
+                    stop_container(self._client, container, self._timeout, self.project)
         steps.start(lambda container, since: self._follow(container))
+        self._started.update(overlays)
+        for container, hook in hooks:
+            if self._client.inspect_container(container.path)["State"]["Running"]:
+                self._run_hook(container, hook)
+
+    def _correct(self, container: Container, overlay: Overlay) -> list[Rule]:
+        """Update the files that were synced before the last build, and return the rules of those that had changed.
+
+        Such files remain in a container whose image the build did not change, for example after an edit was reverted.
+        """
+        earlier = {target: entry for target, entry in self._synced(container).items() if target not in overlay.entries}
+        if not earlier:
+            return []
+        own_rules = [rule for rule in rules_of(self.project, warn) if rule.service == container.service]
+        corrections, rules = find_corrections(earlier, own_rules)
+        try:
+            if self._apply(container, Overlay(dict(corrections))):
+                report_progress(f"Container {container.name} Synced")
+        except NeedsRebuild as err:
+            warn(f"{err}. It may have outdated files until you remove it with 'ctl container rm -f {container.name}'")
+        return rules
 
     def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
-        """Sync files into a service's containers. Exited containers are started, in case the change fixes them."""
+        """Sync files into a service's containers. Crashed containers are started, in case the change fixes them."""
         for container in self._containers(name):
-            if self._copy(container, overlays[name]):
+            if self._apply(container, overlays[name]):
                 report_progress(f"Container {container.name} Synced")
-            if container.summary["State"] == "running":
-                self._remove(container, overlays[name])
-                for hook in hooks:
-                    self._run_hook(container, hook)
-            elif not all(entry.stamp for entry in overlays[name].missing_from(self._present[container.id]).values()):
-                raise NeedsRebuild(name, "files were deleted while its container is not running")
-            if restart or container.summary["State"] in ("exited", "created", "restarting"):
+            for hook in hooks if container.summary["State"] == "running" else ():
+                self._run_hook(container, hook)
+            is_down = container.summary["State"] in ("exited", "created", "restarting")
+            if restart or (is_down and not self._has_completed(container)):
+                self._completed.discard(container.id)
                 stop_container(self._client, container, self._timeout, self.project)
                 self._client.post(f"{container.path}/start")
                 run_hooks(self._client, container, self.project.services[name], "post_start")
@@ -126,9 +159,8 @@ class Containers:
                 continue
             overlay = overlays[container.service]
             self._follow(container)
-            if self._copy(container, overlay):
+            if self._apply(container, overlay):
                 report_progress(f"Container {container.name} Synced")
-            self._remove(container, overlay)
             if container.id not in self._hooked:
                 self._hooked.add(container.id)
                 for hook in overlay.hooks:
@@ -146,10 +178,18 @@ class Containers:
             is_shown = self.project.services[container.service].get("attach", True)
             self._logs.add_until_removed(container, self._started_at, is_shown)
 
-    def _copy(self, container: Container, overlay: Overlay) -> bool:
-        """Copy the files that a container lacks, and return whether there were any. Raises NeedsRebuild."""
-        present = self._present.setdefault(container.id, {})
-        missing = {target: entry for target, entry in overlay.missing_from(present).items() if entry.stamp}
+    def _record_of(self, container: Container) -> SyncRecord:
+        return SyncRecord(self._context.layout, container.id, self.project.directory)
+
+    def _synced(self, container: Container) -> Entries:
+        if container.id not in self._present:
+            self._present[container.id] = self._record_of(container).read()
+        return self._present[container.id]
+
+    def _apply(self, container: Container, overlay: Overlay) -> bool:
+        """Apply the changes that a container lacks, and return whether there were any. Raises NeedsRebuild."""
+        present = self._synced(container)
+        missing = overlay.missing_from(present)
         if not missing:
             return False
         self._present[container.id] = {**present, **missing}  # a failure is reported once
@@ -157,38 +197,17 @@ class Containers:
         replaces = any(present.get(path, entry).is_directory != entry.is_directory for path, entry in missing.items())
         files = ContainerFiles(self._client, container.path)
         try:
-            _, sources = plan_sync(missing, files, _mounts_of(container))
-            data = archive(sources)
-            self._client.open(
-                "PUT", files.url, [data], path="/", copyUIDGID=True, noOverwriteDirNonDir=not replaces
-            ).read()
+            with self._record_of(container).adding(missing):
+                applicable, sources = plan_sync(missing, files, _mounts_of(container))
+                if sources:
+                    options = {"path": "/", "copyUIDGID": True, "noOverwriteDirNonDir": not replaces}
+                    self._client.open("PUT", files.url, [archive(sources)], **options).read()
+                removal = {"Files": deleted_paths(applicable, False), "Directories": deleted_paths(applicable, True)}
+                if any(removal.values()):
+                    self._client.post(f"/knarr{container.path}/remove-files", removal)
         except DaemonError as err:
-            raise NeedsRebuild(container.service, f"cannot copy files to {container.name}: {err}") from None
+            raise NeedsRebuild(container.service, f"cannot sync files to {container.name}: {err}") from None
         return True
-
-    def _remove(self, container: Container, overlay: Overlay) -> None:
-        """Apply pending file deletions in a running container. Raises NeedsRebuild."""
-        missing = overlay.missing_from(self._present[container.id])
-        self._present[container.id] = dict(overlay.entries)
-        deletions, _ = plan_sync(missing, ContainerFiles(self._client, container.path), _mounts_of(container))
-        for command in removal_commands(deletions):
-            try:
-                code = self._run_quietly(container, command)
-            except DaemonError:
-                code = 127
-            if code and command[0] == "rm":
-                raise NeedsRebuild(
-                    container.service, f"cannot delete files in {container.name}: rm is missing or has failed"
-                )
-            if command[0] == "rm":
-                report_progress(f"Container {container.name} Synced")
-
-    def _run_quietly(self, container: Container, command: Sequence[str]) -> int:
-        # The container's own user may lack the permission to delete files of the image.
-        body = {"Cmd": command, "User": "0", "AttachStdout": True, "AttachStderr": True}
-        path = "/exec/" + self._client.create(f"{container.path}/exec", body)["Id"]
-        self._client.upgrade(f"{path}/start", {}).read()
-        return int(self._client.inspect_exec(path)["ExitCode"] or 0)
 
     def _run_hook(self, container: Container, hook: Hook) -> None:
         if code := execute(self._client, container.id, exec_body(hook)):

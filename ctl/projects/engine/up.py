@@ -61,6 +61,8 @@ class Up:
         self._graph = {name: service.get("depends_on", {}) for name, service in project.services.items()}
         self.replaced: set[str] = set()
         """The services whose containers were recreated."""
+        self.completed: set[str] = set()
+        """The IDs of the containers that ``start`` skips, unless they must restart along with a dependency."""
         self.resource_labels: dict[str, str] = {}
         """Additional labels of new networks and volumes."""
         self.wait_timeout = 0
@@ -210,6 +212,7 @@ class Up:
         with self._stopping_dependents:  # two services may have the same dependent, whose hooks must run once
             for dependent in self._project.restarted_with([name]):
                 for container in self._containers(dependent):
+                    self.completed.discard(container.id)
                     stop_container(self._client, container, self._timeout, self._project)
 
     def body_of(self, name: str, service: Service, aliases: list[str]) -> Data:
@@ -286,7 +289,7 @@ class Up:
         def start_service(name: str) -> None:
             service = self._project.services[name]
             self.wait_for_dependencies(service)
-            containers = self._containers(name)
+            containers = [container for container in self._containers(name) if container.id not in self.completed]
             self.run_pre_start(name, containers)
             for container in containers:
                 since = time.time()

@@ -143,10 +143,26 @@ class Index:
         is_supported = stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)
         if not is_supported or not self.rule.matches(path) or (status.st_dev, status.st_ino) in self._outputs:
             return (), None
-        # Unlike the modification time, ctime also changes when a tool such as 'cp -p' preserves times.
-        # The modification time is needed too, because Windows may report the creation time as ctime.
-        inode = status.st_ino if self._has_stable_inodes else 0
-        return (status.st_mode, status.st_size, inode, status.st_ctime_ns, status.st_mtime_ns), None
+        return _fields_of(status, self._has_stable_inodes), None
+
+
+def read_stamp(path: Path, has_stable_inode: bool) -> Stamp | None:
+    """Return the current stamp of a path, or None if the path does not exist or cannot be synced. Raises OSError."""
+    try:
+        status = path.lstat()
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    if stat.S_ISDIR(status.st_mode):
+        return Stamp(stat.S_IFDIR)
+    is_supported = stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)
+    return Stamp(*_fields_of(status, has_stable_inode)) if is_supported else None
+
+
+def _fields_of(status: os.stat_result, has_stable_inode: bool) -> _Fields:
+    # Unlike the modification time, ctime also changes when a tool such as 'cp -p' preserves times.
+    # The modification time is needed too, because Windows may report the creation time as ctime.
+    inode = status.st_ino if has_stable_inode else 0
+    return status.st_mode, status.st_size, inode, status.st_ctime_ns, status.st_mtime_ns
 
 
 def _to_stamp(fields: _Fields) -> Stamp | None:

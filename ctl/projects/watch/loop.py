@@ -78,8 +78,8 @@ class Target(Protocol):
     def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
         """Deploy the project with its current images, leaving the services in ``held`` unchanged.
 
-        ``rebuilt`` lists the services to update, or is None for a full deployment. Files synced by an earlier run must
-        be discarded.
+        ``rebuilt`` lists the services to update, or is None for a full deployment. Outdated files that an earlier run
+        has synced must be corrected or discarded.
         """
 
     def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
@@ -117,7 +117,7 @@ class Loop:
         self.overlays: dict[str, Overlay] = defaultdict(Overlay)
         self._sources: set[Path] = set()
         self._rules: list[Rule] = []
-        self._mounted = MountedFiles(explains=bool(owner))
+        self.mounted = MountedFiles(explains=bool(owner))
         self._needs_load = self._needs_rules = self._needs_full_deploy = False
         self._unbuilt: set[str] = set()
         """The services whose images have not been built since the last load."""
@@ -216,8 +216,8 @@ class Loop:
         paths = self._wait()
         if not paths:
             return []
-        changes = self._mounted.filter(self._watcher.changes(paths))
-        self._needs_rules |= not self._mounted.explains and any(rule.action == EXPLAIN for rule in self._rules)
+        changes = self.mounted.filter(self._watcher.changes(paths))
+        self._needs_rules |= not self.mounted.is_watching and any(rule.action == EXPLAIN for rule in self._rules)
         return self.extension.classify(changes)
 
     def _wait(self) -> set[Path]:
@@ -256,7 +256,7 @@ class Loop:
 
     def _update_rules(self) -> None:
         self._rules = rules_of(self._project, warn)
-        self._rules += self._mounted.watch(self._project, self._rules)
+        self._rules += self.mounted.watch(self._project, self._rules)
         self._needs_rules = False
         self._watcher.set_rules([*reload_rules(self._sources), *self._rules])
 

@@ -1,7 +1,7 @@
 """Decides what happens when the user edits a file that a service bind-mounts from the host."""
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from hashlib import file_digest
 from itertools import accumulate
@@ -33,12 +33,19 @@ class MountedFiles:
 
     def __init__(self, explains: bool) -> None:
         self.explains = explains
+        self.on_edit: Callable[[Sequence[Change]], object] | None = None
+        """Called with the edits of mounted code that need no other action."""
         self._digests: dict[Rule, bytes] = {}
 
+    @property
+    def is_watching(self) -> bool:
+        """Whether edits of mounted code are still of interest."""
+        return self.explains or self.on_edit is not None
+
     def watch(self, project: Project, rules: Sequence[Rule]) -> list[Rule]:
-        """Record the project's watch ``rules``, and return extra rules that detect the first edit in a bind mount."""
+        """Record the project's watch ``rules``, and return extra rules that detect the edits in bind mounts."""
         self._digests = {rule: self._digests.get(rule, _digest(rule.path)) for rule in rules if rule.is_installed}
-        added = [*_source_mounts(project)] if self.explains else []
+        added = [*_source_mounts(project)] if self.is_watching else []
         for rule in added:
             if any(total > ENTRIES_MAX for total in accumulate(_directory_sizes(rule))):
                 self._explain(rule.service, "your files")
@@ -49,9 +56,11 @@ class MountedFiles:
         """Return the changes that need an action. The first edit that needs no action prints the reload hint."""
         handled = [change for change in changes if change.rule.action != EXPLAIN]
         paths = {change.path for change in handled}
-        for change in changes:
-            if self.explains and change.old and change.new and change.path not in paths:
-                self._explain(change.rule.service, relpath(change.path))
+        edits = [change for change in changes if change.old and change.new and change.path not in paths]
+        if edits:
+            self._explain(edits[0].rule.service, relpath(edits[0].path))
+            if self.on_edit:
+                self.on_edit(edits)
         return [change for change in handled if not self._is_only_rewritten(change.rule)]
 
     def _is_only_rewritten(self, rule: Rule) -> bool:
@@ -63,6 +72,8 @@ class MountedFiles:
         return self._digests[rule] == previous
 
     def _explain(self, service: str, files: str) -> None:
+        if not self.explains:
+            return
         self.explains = False
         report_progress(
             f"Note: {service} mounts {files}, so reloading is left to the application. "

@@ -14,8 +14,9 @@ from typing import Protocol
 from knarr.ctl.lib.container_paths import Found
 from knarr.ctl.projects.compose.model import Hook
 from knarr.ctl.projects.progress import warn
-from knarr.ctl.projects.watch.index import Change, Stamp
-from knarr.ctl.projects.watch.rules import is_below
+from knarr.ctl.projects.watch.index import Change, Stamp, read_stamp
+from knarr.ctl.projects.watch.rules import Rule, is_below
+from knarr.linux.shared_directories import shared_mount_of
 from knarr.trees.content import FileContent
 from knarr.trees.entry import DIRECTORY
 from knarr.trees.entry import Entry as Member
@@ -114,15 +115,46 @@ def _root_of_file(target: str, change: Change) -> str:
     return root
 
 
+def find_corrections(synced: Entries, rules: Sequence[Rule]) -> tuple[Entries, list[Rule]]:
+    """Return the changes that update the ``synced`` files to their state on the host, and the rules that match them.
+
+    A file that no rule syncs any more is corrected only if it is part of the image, which then has the host's version.
+    """
+    find_share = cache(shared_mount_of)
+    corrections = {}
+    matched: dict[Rule, None] = {}
+    for target, entry in synced.items():
+        try:
+            stamp = read_stamp(entry.source, not find_share(entry.root_source or entry.source))
+        except OSError:  # the file may still exist, so it must not be deleted
+            continue
+        if stamp == entry.stamp:
+            continue
+        is_directory = stamp.is_directory if stamp else entry.is_directory
+        own = [rule for rule in rules if rule.target and entry.source.is_relative_to(rule.path)]
+        own = [
+            rule for rule in own if rule.matches(entry.source) and rule.target_of(entry.source, is_directory) == target
+        ]
+        if own or entry.is_in_image:
+            corrections[target] = replace(entry, stamp=stamp, is_directory=is_directory)
+            matched |= dict.fromkeys(own)
+    return corrections, [*matched]
+
+
+def deleted_paths(entries: Entries, is_directory: bool) -> list[str]:
+    """Return the deleted directories, or else the other deleted files. A directory comes after its contents."""
+    deleted = (target for target, entry in entries.items() if not entry.stamp and entry.is_directory == is_directory)
+    return sorted(deleted, reverse=True)
+
+
 def removal_commands(entries: Entries) -> Iterator[list[str]]:
     """Yield the ``rm`` and ``rmdir`` commands that apply the deletions in ``entries``.
 
     Nothing is removed recursively, to protect files that the container created. The caller should ignore ``rmdir``
     failures.
     """
-    deleted = sorted((target for target, entry in entries.items() if not entry.stamp), reverse=True)
     for command, is_directory in ((["rm", "-f", "--"], False), (["rmdir", "--"], True)):
-        targets = [target for target in deleted if entries[target].is_directory == is_directory]
+        targets = deleted_paths(entries, is_directory)
         for start in range(0, len(targets), ARGUMENTS_MAX):
             yield [*command, *targets[start : start + ARGUMENTS_MAX]]
 

@@ -10,6 +10,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from knarr.containers.container_hosts import host_of
 from knarr.control.client import Client as ApiClient
 from knarr.control.insight.docker_subject import Container as Inspected
 from knarr.control.insight.health.states import State as HealthState
@@ -115,9 +116,9 @@ def _caveat(containers: Sequence[Inspected], exposed: Collection[int]) -> str:
     return f", but does not listen on port {format_ports(exposed)} yet" if visible else UNKNOWN_PORTS
 
 
-def _first_address(container: Inspected) -> str:
+def _has_address(container: Inspected) -> bool:
     networks = container.details["NetworkSettings"]["Networks"] or {}
-    return next((network["IPAddress"] for network in networks.values() if network["IPAddress"]), "")
+    return any(network["IPAddress"] for network in networks.values())
 
 
 def report_failure(service: EngineService, problem: str, advice: str = "", brief: str = "") -> None:
@@ -245,14 +246,14 @@ class Reporter:
     def _name_container(self, service: EngineService) -> None:
         """Point the service's HTTPS hostnames at its first running container."""
         container = next((item for item in service.inspected if item.is_running), None)
-        if container is None or not (address := _first_address(container)):
+        if container is None or not _has_address(container):
             return
         targets = published_targets(container.details)
         schemes = [SchemePort(port, target.scheme, target.is_http) for port, target in targets.items()]
         other_labels = self._labels - {object_name(service.name)}
         ports = label_ports(service.name, schemes, other_labels)
         if ports or service.name in self._aliases:
-            self._aliases[service.name] = self._https.expect_container(service.name, address, ports)
+            self._aliases[service.name] = self._https.expect_container(service.name, host_of(container.name), ports)
 
     def _announce_https(self, service: EngineService) -> None:
         plain = self._plain_urls.get(service.name, ())

@@ -5,8 +5,9 @@ per service, so that a slow service does not block the edit loop. Only the loop'
 """
 
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 
@@ -32,6 +33,7 @@ from knarr.ctl.projects.engine.up import POLL_S
 from knarr.ctl.projects.progress import report_detail, report_progress, warn
 from knarr.ctl.projects.watch.dependencies import users_of
 from knarr.ctl.projects.watch.extension import Extension
+from knarr.ctl.projects.watch.index import Change
 from knarr.ctl.projects.watch.loop import Loop, Overlays
 from knarr.ctl.projects.watch.overlay import Overlay
 from knarr.ctl.projects.watch.rules import has_sync_rules
@@ -97,6 +99,7 @@ class Engine(Containers):
         self._resources = resources
         self._request = request
         self._loop = loop
+        loop.mounted.on_edit = self._restart_crashed
         self._reporter = Reporter(context, resources.client, cluster)
         self._services: dict[str, EngineService] = {}
         self._steps: dict[str, _Step] = {}
@@ -132,11 +135,11 @@ class Engine(Containers):
     def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None, held: Collection[str]) -> None:
         """Schedule the changed services for deployment. Later calls to ``poll`` start their containers."""
         project = self.project
+        self._begin_deployment()
         if rebuilt is None:
             for name, step in self._steps.items():
                 if not step.settle() and name not in project.services:
                     step.interrupt()
-            self._find_stale()
             self._resources.remove_containers(project, kept=self._plan.defined_services)
             self._reporter.keep_only(self._plan.defined_services)
             LabeledUp(self._resources, project, {}).create_resources()
@@ -169,7 +172,7 @@ class Engine(Containers):
                 self._hooked -= {container.id for container in containers}
             self._schedule(service, restart)
             return
-        if restart or service.state is not State.READY:
+        if restart or not service.is_settled:
             service.reset()
             self._loop.on_change()
         super().sync(name, overlays, restart, hooks)
@@ -233,6 +236,28 @@ class Engine(Containers):
         """Wait for the container replacements in progress, so that no service is left half replaced."""
         for step in self._steps.values():
             step.interrupt()
+
+    def _restart_crashed(self, changes: Sequence[Change]) -> None:
+        """Schedule a start for each service whose mounted code was edited after the service had crashed.
+
+        An earlier change may have been made by the service itself. Tasks such as migrations are skipped, because a
+        container that shares the mount may have made the change.
+        """
+        for service in self._selected:
+            edited_ns = [item.new.changed_ns for item in changes if item.new and item.rule.service == service.name]
+            if not edited_ns or service.is_task or service.phase is not Phase.STARTED:
+                continue
+            with suppress(CtlError):  # the next poll reports a problem with the engine
+                if any(crashed_s < max(edited_ns) / 1e9 for crashed_s in self._crash_times(service.name)):
+                    report_progress(f"Restarting {service.name}: a mounted file was saved")
+                    self._schedule(service)
+
+    def _crash_times(self, name: str) -> Iterator[float]:
+        """Yield the Unix time at which each of a service's crashed containers has exited."""
+        for container in self._containers(name):
+            if container.summary["State"] == "exited" and not self._has_completed(container):
+                state = self._client.inspect_container(container.path)["State"]
+                yield datetime.fromisoformat(state["FinishedAt"]).timestamp()
 
     def _interrupt_hook(self, name: str) -> None:
         if (step := self._steps.get(name)) and step.is_in_hook:
@@ -309,6 +334,9 @@ class Engine(Containers):
                 report_detail(f"service {name} is {reason}")
             return
         steps = LabeledUp(self._resources, project, self._loop.pinned)
+        if service.needs_restart:
+            self._completed -= {item["id"] for item in service.containers}
+        steps.completed = {*self._completed}
         files = Overlay(dict(overlay.entries))  # a copy, because the loop goes on changing it
         start = partial(self._start, name, steps, files, service.needs_restart)
         service.begin_start(_mounted_inodes(project.services[name]), late)

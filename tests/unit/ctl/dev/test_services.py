@@ -28,7 +28,7 @@ def project_with(tmp_path):
 @pytest.mark.parametrize(
     ("services", "requested", "existing", "place", "warns"),
     [
-        (FAITHFUL, "", {}, "pods", False),
+        (FAITHFUL, "", {}, "engine", False),
         (UNFAITHFUL, "", {}, "engine", False),
         (UNFAITHFUL, "pods", {}, "pods", False),
         (UNFAITHFUL, "", {"pods": Presence.DATA}, "pods", False),
@@ -38,7 +38,7 @@ def project_with(tmp_path):
         (FAITHFUL, "engine", {"pods": Presence.DATA}, "engine", True),
     ],
 )
-def test_a_project_runs_where_its_data_is_or_else_where_it_keeps_its_meaning(
+def test_a_project_runs_where_its_data_is_or_else_on_the_engine(
     project_with, services, requested, existing, place, warns
 ):
     placement = choose_placement(project_with(services), requested, existing)

@@ -62,7 +62,7 @@ def test_each_suggested_command_leads_to_a_plan_for_the_same_namespace(tmp_path,
     flags, files = (CASES | CHART_CASES)[case]
     monkeypatch.chdir(tmp_path)
     write(files)
-    typed = f"ctl dev -n mine {flags}"
+    typed = f"ctl dev -n mine --run-on pods {flags}"  # only objects have a namespace
     failed = dry_run(typed, tmp_path)
     commands = re.findall(r"(?:^ +|[Rr]un: )((?:ctl|cd|cp|touch|mkdir) .*)", failed.stderr, re.MULTILINE)
     assert failed.returncode and commands, failed.stderr
