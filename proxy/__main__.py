@@ -134,6 +134,12 @@ def parser() -> argparse.ArgumentParser:
         help="with --local-ca: serve the HTTPS names of 'ctl dev' on this port of 127.0.0.1, if it is free; repeatable",
     )
     p.add_argument(
+        "--engine-socket",
+        metavar="FILE",
+        default="",
+        help="with --dev-port: the socket of the Docker engine, whose containers the HTTPS names may lead to",
+    )
+    p.add_argument(
         "--borrow-port",
         metavar="PORT=TARGET",
         type=borrowed_port,
@@ -257,6 +263,7 @@ def main() -> None:
             localhost=options.localhost_requests if options.localhost_ports else None,
             local_ca=options.local_ca,
             dev_ports=options.dev_port,
+            engine_socket=options.engine_socket,
             node_networks=node_networks,
             borrowed_ports=dict(options.borrow_port),
             forwarded_ports=options.forwarded_ports_file,

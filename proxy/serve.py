@@ -86,6 +86,7 @@ async def serve(
     localhost: str | None = None,
     local_ca: Path | None = None,
     dev_ports: Sequence[int] = (),
+    engine_socket: str = "",
     node_networks: NodeNetworks | None = None,
     borrowed_ports: Mapping[int, int] | None = None,
 ) -> None:
@@ -113,6 +114,7 @@ async def serve(
             are free. A non-empty string is also the directory in which ``ctl`` requests ports for cluster IPs.
         local_ca: the directory of the CA for ``.localhost`` and ``.test`` names. It is created when it is needed.
         dev_ports: the ports of 127.0.0.1 for the HTTPS names of ``ctl dev``, where they are free. Needs ``local_ca``.
+        engine_socket: the socket of the Docker engine, whose containers those names may lead to.
         node_networks: the published ports, if every node has its own network.
         borrowed_ports: maps ports of 127.0.0.1 to the ports to redirect them to, while no program binds them.
     Raises:
@@ -147,7 +149,7 @@ async def serve(
                     source = _watch_apiserver(
                         client, node, plane, ready, dns, networks, firewall, addresses, key, executors, host_ports,
                         OfflineAddress(routes), forwarded_ports, localhost, local_ca, dev_ports, node_networks,
-                        borrowed_ports,
+                        borrowed_ports, engine_socket,
                     )  # fmt: skip
                 try:
                     async with TaskGroup() as tasks:
@@ -187,6 +189,7 @@ async def _watch_apiserver(
     dev_ports: Sequence[int],
     node_networks: NodeNetworks | None,
     borrowed_ports: Mapping[int, int] | None,
+    engine_socket: str,
 ) -> None:
     async with client, TaskGroup() as tasks:
         enforcer = Enforcer(client, networks)
@@ -204,6 +207,7 @@ async def _watch_apiserver(
             localhost=localhost,
             local_ca=local_ca,
             dev_ports=dev_ports,
+            engine_socket=engine_socket,
             node_networks=node_networks,
             borrowed_ports=borrowed_ports,
         )
@@ -220,6 +224,7 @@ async def _watch_apiserver(
             await ready.wait()  # before the Services are loaded, every lookup would fail
             resolver = Resolver(dns.zone, watch, dns.upstream())
             resolver.on_extra_name = watch.report_name
+            resolver.is_internal = enforcer.is_internal
             await watch.dns_handover.keep(lambda: serve_dns(resolver, dns.address, plane.redirects))
 
 

@@ -20,6 +20,7 @@ from knarr.containers.leniencies import Leniency
 from knarr.control.api import meta
 from knarr.control.api.cluster.events import REFUSED
 from knarr.control.api.gateway.names import is_gateway_service
+from knarr.control.api.networking.builtin_peers import CONTROLLER, DNS, DNS_PORT
 from knarr.control.api.networking.dev_names import ANNOTATION
 from knarr.control.api.networking.hostnames import most_specific
 from knarr.control.client import Client, Informer
@@ -56,7 +57,7 @@ from knarr.proxy.planning.services import (
     service_of,
     without_silent,
 )
-from knarr.proxy.policy.enforcer import Enforcer
+from knarr.proxy.policy.enforcer import BuiltinPort, Enforcer
 from knarr.proxy.portability import PortabilityEvents
 from knarr.proxy.userspace.conflicts import Conflicts
 from knarr.proxy.userspace.dataplane import DataPlane
@@ -97,11 +98,13 @@ class ServiceWatch:
         localhost: str | None = None,
         local_ca: Path | None = None,
         dev_ports: Sequence[int] = (),
+        engine_socket: str = "",
         node_networks: NodeNetworks | None = None,
         borrowed_ports: Mapping[int, int] | None = None,
     ) -> None:
         self._borrowed_ports = borrowed_ports or {}
         self._dev_ports = dev_ports
+        self._engine_socket = engine_socket
         self._zone = zone
         self._has_host_ports = host_ports
         self.silent: Collection[str] = ()
@@ -136,10 +139,16 @@ class ServiceWatch:
         plane.on_conflict = report = self._conflicts.report
         is_on_loopback = node_networks is not None and node_networks.on_loopback
         self._health_ports = HealthPorts(report, LOCALHOST if is_on_loopback else ANY_IPV4)
-        http_addresses = Addresses(plane.redirects, report, self._node_port_addresses)
-        plane.other_failures = http_addresses.failures
+        self._http_addresses = Addresses(plane.redirects, report, self._node_port_addresses)
+        plane.other_failures = self._http_addresses.failures
         self._ingresses = IngressWatch(
-            client, self, http_addresses, self._first_connections.note, str(local_ca or ""), self._dev_names
+            client,
+            self,
+            self._http_addresses,
+            self._first_connections.note,
+            str(local_ca or ""),
+            self._dev_names,
+            self._guard_http_ports,
         )
         self._dirty: set[str] = set()
         self._wake = asyncio.Event()
@@ -177,12 +186,30 @@ class ServiceWatch:
                 self._keep_published()
                 self._keep_localhost()
                 self._executors.keep()
+                self._guard_dns_ports()
                 is_done = self._enforcer.enforce()
                 self._ingresses.wake()
                 ready.set()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(None if is_done else RETRY_S):
                         await self._wake.wait()
+
+    def _guard_dns_ports(self) -> None:
+        """Apply the egress rules of pods to the built-in DNS server."""
+        protocols = PROTOCOLS if self._dns and self.dns_handover.is_owned else ()
+        self._enforcer.set_builtin_ports(
+            DNS, (BuiltinPort(DNS, name, self._dns, DNS_PORT, DNS_PORT) for name in protocols)
+        )
+
+    def _guard_http_ports(self) -> None:
+        """Apply the egress rules of pods to the HTTP server, including the ports that it binds for redirects."""
+        ports = (
+            BuiltinPort(CONTROLLER, "TCP", address, number, int(router.rpartition(":")[2]))
+            for (router, address, port), bound in self._http_addresses.bound_ports().items()
+            for number in {port, bound}
+        )
+        if self._enforcer.set_builtin_ports(CONTROLLER, ports) and not self._enforcer.enforce():
+            self._wake.set()  # the main loop tries again
 
     async def follow_forwarder(self, report: Path) -> None:
         """Record events for the ports that the forwarder of a rootless cluster cannot open, until canceled."""
@@ -230,7 +257,7 @@ class ServiceWatch:
     def _dev_names(self) -> DevNames:
         services = self._services.by_index("named", "")
         ports = self._left_by_load_balancers(self._dev_ports) if services else self._dev_ports
-        return DevNames(services, ports, self._dns)
+        return DevNames(services, ports, self._dns, self._engine_socket)
 
     def _left_by_load_balancers(self, ports: Sequence[int]) -> Sequence[int]:
         """Return the ports in ``ports`` that no load balancer is using on 127.0.0.1."""

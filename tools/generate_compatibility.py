@@ -430,9 +430,11 @@ def compose_keys() -> Iterator[str]:
     yield "`ctl compose convert` omits these keys, with a warning:"
     yield gaps_of(compose.CONVERT, "convert")
     yield paragraph("""
-        Read the warnings from `ctl compose convert` before you apply its manifests, because it drops some security
-        settings. It omits tmpfs options such as `noexec`. A non-numeric `user` is an error, and so is a seccomp,
-        AppArmor or SELinux profile in `security_opt`.
+        `convert` fails instead if it would drop a setting that restricts access or protects data. These settings are
+        `volumes_from`, `pre_stop`, `runtime`, `userns_mode`, a shared `network_mode`, a cluster volume,
+        `bind.recursive`, the driver or driver options of a volume or network, and the mode, `noexec` and `nosuid` of a
+        tmpfs. A non-numeric `user` is also an error, and so is a seccomp, AppArmor or SELinux profile in
+        `security_opt`.
     """)
 
 

@@ -33,7 +33,6 @@ class PortabilityController(Controller):
         self.pods = env.informer(core.Pod)
         self.nodes = env.informer(core.Node)
         self.claims = env.informer(core.PersistentVolumeClaim)
-        self.namespaces = env.informer(core.Namespace)
         self.classes = env.informer(StorageClass)
         self._preassigned: set[str] = set()  # the keys of new pods that have bypassed the scheduler
         self.pods.add_index("used claims", _claim_keys)
@@ -91,19 +90,15 @@ class PortabilityController(Controller):
                 yield Leniency.SHARED_VOLUME, subject
 
     def _check_policies(self, pod: core.Pod) -> Findings:
-        egress = self._policies(pod, "Egress")
-        ingress = self._policies(pod, "Ingress")
-        system = self.namespaces.get("kube-system")
-        if egress and portability.uses_cluster_dns(pod) and not portability.allows_dns(egress, system):
-            yield Leniency.DNS_POLICY, f"network policy {egress[0].metadata.name}"
+        ingress = self._ingress_policies(pod)
         if ingress and not portability.admits_other_namespaces(ingress) and self._is_ingress_backend(pod):
             yield Leniency.INGRESS_POLICY, f"network policy {ingress[0].metadata.name}"
 
-    def _policies(self, pod: core.Pod, direction: str) -> list[networking.NetworkPolicy]:
+    def _ingress_policies(self, pod: core.Pod) -> list[networking.NetworkPolicy]:
         return [
             policy
             for policy in sorted(self.env.in_namespace(networking.NetworkPolicy, pod.metadata.namespace), key=meta.key)
-            if direction in policy.spec.policyTypes
+            if "Ingress" in policy.spec.policyTypes
             and from_message(policy.spec.podSelector).matches(pod.metadata.labels)
         ]
 

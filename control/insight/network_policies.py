@@ -1,18 +1,21 @@
 """Finds connections between pods that network policies block. This module is pure (it does no I/O)."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from shlex import quote
 from typing import Any
 
 from knarr.control.api.formats.selectors import from_message
 from knarr.control.api.meta import ApiObject
+from knarr.control.api.networking import builtin_peers
+from knarr.control.api.networking.builtin_peers import DNS, DNS_NAMESPACE, DNS_PORT, NAME_LABEL
 from knarr.control.api.networking.isolation import Isolation, isolate
+from knarr.control.api.pods.annotations import NETWORK, NO_NETWORK
 from knarr.control.controllers.network.target_ports import serves, target_port
-from knarr.control.insight import addresses
+from knarr.control.insight import addresses, remedies
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
-from knarr.control.insight.formatting import Finding, because, count, join_names, namespace_flag, object_arg
+from knarr.control.insight.formatting import Finding, Step, because, count, join_names, namespace_flag, object_arg
 from knarr.network import ranges
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -175,3 +178,44 @@ def _closed_issue(service: core.Service, policies: Sequence[Any]) -> Issue:
     manifest = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": f"to-{name}"}}
     command = f"echo {quote(json.dumps(manifest | {'spec': spec}))} | ctl create{namespace_flag(service)} -f -"
     return Issue(text, [(command, "allow traffic from this namespace, if that is intended")])
+
+
+def check_dns_of_pod(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> None:
+    """Warn if a pod uses the cluster DNS, but its egress rules do not admit it."""
+    policies = selecting(pod, "Egress", cluster)
+    if policies and _uses_cluster_dns(pod):
+        checks.warnings += _dns_warning(policies, cluster)
+
+
+def check_dns_of_policy(checks: Checklist, policy: Any, pods: Sequence[core.Pod], cluster: ClusterView) -> None:
+    """Warn if the pods that a network policy selects cannot reach the cluster DNS."""
+    if "Egress" in policy.spec.policyTypes:
+        checks.checked.append("DNS")
+        for policies in [selecting(pod, "Egress", cluster) for pod in pods if _uses_cluster_dns(pod)]:
+            checks.warnings += _dns_warning(policies, cluster)
+        if not pods:
+            checks.warnings += _dns_warning([policy], cluster)
+
+
+def _uses_cluster_dns(pod: core.Pod) -> bool:
+    has_pod_network = not pod.spec.hostNetwork and pod.metadata.annotations.get(NETWORK) != NO_NETWORK
+    return has_pod_network and pod.spec.dnsPolicy.startswith("ClusterFirst")
+
+
+def _dns_warning(policies: Sequence[Any], cluster: ClusterView) -> Iterator[Issue]:
+    system = cluster.peek("namespaces", DNS_NAMESPACE)
+    labels = {} if system is None else {DNS_NAMESPACE: system.metadata.labels}
+    granted = (permission for policy in policies for permission in builtin_peers.permissions(policy, labels))
+    if not builtin_peers.allows(granted, DNS, "UDP", DNS_PORT):
+        text = f"DNS lookups fail: no egress rule of {names(policies)} allows UDP port 53 in kube-system"
+        yield Issue(text, [_allow_dns(policies[0])])
+
+
+def _allow_dns(policy: Any) -> Step:
+    rule = {
+        "to": [{"namespaceSelector": {"matchLabels": {NAME_LABEL: DNS_NAMESPACE}}}],
+        "ports": [{"protocol": protocol, "port": DNS_PORT} for protocol in ("UDP", "TCP")],
+    }
+    if policy.spec.egress:
+        return remedies.set_field(policy, "/spec/egress/-", rule, "allow DNS")
+    return remedies.set_field(policy, "/spec/egress", [rule], "allow DNS")

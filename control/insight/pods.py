@@ -15,6 +15,7 @@ from knarr.control.insight import (
     container_failures,
     dependencies,
     logs,
+    network_policies,
     placement_rules,
     portability,
     probes,
@@ -237,7 +238,8 @@ def _explain_running(
                     lines = logs.crash_log(pod, status.name, cluster, previous=True)
                     source = status.name, True
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
-    portability.check_pod(checks, pod, cluster)
+    network_policies.check_dns_of_pod(checks, pod, cluster)
+    portability.check_pod(checks, pod)
     for part in ("limits", "requests"):
         checks.warnings += [Issue(*finding) for finding in units.mistyped(pod, cluster, part)]
 

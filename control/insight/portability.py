@@ -1,30 +1,25 @@
 """Warns about setups that work on knarr but fail on many other clusters.
 
-In knarr, the node serves DNS and Ingresses, so network policies do not affect them. Elsewhere, both run in pods in
+In knarr, the node serves Ingresses, so no ingress rule blocks them. Elsewhere, the controller runs in a pod in
 another namespace. In knarr, a volume is a world-writable directory. Elsewhere, it is often a root-owned disk that only
 one node can attach. This module is pure (it does no I/O).
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from knarr.control.api.meta import ApiObject
 from knarr.control.api.storage import claims
 from knarr.control.api.support import portability
-from knarr.control.api.support.portability import DNS_NAMESPACE, DNS_PORT
 from knarr.control.insight import network_policies, remedies
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import Step, because, kind_name
 from knarr.protos.k8s import core_v1_pb2 as core
-from knarr.protos.k8s import networking_v1_pb2 as networking
 
 
-def check_pod(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> None:
-    """Report DNS and volume permission problems that a running pod would have on other clusters."""
-    policies = network_policies.selecting(pod, "Egress", cluster)
-    if policies and portability.uses_cluster_dns(pod):
-        checks.warnings += _dns_warning(policies, cluster)
+def check_pod(checks: Checklist, pod: core.Pod) -> None:
+    """Report volume permission problems that a running pod would have on other clusters."""
     if user := portability.user_without_volume_access(pod):
         for name in list(claims.used_by(pod))[:1]:
             text = f"On many other clusters, user {user} cannot write to claim {name}, because a new volume "
@@ -68,29 +63,3 @@ def check_backend(checks: Checklist, pod: core.Pod, cluster: ClusterView) -> Non
         text = f"on clusters whose ingress controller runs in another namespace, {network_policies.names(policies)} "
         step = remedies.manifest(policies[0], cluster, "add a rule with a namespaceSelector for that controller")
         checks.warnings.append(Issue(f"{text}would block its requests", [step]))
-
-
-def check_policy(
-    checks: Checklist, policy: networking.NetworkPolicy, pods: Sequence[Any], cluster: ClusterView
-) -> None:
-    """Warn if the pods that a network policy selects would lose DNS access on other clusters."""
-    if "Egress" in policy.spec.policyTypes:
-        checks.checked.append("DNS on other clusters")
-        for policies in [network_policies.selecting(pod, "Egress", cluster) for pod in pods] or [[policy]]:
-            checks.warnings += _dns_warning(policies, cluster)
-
-
-def _dns_warning(policies: Sequence[networking.NetworkPolicy], cluster: ClusterView) -> Iterator[Issue]:
-    if not portability.allows_dns(policies, cluster.peek("namespaces", "kube-system")):
-        text = f"DNS lookups would fail on other clusters: no egress rule of {network_policies.names(policies)} "
-        yield Issue(f"{text}allows UDP port 53 in kube-system (knarr always allows DNS)", [_allow_dns(policies[0])])
-
-
-def _allow_dns(policy: networking.NetworkPolicy) -> Step:
-    rule = {
-        "to": [{"namespaceSelector": {"matchLabels": DNS_NAMESPACE}}],
-        "ports": [{"protocol": protocol, "port": DNS_PORT} for protocol in ("UDP", "TCP")],
-    }
-    if policy.spec.egress:
-        return remedies.set_field(policy, "/spec/egress/-", rule, "allow DNS")
-    return remedies.set_field(policy, "/spec/egress", [rule], "allow DNS")

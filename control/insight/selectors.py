@@ -10,7 +10,7 @@ from knarr.control.api import meta
 from knarr.control.api.cluster.nodes import POLICY_OBSTACLE
 from knarr.control.api.formats.selectors import budget_selector, from_labels, from_message
 from knarr.control.api.meta import ApiObject
-from knarr.control.insight import portability, progress, remedies
+from knarr.control.insight import network_policies, progress, remedies
 from knarr.control.insight.checklist import Checklist, Issue
 from knarr.control.insight.cluster_view import ClusterView
 from knarr.control.insight.formatting import Step, because, count, join_names, kind_name, namespace_flag, object_arg
@@ -123,7 +123,7 @@ def why_policy(policy: networking.NetworkPolicy, cluster: ClusterView) -> pb.Why
     if policy.spec.egress and "Egress" not in policy.spec.policyTypes:
         step = remedies.set_field(policy, "/spec/policyTypes/-", "Egress", "enforce them")
         checks.warnings.append(Issue("its egress rules have no effect, because policyTypes lacks Egress", [step]))
-    portability.check_policy(checks, policy, pods, cluster)
+    network_policies.check_dns_of_policy(checks, policy, pods, cluster)
     return checks.report(policy, f"applies to {count(len(pods), 'pod')}" if candidates is not None else "exists")
 
 

@@ -7,9 +7,9 @@ import ssl
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.linux.socket_owner import DOCKER_GROUP
 from knarr.rpc.tls import TLS
 
-GROUP = "docker"
 BACKLOG = 1024
 CERTIFICATES = "docker-pki"
 """The subdirectory of the state directory with the TLS files: ``ca.crt``, ``server.crt`` and ``server.key``."""
@@ -27,7 +27,7 @@ def listen(path: Path) -> socket.socket:
     path.chmod(0o600)  # no client can connect before listen()
     if not os.geteuid() or not path.parent.stat().st_mode & 0o011:
         with suppress(KeyError, OSError):  # the group does not exist, or is not mapped in this user namespace
-            os.chown(path, -1, grp.getgrnam(GROUP).gr_gid)
+            os.chown(path, -1, grp.getgrnam(DOCKER_GROUP).gr_gid)
         path.chmod(0o660)
     listener.listen(BACKLOG)
     return listener

@@ -2,6 +2,9 @@
 
 The runtime starts before the node is registered, so it learns the range later, from the kubelet. The range is recorded,
 so that pods start after a reboot while no API server can be reached.
+
+A teardown deletes that record, so that the node can get another range. Docker containers must also start without a
+control plane, so a second file keeps the range that was last assigned. The first container then sets up that range.
 """
 
 import asyncio
@@ -18,6 +21,8 @@ from knarr.storage.files import replace_file
 log = logging.getLogger(__name__)
 
 WAITING = (False, "NetworkPluginNotReady", "the control plane has not assigned a pod CIDR to this node yet")
+LAST_RANGE = "last-pod-cidr"
+"""The name of the file with the range that was last assigned. It is in the same directory as the record."""
 
 
 class AssignedNetwork:
@@ -30,6 +35,7 @@ class AssignedNetwork:
 
     def __init__(self, record: Path, make: Callable[[str], Network]) -> None:
         self._record = record
+        self._last = record.with_name(LAST_RANGE)
         self._make = make
         self._assigned = asyncio.Event()
         self._live: set[str] = set()
@@ -46,7 +52,7 @@ class AssignedNetwork:
     @property
     def _network(self) -> Network:
         if self._inner is None:
-            raise NetworkError(WAITING[2])
+            raise NetworkError(f"{WAITING[2]}: run 'ctl up' once")
         return self._inner
 
     async def assign(self, pod_cidr: str) -> None:
@@ -55,17 +61,24 @@ class AssignedNetwork:
             requested = str(IPv4Network(pod_cidr))
         except ValueError as err:
             raise NetworkError(f"the pod CIDR {pod_cidr!r} is not an IPv4 network: {err}") from err
+        if self._read_last() != requested:
+            self._record.parent.mkdir(parents=True, exist_ok=True)
+            replace_file(self._last, f"{requested}\n")
         if self._inner is not None:
             if (current := self._record.read_text().strip()) != requested:
                 remedy = f"to use {requested}, run 'ctl down' and 'ctl up' on its host"
                 raise NetworkError(f"the pods of this node have addresses in {current}: {remedy}")
             return
-        self._record.parent.mkdir(parents=True, exist_ok=True)
         replace_file(self._record, f"{requested}\n")
         log.info("pod CIDR assigned", extra={"cidr": requested})
         network = self._use(requested)
         await network.setup()
         await network.reconcile(self._live)
+
+    def _read_last(self) -> str:
+        with suppress(FileNotFoundError):
+            return self._last.read_text().strip()
+        return ""
 
     async def setup(self) -> None:
         """Set up the network. Raises NetworkError if no pod CIDR is assigned yet."""
@@ -74,7 +87,9 @@ class AssignedNetwork:
     async def attach(
         self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
     ) -> Attachment:
-        """Connect a pod to the network."""
+        """Connect a pod to the network. If no range is assigned yet, use the one that was last assigned."""
+        if self._inner is None and (last := self._read_last()):
+            await self.assign(last)
         return await self._network.attach(sandbox_id, netns, pod, port_mappings)
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
@@ -106,7 +121,7 @@ class AssignedNetwork:
         await self._network.keep()
 
     async def teardown(self) -> None:
-        """Remove the network and the stored pod CIDR."""
+        """Remove the network and the record of its pod CIDR."""
         if self._inner is not None:
             await self._inner.teardown()
             self._record.unlink(missing_ok=True)

@@ -135,7 +135,9 @@ class BridgeNetwork:
 
         Raises NetworkError. All changes are rolled back after an error or a cancellation.
         """
-        return await self.join(sandbox_id, netns, port_mappings=port_mappings, lineage=pod.lineage)
+        return await self.join(
+            sandbox_id, netns, port_mappings=port_mappings, lineage=pod.lineage, is_internal=pod.is_internal
+        )
 
     async def join(
         self,
@@ -145,6 +147,7 @@ class BridgeNetwork:
         interface: str = INTERFACE,
         port_mappings: Iterable[PortMapping] = (),
         lineage: str = "",
+        is_internal: bool = False,
     ) -> Attachment:
         """Connect a network namespace to the bridge, optionally with specific addresses and an interface name.
 
@@ -153,7 +156,9 @@ class BridgeNetwork:
         if not self._state[0]:
             await self.setup()
         try:
-            return await self._run(self._attach, owner, netns, requested, interface, list(port_mappings), lineage)
+            return await self._run(
+                self._attach, owner, netns, requested, interface, list(port_mappings), lineage, is_internal
+            )
         except asyncio.CancelledError:
             await self._run(self._undo, owner)  # a cancellation cannot stop the attach
             raise
@@ -378,25 +383,26 @@ class BridgeNetwork:
         interface: str,
         mappings: list[PortMapping],
         lineage: str,
+        is_internal: bool,
     ) -> Attachment:
         if self._route_conflict and self._check_route():  # the user may just have resolved it
             raise DeviceConflict(self._route_conflict)
         try:
             by_version = {address.version: address for address in requested}
             addresses = [pool.allocate(owner, by_version.get(pool.network.version), lineage) for pool in self._pools]
-            device = self._connect(owner, netns, addresses, interface)
+            device = self._connect(owner, netns, addresses, interface, is_internal)
             self._publish(owner, mappings)
         except (OSError, NetworkError):
             self._undo(owner)
             raise
         return Attachment([str(address.ip) for address in addresses], device.name, device.mac)
 
-    def _connect(self, owner: str, netns: Path, addresses: list[Interface], interface: str) -> Link:
+    def _connect(self, owner: str, netns: Path, addresses: list[Interface], interface: str, is_internal: bool) -> Link:
         descriptor = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
         try:
             index = self._create_veth(device_of(owner), descriptor, interface, mac_of(addresses[0]))
             with links.netlink_in(descriptor) as pod:
-                link = self._configure(pod, index, addresses)
+                link = self._configure(pod, index, addresses, is_internal)
             # The kernel lets a port and its bridge forward only some time after their carrier appears, and the first
             # packets would be lost. Since Linux 6.8, a query makes it do so at once.
             self._routes.request(links.get_link(device_of(owner)), links.get_link(self._index))
@@ -422,16 +428,19 @@ class BridgeNetwork:
             responses = self._routes.request(*requests)
         return links.parse_link(responses[0]).peer
 
-    def _configure(self, pod: Netlink, index: int, addresses: list[Interface]) -> Link:
+    def _configure(self, pod: Netlink, index: int, addresses: list[Interface], is_internal: bool) -> Link:
         # Pods on other hosts may be behind a tunnel, now or later. Larger datagrams would be lost there.
-        route = [] if self._user else [links.add_route(self._pool.gateway.ip, self._mtu - firewall.TUNNEL_BYTES)]
+        mtu = self._mtu - firewall.TUNNEL_BYTES
+        in_cluster = [cidr for cidr in self._cluster if cidr != self._pool.network]
+        destinations: Sequence[IPv4Network | None] = in_cluster if is_internal else [None]
+        routes = [] if self._user else [links.add_route(self._pool.gateway.ip, mtu, cidr) for cidr in destinations]
         responses = pod.request(
             links.set_link_up(links.LOOPBACK_INDEX),
             links.without_link_local(index),
             links.set_link_up(index),
             links.add_address(index, addresses[0]),
             *self._ipv6_addresses(index, addresses),
-            *route,
+            *routes,
             links.get_link(index),
         )
         return links.parse_link(responses[0])

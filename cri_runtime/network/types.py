@@ -38,6 +38,8 @@ class PodIdentity:
     """The pod's DNS settings, if any, under the keys ``servers``, ``searches`` and ``options``."""
     lineage: str = ""
     """An optional key that lets this pod reuse the IP address of an earlier pod with the same key."""
+    is_internal: bool = False
+    """Whether the pod gets routes only to the cluster's ranges, instead of a default route."""
 
 
 @dataclass(frozen=True)

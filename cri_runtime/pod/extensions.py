@@ -20,6 +20,11 @@ NETWORK = "dev.knarr/network"
 
 The value is ``none`` for loopback only, or the ID of another sandbox whose network, hostname and hosts file to share.
 """
+CONFINEMENT = "dev.knarr/confinement"
+"""A sandbox annotation with the value ``none`` for loopback only, or ``internal`` for no route out of the cluster.
+
+Kubernetes pods may use this annotation, because it grants no privileges.
+"""
 UTS = "dev.knarr/uts"
 """A sandbox annotation that selects the UTS namespace (``host`` or ``private``) independently of the network."""
 IPC = "dev.knarr/ipc"
@@ -126,6 +131,8 @@ LIMITS = (
 def requested_network(config: cri.PodSandboxConfig) -> str:
     """Return the network that the sandbox's annotation requests, or "" for the pod network. Raises InvalidConfig."""
     network: str = config.annotations.get(NETWORK, "") if KUBELET_LABEL not in config.labels else ""
+    if config.annotations.get(CONFINEMENT) == "none":
+        network = "none"
     options = config.linux.security_context.namespace_options
     if network and options.network != cri.POD:
         raise InvalidConfig(f'config.annotations["{NETWORK}"]', "needs a pod with a network of its own")

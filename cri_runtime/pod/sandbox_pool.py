@@ -148,7 +148,7 @@ def kind_of(config: cri.PodSandboxConfig) -> cri.PodSandboxConfig | None:
     Return None if the pod cannot use a pre-created sandbox, for example because it uses the host network.
     """
     options = config.linux.security_context.namespace_options
-    special = extensions.UTS, extensions.IPC, extensions.SHM_SIZE, extensions.LINEAGE
+    special = extensions.UTS, extensions.IPC, extensions.SHM_SIZE, extensions.LINEAGE, extensions.CONFINEMENT
     is_special = any(name in config.annotations for name in special)
     if extensions.requested_network(config) or options.network == cri.NODE or is_special or has_user_namespace(options):
         return None

@@ -50,6 +50,12 @@ def _add_options(parser: argparse.ArgumentParser) -> None:
     add("--users", type=Path, metavar="FILE", help="users who may log in, in htpasswd -B format; default: no login")
     add("--pushes", choices=PUSHES, default="everybody", help="who may push; root means root on this host")
     add(
+        "--pulls",
+        choices=("owner", "everybody"),
+        default="owner",
+        help="who may pull on loopback if pushes are restricted; for root, owner includes the group docker",
+    )
+    add(
         "--borrowed-port",
         type=int,
         default=0,
@@ -97,6 +103,7 @@ def _options(flags: argparse.Namespace) -> Options:
         Policy(flags.gc_interval, flags.gc_grace, flags.gc_untagged),
         flags.pushes,
         flags.borrowed_port,
+        flags.pulls == "everybody",
     )
 
 

@@ -1,8 +1,11 @@
 """The HTTP handlers for OCI distribution-spec 1.1. Labels such as "end-2" are the specification's endpoint IDs."""
 
 import asyncio
+import grp
 import json
 import logging
+import os
+import pwd
 from collections.abc import Awaitable, Callable, Sequence
 from urllib.parse import quote, urlencode
 
@@ -20,7 +23,8 @@ from knarr.cri_runtime.registry.mirror import Mirror
 from knarr.cri_runtime.registry.repositories import Repositories, Repository, is_tag
 from knarr.cri_runtime.registry.uploads import Upload, Uploads
 from knarr.cri_runtime.registry.users import Users
-from knarr.linux.socket_owner import is_other_account, owner_of
+from knarr.linux.host_access import is_forwarded
+from knarr.linux.socket_owner import DOCKER_GROUP, is_from_outside, is_other_account, owner_of
 from knarr.storage import full_disk
 
 log = logging.getLogger(__name__)
@@ -41,8 +45,8 @@ class Registry:
     ``users`` enables authentication, and ``mirror`` enables pull-through caching. ``pushes`` controls who may write,
     and is "everybody", "root" or "nobody".
 
-    A registry that runs without root rejects all requests from the host's other user accounts. That check is turned off
-    if ``pushes`` is "everybody" or if ``users`` is set.
+    On loopback, the registry rejects all requests from accounts that may not use its owner's Docker socket. That check
+    is turned off if ``is_shared`` is true, if ``pushes`` is "everybody", or if ``users`` is set.
     """
 
     def __init__(
@@ -51,8 +55,10 @@ class Registry:
         users: Users | None = None,
         mirror: Mirror | None = None,
         pushes: str = "everybody",
+        is_shared: bool = False,
     ) -> None:
         self._pushes = pushes
+        self._is_shared = is_shared or users is not None
         self._repositories = repositories
         self._blobs = repositories.blobs
         self._uploads = Uploads(repositories.blobs)
@@ -100,8 +106,8 @@ class Registry:
         """Reject requests from the host's other user accounts, and writes from clients that may only pull."""
         if self._pushes == "everybody":
             return await handler(request)
-        if self._users is None and await _is_from_other_account(request):
-            message = "this registry belongs to another account, which can share it with '--registry-pushes everybody'"
+        if not self._is_shared and await _is_from_other_account(request):
+            message = "this registry belongs to another account, which can share it with 'ctl up --share-registry'"
             raise errors.RegistryRefusal(403, "DENIED", message)
         if request.method in ("GET", "HEAD"):
             return await handler(request)
@@ -363,7 +369,23 @@ class Registry:
 
 async def _is_from_other_account(request: web.Request) -> bool:
     client, server = request.get_extra_info("peername"), request.get_extra_info("sockname")
-    return not (client and server) or await asyncio.to_thread(is_other_account, client, server)
+    if not (client and server and request.transport):
+        return True
+    if os.geteuid() or is_forwarded() or not server[0].startswith("127."):
+        return await asyncio.to_thread(is_other_account, client, server)
+    return not await asyncio.to_thread(_may_use_docker, *original_endpoints(request.transport))
+
+
+def _may_use_docker(client: tuple[str, int], server: tuple[str, int]) -> bool:
+    """Return whether a connection comes from root or from a member of the group that may use root's Docker socket."""
+    user = owner_of(client, server)
+    if user is None:
+        return is_from_outside(client, server)
+    try:
+        account = pwd.getpwuid(user) if user else None
+        return account is None or grp.getgrnam(DOCKER_GROUP).gr_gid in os.getgrouplist(account.pw_name, account.pw_gid)
+    except KeyError:  # the account or the group does not exist
+        return False
 
 
 def _digest(text: str) -> Digest:

@@ -59,6 +59,8 @@ class Options:
     """Who may push and delete images: "everybody", "root" or "nobody"."""
     borrowed_port: int = 0
     """A localhost port that is redirected to the registry until another program binds that port. 0 means none."""
+    is_shared: bool = False
+    """Whether all accounts of this host may pull, even if they may not push."""
 
 
 def split_address(listen: str) -> tuple[str, int]:
@@ -98,7 +100,7 @@ async def open_registry(root: Path, listen: str, options: Options) -> AsyncItera
         session = await stack.enter_async_context(Session()) if options.mirror else None
         tasks = await stack.enter_async_context(TaskSet())  # its downloads end before their session closes
         mirror = Mirror(repositories, session, upstream(options), tasks) if session else None
-        app = Registry(repositories, users, mirror, options.pushes).app()
+        app = Registry(repositories, users, mirror, options.pushes, options.is_shared).app()
         borrowed = BorrowedPort(options.borrowed_port, tasks)
         if options.borrowed_port:
             app.on_response_prepare.append(borrowed.close_after)

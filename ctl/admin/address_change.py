@@ -93,7 +93,8 @@ def check_own_node(cluster: LocalCluster, report: Reporter) -> None:
         node = asyncio.run(own_node())
     except NotFound:  # The node will get a new pod CIDR. If there is no bridge, no pod still uses the old CIDR.
         if not Path("/sys/class/net", settings.bridge).exists():
-            (cluster.layout.state_dir / "cri" / "pod-cidr").unlink(missing_ok=True)
+            for name in ("pod-cidr", "last-pod-cidr"):
+                (cluster.layout.runtime_root / name).unlink(missing_ok=True)
         return
     except ApiError:
         return

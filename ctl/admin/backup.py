@@ -26,7 +26,7 @@ from knarr.ctl.local.backup import anonymous_volumes, capacity, full
 from knarr.ctl.local.backup.archive import FORMAT as FORMAT
 from knarr.ctl.local.backup.archive import STORE, pack, settings_of, unpack
 from knarr.ctl.local.backup.host_path import HostPath, held
-from knarr.ctl.local.backup.restore import populate
+from knarr.ctl.local.backup.restore import PodRange, populate
 from knarr.ctl.local.backup.scratch import partial_directory, recover
 from knarr.ctl.local.backup.volumes import VolumeRelocation
 from knarr.ctl.local.external_etcd import flags as etcd
@@ -324,8 +324,10 @@ def restore(
                 _restore_data(file, contents, stage)
             volumes = VolumeRelocation(layout, settings)
             restorer = f"{os.uname().nodename}:{layout.state_dir.resolve()}"
-            populate(LocalCluster(stage, settings), unpacked, volumes, files, restorer)
+            pod_range = PodRange(settings.node_name, volumes)
+            populate(LocalCluster(stage, settings), unpacked, pod_range, files, restorer)
             write_settings(stage, settings)
+        pod_range.record(layout)
     if contents:
         cli.inform(f"restored {contents.summary}")
     made = metadata.get("made", "an unknown time")

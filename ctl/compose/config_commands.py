@@ -123,15 +123,20 @@ def _format(data: Data, form: str | None) -> str:
 @compose_command("convert")
 @SERVICES
 @OUTPUT
-def convert(session: Session, names: Sequence[str], output: Path | None) -> None:
+@cli.option(
+    "--fill-with-shell",
+    is_flag=True,
+    help="Fill new volumes from the image with an init container, for other clusters. The images need a shell.",
+)
+def convert(session: Session, names: Sequence[str], output: Path | None, fill_with_shell: bool) -> None:
     """Convert the project to manifests for a cluster. Settings that are omitted cause warnings.
 
     \b
         ctl compose convert -o app.yaml
     """
-    from knarr.ctl.projects.compose.convert import Conversion
+    from knarr.ctl.compose.pods.export import Export, image_finder
 
-    conversion = Conversion(session.project(names).choose(names))
+    conversion = Export(session.project(names).choose(names), image_finder(session.context), fill_with_shell)
     _write(conversion.text(), output)
     for note in conversion.notes:
         report_progress(f"Warning: {note}")

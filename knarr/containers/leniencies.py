@@ -80,11 +80,6 @@ class Leniency(Enum):
         "with attached disks, a pod that is scheduled to a second node cannot start",
         "use the strategy Recreate, a StatefulSet or pod affinity",
     )
-    DNS_POLICY = (
-        "knarr allows DNS queries although no egress rule does",
-        "other clusters block them",
-        "allow UDP and TCP port 53 in kube-system",
-    )
     INGRESS_POLICY = (
         "knarr lets an Ingress reach pods whose network policies admit no other namespace",
         "other clusters block the ingress controller",

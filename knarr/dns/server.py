@@ -69,6 +69,10 @@ class Resolver:
         """
         raise NotImplementedError
 
+    async def may_forward(self, client: str) -> bool:
+        """Return whether the queries from the address ``client`` may be sent to upstream servers."""
+        return True
+
     def resolve_locally(self, message: bytes, tcp: bool = False) -> bytes | None:
         """Answer a query from local records, or return None if the caller must use ``resolve``.
 
@@ -87,13 +91,15 @@ class Resolver:
             return None
         return _encode_response(self._reply(query, result), query, tcp)
 
-    async def resolve(self, message: bytes, tcp: bool = False) -> bytes:
+    async def resolve(self, message: bytes, tcp: bool = False, client: str = "") -> bytes:
         """Return the response, querying upstream servers as needed."""
         query = DNSRecord.parse(message)
         if self._pending >= PENDING_MAX:
             return _error_response(query, RCODE.REFUSED)
         self._pending += 1
         try:
+            if not await self.may_forward(client):
+                return _error_response(query, RCODE.SERVFAIL)  # as in an internal network of Docker
             result = self._find(query)
             if result is None:
                 return await self.upstream.resolve(message, tcp)
@@ -200,7 +206,7 @@ class _UdpProtocol(asyncio.DatagramProtocol):
             self.transport.sendto(response, addr)
 
     async def _forward(self, data: bytes, addr: tuple[str, int]) -> None:
-        self.transport.sendto(await self.resolver.resolve(data), addr)
+        self.transport.sendto(await self.resolver.resolve(data, client=addr[0]), addr)
 
 
 async def _serve_stream(
@@ -208,7 +214,8 @@ async def _serve_stream(
 ) -> None:
     """Serve the queries of one connection sequentially (RFC 7766)."""
     try:
-        if admits and not admits(writer.get_extra_info("peername") or ("0.0.0.0", 0)):
+        client = writer.get_extra_info("peername") or ("0.0.0.0", 0)
+        if admits and not admits(client):
             return
         while True:
             async with asyncio.timeout(IDLE_S):
@@ -216,7 +223,7 @@ async def _serve_stream(
                 query = await reader.readexactly(length)
             response = resolver.resolve_locally(query, tcp=True)
             if response is None:
-                response = await resolver.resolve(query, tcp=True)
+                response = await resolver.resolve(query, tcp=True, client=client[0])
             if not response:
                 return
             async with asyncio.timeout(IDLE_S):

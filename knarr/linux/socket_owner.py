@@ -32,6 +32,8 @@ BYPASS_ADDRESS = "127.255.255.253"
 It is used to relay a connection to another program that has bound a port which knarr was serving. The user behind such
 a connection is unknown.
 """
+DOCKER_GROUP = "docker"
+"""The group whose members may use root's Docker socket, and pull from root's registry."""
 
 
 def original_destination(connection: socket.socket) -> tuple[str, int]:
@@ -55,10 +57,15 @@ def is_other_account(client: tuple[str, int], server: tuple[str, int]) -> bool:
         return False
     if (user := owner_of(client, server)) is not None:
         return user not in (0, os.geteuid())
-    # Accept connections from Windows under WSL's mirrored networking. For such a connection, the kernel lists the
-    # server's socket but not the client's.
-    is_from_outside = is_localhost_exported() and not _is_listed(client, server) and _is_listed(server, client)
-    return not is_from_outside
+    return not is_from_outside(client, server)
+
+
+def is_from_outside(client: tuple[str, int], server: tuple[str, int]) -> bool:
+    """Return whether a loopback connection comes from Windows, under WSL's mirrored networking.
+
+    For such a connection, the kernel lists the server's socket but not the client's.
+    """
+    return is_localhost_exported() and not _is_listed(client, server) and _is_listed(server, client)
 
 
 def _read_tables() -> Iterator[str]:

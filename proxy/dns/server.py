@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 from knarr.dns import server
@@ -26,6 +26,12 @@ class Resolver(server.Resolver):
         self.directory = directory
         self.on_extra_name: Callable[[str], None] = lambda _: None
         """A callback that receives each resolved name that is a knarr extension, such as ``host.docker.internal``."""
+        self.is_internal: Callable[[str], Awaitable[bool]] | None = None
+        """A callback that returns whether an address belongs to a pod that must not reach beyond the cluster."""
+
+    async def may_forward(self, client: str) -> bool:
+        """Return whether the queries from the address ``client`` may be sent to upstream servers."""
+        return self.is_internal is None or not await self.is_internal(client)
 
     def find(self, name: str, kind: int) -> server.LookupResult | None:
         """Resolve a cluster name or the hostname of an HTTP route. Return None for any other name."""

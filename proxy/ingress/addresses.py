@@ -4,7 +4,7 @@ Where possible the server binds a spare port, and the kernel redirects the publi
 (``proxy/userspace/redirects.py``).
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 
 from knarr.proxy.ingress.plan import INGRESS_SERVICE, LOCALHOST, Plan
 from knarr.proxy.planning.services import ANY_IPV4, Listener
@@ -65,6 +65,10 @@ class Addresses:
                     self._report_listener(key, "")
         assigned = [{**entry, "port": self._ports[key]} for key, entry in listeners.items() if key in self._ports]
         return {**plan, "listeners": assigned}
+
+    def bound_ports(self) -> Mapping[Key, int]:
+        """Return the port that the server binds for each listener."""
+        return self._ports
 
     def on_unavailable(self, router: str, address: str, cause: str) -> None:
         """Handle the HTTP server's report that it cannot listen on ``address``. An empty ``cause`` means recovery."""

@@ -57,12 +57,14 @@ class IngressWatch:
         on_first: Callable[[str], None] = lambda address: None,
         local_ca: str = "",
         dev_names: Callable[[], DevNames] = DevNames,
+        on_addresses: Callable[[], None] = lambda: None,
     ) -> None:
         """``on_first`` is called with a backend's address when that backend receives its first connection.
 
         ``local_ca`` is the directory of the local CA. ``dev_names`` returns the Services that have HTTPS hostnames from
-        ``ctl dev``.
+        ``ctl dev``. ``on_addresses`` is called after ``addresses`` is updated, and before the server listens on them.
         """
+        self._on_addresses = on_addresses
         self._local_ca = local_ca
         self._dev_names = dev_names
         self._client = client
@@ -170,13 +172,16 @@ class IngressWatch:
         first.ending.add_done_callback(lambda _: self.wake())
         try:
             while (plan := await self._plan(tasks)) and not first.ending.done():
-                workers.send_plan(self._addresses.assign(plan, self._directory.host_addresses))
+                assigned = self._addresses.assign(plan, self._directory.host_addresses)
+                self._on_addresses()
+                workers.send_plan(assigned)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(None if self._addresses.is_complete else RETRY_S):
                         await self._wait_for_change()
         finally:
             self._addresses.assign({}, ())
             code = await workers.leave()
+        self._on_addresses()
         if plan:
             log.error("HTTP server died: starting another", extra={"exit_code": code})
             await asyncio.sleep(RESTART_S)

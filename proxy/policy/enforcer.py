@@ -4,13 +4,15 @@ Pods, namespaces and nodes are watched only while at least one policy exists.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import reduce
-from typing import Any
+from typing import Any, NamedTuple
 
 from knarr.concurrency.tasks import TaskGroup, background
 from knarr.control.api.networking.isolation import Isolation, isolate
+from knarr.control.api.pods.annotations import INTERNAL, NETWORK
 from knarr.control.client import Client, Informer
 from knarr.control.client.events import EventRecorder
 from knarr.network import ranges
@@ -23,6 +25,21 @@ from knarr.proxy.policy.packetfilter import PacketFilter
 from knarr.proxy.policy.ruleset import Closed
 
 LOOPBACK = "127.0.0.0/8"
+ADDRESS_WAIT_S = 1.0
+"""How many seconds a DNS query from an unknown address waits for an internal pod to report its address."""
+
+
+class BuiltinPort(NamedTuple):
+    """An address and port on which the node serves DNS or HTTP routes. ``server`` is a name from ``builtin_peers``.
+
+    ``service_port`` is the port that an egress rule must allow.
+    """
+
+    server: str
+    protocol: str
+    address: str
+    port: int
+    service_port: int
 
 
 class Enforcer:
@@ -42,9 +59,11 @@ class Enforcer:
         self._others: Sequence[Informer[Any]] = ()
         self._isolation: Isolation | None = None
         self._blocked_clients: dict[str, list[Closed]] = {}
+        self._builtin_ports: dict[str, list[BuiltinPort]] = {}
         self._is_stale = False
         self._error = ""
         self._has_failed = asyncio.Event()
+        self._has_changed = asyncio.Event()
 
     async def run(self, ready: asyncio.Event, wake: Callable[[], None]) -> None:
         """Watch the policies until canceled. Call ``wake`` when their effect may have changed. Set ``ready`` when all
@@ -54,6 +73,7 @@ class Enforcer:
         def note(_old: object, _new: object) -> None:
             self._is_stale = True
             changed.set()
+            self._has_changed.set()
             wake()
 
         self._policies.add_handler(note)
@@ -76,6 +96,8 @@ class Enforcer:
     async def _watch_selected(self, ready: asyncio.Event, note: Callable[[Any, Any], None]) -> None:
         """Watch the pods, namespaces and nodes that policies select, until canceled."""
         others: list[Informer[Any]] = [Informer(self._client, kind) for kind in (Pod, Namespace, Node)]
+        others[0].add_index("address", _address_keys)
+        others[0].add_index("internal", lambda pod: _address_keys(pod) if _is_internal(pod) else [])
         async with TaskGroup() as tasks:
             for informer in others:
                 tasks.create_task(informer.run(), name="policies' objects")
@@ -122,6 +144,12 @@ class Enforcer:
             self._blocked_clients[service] = closed
         return guarded
 
+    def set_builtin_ports(self, owner: str, ports: Iterable[BuiltinPort]) -> bool:
+        """Replace the ports of one built-in server. Return whether they have changed, so that ``enforce`` is due."""
+        before = self._builtin_ports.get(owner, [])
+        self._builtin_ports[owner] = sorted(ports)
+        return self._builtin_ports[owner] != before
+
     def denied_clients(self, address: str, port: int) -> ranges.Ranges:
         """Return the client IP ranges that network policies block from this pod address and TCP port."""
         if self._isolation is None:
@@ -130,6 +158,19 @@ class Enforcer:
             return self._isolation.denied_clients(ranges.number(address), "TCP", port)
         except OSError:  # a name, or an IPv6 address
             return ranges.EMPTY
+
+    async def is_internal(self, address: str) -> bool:
+        """Return whether an address belongs to an internal pod. Such pods are known only while there are policies."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ADDRESS_WAIT_S):
+                # A pod may send its first query before the API server has its address.
+                while self._pods_at("internal", "") and not self._pods_at("address", address):
+                    self._has_changed.clear()
+                    await self._has_changed.wait()
+        return bool(self._pods_at("internal", address))
+
+    def _pods_at(self, index: str, address: str) -> list[Pod]:
+        return self._others[0].by_index(index, address) if self._others else []
 
     @property
     def table(self) -> str:
@@ -152,9 +193,24 @@ class Enforcer:
             self._filter.remove()
             return True
         closed = [entry for service in sorted(self._blocked_clients) for entry in self._blocked_clients[service]]
+        closed += [
+            Closed(port.address, port.protocol, port.port, clients)
+            for ports in self._builtin_ports.values()
+            for port in ports
+            if (clients := self._isolation.denied_by_egress(port.server, port.protocol, port.service_port))
+        ]
         is_done = self._filter.keep(self._isolation, closed)
         self._note_error()
         return is_done
+
+
+def _address_keys(pod: Pod) -> list[str]:
+    """Return the address of a scheduled pod that has not finished. It is empty until the node has reported it."""
+    return [pod.status.podIP] if pod.spec.nodeName and pod.status.phase not in ("Succeeded", "Failed") else []
+
+
+def _is_internal(pod: Pod) -> bool:
+    return bool(pod.metadata.annotations.get(NETWORK) == INTERNAL)
 
 
 def _apply_policies(listener: Listener, isolation: Isolation) -> Listener:

@@ -42,7 +42,7 @@ DROP, ACCEPT, RETURN = (nft.verdict(code) for code in (nft.DROP, nft.ACCEPT, nft
 
 @dataclass(frozen=True)
 class Closed:
-    """A Service address and port, with the client IP ranges that all of its backends deny."""
+    """A Service address and port, with the client IP ranges that may not connect to it."""
 
     address: str  # ANY: every address of the node
     protocol: str

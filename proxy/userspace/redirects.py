@@ -14,7 +14,8 @@ Node ports, IPv6 addresses, and external IPs that belong to this host are bound 
 cluster on this host serves the same external IP and port, claiming it fails and reserving it has no effect.
 
 The nftables table survives if the proxy is killed. The next proxy replaces it atomically once it has loaded all
-Services.
+Services. The table keeps the proxy's traffic from any other program that binds one of its ports. That includes a node
+port that the proxy has once bound, for as long as a Service has that port.
 """
 
 import asyncio
@@ -34,14 +35,11 @@ from knarr.linux import redirects as table
 from knarr.linux.firewall import kernel
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.linux.port_holder import is_free
-from knarr.linux.redirects import REFUSE, Content, Endpoint
+from knarr.linux.redirects import ANY, OWN_PORTS, REFUSE, Content, Endpoint
 from knarr.proxy.hosts import routes
 from knarr.proxy.userspace.sockets import is_host_local
 
 log = logging.getLogger(__name__)
-
-OWN_PORTS = range(61_000, 65_536)
-"""The ports that the proxy binds in place of Service ports. They lie above Linux's ephemeral port range."""
 
 PROTOCOLS: dict[str, int] = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP}
 
@@ -87,6 +85,8 @@ class Redirects:
         self._targets: set[Endpoint] = set()
         self._borrowed: dict[Endpoint, int] = {}
         self._borrowed_for_others: Mapping[Endpoint, int] = {}
+        self._node_ports: dict[Hashable, frozenset[Endpoint]] = {}
+        self._guarded: set[Endpoint] = set()  # the node ports that this proxy or its predecessor has bound
         self._written: Content | None = None  # None: unknown, so write everything
         self._changed = asyncio.Event()
         self.own_sockets: set[Endpoint] = set()
@@ -96,8 +96,10 @@ class Redirects:
         """Create the nftables table, unless it still exists from an earlier proxy run."""
         self._socket = Netlink(NETLINK_NETFILTER)
         try:
-            if table.read(self._socket, self._name) is None:
-                self._send(table.create(self._name))
+            if (content := table.read(self._socket, self._name)) is None:
+                self._replace_table(Content())
+            else:
+                self._guarded = set(content.direct)
         except NetlinkError as err:
             details = {"cause": _format_error(err), "remedy": "load the kernel modules nft_nat and nft_fib_inet"}
             log.warning("service ports can conflict with the ports of this host", extra=details)
@@ -119,10 +121,13 @@ class Redirects:
         This replaces the earlier reservations of ``owner``.
         """
         before = self._reserved.pop(owner, frozenset())
-        requested = (Endpoint(PROTOCOLS[name], ip, port) for name, ip, port in endpoints if name in PROTOCOLS)
+        requested = [Endpoint(PROTOCOLS[name], ip, port) for name, ip, port in endpoints if name in PROTOCOLS]
+        node_ports_before = self._node_ports.pop(owner, frozenset())
+        if node_ports := frozenset(end for end in requested if end.address == ANY):
+            self._node_ports[owner] = node_ports
         if after := frozenset(end for end in requested if end in before or self._can_redirect(end.address)):
             self._reserved[owner] = after
-        if after != before:
+        if after != before or node_ports != node_ports_before:
             self._changed.set()
 
     def claim(
@@ -135,9 +140,12 @@ class Redirects:
         """
         if owner in self._claims:
             return self._claims[owner].target
-        if not (self._socket is not None if borrow else self._can_redirect(address)):
-            return port
         endpoints = tuple(Endpoint(PROTOCOLS[name], address, port) for name in protocols)
+        if not (self._socket is not None if borrow else self._can_redirect(address)):
+            if address == ANY and not self._guarded.issuperset(endpoints) and all(is_free(*end) for end in endpoints):
+                self._guarded.update(endpoints)
+                self._changed.set()
+            return port
         if not borrow and not self._is_exclusive(address):
             for cluster in self._served_elsewhere(endpoints).values():
                 holder = f"another cluster on this host, whose service range begins at {cluster}"
@@ -250,14 +258,17 @@ class Redirects:
         claims = (claim for claim in self._claims.values() if not claim.is_borrowed)
         services |= {endpoint: claim.target for claim in claims for endpoint in claim.endpoints}
         exclusive = filter(self._is_exclusive, {endpoint.address for endpoint in services})
-        return Content(services, self._free_borrowed(), frozenset(exclusive))
+        self._guarded &= {endpoint for endpoints in self._node_ports.values() for endpoint in endpoints}
+        direct = {endpoint: endpoint.port for endpoint in self._guarded}
+        return Content(services, self._free_borrowed(), frozenset(exclusive), direct)
 
     def _write(self) -> None:
         self._changed.clear()
         old, new, self._written = self._written, self._desired_content(), None
-        requests = [*([] if old else table.create(self._name)), *table.update(self._name, old or Content(), new)]
         try:
-            if requests:
+            if old is None:
+                self._replace_table(new)
+            elif requests := list(table.update(self._name, old, new)):
                 self._send(requests)
             self._delete_stale_flows(old or Content(), new)
         except NetlinkError as err:
@@ -266,6 +277,15 @@ class Redirects:
             return log.error("services are unreachable: cannot redirect them", extra={"cause": _format_error(err)})
         self._written = new
         return None
+
+    def _replace_table(self, content: Content) -> None:
+        entries = list(table.update(self._name, Content(), content))
+        try:
+            self._send([*table.create(self._name), *entries])
+        except NetlinkError as err:
+            if err.errno != errno.ENOENT:
+                raise
+            self._send([*table.create(self._name, matches_sockets=False), *entries])  # as with WSL's kernel
 
     def _delete_stale_flows(self, old: Content, new: Content) -> None:
         """Delete UDP conntrack entries that point to an outdated port, since active flows would never expire."""

@@ -72,20 +72,13 @@ def test_pods_that_would_not_run(cluster: TemporaryCluster) -> None:
         )
 
 
-@pytest.mark.parametrize(
-    ("rules", "expected"),
-    [
-        ({"ingress": [{"from": [{"namespaceSelector": {}}]}]}, Leniency.DNS_POLICY),
-        ({"egress": [{"ports": [{"protocol": "UDP", "port": 53}]}]}, Leniency.INGRESS_POLICY),
-    ],
-)
-def test_policies_that_would_block(cluster: TemporaryCluster, rules: dict[str, Any], expected: Leniency) -> None:
-    with reporting(cluster, expected) as knarr:
+def test_a_policy_that_would_block_the_ingress_controller(cluster: TemporaryCluster) -> None:
+    with reporting(cluster, Leniency.INGRESS_POLICY) as knarr:
         knarr.apply(manifest("pods/shop", pod()))
         knarr.apply(
             manifest("services/shop", {"selector": LABELS, "ports": [{"port": 80}]}),
             manifest("ingresses/shop", {"defaultBackend": {"service": {"name": "shop", "port": {"number": 80}}}}),
-            manifest("networkpolicies/strict", {"podSelector": {}, "policyTypes": ["Ingress", "Egress"], **rules}),
+            manifest("networkpolicies/strict", {"podSelector": {}, "policyTypes": ["Ingress"]}),
             wait=False,
         )
 

@@ -3,6 +3,7 @@
 The rules follow the Kubernetes page "Network Policies". A pod that no policy selects is unrestricted. A selected pod
 may have only the connections that some policy allows. Both the sender's egress and the receiver's ingress must allow a
 connection, but responses need no rule. A node may always reach pods, and pods may always reach their node.
+The exceptions are the DNS server and the ingress controller on that node, which ``builtin_peers.py`` treats as pods.
 
 Only IPv4 is evaluated, because addresses are represented as 32-bit integers. IPv6 addresses and CIDRs, which are
 recognized by their colons, are skipped. This module is pure (it does no I/O).
@@ -10,18 +11,18 @@ recognized by their colons, are skipped. This module is pure (it does no I/O).
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from ipaddress import IPv4Network
 from typing import Any, NamedTuple
 
 from knarr.control.api.formats.selectors import from_message
+from knarr.control.api.networking import builtin_peers
 from knarr.network import ranges
 from knarr.network.ranges import EVERYWHERE, Ranges
 from knarr.protos.k8s.core_v1_pb2 import Namespace, Node, Pod
 from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 from knarr.protos.k8s.networking_v1_pb2 import (
-    IPBlock,
     NetworkPolicy,
     NetworkPolicyEgressRule,
     NetworkPolicyPeer,
@@ -59,12 +60,20 @@ class Isolation:
         egress: the same mapping for the pods that are isolated for egress.
         openings: the sets of allowed connections. Several pods can share one set.
         hosts: the nodes' addresses, which may always connect.
+        permissions: maps each pod in ``egress`` to its connections to the DNS server and the ingress controller.
     """
 
     ingress: dict[int, int]
     egress: dict[int, int]
     openings: tuple[Openings, ...]
     hosts: Ranges
+    permissions: dict[int, frozenset[builtin_peers.Permission]] = field(default_factory=dict)
+
+    def denied_by_egress(self, server: str, protocol: str, port: int) -> Ranges:
+        """Return the pods that may not connect to a port of ``builtin_peers.DNS`` or ``builtin_peers.CONTROLLER``."""
+        kinds = set(self.permissions.values())
+        denied = {granted for granted in kinds if not builtin_peers.allows(granted, server, protocol, port)}
+        return ranges.union((address, address) for address, granted in self.permissions.items() if granted in denied)
 
     def denied_clients(self, target: int, protocol: str, port: int) -> Ranges:
         """Return the client addresses that may not connect to the given port at ``target``.
@@ -118,6 +127,11 @@ def isolate(
     own: Ranges = (),
 ) -> Isolation:
     """Evaluate the policies. ``own`` lists additional addresses that belong to nodes."""
+    nodes = list(nodes)
+    namespaces = list(namespaces)
+    labels = {item.metadata.name: item.metadata.labels for item in namespaces}
+    pod_ranges = ranges.union(span for node in nodes if node.spec.podCIDR for span in ranges.network(node.spec.podCIDR))
+    permissions: dict[int, frozenset[builtin_peers.Permission]] = {}
     cluster = _Pods(pods, namespaces)
     places = _OpeningIndex()
     ingress: dict[int, list[int]] = defaultdict(list)
@@ -139,9 +153,10 @@ def isolate(
         if "Egress" in spec.policyTypes:
             # Here the receivers are the peers, so the result is the same for all selected pods.
             place = places.add(opening for rule in spec.egress for opening in _egress(rule, cluster, namespace))
+            granted = frozenset(builtin_peers.permissions(policy, labels, pod_ranges))
             for address, _ in targets:
                 egress[address].append(place)
-    nodes = list(nodes)
+                permissions[address] = granted | permissions[address] if address in permissions else granted
     # The packet filter does not see what pods send to their host, but it does see what they send to these nodes.
     to_node = {
         node.metadata.name: places.add([Opening(ranges.addresses([node_ip]))])
@@ -157,6 +172,7 @@ def isolate(
         egress={address: places._combine(allowed) for address, allowed in egress.items()},
         openings=tuple(places.openings),
         hosts=ranges.union((*own, *ranges.addresses(_addresses(nodes)))),
+        permissions=permissions,
     )
 
 
@@ -217,7 +233,8 @@ class _Pods:
         if not peers:
             return EVERYWHERE
         blocks = (
-            _block(peer.ipBlock) if peer.HasField("ipBlock") else self._select_peer(peer, namespace) for peer in peers
+            builtin_peers.addresses_of(peer.ipBlock) if peer.HasField("ipBlock") else self._select_peer(peer, namespace)
+            for peer in peers
         )
         return ranges.union(span for addresses in blocks for span in addresses)
 
@@ -238,11 +255,6 @@ class _Pods:
 
 def _ranges(pods: Iterable[tuple[int, Pod]]) -> Ranges:
     return ranges.union((address, address) for address, _ in pods)
-
-
-def _block(block: IPBlock) -> Ranges:
-    excepted = ranges.union(span for cidr in getattr(block, "except") for span in ranges.network(cidr))
-    return ranges.without(ranges.network(block.cidr), excepted)
 
 
 def _ingress(rules: Iterable[tuple[Ranges, Sequence[Any]]], spans: Iterable[Spans]) -> Iterator[Opening]:

@@ -24,6 +24,13 @@ KEEP_ADDRESS = "knarr.dev/keep-address"
 
 Both pods must have the same annotation value, namespace and node.
 """
+NETWORK = "knarr.dev/network"
+"""The annotation that confines a pod as Docker's networks do, from the moment that the pod starts.
+
+With ``NO_NETWORK``, the pod has only a loopback interface. With ``INTERNAL``, it has no route out of the cluster, and
+the cluster DNS does not forward its queries.
+"""
+NO_NETWORK, INTERNAL = "none", "internal"
 KEEP_ID_PEERS = "knarr.dev/keep-id-peers"
 """The annotation that lists other pods' containers that share this pod's PVCs and use a bind mount.
 

@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterable
 
 from knarr.containers import stop_plan
-from knarr.control.api.pods.annotations import KEEP_ADDRESS, UNSET_ENV
+from knarr.control.api.pods.annotations import INTERNAL, KEEP_ADDRESS, NETWORK, NO_NETWORK, UNSET_ENV
 from knarr.control.kubelet.decisions import hugepages, qos
 from knarr.control.kubelet.decisions.cri_inputs import Inputs, Node
 from knarr.control.kubelet.decisions.cri_mounts import container_mounts, host_path_sources, paths_to_fill
@@ -63,6 +63,8 @@ def sandbox_config(
         config.annotations[OWNER] = node.owner
     if lineage := pod.metadata.annotations.get(KEEP_ADDRESS):
         config.annotations[f"{RUNTIME_ANNOTATION_PREFIX}lineage"] = f"{pod.metadata.namespace}/{lineage}"
+    if (network := pod.metadata.annotations.get(NETWORK)) in (NO_NETWORK, INTERNAL):
+        config.annotations[f"{RUNTIME_ANNOTATION_PREFIX}confinement"] = network
     config.port_mappings.extend(_port_mappings(pod))
     config.linux.CopyFrom(_linux_sandbox(pod, node))
     if userns is not None:

@@ -9,6 +9,7 @@ from aiohttp import web
 from knarr.cri_runtime.engine import events
 from knarr.cri_runtime.engine.api import versions
 from knarr.cri_runtime.engine.api.httputils import (
+    JSON_LINES,
     JsonLinesResponse,
     body_of,
     bool_param,
@@ -47,6 +48,9 @@ routes = web.RouteTableDef()
 async def create(request: web.Request) -> web.Response:
     body = await body_of(request, ContainerCreate)
     config = decode(body, Config)  # without the two other parts, which are stored separately
+    if config["MacAddress"] and version_of(request) >= versions.DOCKER_29:  # only endpoints have one
+        config["MacAddress"] = ""
+        discarded_input(request).append("MacAddress")
     if body["HostConfig"]["Umask"] not in (None, 0o022):
         raise Unsupported("a Umask other than 0022 is not supported: call umask in the container's command")
     host = decode(body["HostConfig"], HostConfig)
@@ -285,7 +289,7 @@ async def diagnose(request: web.Request) -> web.Response:
 async def follow_events(request: web.Request) -> web.StreamResponse:
     filters = Filters.parse(request.query.get("filters", ""), events.FILTERS, ignores_others=True)  # as dockerd does
     has_former_fields = version_of(request) < versions.DOCKER_29
-    lines = JsonLinesResponse(request, stream_type_of(request))
+    lines = JsonLinesResponse(request, stream_type_of(request, "application/json" if has_former_fields else JSON_LINES))
     since, until = (parse_time(text) if (text := request.query.get(name)) else None for name in ("since", "until"))
     if since and until and since > until:
         raise BadRequest(f"`since` time ({request.query['since']}) cannot be after `until` time")

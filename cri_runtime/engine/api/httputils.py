@@ -28,6 +28,8 @@ RAW = "application/vnd.docker.raw-stream"
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 JSON_SEQUENCE = "application/json-seq"
 """The media type of RFC 7464, in which each line starts with a record separator."""
+JSON_LINES = "application/jsonl"
+STREAM_TYPES = (JSON_LINES, "application/x-ndjson", JSON_SEQUENCE)
 
 
 def engine_of(request: web.Request) -> Engine:
@@ -110,12 +112,15 @@ async def body_of(request: web.Request, kind: type[T]) -> T:
     return body
 
 
-def stream_type_of(request: web.Request) -> str:
-    """Choose the media type for a stream of JSON documents, according to the request's Accept header."""
-    qualities = {"application/json": 0.0}
-    for entry in request.headers.get("Accept", "").replace(" ", "").split(","):
+def stream_type_of(request: web.Request, default: str) -> str:
+    """Choose the media type for a stream of JSON documents, according to the request's Accept header.
+
+    As in Docker, wildcards are ignored, and the first of ``STREAM_TYPES`` wins if several have the same quality.
+    """
+    qualities = dict.fromkeys((default, *STREAM_TYPES), 0.0)
+    for entry in ",".join(request.headers.getall("Accept", ())).replace(" ", "").split(","):
         name, _, quality = entry.partition(";q=")
-        if name in ("application/json", "application/jsonl", "application/x-ndjson", JSON_SEQUENCE):
+        if name in STREAM_TYPES:
             with suppress(ValueError):
                 qualities[name] = float(quality or 1)
     return max(qualities, key=qualities.__getitem__)

@@ -35,6 +35,7 @@ from knarr.cri_runtime.engine.networks.definition import (
 )
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.network import host_routes
+from knarr.cri_runtime.network.assigned_cidr import LAST_RANGE
 from knarr.cri_runtime.network.errors import AddressTaken, NetworkError
 from knarr.cri_runtime.pod import files
 from knarr.linux.firewall.kernel import mtu_of, uplink_mtu
@@ -89,6 +90,7 @@ class Catalog:
         if network and name in POD_NETWORKS and not network.pools and not config["cni_conf_dir"]:
             # The control plane may give the runtime its range at any time.
             cidr = config["pod_cidr"] or files.read(f"{config['root']}/pod-cidr").strip()
+            cidr = cidr or files.read(f"{config['root']}/{LAST_RANGE}").strip()
             network.pools = [with_gateway({"Subnet": cidr})] if cidr else []
             mtu = mtu_of(config["bridge"]) or uplink_mtu()
             network.options = {NAME: config["bridge"], MTU: str(mtu)}

@@ -109,8 +109,10 @@ def _prepare_objects(pods: PodProject, project: Project, name: str, pod_name: st
         if any(map(request.port.collides, own_ports)):
             cause = f"the service's own pod has it: run '{suggest(f'ctl compose rm --stop {name}')}' first"
         fail(f'service "{name}": cannot publish port {request.port}, because {cause}')
+    deployment = services.new_deployment(pods)
+    deployment.check_protections(project.with_services({name: project.services[name]}), [workload])
     services.create_missing(pods, [item for item in others if item["kind"] == manifests.CLAIM])
-    services.new_deployment(pods).adjust(project, [workload], {})
+    deployment.adjust(project, [workload], {})
     isolated = {policy.metadata.name for policy in pods.find_all(NetworkPolicy)}
     whole = project.with_services(project.services | project.inactive)
     relevant = [other for other in whole.services if other == name or object_name(other) in isolated]

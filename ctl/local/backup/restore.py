@@ -4,17 +4,40 @@ import asyncio
 import os
 from pathlib import Path
 
-from knarr.control.api.codec import DecodeError
+from knarr.control.api.codec import DecodeError, from_envelope
 from knarr.ctl.local.backup.archive import KEYS, STORE
 from knarr.ctl.local.external_etcd import flags as etcd
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.losses import check_backup_keys
 from knarr.ctl.local.state.pki import ensure_pki, write_private
 from knarr.ctl.local.state.settings import Settings
+from knarr.protos.k8s.core_v1_pb2 import Node
 from knarr.raftstore import snapshot
 from knarr.raftstore.config import Config
 from knarr.raftstore.errors import StorageError
+from knarr.storage.files import replace_file
+
+
+class PodRange:
+    """A callback for restores that notes the pod range of the node ``name``, and passes each object on to ``edit``."""
+
+    def __init__(self, name: str, edit: snapshot.Edit) -> None:
+        self._key = f"/registry/minions/{name}".encode()
+        self._edit = edit
+        self._cidr = ""
+
+    def __call__(self, key: bytes, value: bytes) -> tuple[bytes, bytes] | None:
+        """Return the edited key and value. Raises DecodeError."""
+        if key == self._key:
+            self._cidr = from_envelope(value, Node).spec.podCIDR
+        return self._edit(key, value)
+
+    def record(self, layout: Layout) -> None:
+        """Give the runtime the range, so that containers can start before the control plane. Raises OSError."""
+        layout.runtime_root.mkdir(mode=0o700, exist_ok=True)
+        replace_file(layout.runtime_root / "last-pod-cidr", f"{self._cidr}\n")
 
 
 def populate(

@@ -62,9 +62,10 @@ class Process:
         return max(0.0, up_s - self.started_ticks / procfs.TICKS_PER_S)
 
     def memory_bytes(self) -> int:
-        """Return the process's proportional set size (PSS), or 0 if it cannot be read."""
+        """Return the process's proportional set size (PSS), or 0 if it cannot be read. gVisor has only the RSS."""
+        file, field = ("status", "VmRSS") if compat.IS_GVISOR else ("smaps_rollup", "Pss")
         try:
-            return procfs.sizes(self.pid, "smaps_rollup").get("Pss", 0)
+            return procfs.sizes(self.pid, file).get(field, 0)
         except OSError:
             return 0
 

@@ -381,6 +381,7 @@ def proxy(cluster: LocalCluster) -> Component:
         f"--load-balancer-cidr={settings.load_balancer_cidr}",
         f"--cluster-dns={settings.cluster_dns}",
         f"--local-ca={cluster.layout.local_ca}",
+        f"--engine-socket={cluster.layout.engine_socket}",
         f"--node-ports={settings.node_ports}",
         *(f"--dev-port={port}" for port in dev_ports(settings)),
     ]
@@ -419,6 +420,7 @@ def registry(cluster: LocalCluster) -> Component:
     ]
     argv.append(f"--borrowed-port={cluster.settings.borrowed_port}")  # 'ctl up' would not notice an omitted flag
     argv += [f"--pushes={cluster.settings.pushes}", *mirror.flags(cluster)]
+    argv.append(f"--pulls={'everybody' if cluster.settings.shared_registry else 'owner'}")
     return Component("registry", argv, address, Probe.HTTP, [address])
 
 

@@ -162,9 +162,13 @@ class Settings:
     )  # fmt: skip
     pushes: str = setting(
         "root", "--registry-pushes",
-        "Which users of this host may push to the local registry; default root. Without root, other users can pull "
-        "only if everybody may push.",
+        "Which users of this host may push to the local registry; default root.",
         type=cli.choice("root", "everybody", "nobody"),
+    )  # fmt: skip
+    shared_registry: bool = setting(
+        False, "--share-registry/--no-share-registry",
+        "Let all users of this host pull from the local registry. By default, only those who may use the Docker socket "
+        "or push can pull.",
     )  # fmt: skip
     registry_port: int | None = setting(
         None, "--registry-port",

@@ -56,6 +56,10 @@ def _has_registry(layout: Layout) -> bool:
     return (layout.state_dir / "registry").is_dir()
 
 
+def _has_registry_of_root(layout: Layout) -> bool:
+    return _has_registry(layout) and not layout.rootless.exists()
+
+
 def _has_relayed_registry(layout: Layout) -> bool:
     return _has_registry(layout) and layout.rootless.exists() and is_localhost_exported()
 
@@ -201,6 +205,16 @@ NOTES = (
         "Without subordinate IDs, file modes are now enforced",
         _has_single_id_images,
         "a container's user can no longer write to the files of root: if a container fails, run 'ctl why'",
+    ),
+    Note(
+        "Egress rules now apply to DNS, Ingresses and Gateways",
+        _has_cluster,
+        "if a NetworkPolicy restricts the egress of a pod, add rules for those that the pod needs",
+    ),
+    Note(
+        "Only root and the docker group can pull from root's registry",
+        _has_registry_of_root,
+        "to let all users of this host pull again, run 'ctl down' and 'ctl up --share-registry'",
     ),
 )
 

@@ -13,6 +13,7 @@ import yaml
 
 from knarr.control.api.admission.podsecurity import SAFE_SYSCTLS
 from knarr.control.api.defaults import set_defaults
+from knarr.control.api.pods.annotations import NETWORK
 from knarr.control.api.serialization.decode import DecodeError, from_json
 from knarr.control.api.serialization.documents import Document
 from knarr.control.api.validation import validate
@@ -27,7 +28,7 @@ from knarr.ctl.projects.compose.model import (
 )
 from knarr.ctl.projects.compose.project import RESOURCES, Project, is_declared_one_shot, replicas_of
 from knarr.ctl.projects.compose.schema import Data
-from knarr.ctl.projects.compose.security import network_policy, security_context, separation_policy
+from knarr.ctl.projects.compose.security import confinement_of, network_policy, security_context, separation_policy
 from knarr.ctl.projects.compose.supported_keys import CONVERT
 from knarr.ctl.projects.names import object_name
 from knarr.formats.units import duration_s, parse_size
@@ -44,7 +45,7 @@ SEEDER_SUFFIX = "-volumes"
 """The name suffix of the init container that copies an image's files into empty volumes."""
 HOOK_SUFFIX = re.compile(r"-pre-start-\d+$")
 """Matches the name suffix of an init container that runs a ``pre_start`` hook."""
-_SEED = """\
+SEED = """\
 n=0
 for source; do
   volume=/.volumes/$n n=$((n + 1))
@@ -89,6 +90,10 @@ class Conversion:
         if any(one.isdisjoint(other) for one, other in combinations(networks, 2)):
             self.notes.append("the names of services resolve across networks, and their published ports are reachable")
         for name, service in project.services.items():
+            if service.get("ports") and confinement_of(project, service):
+                self.notes.append(f"{name}: as in Compose, it has no network on which to publish its ports")
+                service = service.copy()
+                del service["ports"]
             self._add_service(name, service)
         for name, service in project.services.items():  # last, because all other names take precedence
             self._add_hostname(name, service)
@@ -191,6 +196,8 @@ class Conversion:
         selector = {"app": object_name(name)}
         labels = service.get("labels", {}) | service.get("annotations", {})
         annotations = self._filter_valid(name, "label", labels, lambda key: re.fullmatch(_ANNOTATION_KEY, key.lower()))
+        if confinement := confinement_of(self._project, service):
+            annotations[NETWORK] = confinement
         template = {"metadata": _non_empty(labels=selector, annotations=annotations), "spec": pod}
         if self._project.is_task(name):
             pod["restartPolicy"] = "OnFailure"
@@ -425,8 +432,8 @@ def has_probe(service: Service) -> bool:
 def _volume_seeders(container: Document, volumes: list[Document]) -> list[Document]:
     """Return an init container, if needed, that copies the image's files into volumes inside a bind mount.
 
-    A volume such as /app/node_modules inside a mounted /app exists to preserve those files. Other volumes stay empty,
-    because copying needs a shell, which their images may lack.
+    Callers replace it with an annotation, which needs no shell. It remains only in a pod of knarr 0.2, which would lose
+    its anonymous volumes if its template changed.
     """
     kinds = {volume["name"]: volume.keys() for volume in volumes if "medium" not in volume.get("emptyDir", ())}
     mounts = [(mount, kinds.get(mount["name"], ())) for mount in container.get("volumeMounts", ())]
@@ -436,20 +443,22 @@ def _volume_seeders(container: Document, volumes: list[Document]) -> list[Docume
         for mount, kind in mounts
         if {"emptyDir", "persistentVolumeClaim"} & {*kind} and any(map(Path(mount["mountPath"]).is_relative_to, binds))
     ]
-    if not nested:
-        return []
-    seeder = {
+    return [volume_seeder(container, nested)] if nested else []
+
+
+def volume_seeder(container: Document, mounts: list[Document], script: str = SEED) -> Document:
+    """Return an init container that copies the image's files into those of ``mounts`` that are empty."""
+    return {
         "name": container["name"][:50] + SEEDER_SUFFIX,
         "image": container["image"],
         "imagePullPolicy": container["imagePullPolicy"],
-        "command": [*map(_escape_dollars, ["sh", "-c", _SEED, "sh", *(mount["mountPath"] for mount in nested)])],
+        "command": [*map(_escape_dollars, ["sh", "-c", script, "sh", *(mount["mountPath"] for mount in mounts)])],
         "securityContext": {"runAsUser": 0},
         "volumeMounts": [
             {"name": mount["name"], "mountPath": f"/.volumes/{number}", **_non_empty(subPath=mount.get("subPath"))}
-            for number, mount in enumerate(nested)
+            for number, mount in enumerate(mounts)
         ],
     }
-    return [seeder]
 
 
 def _non_empty(**fields: object) -> Document:

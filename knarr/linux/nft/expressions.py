@@ -166,16 +166,16 @@ def match_mark(number: int, equal: bool = True) -> list[bytes]:
     return [load, _compare(R0, struct.pack("=I", number), equal)]
 
 
-def match_packet_mark(bit: int) -> list[bytes]:
-    """Match packets whose mark has ``bit`` set."""
+def match_packet_mark(bit: int, is_set: bool = True) -> list[bytes]:
+    """Match packets whose mark has ``bit`` set, or those whose mark lacks it."""
     value = struct.pack("=I", bit)
-    return [_meta(3, R0), _mask(R0, value), _compare(R0, value)]
+    return [_meta(3, R0), _mask(R0, value), _compare(R0, value, is_set)]
 
 
-def match_socket_mark(bit: int) -> list[bytes]:
-    """Match packets whose receiving socket has ``bit`` set in its mark."""
+def match_socket_mark(bit: int, is_set: bool = True) -> list[bytes]:
+    """Match packets whose receiving socket has ``bit`` set in its mark, or those whose socket lacks it."""
     value = struct.pack("=I", bit)
-    return [_expression("socket", attr(1, be32(1)), attr(2, be32(R0))), _mask(R0, value), _compare(R0, value)]
+    return [_expression("socket", attr(1, be32(1)), attr(2, be32(R0))), _mask(R0, value), _compare(R0, value, is_set)]
 
 
 def change_mark(clear: int, set_: int) -> list[bytes]:
@@ -191,9 +191,9 @@ def match_protocol(number: int) -> list[bytes]:
     return [load_protocol(R0), _compare(R0, bytes([number]))]
 
 
-def match_ports(first: int, last: int) -> list[bytes]:
-    """Match destination ports from ``first`` to ``last``, inclusive."""
-    return [load_port(R0), *_compare_range(first.to_bytes(2), last.to_bytes(2))]
+def match_ports(first: int, last: int, end: str = "destination") -> list[bytes]:
+    """Match "source" or "destination" ports from ``first`` to ``last``, inclusive."""
+    return [load_port(R0, end), *_compare_range(first.to_bytes(2), last.to_bytes(2))]
 
 
 def match_addresses(end: str, first: int, last: int) -> list[bytes]:
@@ -222,9 +222,9 @@ def load_protocol(register: int) -> bytes:
     return _meta(16, register)
 
 
-def load_port(register: int) -> bytes:
-    """Load the TCP, UDP or SCTP destination port into a register."""
-    return _payload(2, 2, 2, register)
+def load_port(register: int, end: str = "destination") -> bytes:
+    """Load the "source" or "destination" port of TCP, UDP or SCTP into a register."""
+    return _payload(2, 0 if end == "source" else 2, 2, register)
 
 
 def load_original_destination(register: int) -> list[bytes]:

@@ -38,17 +38,33 @@ def test_each_version_has_its_own_fields(client: DockerClient, version: str) -> 
 
 
 @pytest.mark.parametrize(
-    ("accept", "content_type", "start"),
+    ("version", "accept", "content_type", "start"),
     [
-        ("*/*", "application/json", b"{"),
-        ("application/jsonl;q=1.0, application/json-seq;q=0.5", "application/jsonl", b"{"),
-        ("application/x-ndjson;q=0.1, application/json-seq", "application/json-seq", b"\x1e{"),
+        ("1.51", "*/*", "application/json", b"{"),
+        ("1.52", "*/*", "application/jsonl", b"{"),
+        ("1.52", "application/json", "application/jsonl", b"{"),
+        ("1.51", "application/jsonl;q=1.0, application/json-seq;q=0.5", "application/jsonl", b"{"),
+        ("1.52", "application/json-seq, application/x-ndjson", "application/x-ndjson", b"{"),
+        ("1.56", "application/x-ndjson;q=0.1, application/json-seq", "application/json-seq", b"\x1e{"),
     ],
 )
-def test_events_have_the_requested_format(client: DockerClient, accept: str, content_type: str, start: bytes) -> None:
+def test_events_have_the_requested_format(
+    client: DockerClient, version: str, accept: str, content_type: str, start: bytes
+) -> None:
     client.volumes.create("data")
-    response = ask(client, "GET", f"/events?since=1&until={time.time():.6f}", headers={"Accept": accept})
+    response = ask(client, "GET", f"/v{version}/events?since=1&until={time.time():.6f}", headers={"Accept": accept})
     assert response.headers["Content-Type"] == content_type and response.content.startswith(start)
+
+
+@pytest.mark.parametrize(("version", "expected"), [("1.51", "02:00:00:00:00:07"), ("1.52", "")])
+def test_only_older_versions_read_the_mac_address_of_a_container(
+    client: DockerClient, version: str, expected: str
+) -> None:
+    body = {"Image": "busybox", "Cmd": ["true"], "MacAddress": "02:00:00:00:00:07"}
+    created = ask(client, "POST", f"/v{version}/containers/create", json=body).json()
+    assert (
+        client.api.inspect_container(created["Id"])["NetworkSettings"]["Networks"]["bridge"]["MacAddress"] == expected
+    )
 
 
 def test_a_network_counts_its_addresses(client: DockerClient) -> None:

@@ -34,6 +34,16 @@ def answers(target):
 print(*concurrent.futures.ThreadPoolExecutor().map(answers, sys.argv[1:]))
 """
 
+# Prints whether the cluster DNS responds.
+RESOLVE = """
+import os, socket
+os.environ["RES_OPTIONS"] = "timeout:1 attempts:1"
+try:
+    print(bool(socket.gethostbyname("web.default.svc.cluster.local.")))
+except OSError:
+    print(False)
+"""
+
 # Sends requests over one connection until it breaks.
 HOLD = """
 import http.client, sys, time
@@ -152,6 +162,37 @@ def test_policies_decide_which_pods_reach_each_other(
     cluster.ctl("delete", "netpol", "--all")
     opens("near", *pods)
     assert not table_exists(cluster)
+
+
+def test_egress_rules_apply_to_dns_and_to_the_ingress_controller(cluster: Any, pods: dict[str, str]) -> None:
+    backend = {"service": {"name": "web", "port": {"number": 80}}}
+    ingress = {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "web"}}
+    cluster.ctl("apply", "-f", "-", stdin=json.dumps(ingress | {"spec": {"defaultBackend": backend}}))
+    until(lambda: "service/ingress" in cluster.ctl("get", "services", "-A", "-o", "name"), "the ingress has a Service")
+    spec = cluster.get("service", "ingress", "-n", "kube-system")["spec"]
+    node = cluster.get("pod", "near")["status"]["hostIP"]
+    targets = [f"{spec['clusterIP']}:80", f"{node}:{spec['ports'][0]['nodePort']}"]
+
+    def expect(*expected: bool) -> None:
+        def matches() -> bool:
+            output = cluster.ctl("exec", "near", "--", "python3", "-c", RESOLVE + PROBE, *targets)
+            return output.split() == [str(value) for value in expected]
+
+        until(matches, f"DNS and the two addresses of the ingress respond as in {expected}")
+
+    expect(True, True, True)
+    holding = hold(cluster, targets[0])
+    assert holding.stdout.readline() == "answered\n"
+    to_dns = {"ports": [{"protocol": "UDP", "port": 53}]}
+    cluster.ctl("apply", "-f", "-", stdin=json.dumps(policy("out", "near", policyTypes=["Egress"], egress=[to_dns])))
+    assert holding.communicate()[0].splitlines()[-1] == "cut"
+    expect(True, False, False)
+
+    cluster.ctl("apply", "-f", "-", stdin=json.dumps(policy("deny", "web", policyTypes=["Ingress"])))
+    to_edge = {"to": [{"namespaceSelector": {"matchLabels": {"name": "ingress-nginx"}}}]}
+    cluster.ctl("apply", "-f", "-", stdin=json.dumps(policy("out", "near", policyTypes=["Egress"], egress=[to_edge])))
+    expect(False, True, True)  # the backend's ingress rules admit the controller
+    cluster.ctl("delete", "netpol,ingress", "--all")
 
 
 def test_a_stopped_cluster_leaves_no_table(cluster: Any) -> None:

@@ -1,6 +1,7 @@
 """Services and the programs of the host have the same ports, without conflicts."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 import yaml
@@ -54,6 +55,39 @@ async def test_programs_on_all_addresses_get_no_connection_of_a_service(ns, pods
     proxy.terminate()
     assert await proxy.wait() == 0
     assert "redirects" not in ns.run("nft", "list", "tables")
+
+
+async def test_no_other_program_gets_the_traffic_of_a_crashed_proxy(ns, pods, start_proxy, service, slices):
+    await pods("10.244.0.2", named("pod"), 9000)
+    ports = [{"name": name, "port": 80, "nodePort": 30080, "protocol": name.upper()} for name in ("tcp", "udp")]
+    endpoints = slices("10.244.0.2")
+    endpoints["ports"] = [{"name": name, "port": 9000, "protocol": name.upper()} for name in ("tcp", "udp")]
+    objects = service(type="NodePort", ports=ports), endpoints
+    proxy = await start_proxy(*objects)
+    targets = ((VIP, 80), ("127.0.0.1", 30080))
+
+    async def answers(target):
+        with suppress(OSError):
+            async with asyncio.timeout(0.5):
+                return await ns.ask(*target)
+
+    for target in targets:
+        await until_async(lambda target=target: answers(target), "the proxy to serve the port")
+    proxy.process.kill()
+    await proxy.wait()
+    await until_async(lambda: not ns.run("ss", "-Hltun", "( sport = 64080 or sport = 30080 )"), "its ports to be free")
+    for port in (64080, 30080):
+        await pods("0.0.0.0", named("other"), port)
+    with ns.datagram_socket("0.0.0.0", 64080) as other, ns.datagram_socket() as client:
+        client.sendto(b"for the service", (VIP, 80))
+        client.sendto(b"for the program", ("127.0.0.1", 64080))
+        assert other.recv(99) == b"for the program"
+    assert await ns.ask("127.0.0.1", 64080) == b"other"
+    assert [await answers(target) for target in targets] == [None, None]
+
+    await start_proxy(*objects)
+    await until_async(lambda: answers(targets[0]), "the next proxy to choose another port")
+    assert [await answers(target) for target in targets] == [b"pod", None]
 
 
 async def test_a_udp_client_keeps_its_port_while_a_service_gets_its_first_pod(ns, start_proxy, service, slices):

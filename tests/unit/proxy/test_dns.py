@@ -12,17 +12,23 @@ import pytest
 from dnslib import EDNS0, QTYPE, RCODE, DNSHeader, DNSLabel, DNSQuestion, DNSRecord
 from hypothesis import given
 from hypothesis import strategies as st
+from support.memory_client import MemoryClient, fill
 from support.waiting import until_async
 
+from knarr.concurrency.tasks import background
 from knarr.control.api.codec import from_json
+from knarr.control.api.pods.annotations import NETWORK
+from knarr.control.client import Informer
 from knarr.dns import upstream
 from knarr.dns.server import UDP_BYTES
 from knarr.dns.upstream import Upstream
-from knarr.protos.k8s.core_v1_pb2 import Service
+from knarr.protos.k8s.core_v1_pb2 import Pod, Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
+from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
 from knarr.proxy.dns.handover import Handover
 from knarr.proxy.dns.records import addresses_of_name, resolve
 from knarr.proxy.dns.server import Resolver, serving
+from knarr.proxy.policy.enforcer import Enforcer
 
 ZONE = "cluster.local"
 
@@ -305,3 +311,41 @@ def test_only_the_addresses_of_a_routes_host_are_replaced() -> None:
     assert find("login.test", QTYPE.TXT) is find("other.test", QTYPE.A) is find("localhost", QTYPE.A) is None
     assert [str(record.rdata) for record in find(f"web.default.svc.{ZONE}", QTYPE.A).records] == ["10.96.0.7"]
     assert addresses_of_name("login.test", ZONE, CLUSTER) == ["login.test"]  # as the backend of that route
+
+
+@pytest.mark.parametrize("tcp", [False, True])
+@pytest.mark.parametrize(("annotation", "code"), [("internal", RCODE.SERVFAIL), ("", RCODE.NOERROR)])
+async def test_the_first_query_of_an_internal_pod_is_not_forwarded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, annotation: str, code: int, tcp: bool
+) -> None:
+    pod = Pod(metadata={"name": "a", "namespace": "a", "annotations": {NETWORK: annotation}}, spec={"nodeName": "n"})
+    stored = {Pod: [pod], NetworkPolicy: [NetworkPolicy(metadata={"name": "a", "namespace": "a"})]}
+    informers = {}
+
+    async def list_once(informer: Informer[Any]) -> None:
+        informers[informer._cls] = informer
+        fill(informer, *stored.get(informer._cls, ()))
+        informer._synced.set()
+
+    monkeypatch.setattr(Informer, "run", list_once)
+    enforcer = Enforcer(MemoryClient(), ["10.96.0.0/16"])
+    ready = asyncio.Event()
+    asked = asyncio.Event()
+    (resolv_conf := tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
+    far = Resolver("example.com", Cluster([service("x", "10.0.0.1")], []), Upstream(Path("/none")))
+
+    async def is_internal(address: str) -> bool:
+        asked.set()
+        return await enforcer.is_internal(address)
+
+    async def report_address() -> None:
+        await asked.wait()
+        fill(informers[Pod], Pod(metadata=pod.metadata, spec=pod.spec, status={"podIP": "127.0.0.1"}))
+
+    async with background(enforcer.run(ready, lambda: None)), serving(far, "127.0.0.1", 0) as far_port:
+        await ready.wait()
+        resolver = Resolver(ZONE, CLUSTER, Upstream(resolv_conf, port=far_port))
+        resolver.is_internal = is_internal
+        async with serving(resolver, "127.0.0.1", 0) as port, background(report_address()):
+            assert (await query(port, "x.default.svc.example.com", tcp=tcp)).header.rcode == code
+            assert (await query(port, "web.default.svc.cluster.local", tcp=tcp)).rr

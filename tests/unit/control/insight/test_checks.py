@@ -663,12 +663,10 @@ SYSTEM = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "
         ({}, True),
     ],
 )
-def test_an_egress_policy_needs_a_rule_for_dns_elsewhere(
-    explain: Explain, name: str, rule: Any, is_allowed: bool
-) -> None:
+def test_an_egress_policy_needs_a_rule_for_dns(explain: Explain, name: str, rule: Any, is_allowed: bool) -> None:
     rules = policy("web", policyTypes=["Egress"], egress=[rule])
     response = explain(name, rules)
-    assert not response.is_problem and ("DNS lookups would fail on other clusters" in response.summary) != is_allowed
+    assert not response.is_problem and ("DNS lookups fail" in response.summary) != is_allowed
     other = policy("web", policyTypes=["Egress"], egress=[{"to": [SYSTEM]}])
     other["metadata"]["name"] = "dns"
     assert not explain(name, rules, other).observations

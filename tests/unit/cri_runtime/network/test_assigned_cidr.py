@@ -42,3 +42,10 @@ async def test_pods_start_once_the_range_is_known(make_pod: Callable, tmp_path: 
     await after.teardown()
     await after.aclose()
     assert not (tmp_path / "range").exists()
+
+    stopped = AssignedNetwork(tmp_path / "range", make)  # as after 'ctl down', when only the runtime starts
+    assert not stopped.ready()[0]
+    container = make_pod()
+    assert (await stopped.attach(container.sandbox_id, container.netns, POD)).ips == ["10.250.8.2"]
+    await stopped.teardown()
+    await stopped.aclose()

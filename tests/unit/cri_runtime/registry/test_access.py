@@ -7,6 +7,7 @@ import ssl
 import subprocess
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import aiohttp
@@ -70,7 +71,37 @@ async def test_only_the_permitted_local_users_can_push(tmp_path: Path, who: str,
                 return connection.getresponse().status
 
         assert await asyncio.to_thread(ask, "POST", "/v2/r/blobs/uploads/") == status
-        assert await asyncio.to_thread(ask, "GET", "/v2/") == 200
+        assert await asyncio.to_thread(ask, "GET", "/v2/") == (403 if (who, uid) == ("root", 65534) else 200)
+
+
+@pytest.mark.parametrize(
+    ("uid", "groups", "is_shared", "status"),
+    [
+        (0, [], False, 200),
+        (1000, [1000, 999], False, 200),
+        (1000, [1000], False, 403),
+        (54322, [999], False, 403),
+        (None, [], False, 403),
+        (1000, [1000], True, 200),
+    ],
+)
+async def test_the_registry_of_root_serves_the_accounts_that_may_use_docker(
+    tmp_path: Path,
+    pushes: Any,
+    monkeypatch: pytest.MonkeyPatch,
+    uid: int | None,
+    groups: list[int],
+    is_shared: bool,
+    status: int,
+) -> None:
+    accounts = {1000: SimpleNamespace(pw_name="ann", pw_gid=1000)}
+    monkeypatch.setattr(app, "owner_of", lambda *ends: uid)
+    monkeypatch.setattr(app, "os", SimpleNamespace(geteuid=lambda: 0, getgrouplist=lambda name, gid: groups))
+    monkeypatch.setattr(app, "pwd", SimpleNamespace(getpwuid=accounts.__getitem__))
+    monkeypatch.setattr(app, "grp", SimpleNamespace(getgrnam={"docker": SimpleNamespace(gr_gid=999)}.__getitem__))
+    async with running(tmp_path, "127.0.0.1:0", Options(pushes="root", is_shared=is_shared)) as address:
+        assert await pushes.status("GET", f"http://{address}/v2/_catalog") == status
+        assert await pushes.status("POST", f"http://{address}/v2/r/blobs/uploads/") == (202 if uid == 0 else 403)
 
 
 @pytest.mark.parametrize(

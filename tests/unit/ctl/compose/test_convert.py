@@ -1,7 +1,6 @@
 """The manifests of ``ctl compose convert``. tests/e2e/cluster/test_verbs.py runs some in a cluster."""
 
 import json
-import subprocess
 from itertools import permutations
 
 import pytest
@@ -180,23 +179,6 @@ def test_every_generated_manifest_is_valid(project, name, service, is_job):
 def test_a_port_for_one_address_gets_a_service_that_other_hosts_cannot_reach(project):
     spec = Conversion(project(SHOP, FILES)).objects["Service", "web-local"]["spec"]
     assert (spec["type"], [(port["port"], port["targetPort"]) for port in spec["ports"]]) == ("ClusterIP", [(9000, 90)])
-
-
-def test_empty_volumes_inside_a_mounted_directory_get_the_files_of_the_image(project, tmp_path):
-    app = tmp_path / "image/my app"
-    mounts = [f"./src:{app}", f"{app}/modules", f"used:{app}/used", f"{app}/missing", "other:/other"]
-    model = {"services": {"a": {"image": "a", "volumes": mounts}}, "volumes": {"used": {}, "other": {}}}
-    pod = Conversion(project(json.dumps(model), FILES)).objects["Deployment", "a"]["spec"]["template"]["spec"]
-    (seeder,) = pod["initContainers"]
-    for mount in seeder["volumeMounts"]:
-        (tmp_path / mount["mountPath"][1:]).mkdir(parents=True)
-    for path in (app / "modules/.dep", app / "used/old", tmp_path / ".volumes/1/data"):
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.touch()
-    command = [expand(word, {}).replace("=/.volumes", f"={tmp_path}/.volumes") for word in seeder["command"]]
-    subprocess.run(command, check=True)
-    volumes = sorted((tmp_path / ".volumes").iterdir())
-    assert [[path.name for path in volume.iterdir()] for volume in volumes] == [[".dep"], ["data"], []]
 
 
 @pytest.mark.parametrize(

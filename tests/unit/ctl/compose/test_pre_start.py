@@ -3,7 +3,7 @@
 import pytest
 
 from knarr.ctl.compose.pods.manifests import one_off_objects
-from knarr.ctl.dev.plan.placement import ENGINE, PODS, choose_placement
+from knarr.ctl.dev.plan.placement import choose_placement
 from knarr.ctl.dev.targets.pods.compose.continuity import add_claim
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.local import LocalConversion
@@ -39,18 +39,18 @@ def test_an_init_container_shares_all_volumes_and_is_left_out_of_run(project):
 
 
 @pytest.mark.parametrize(
-    ("fields", "place"),
+    ("fields", "differs"),
     [
-        ("pre_start: [{command: a}]", PODS),
-        ("scale: 2, pre_start: [{per_replica: true}]", PODS),
-        ("scale: 2, pre_start: [{command: a}]", ENGINE),
-        ("pre_start: [{volumes: [data:/a]}]", ENGINE),
-        ("pre_start: [{user: postgres}]", ENGINE),
-        ("volumes: [data:/a], pre_start: [{image: b}]", ENGINE),
+        ("pre_start: [{command: a}]", False),
+        ("scale: 2, pre_start: [{per_replica: true}]", False),
+        ("scale: 2, pre_start: [{command: a}]", True),
+        ("pre_start: [{volumes: [data:/a]}]", True),
+        ("pre_start: [{user: postgres}]", True),
+        ("volumes: [data:/a], pre_start: [{image: b}]", True),
     ],
 )
-def test_a_hook_that_pods_would_change_runs_on_the_engine(project, fields, place):
-    assert choose_placement(project(web(fields))).runs_on == place
+def test_a_hook_that_pods_would_change_is_listed_as_a_difference(project, fields, differs):
+    assert bool(choose_placement(project(web(fields))).differences) == differs
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_a_key_that_both_targets_drop_is_named_without_a_claim_of_equal_behavior
     loaded = project(web(fields))
     [note] = LocalConversion(loaded).notes
     assert fields.partition(":")[0] in note
-    assert choose_placement(loaded)[:2] == (PODS, "the project needs nothing that only the Compose engine offers")
+    assert not choose_placement(loaded).differences
 
 
 @pytest.mark.parametrize("text", ["jobs: {a: {image: a}}", "include: [jobs.yaml]"])

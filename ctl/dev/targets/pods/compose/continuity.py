@@ -54,13 +54,18 @@ def add_claim(workload: Document, path: str) -> Document:
     }
 
 
-def fill_volumes(service: Service, workload: Document, unnamed: list[str]) -> None:
-    """Annotate a pod template so that new volumes are initialized with the image's files and ownership."""
+def filled_paths(service: Service, unnamed: list[str]) -> list[str]:
+    """Return the mount paths of the volumes that start with the image's files."""
     copies = dict.fromkeys(unnamed, True)
     for mount in service.get("volumes", ()):
         options = mount.get("volume", {})
         copies[mount["target"]] = mount["type"] == "volume" and not options.get("nocopy")
-    paths = [path for path, is_copied in copies.items() if is_copied]
+    return [path for path, is_copied in copies.items() if is_copied]
+
+
+def fill_volumes(service: Service, workload: Document, unnamed: list[str]) -> None:
+    """Annotate a pod template so that new volumes are initialized with the image's files and ownership."""
+    paths = filled_paths(service, unnamed)
     # The annotation is set even if it is empty, because its absence identifies pods from version 0.2.
     add_metadata(workload["spec"]["template"], "annotations", FILL_VOLUMES, "\n".join(paths))
 
@@ -68,13 +73,11 @@ def fill_volumes(service: Service, workload: Document, unnamed: list[str]) -> No
 def remove_seeder(workload: Document) -> None:
     """Remove the init container that fills volumes, so that the container runtime fills them instead.
 
-    With the keep-id user mapping, files copied by an init container would get the wrong owner.
+    The init container needs a shell, and with the keep-id user mapping, its files would get the wrong owner.
     """
     pod = _pod_spec(workload)
-    if "initContainers" not in pod:
-        return
-    others = [item for item in pod["initContainers"] if not item["name"].endswith(SEEDER_SUFFIX)]
-    pod["initContainers"] = others
+    if others := [item for item in pod.pop("initContainers", ()) if not item["name"].endswith(SEEDER_SUFFIX)]:
+        pod["initContainers"] = others
 
 
 def keep_address(workload: Document) -> None:
@@ -148,4 +151,5 @@ def _stop_old_pods_first(workload: Document) -> None:
     pod = _pod_spec(workload)
     # Without a grace period the API server forgets a pod at once, and the next one starts while it
     # still runs.
-    pod["terminationGracePeriodSeconds"] = max(pod["terminationGracePeriodSeconds"], 1)
+    if pod.get("terminationGracePeriodSeconds") == 0:
+        pod["terminationGracePeriodSeconds"] = 1

@@ -6,6 +6,7 @@ depend only on the Compose files are in ``ctl/projects/compose/local.py``.
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import Any
 
 from knarr.containers import interception
 from knarr.control.api import meta
@@ -20,7 +21,7 @@ from knarr.ctl.client.urls.listeners import observe
 from knarr.ctl.dev.project.application import Application
 from knarr.ctl.dev.project.documents import PROJECT, Key, add_metadata, key_of, template_of
 from knarr.ctl.dev.targets.mounts import file_inode
-from knarr.ctl.dev.targets.pods.compose import ports
+from knarr.ctl.dev.targets.pods.compose import ports, protections
 from knarr.ctl.dev.targets.pods.compose.image_configs import ImageConfigs
 from knarr.ctl.dev.targets.pods.compose.volumes import ServiceVolumes
 from knarr.ctl.dev.targets.pods.templates import REVISION, Version, Workload
@@ -36,6 +37,7 @@ from knarr.ctl.dev.targets.start_order import (
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.projects.compose.project import Project
+from knarr.ctl.projects.compose.security import lost_protections
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
@@ -80,6 +82,7 @@ class ComposeDeployment:
         self._volumes = ServiceVolumes(images, settings.keep_id)
         self._blocked: dict[str, str] = {}
         self._is_due = False
+        self._tolerated = ""
 
     def claiming_ports(self, application: Application) -> AbstractContextManager[None]:
         """Return the lock to hold from ``place`` until the apply, so that two projects cannot take one host port."""
@@ -98,6 +101,7 @@ class ComposeDeployment:
             self._placed = None
             return
         if checks_all or application is not self._placed:
+            self.check_protections(application.project, documents)
             self._unclaimed = ports.publishers(documents)
             self._taken = {
                 request: cause for request, cause in self._taken.items() if request.workload in self._unclaimed
@@ -108,6 +112,20 @@ class ComposeDeployment:
         self._placed = application
         ports.withdraw(documents, self._taken)
         self.adjust(application.project, documents, versions)
+        for document in documents:
+            if template_of(document) or document["kind"] == "PersistentVolumeClaim":
+                add_metadata(document, "annotations", protections.TOLERATED, self._tolerated)
+
+    def check_protections(self, project: Project, documents: Sequence[Document]) -> None:
+        """Refuse the project's new settings that restrict access or protect data, if pods cannot enforce them."""
+        deployed = []
+        if documents and lost_protections(project.with_services(project.services | project.inactive)):
+            namespace = key_of(documents[0]).namespace
+            kinds: list[type[Any]] = [Deployment, Job, PersistentVolumeClaim]
+            for kind in kinds:
+                listing = self._client.list(kind, namespace, label_selector=f"{PROJECT}={self._project}")
+                deployed += [item.metadata.annotations for item in run_blocking(listing).items]
+        self._tolerated = protections.check(project, deployed)
 
     def adjust(self, project: Project, documents: list[Document], versions: Mapping[str, Version]) -> None:
         """Pin the pods to a node and add their volumes. Unlike ``place``, this does not access the cluster."""

@@ -135,8 +135,7 @@ class ServiceVolumes:
             del self._old_revisions[object_name(name)]
         claims = [continuity.add_claim(workload, path) for path in paths]
         continuity.fill_volumes(service, workload, paths)
-        if self._keeps_id:
-            continuity.remove_seeder(workload)
+        continuity.remove_seeder(workload)
         # Keeping the address means stopping the old pod first. That only pays off if another
         # service may use it.
         if len(project.services | project.inactive) > 1:
