@@ -131,8 +131,8 @@ judges: | $(BIN)/pip
 	@tests/judges.sh
 
 $(BIN)/pip:
-	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("knarr needs Python 3.11 or newer, this is %s: \
-	install one and run make PYTHON=/path/to/python3.11" % sys.version.split()[0])'
+	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 15) or sys.exit("knarr needs Python 3.15 or newer, this is %s: \
+	install one and run make PYTHON=/path/to/python3.15" % sys.version.split()[0])'
 	@echo 'Creating a virtual environment in $(VENV)'
 	@tools/create_venv.sh $(PYTHON) $(VENV)
 	@$(PIP_INSTALL) --quiet pip

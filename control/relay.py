@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 Input = pb.ExecRequest | pb.AttachRequest
-Relay = Callable[[AsyncIterator[Any]], AsyncGenerator[pb.StreamResponse, None]]
+Relay = Callable[[AsyncIterator[Any]], AsyncGenerator[pb.StreamResponse]]
 """A function that takes the client's messages after the opening message, and yields the container's responses."""
 INPUT_BYTES_MAX = 512 << 10
 """The maximum size of a relayed stdin message. Larger input is split, because each hop limits the message size."""
@@ -33,9 +33,7 @@ INPUT_BYTES_MAX = 512 << 10
 class Sockets(Protocol):
     """Opens WebSockets, like aiohttp's ClientSession."""
 
-    def ws_connect(
-        self, url: str, **options: Any
-    ) -> "AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]": ...
+    def ws_connect(self, url: str, **options: Any) -> AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]: ...
 
 
 class StreamFailed(Exception):
@@ -50,9 +48,7 @@ def exit_of(status: bytes) -> pb.Exit:
         return pb.Exit(code=1, message=str(err))
 
 
-async def deliver(
-    relay: Relay, first: Input, requests: AsyncIterator[Input]
-) -> AsyncGenerator[pb.StreamResponse, None]:
+async def deliver(relay: Relay, first: Input, requests: AsyncIterator[Input]) -> AsyncGenerator[pb.StreamResponse]:
     """Yield the responses of ``relay`` until the process exits, delivering all input even if the client disconnects.
 
     If this generator is closed or canceled, the relay keeps running in the background until it has sent the remaining
@@ -114,7 +110,7 @@ async def _split_input(first: Input, requests: AsyncIterator[Input]) -> AsyncIte
 class _AiohttpSocket:
     """Adapts an aiohttp WebSocket to the ``ClientSocket`` interface."""
 
-    def __init__(self, socket: "aiohttp.ClientWebSocketResponse") -> None:
+    def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self._socket = socket
         self.protocol = socket.protocol or ""
 
@@ -138,7 +134,7 @@ async def _connect(http: Sockets, url: str, heartbeat_s: float | None) -> AsyncI
 
 async def remote_command(
     http: Sockets, url: str, requests: AsyncIterator[Input], stdin: bool, heartbeat_s: float | None = 30
-) -> AsyncGenerator[pb.StreamResponse, None]:
+) -> AsyncGenerator[pb.StreamResponse]:
     """Send ``requests`` to the process at ``url``, and yield its output and exit status. Raises StreamFailed.
 
     Input is dropped unless ``stdin`` is true.
@@ -170,7 +166,7 @@ async def _send(process: CommandClient, socket: _AiohttpSocket, requests: AsyncI
 
 async def port_forward(
     http: Sockets, url: str, requests: AsyncIterator[pb.PortForwardRequest]
-) -> AsyncGenerator[pb.PortForwardResponse, None]:
+) -> AsyncGenerator[pb.PortForwardResponse]:
     """Relay one connection through ``url``. Raises StreamFailed."""
     try:
         async with _connect(http, url, heartbeat_s=30) as socket:

@@ -30,7 +30,7 @@ ERROR, STDIN, STDOUT, STDERR, RESIZE = 1, 3, 5, 7, 9
 
 async def command(
     link: SpdyLink, start: pb.ExecStart | pb.AttachStart, requests: AsyncIterator[Any]
-) -> AsyncGenerator[pb.StreamResponse, None]:
+) -> AsyncGenerator[pb.StreamResponse]:
     """Send ``requests`` to a process, and yield its output and then its exit status.
 
     Raises StreamFailed or ConnectionError.
@@ -88,7 +88,7 @@ async def _send_data(link: SpdyLink, stream: int, data: bytes) -> None:
 
 async def forward_to_runtime(
     url: str, port: int, requests: AsyncIterator[pb.PortForwardRequest]
-) -> AsyncGenerator[pb.PortForwardResponse, None]:
+) -> AsyncGenerator[pb.PortForwardResponse]:
     """Relay one connection through the streaming URL of this node's runtime. Raises StreamFailed."""
     tls = unverified_tls() if url.startswith("https:") else None
     try:
@@ -101,7 +101,7 @@ async def forward_to_runtime(
 
 async def connection(
     link: SpdyLink, port: int, requests: AsyncIterator[pb.PortForwardRequest]
-) -> AsyncGenerator[pb.PortForwardResponse, None]:
+) -> AsyncGenerator[pb.PortForwardResponse]:
     """Relay one connection to a port of a pod. Raises StreamFailed, ConnectionError."""
     headers = {"port": str(port), "requestid": "0"}
     error = link.codec.open(ERROR, {**headers, "streamtype": "error"}, fin=True)

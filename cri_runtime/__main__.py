@@ -184,7 +184,7 @@ def _is_node_address(address: str, pod_cidr: str) -> bool:
     try:
         pods = IPv4Network(pod_cidr)
         return pods[1] < IPv4Address(address) < pods[-1]
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return False
 
 

@@ -3,9 +3,9 @@
 import gc
 import sys
 
-if sys.version_info < (3, 11):  # noqa: UP036 - the package metadata does not stop every old interpreter
+if sys.version_info < (3, 15):  # noqa: UP036 - the package metadata does not stop every old interpreter
     sys.exit(
-        "error: knarr needs Python 3.11 or newer, this is %d.%d (%s)" % (*sys.version_info[:2], sys.executable)  # noqa: UP031
+        "error: knarr needs Python 3.15 or newer, this is %d.%d (%s)" % (*sys.version_info[:2], sys.executable)  # noqa: UP031
     )
 
 if sys.platform == "win32":

@@ -4,8 +4,6 @@ It prints one candidate per line, followed by directives: ``:files`` and ``:dirs
 completion, and ``:nospace`` means that the word is incomplete.
 """
 
-from __future__ import annotations
-
 from knarr.ctl.client.context import Context
 from knarr.ctl.completion.candidates import find_candidates
 from knarr.ctl.completion.cursor import Cursor, locate_cursor, split

@@ -4,8 +4,6 @@ Exit codes: 0 for success; 1 for every error, including an invalid flag, like ku
 and ``ctl run --rm`` exit with the code of the command that they ran.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

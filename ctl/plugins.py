@@ -1,7 +1,5 @@
 """kubectl's plugins: ``ctl ns`` runs the program ``kubectl-ns``, if ctl has no command ``ns``."""
 
-from __future__ import annotations
-
 import os
 import sys
 

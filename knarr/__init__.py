@@ -34,7 +34,7 @@ _LAZY_MODULES = {
 __all__ = ["Client", "Cluster", "CtlError", "Namespace", "PortabilityWarning", "TemporaryCluster"]
 
 
-def __getattr__(name: str) -> "Any":
+def __getattr__(name: str) -> Any:
     if name not in _LAZY_MODULES:
         raise AttributeError(f"module 'knarr' has no attribute {name!r}")
     from importlib import import_module

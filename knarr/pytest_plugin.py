@@ -10,8 +10,6 @@ With ``--knarr-docker``, it also gives the whole run Docker's API (see docs/test
 pytest loads this module in every run, so the test kit is imported only when a fixture or that option is used.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import re
@@ -179,7 +177,7 @@ def _close_docker(close: Callable[[], None]) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, Any, None]:
+def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, Any]:
     """Suggest ``--knarr-docker`` if a conftest.py finds no daemon, because pytest then exits without a summary."""
     outcome = yield
     cause = outcome.excinfo[1].__cause__ if outcome.excinfo else None
@@ -297,7 +295,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
     """Fail a test as soon as a program from ``knarr.start`` exits, or if a requested fault was never injected."""
     cluster = _session_of(item)
     if cluster is None:
@@ -340,7 +338,7 @@ def _session_of(item: pytest.Item) -> api.TemporaryCluster | None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Add the state of the test's namespaces to the report of a failure, and keep its clusters if that is requested."""
     report = (yield).get_result()
     cluster = _session_of(item)

@@ -59,5 +59,5 @@ async def follow(path: Path, services: Callable[[], Iterable[Service]], report: 
 def _read_blocked(path: Path) -> dict[Endpoint, str]:
     try:
         return find_blocked(json.loads(path.read_bytes())["ports"])
-    except (OSError, ValueError, KeyError):  # the forwarder has not written it yet
+    except OSError, ValueError, KeyError:  # the forwarder has not written it yet
         return {}

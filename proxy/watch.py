@@ -65,7 +65,7 @@ from knarr.proxy.userspace.health_ports import HealthPorts
 from knarr.proxy.userspace.redirects import PROTOCOLS
 
 if TYPE_CHECKING:
-    from knarr.control.api.meta import ObjectT
+    from knarr.control.api.meta import ApiObject
 
 log = logging.getLogger(__name__)
 
@@ -297,7 +297,9 @@ class ServiceWatch:
             self._enforcer.filter_bridges(self._executors.kernel.clients)
             self._wake.set()
 
-    def _mark(self, old: "ObjectT | None", new: "ObjectT | None", key_of: "Callable[[ObjectT], str]") -> None:
+    def _mark[ObjectT: ApiObject](
+        self, old: ObjectT | None, new: ObjectT | None, key_of: Callable[[ObjectT], str]
+    ) -> None:
         self._dirty.update(key_of(obj) for obj in (old, new) if obj is not None)
         self._wake.set()
 

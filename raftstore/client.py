@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 import grpc
 from google.protobuf.message import Message
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Client", "compare_mod", "compare_version", "errors", "op_delete", "op_put", "op_range", "prefix_end"]
 
-M = TypeVar("M", bound=Message)
 
 TIMEOUT_S = 10.0
 """Time limit in seconds for a unary call, including its retries."""
@@ -99,7 +98,7 @@ next call resumes the pings, which detect an unresponsive member.
 """
 
 
-_Call = Callable[..., Awaitable[M]]
+type _Call[M: Message] = Callable[..., Awaitable[M]]
 
 
 class _Endpoint:
@@ -243,7 +242,7 @@ class Client:
         try:
             async with asyncio.timeout(timeout_s):
                 return next((text for text in (await self.status()).errors if text.startswith(errors.DISK_FULL)), "")
-        except (errors.EtcdError, TimeoutError):
+        except errors.EtcdError, TimeoutError:
             return ""
 
     async def status(self) -> pb.StatusResponse:
@@ -274,7 +273,7 @@ class Client:
         request = pb.AlarmRequest(action=action, memberID=alarm.memberID, alarm=alarm.alarm)
         return await self._write(lambda e: e.maintenance.Alarm, request)
 
-    async def snapshot(self) -> AsyncGenerator[bytes, None]:
+    async def snapshot(self) -> AsyncGenerator[bytes]:
         """Yield the chunks of a snapshot file of the member's database. The last chunk is its SHA-256 checksum."""
         try:
             async for response in self._endpoint.maintenance.Snapshot(pb.SnapshotRequest()):
@@ -292,7 +291,7 @@ class Client:
         prev_kv: bool = True,
         progress_notify: bool = True,
         filters: Sequence[pb.WatchCreateRequest.FilterType] = (),
-    ) -> AsyncGenerator[pb.WatchResponse, None]:
+    ) -> AsyncGenerator[pb.WatchResponse]:
         """Watch ``[key, range_end)`` from ``start_revision`` (0: from now) until the caller stops iterating.
 
         Yields the ``created`` response first, then events and progress notifications. A progress notification has no
@@ -354,7 +353,7 @@ class Client:
             call.cancel()
         return events
 
-    async def _watch_once(self, create: pb.WatchCreateRequest) -> AsyncGenerator[pb.WatchResponse, None]:
+    async def _watch_once(self, create: pb.WatchCreateRequest) -> AsyncGenerator[pb.WatchResponse]:
         call = self._endpoint.watch.Watch(metadata=HAS_LEADER, wait_for_ready=len(self._endpoints) == 1)
         try:
             await call.write(pb.WatchRequest(create_request=self._add_namespace(create)))
@@ -370,10 +369,10 @@ class Client:
     def _endpoint(self) -> _Endpoint:
         return self._endpoints[self._current]
 
-    def _add_namespace(self, request: M) -> M:
+    def _add_namespace[M: Message](self, request: M) -> M:
         return request if self._namespace is None else self._namespace.outward(request)
 
-    def _strip_namespace(self, response: M) -> M:
+    def _strip_namespace[M: Message](self, response: M) -> M:
         return response if self._namespace is None else self._namespace.inward(response)
 
     def _fail_over(self, failed: _Endpoint) -> None:
@@ -384,13 +383,13 @@ class Client:
         if failed is self._endpoint:
             self._current = (self._current + 1) % len(self._endpoints)
 
-    async def _read(self, method: Callable[[_Endpoint], _Call[M]], request: Message) -> M:
+    async def _read[M: Message](self, method: Callable[[_Endpoint], _Call[M]], request: Message) -> M:
         return await self._call(method, request, lambda err: True)
 
-    async def _write(self, method: Callable[[_Endpoint], _Call[M]], request: Message) -> M:
+    async def _write[M: Message](self, method: Callable[[_Endpoint], _Call[M]], request: Message) -> M:
         return await self._call(method, request, lambda err: (err.details() or "").startswith(_NEVER_SENT))
 
-    async def _call(
+    async def _call[M: Message](
         self,
         method: Callable[[_Endpoint], _Call[M]],
         request: Message,
@@ -433,7 +432,7 @@ def _keep_alive_once(endpoint: _Endpoint) -> Callable[..., Awaitable[pb.LeaseKee
     return once
 
 
-async def _read_response(call: "StreamCall[pb.WatchResponse]", silence_s: float | None) -> pb.WatchResponse | None:
+async def _read_response(call: StreamCall[pb.WatchResponse], silence_s: float | None) -> pb.WatchResponse | None:
     """Return the next watch response, or None if the stream ends or is silent for ``silence_s``."""
     try:
         async with asyncio.timeout(silence_s):

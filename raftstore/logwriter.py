@@ -45,7 +45,7 @@ class LogWriter:
 
     def append(
         self, hard_state: HardState | None, entries: Sequence[Entry], log_start: Index | None = None
-    ) -> "asyncio.Future[None] | None":
+    ) -> asyncio.Future[None] | None:
         """Append to the log. Return None if the write has finished, or a future if it runs on the log thread."""
         if self._can_write_inline(entries, log_start):
             try:
@@ -77,7 +77,7 @@ class LogWriter:
         counted_s = elapsed_s if elapsed_s > STALL_S else min(elapsed_s, OUTLIER_CAP_S)
         self._expected_s += _WEIGHT * (counted_s - self._expected_s)
 
-    def _submit(self, work: Callable[..., None], *args: object) -> "asyncio.Future[None]":
+    def _submit(self, work: Callable[..., None], *args: object) -> asyncio.Future[None]:
         self._in_flight += 1
         future = asyncio.get_running_loop().run_in_executor(self._thread, work, *args)
         future.add_done_callback(self._note_done)

@@ -11,8 +11,6 @@ synchronous write, while the next batch accumulates. The storage thread writes t
 acknowledged only after its log entry is on disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -360,7 +358,7 @@ class Member:
         try:
             async with asyncio.timeout(self.config.election_timeout_ms / 1000):
                 await self.await_leader(transferee)
-        except (TimeoutError, EtcdError):
+        except TimeoutError, EtcdError:
             log.info("leadership transfer timed out", extra={"to": f"{transferee:x}"})
 
     def header(self, revision: int | None = None) -> pb.ResponseHeader:

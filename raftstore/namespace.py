@@ -4,7 +4,7 @@ Source: etcd's package clientv3/namespace. This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -20,16 +20,13 @@ def prefix_end(prefix: bytes) -> bytes:
     return head[:-1] + bytes([head[-1] + 1]) if head else NO_END
 
 
-M = TypeVar("M", bound=Message)
-
-
 class Namespace:
     """Adds the prefix to the keys in a client's requests, and strips it from the responses."""
 
     def __init__(self, prefix: bytes) -> None:
         self._prefix = prefix
 
-    def outward(self, request: M) -> M:
+    def outward[M: Message](self, request: M) -> M:
         """Return a copy of the request with the prefix added to its keys. A request without keys is returned as is."""
         if not isinstance(request, _WITH_KEYS):
             return request

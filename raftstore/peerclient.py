@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import permutations
-from typing import Self, TypeVar
+from typing import Self
 
 import grpc
 from google.protobuf.message import Message
@@ -39,8 +39,6 @@ CHANGE_S = 10.0
 ELECTION_S = 5.0
 """How long to wait for a leader."""
 RETRY_S = 0.2
-
-R = TypeVar("R", bound=Message)
 
 
 @dataclass(frozen=True)
@@ -215,7 +213,7 @@ class Members:
         """Update a member's peer URL. Raises EtcdError."""
         await self._change("MemberUpdate", etcd.MemberUpdateRequest(ID=id, peerURLs=[url]), etcd.MemberUpdateResponse)
 
-    async def _change(self, method: str, request: Message, response: type[R]) -> R:
+    async def _change[R: Message](self, method: str, request: Message, response: type[R]) -> R:
         """Send a membership change to the leader, waiting for an election if necessary. Raises EtcdError."""
         deadline = asyncio.get_running_loop().time() + ELECTION_S
         while True:

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from tempfile import TemporaryFile
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 import grpc
 
@@ -41,7 +41,6 @@ from knarr.rpc.serving import open_channel
 
 log = logging.getLogger(__name__)
 
-R = TypeVar("R")
 
 REMOVED = "the member has been permanently removed from the cluster"
 """The error message for a removed member. Other members match this text, so it must not change."""
@@ -68,7 +67,7 @@ def open_peer(config: Config, url: str) -> grpc.aio.Channel:
     return open_channel(url, config.peer_tls if url.startswith("https:") else None, _OPTIONS)
 
 
-async def await_peer_call(call: Awaitable[R]) -> R:
+async def await_peer_call[R](call: Awaitable[R]) -> R:
     """Await a unary call to a member. Raises AioRpcError, also if the stream to that member ends during the call.
 
     When the stream ends, its channel is closed, which cancels the call. The CancelledError would otherwise cancel the
@@ -119,13 +118,13 @@ class Link:
     connected_at: float = 0.0
     """The monotonic time at which the current stream was opened, or 0 while disconnected."""
     traffic: Traffic = field(default_factory=Traffic)
-    task: "asyncio.Future[None] | None" = None
+    task: asyncio.Future[None] | None = None
     _stream: OutgoingStream | None = None
     _stub: rpc.RaftStub | None = None
     """The stub for unary calls. It must be created while its channel is open, or grpcio would use freed memory."""
     _contacted: asyncio.Event = field(default_factory=asyncio.Event)
     """An event that is set when the peer contacts this member, which cuts the reconnect delay short."""
-    _transfer: "asyncio.Task[Any] | None" = None
+    _transfer: asyncio.Task[Any] | None = None
     """The task of the latest snapshot transfer."""
 
     def send(self, message: Message) -> bool:

@@ -6,8 +6,6 @@ is applied on this member. If that does not happen in time, or a new leader's fi
 lost, it fails with an error which states that the outcome is unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -29,7 +29,7 @@ class Reads:
         self._requested: dict[int, tuple[int, list[Read]]] = {}
         self._confirmed: list[tuple[Index, int, list[Read]]] = []
 
-    def add(self, future: "Future[None]", deadline_tick: int) -> None:
+    def add(self, future: Future[None], deadline_tick: int) -> None:
         """Queue a read. ``future`` completes when the read may be served, or fails after ``deadline_tick``."""
         self._new.append((future, deadline_tick))
 

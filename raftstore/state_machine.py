@@ -2,8 +2,6 @@
 
 It therefore uses no clock and no randomness, and never waits."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

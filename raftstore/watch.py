@@ -21,16 +21,16 @@ class Sink(Protocol):
     def full(self) -> bool:
         """Whether the stream's queue is too full to accept more events."""
 
-    def deliver(self, watcher: "Watcher", events: "EncodedEvents") -> None:
+    def deliver(self, watcher: Watcher, events: EncodedEvents) -> None:
         """Queue events for a watcher, behind any events that were delivered earlier."""
 
-    def lag(self, watcher: "Watcher") -> None:
+    def lag(self, watcher: Watcher) -> None:
         """Called when a watcher has fallen behind.
 
         The implementation must call ``catch_up`` once its queue has room.
         """
 
-    def compacted(self, watcher: "Watcher", compact_revision: int) -> None:
+    def compacted(self, watcher: Watcher, compact_revision: int) -> None:
         """Called when a watcher was removed because the revision that it needs has been compacted."""
 
 

@@ -1,7 +1,9 @@
 #!/bin/sh
 # create_venv.sh PYTHON DIRECTORY: create a virtual environment with pip, and install nothing outside it.
 set -eu
-python=$1 venv=$2
+venv=$2
+# Use the interpreter's real path. A link to it may be in a home directory, which the users of the tests cannot enter.
+python=$("$1" -c 'import os, sys; print(os.path.realpath(sys.executable))')
 
 if "$python" -c 'import ensurepip' 2>/dev/null; then
     exec "$python" -m venv "$venv"

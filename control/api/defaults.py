@@ -5,8 +5,6 @@ The functions change objects in place, and are idempotent.
 Source: the API reference's "Defaults to", kubernetes/pkg/apis/*/v1/defaults.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

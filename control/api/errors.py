@@ -58,7 +58,7 @@ class ApiError(Exception):
 
     code: int = 500
     reason: str = "InternalError"
-    subclasses: ClassVar[dict[str, type["ApiError"]]] = {}
+    subclasses: ClassVar[dict[str, type[ApiError]]] = {}
 
     def __init__(self, message: str, details: Details | None = None) -> None:
         super().__init__(message)

@@ -4,14 +4,12 @@
 points, and imported on first use, so that a command loads only what it needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, cached_property
 from importlib import import_module
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, Self
 
 if TYPE_CHECKING:
     from google._upb._message import Descriptor as NativeDescriptor
@@ -45,9 +43,6 @@ class MessageLike(Protocol):
     def ParseFromString(self, serialized: bytes, /) -> int: ...
     @classmethod
     def FromString(cls, serialized: bytes, /) -> Self: ...
-
-
-MessageT = TypeVar("MessageT", bound=MessageLike)
 
 
 class Custom(Protocol):

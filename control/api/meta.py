@@ -1,12 +1,10 @@
 """Helpers for objects of any kind: keys, owners, conditions, copies and comparison."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 from knarr.control.api.formats import times
-from knarr.control.api.kind import MessageLike, MessageT
+from knarr.control.api.kind import MessageLike
 from knarr.control.api.kinds import by_message
 from knarr.control.api.serialization.encode import encode
 from knarr.control.api.serialization.fields import Field, fields_of
@@ -26,9 +24,6 @@ class ApiObject(MessageLike, Protocol):
     def metadata(self) -> ObjectMeta: ...
 
 
-ObjectT = TypeVar("ObjectT", bound=ApiObject)
-
-
 class Condition(Protocol):
     """The fields that the status conditions of all kinds have."""
 
@@ -39,9 +34,6 @@ class Condition(Protocol):
 
     @property
     def lastTransitionTime(self) -> Time: ...
-
-
-ConditionT = TypeVar("ConditionT", bound=Condition)
 
 
 class Conditions(Protocol):
@@ -68,7 +60,7 @@ def describe(obj: ApiObject) -> str:
     return f"{by_message(obj).kind} {key(obj)}"
 
 
-def copy_of(obj: MessageT) -> MessageT:
+def copy_of[MessageT: MessageLike](obj: MessageT) -> MessageT:
     """Return a deep copy. Objects from informers and caches are shared, so copy them before changing them."""
     other = type(obj)()
     other.CopyFrom(obj)
@@ -104,7 +96,7 @@ def owner_reference(owner: ApiObject, controller: bool = True) -> OwnerReference
     )
 
 
-def find_condition(conditions: Iterable[ConditionT], type_: str) -> ConditionT | None:
+def find_condition[ConditionT: Condition](conditions: Iterable[ConditionT], type_: str) -> ConditionT | None:
     """Return the condition with the given type, or None if it is missing."""
     return next((condition for condition in conditions if condition.type == type_), None)
 
@@ -186,7 +178,7 @@ def _same(field: Field, one: MessageLike, other: MessageLike) -> bool:
             all(equal(left[key], right[key]) for key in left) if field.message else dict(left) == dict(right)
         )
     if field.repeated:
-        return len(left) == len(right) and bool(field.message) and all(map(equal, left, right))
+        return len(left) == len(right) and bool(field.message) and all(map(equal, left, right, strict=False))
     if field.pointer and one.HasField(field.name) != other.HasField(field.name):
         return False
     return equal(left, right) if field.message else bool(left == right)

@@ -1,7 +1,5 @@
 """The fields that a field selector can use for each kind, and their values. The names are those of Kubernetes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -93,7 +91,7 @@ def _path_getter(path: str) -> Callable[[Any], str]:
     def value(obj: ApiObject) -> str:
         try:
             return jsonpath.show(jsonpath.find(path, to_json(obj))[0])
-        except (jsonpath.JSONPathError, IndexError):
+        except jsonpath.JSONPathError, IndexError:
             return ""
 
     return value

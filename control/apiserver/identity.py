@@ -36,7 +36,7 @@ class User:
     manager: str = field(default=SERVER_MANAGER, compare=False)
     uid: str = field(default="", compare=False)
     extra: Mapping[str, Sequence[str]] = field(default_factory=dict, compare=False)
-    asker: "User | None" = field(default=None, compare=False)
+    asker: User | None = field(default=None, compare=False)
     """The real caller, if this user is being impersonated."""
     valid_from_s: float | None = field(default=None, compare=False)
     """The Unix time at which the user's certificate became valid, or None if there is no certificate."""
@@ -47,7 +47,7 @@ class User:
         is_node = self.name.startswith(nodecertificates.PREFIX) and nodecertificates.GROUP in self.groups
         return self.name.removeprefix(nodecertificates.PREFIX) if is_node else ""
 
-    def using(self, program: str, manager: str = "") -> "User":
+    def using(self, program: str, manager: str = "") -> User:
         """Return a copy of the user with the given client program and field manager.
 
         ``manager`` defaults to ``program``.

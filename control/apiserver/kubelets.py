@@ -9,7 +9,7 @@ import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 from urllib.parse import quote, urlencode
 
 import grpc
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
 
     from knarr.protos.calls_pb2 import StreamCall
 
-T = TypeVar("T")
 
 CONNECT_S = 10.0
 EXEC_NAMES = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "tty"}
@@ -53,7 +52,7 @@ class Kubelet(Protocol):
     In streaming methods, ``first`` is the opening message and ``rest`` yields the client's later messages.
     """
 
-    def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
+    def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk]:
         """Stream a container's log."""
 
     def exec(
@@ -68,7 +67,7 @@ class Kubelet(Protocol):
 
     def port_forward(
         self, first: stream.PortForwardRequest, rest: AsyncIterator[stream.PortForwardRequest]
-    ) -> AsyncGenerator[stream.PortForwardResponse, None]:
+    ) -> AsyncGenerator[stream.PortForwardResponse]:
         """Forward one TCP connection to a pod."""
 
     async def stats(self, timeout_s: float) -> pb.StatsResponse:
@@ -100,7 +99,7 @@ class GrpcKubelet:
         for channel in self._channels:
             await channel.close()
 
-    def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
+    def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk]:
         """Stream a container's log."""
         return _responses(self._streams.Log(request))
 
@@ -118,7 +117,7 @@ class GrpcKubelet:
 
     def port_forward(
         self, first: stream.PortForwardRequest, rest: AsyncIterator[stream.PortForwardRequest]
-    ) -> AsyncGenerator[stream.PortForwardResponse, None]:
+    ) -> AsyncGenerator[stream.PortForwardResponse]:
         """Forward one TCP connection to a pod."""
         return _bidirectional(self._streams.PortForward(), first, rest)
 
@@ -131,7 +130,7 @@ class GrpcKubelet:
         response = await self.call(lambda node: node.Spans(pb.SpansRequest(uid=uid), timeout=timeout_s))
         return response.spans
 
-    async def call(self, rpc: Callable[[NodeStub], Awaitable[T]]) -> T:
+    async def call[T](self, rpc: Callable[[NodeStub], Awaitable[T]]) -> T:
         """Call ``rpc`` with the kubelet's stub, and convert gRPC errors to ApiError."""
         try:
             return await rpc(self._unary)
@@ -147,9 +146,7 @@ def _is_local(address: str) -> bool:
         return False
 
 
-async def _bidirectional(
-    call: "StreamCall[T]", first: "Message", rest: "AsyncIterator[Message]"
-) -> AsyncGenerator[T, None]:
+async def _bidirectional[T](call: StreamCall[T], first: Message, rest: AsyncIterator[Message]) -> AsyncGenerator[T]:
     """Send ``first`` and ``rest``, and yield the responses until the kubelet closes the stream."""
     async with TaskSet() as tasks, aclosing(_responses(call)) as responses:
         tasks.start(_send(call, first, rest), name="relay-input")
@@ -157,17 +154,17 @@ async def _bidirectional(
             yield message
 
 
-async def _send(call: "StreamCall[T]", first: "Message", rest: "AsyncIterator[Message]") -> None:
+async def _send[T](call: StreamCall[T], first: Message, rest: AsyncIterator[Message]) -> None:
     try:
         await call.write(first)
         async for request in rest:
             await _write(call, request)
         await call.done_writing()
-    except (grpc.aio.AioRpcError, asyncio.InvalidStateError, cygrpc.InternalError):
+    except grpc.aio.AioRpcError, asyncio.InvalidStateError, cygrpc.InternalError:
         return  # the reading side reports the cause
 
 
-async def _write(call: "StreamCall[T]", request: "Message") -> None:
+async def _write[T](call: StreamCall[T], request: Message) -> None:
     """Like ``call.write``, but keeps the call's status. Raises InternalError or InvalidStateError if it has ended.
 
     If the kubelet ends the call during a ``call.write``, grpc replaces its status with "Internal error from Core".
@@ -181,7 +178,7 @@ async def _write(call: "StreamCall[T]", request: "Message") -> None:
         await asyncio.sleep(0)  # a write that fits the window does not wait, and would keep the responses unread
 
 
-async def _responses(call: "StreamCall[T]") -> AsyncGenerator[T, None]:
+async def _responses[T](call: StreamCall[T]) -> AsyncGenerator[T]:
     """Yield a streaming call's responses, converting gRPC errors to ApiError."""
     try:
         async for message in call:
@@ -230,7 +227,7 @@ class HttpKubelet:
         if self._session is not None:
             await self._session.close()
 
-    async def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
+    async def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk]:
         """Stream a container's log."""
         target = request.target
         url = f"{self._url}/{_path('containerLogs', target.namespace, target.pod, target.container)}"
@@ -252,14 +249,14 @@ class HttpKubelet:
 
     async def exec(
         self, first: stream.ExecRequest, rest: AsyncIterator[stream.ExecRequest]
-    ) -> AsyncGenerator[stream.StreamResponse, None]:
+    ) -> AsyncGenerator[stream.StreamResponse]:
         """Run a command in a container, streaming its input and output."""
         async for message in self._command("exec", first.start, rest):
             yield message
 
     async def attach(
         self, first: stream.AttachRequest, rest: AsyncIterator[stream.AttachRequest]
-    ) -> AsyncGenerator[stream.StreamResponse, None]:
+    ) -> AsyncGenerator[stream.StreamResponse]:
         """Attach to a container's main process, streaming its input and output."""
         async for message in self._command("attach", first.start, rest):
             yield message
@@ -281,7 +278,7 @@ class HttpKubelet:
 
     async def port_forward(
         self, first: stream.PortForwardRequest, rest: AsyncIterator[stream.PortForwardRequest]
-    ) -> AsyncGenerator[stream.PortForwardResponse, None]:
+    ) -> AsyncGenerator[stream.PortForwardResponse]:
         """Forward one TCP connection to a pod."""
         start = first.start
         url = f"{self._url}/{_path('portForward', start.namespace, start.pod)}"
@@ -290,7 +287,7 @@ class HttpKubelet:
                 async for message in spdystreams.connection(link, start.port, rest):
                     yield message
 
-    async def _get(self, url: str, query: dict[str, str]) -> AsyncGenerator[bytes, None]:
+    async def _get(self, url: str, query: dict[str, str]) -> AsyncGenerator[bytes]:
         """Yield the body of a response in chunks."""
         import aiohttp  # imported lazily: an apiserver with only knarr's kubelets may never need it
 

@@ -149,10 +149,10 @@ async def _rest(options: Options, registry: Registry, relay: NodeRelay) -> Async
         yield
 
 
-def _gateway(options: Options, registry: Registry, relay: NodeRelay) -> Callable[[Authenticate], "Gateway"]:
+def _gateway(options: Options, registry: Registry, relay: NodeRelay) -> Callable[[Authenticate], Gateway]:
     """A factory for the web UI's HTTP API. It imports aiohttp only when called."""
 
-    def create(authenticate: Authenticate) -> "Gateway":
+    def create(authenticate: Authenticate) -> Gateway:
         from knarr.control.apiserver.rest.gateway import Gateway
 
         return Gateway(registry, relay, options.kubelet_tls, authenticate)

@@ -1,7 +1,7 @@
 """The base class through which the client's methods call the server."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 from google.protobuf.message import Message
 
@@ -11,11 +11,8 @@ from knarr.control.client.grpc_errors import ApiErrors
 if TYPE_CHECKING:
     from knarr.protos.knarr.cluster_pb2_grpc import ClusterStub
 
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
-
-class StreamCall(Protocol[T_co]):
+class StreamCall[T_co](Protocol):
     """A call that responds with a stream of messages."""
 
     def __aiter__(self) -> AsyncIterator[T_co]: ...
@@ -33,10 +30,10 @@ class Calls:
     _check: Callable[[], None] | None
 
     @property
-    def _stub(self) -> "ClusterStub":
+    def _stub(self) -> ClusterStub:
         raise NotImplementedError
 
-    async def _call(self, method: Callable[..., Awaitable[T]], request: Message) -> T:
+    async def _call[T](self, method: Callable[..., Awaitable[T]], request: Message) -> T:
         if self._check is not None:
             self._check()
         with ApiErrors(self.server), progress.waiting():
@@ -47,7 +44,7 @@ class Calls:
                 self._warn(warning)
         return response
 
-    async def _stream(self, call: StreamCall[T]) -> AsyncIterator[T]:
+    async def _stream[T](self, call: StreamCall[T]) -> AsyncIterator[T]:
         try:
             with ApiErrors(self.server):
                 async for message in call:

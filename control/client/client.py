@@ -14,7 +14,6 @@ from knarr.control.client.config import ActAs, read_target
 from knarr.control.client.insight import Insight
 from knarr.control.client.messages import PROPAGATION as PROPAGATION
 from knarr.control.client.messages import Page as Page
-from knarr.control.client.messages import T as T
 from knarr.control.client.messages import WatchEvent as WatchEvent
 from knarr.control.client.messages import unpack
 from knarr.control.client.objects import PATCH_TYPES as PATCH_TYPES
@@ -62,7 +61,7 @@ class Client(Objects, Subresources, Insight):
         act_as: ActAs | tuple[str, Sequence[str]] | None = None,
         blocking: bool = False,
         warn: Callable[[str], None] | None = None,
-        login: "Login | None" = None,
+        login: Login | None = None,
         trace_id: str = "",
         more_servers: Path | None = None,
         service: Any = None,
@@ -95,7 +94,7 @@ class Client(Objects, Subresources, Insight):
             self._connection = Connection(servers, tls, more_servers)
 
     @property
-    def _stub(self) -> "ClusterStub":
+    def _stub(self) -> ClusterStub:
         stub: ClusterStub = self._service or self._connection.stub
         return stub
 
@@ -127,7 +126,7 @@ class Client(Objects, Subresources, Insight):
         others = [header for header in self._metadata if header[0] != "traceparent"]
         self._metadata = (*others, ("traceparent", f"00-{trace_id}-{trace_id[:15]}1-01"))
 
-    def go_over_http(self, login: "Login") -> None:
+    def go_over_http(self, login: Login) -> None:
         """Use the cluster's HTTP API from now on. Active calls continue."""
         from knarr.control.client.http.connection import HttpConnection
 

@@ -58,7 +58,7 @@ class Target(NamedTuple):
     namespace: str = "default"
     http: str = ""
     """The URL of Kubernetes' HTTP API, if the config has it in addition to ``server``."""
-    login: "Login | None" = None
+    login: Login | None = None
     """The credentials for the HTTP API, if the cluster or the user cannot use gRPC. Otherwise None."""
     act_as: ActAs = ActAs()
 
@@ -144,7 +144,7 @@ def _entry(path: Path, config: Mapping[str, Any], section: str, name: object) ->
     raise ConfigError(f"{path}: {section} has no entry named {name!r}")
 
 
-def _login(path: Path, cluster: Mapping[str, Any], user: Mapping[str, Any]) -> "Login":
+def _login(path: Path, cluster: Mapping[str, Any], user: Mapping[str, Any]) -> Login:
     from knarr.control.client.http.login import login_of  # clusters of ctl up do not need it
 
     try:

@@ -78,21 +78,21 @@ class EventRecorder:
         self._sent: OrderedDict[Identity, _StoredEvent] = OrderedDict()
         self.dropped = 0
 
-    def named(self, component: str) -> "EventRecorder":
+    def named(self, component: str) -> EventRecorder:
         """Return a recorder that shares this recorder's queue, but reports ``component`` as the source of events."""
         other = copy.copy(self)
         other._component = component
         return other
 
-    def normal(self, obj: "ApiObject", reason: str, message: str, field_path: str = "") -> None:
+    def normal(self, obj: ApiObject, reason: str, message: str, field_path: str = "") -> None:
         """Record an event of type Normal, for an operation that succeeded."""
         self.record(reference_to(obj, field_path), NORMAL, reason, message)
 
-    def warning(self, obj: "ApiObject", reason: str, message: str, field_path: str = "") -> None:
+    def warning(self, obj: ApiObject, reason: str, message: str, field_path: str = "") -> None:
         """Record an event of type Warning, for an operation that failed."""
         self.record(reference_to(obj, field_path), WARNING, reason, message)
 
-    def not_portable(self, obj: "ApiObject", leniency: leniencies.Leniency, subject: str) -> None:
+    def not_portable(self, obj: ApiObject, leniency: leniencies.Leniency, subject: str) -> None:
         """Record a warning that ``subject`` relies on knarr behavior that other clusters may not support."""
         self.warning(obj, leniencies.REASON, leniency.describe(subject))
 

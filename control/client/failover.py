@@ -68,7 +68,7 @@ class Failover:
         if name == "Log":
             return lambda request, **options: Log(self, request, options)
 
-        async def call(request: "Message | None", timeout: float | None = None, **options: Any) -> Any:
+        async def call(request: Message | None, timeout: float | None = None, **options: Any) -> Any:
             attempt = Attempt(self, timeout)
             while True:
                 try:
@@ -198,7 +198,7 @@ class Stream:
 class Log(Stream):
     """A container's log, from the first server that responds. A followed log resumes on another server."""
 
-    async def __aiter__(self) -> AsyncGenerator[Any, None]:
+    async def __aiter__(self) -> AsyncGenerator[Any]:
         """Yield the log chunks, failing over to another server where possible."""
         attempt = Attempt(self._servers, self._timeout_s)
         request = LogRequest()
@@ -238,7 +238,7 @@ class Duplex:
         self._options = options
         self._call: Any = None
 
-    async def write(self, message: "Message") -> None:
+    async def write(self, message: Message) -> None:
         """Send a message. The first call of this method or of ``read`` starts the stream."""
         call = await self._ensure_started()
         await call.write(message)
@@ -248,7 +248,7 @@ class Duplex:
         call = await self._ensure_started()
         return await call.read()
 
-    async def __aiter__(self) -> AsyncGenerator[Any, None]:
+    async def __aiter__(self) -> AsyncGenerator[Any]:
         """Yield the responses."""
         call = await self._ensure_started()
         async for message in call:
@@ -281,7 +281,7 @@ class Duplex:
 class Watch(Stream):
     """A watch that resumes on another server if its server fails."""
 
-    async def __aiter__(self) -> AsyncGenerator[pb.WatchEvent, None]:
+    async def __aiter__(self) -> AsyncGenerator[pb.WatchEvent]:
         """Yield the watch events without duplicates, failing over to another server where possible."""
         position = _WatchPosition(self._request)
         attempt = Attempt(self._servers, self._timeout_s)

@@ -6,7 +6,7 @@ import logging
 import random
 from collections.abc import Callable
 from contextlib import aclosing
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from knarr.concurrency import progress
 from knarr.concurrency.backoff import Backoff
@@ -19,7 +19,6 @@ from knarr.control.client.store import IndexFunction, Store
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T", bound=ApiObject)
 Handler = Callable[[Any | None, Any | None], None]
 
 PAGE = 500
@@ -37,7 +36,7 @@ def current_refusal() -> str:
     return next(filter(None, _refusals.values()), "")
 
 
-class Informer(Generic[T]):
+class Informer[T: ApiObject]:
     """Keeps an up-to-date local cache of the objects that match the selectors.
 
     Cached objects are shared, so copy an object with ``meta.copy_of`` before changing it.
@@ -209,7 +208,7 @@ class Informer(Generic[T]):
         handler(old, new)
 
 
-def latest(old: T | None, new: T | None) -> T:
+def latest[T: ApiObject](old: T | None, new: T | None) -> T:
     """Return ``new``, or ``old`` if the object was deleted."""
     obj = new if new is not None else old
     assert obj is not None

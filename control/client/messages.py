@@ -1,15 +1,12 @@
 """Converts between protobuf requests and responses, and the objects, pages and watch events of the client."""
 
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from google.protobuf.any_pb2 import Any as AnyMessage
 
 from knarr.control.api.kind import MessageLike
 from knarr.control.api.kinds import UnknownKind, type_name
 from knarr.protos.knarr import cluster_pb2 as pb
-
-T = TypeVar("T", bound="MessageLike")
 
 PROPAGATION = {
     "": pb.DeleteOptions.PROPAGATION_UNSPECIFIED,
@@ -20,7 +17,7 @@ PROPAGATION = {
 
 
 @dataclass
-class Page(Generic[T]):
+class Page[T: "MessageLike"]:
     """One page of a list. Watch from ``resource_version``; pass ``continue_token`` to get the next page."""
 
     items: list[T]
@@ -30,7 +27,7 @@ class Page(Generic[T]):
 
 
 @dataclass
-class WatchEvent(Generic[T]):
+class WatchEvent[T: "MessageLike"]:
     """A watch event, whose ``type`` is ADDED, MODIFIED, DELETED or BOOKMARK.
 
     A bookmark has no object, and reports that all changes up to ``resource_version`` were sent. If initial events were
@@ -58,18 +55,18 @@ def pack(obj: MessageLike) -> AnyMessage:
     )
 
 
-def unpack(cls: type[T], packed: AnyMessage) -> T:
+def unpack[T: "MessageLike"](cls: type[T], packed: AnyMessage) -> T:
     """Unpack an object from a response."""
     return cls.FromString(packed.value)
 
 
-def page_of(cls: type[T], response: pb.ListResponse) -> Page[T]:
+def page_of[T: "MessageLike"](cls: type[T], response: pb.ListResponse) -> Page[T]:
     """Convert a list response to a Page."""
     items = [unpack(cls, item) for item in response.items]
     return Page(items, response.resource_version, response.continue_token, response.remaining_item_count)
 
 
-def event_of(cls: type[T], event: pb.WatchEvent) -> WatchEvent[T]:
+def event_of[T: "MessageLike"](cls: type[T], event: pb.WatchEvent) -> WatchEvent[T]:
     """Convert a protobuf watch event to a WatchEvent."""
     name = pb.WatchEvent.Type.Name(event.type)
     return WatchEvent(name, unpack(cls, event.object), event.resource_version, event.initial_events_end)

@@ -2,15 +2,12 @@
 
 import json
 from collections.abc import AsyncGenerator
-from typing import TypeVar
 
 from knarr.control.api.kind import MessageLike
 from knarr.control.client.calls import Calls
 from knarr.control.client.messages import Page, WatchEvent, delete_options, event_of, pack, page_of, type_of, unpack
 from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 from knarr.protos.knarr import cluster_pb2 as pb
-
-T = TypeVar("T", bound="MessageLike")
 
 TIMEOUT_S = 30.0
 """The timeout of a unary call, in seconds."""
@@ -28,13 +25,13 @@ class Objects(Calls):
 
     # -- reading -------------------------------------------------------------------------------------------------
 
-    async def get(self, cls: type[T], name: str, namespace: str = "") -> T:
+    async def get[T: MessageLike](self, cls: type[T], name: str, namespace: str = "") -> T:
         """Get an object by name. Raises NotFound."""
         request = pb.GetRequest(type=type_of(cls), namespace=namespace, name=name)
         response = await self._call(self._stub.Get, request)
         return unpack(cls, response.object)
 
-    async def list(
+    async def list[T: MessageLike](
         self,
         cls: type[T],
         namespace: str | None = None,
@@ -63,7 +60,7 @@ class Objects(Calls):
         response = await self._call(self._stub.List, request)
         return page_of(cls, response)
 
-    async def watch(
+    async def watch[T: MessageLike](
         self,
         cls: type[T],
         namespace: str | None = None,
@@ -73,7 +70,7 @@ class Objects(Calls):
         allow_bookmarks: bool = True,
         send_initial_events: bool = False,
         timeout_seconds: int = 0,
-    ) -> AsyncGenerator[WatchEvent[T], None]:
+    ) -> AsyncGenerator[WatchEvent[T]]:
         """Yield the changes after ``resource_version`` until the server ends the watch.
 
         If no version is given, the existing objects are yielded first. To stop early, use ``contextlib.aclosing``,
@@ -95,32 +92,32 @@ class Objects(Calls):
 
     # -- writing -------------------------------------------------------------------------------------------------
 
-    async def create(self, obj: T, dry_run: bool = False, namespace: str = "") -> T:
+    async def create[T: MessageLike](self, obj: T, dry_run: bool = False, namespace: str = "") -> T:
         """Store a new object and return it as stored. Raises AlreadyExists, Invalid."""
         request = pb.CreateRequest(
             object=pack(obj), namespace=namespace, dry_run=dry_run, field_manager=self._field_manager
         )
         return unpack(type(obj), (await self._call(self._stub.Create, request)).object)
 
-    async def update(self, obj: T, dry_run: bool = False) -> T:
+    async def update[T: MessageLike](self, obj: T, dry_run: bool = False) -> T:
         """Replace an object. Raises Conflict when its resourceVersion is no longer the current one."""
         return await self._update(obj, "", dry_run)
 
-    async def update_status(self, obj: T, dry_run: bool = False) -> T:
+    async def update_status[T: MessageLike](self, obj: T, dry_run: bool = False) -> T:
         """Replace only the status of an object. Raises Conflict like ``update``."""
         return await self._update(obj, "status", dry_run)
 
-    async def update_approval(self, obj: T, dry_run: bool = False) -> T:
+    async def update_approval[T: MessageLike](self, obj: T, dry_run: bool = False) -> T:
         """Approve or deny a CertificateSigningRequest through its conditions. Raises Conflict like ``update``."""
         return await self._update(obj, "approval", dry_run)
 
-    async def _update(self, obj: T, subresource: str, dry_run: bool) -> T:
+    async def _update[T: MessageLike](self, obj: T, subresource: str, dry_run: bool) -> T:
         request = pb.UpdateRequest(
             object=pack(obj), subresource=subresource, dry_run=dry_run, field_manager=self._field_manager
         )
         return unpack(type(obj), (await self._call(self._stub.Update, request)).object)
 
-    async def patch(
+    async def patch[T: MessageLike](
         self,
         cls: type[T],
         name: str,
@@ -151,7 +148,7 @@ class Objects(Calls):
         response = await self._call(self._stub.Patch, request)
         return unpack(Scale if subresource == "scale" else cls, response.object)  # type: ignore[return-value]
 
-    async def delete(
+    async def delete[T: MessageLike](
         self,
         cls: type[T],
         name: str,
@@ -167,7 +164,7 @@ class Objects(Calls):
         request = pb.DeleteRequest(type=type_of(cls), namespace=namespace, name=name, options=options)
         return unpack(cls, (await self._call(self._stub.Delete, request)).object)
 
-    async def delete_collection(
+    async def delete_collection[T: MessageLike](
         self,
         cls: type[T],
         namespace: str = "",

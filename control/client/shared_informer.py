@@ -1,7 +1,6 @@
 """An informer that several controllers share. A failure in one handler does not affect the other handlers."""
 
 import logging
-from typing import TypeVar
 
 from knarr.control.api import errors, meta
 from knarr.control.api.kinds import by_class
@@ -11,10 +10,8 @@ from knarr.control.client.watchdog import CpuTimeLimit
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T", bound=ApiObject)
 
-
-class SharedInformer(Informer[T]):
+class SharedInformer[T: ApiObject](Informer[T]):
     """An Informer that logs failing handlers, interrupts handlers that run too long, and then continues."""
 
     def _log(self, err: errors.ApiError, backoff_s: float) -> None:

@@ -2,16 +2,15 @@
 
 import builtins
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from knarr.control.api import meta
 from knarr.control.api.meta import ApiObject
 
-T = TypeVar("T", bound=ApiObject)
 IndexFunction = Callable[[Any], Iterable[str]]
 
 
-class Store(Generic[T]):
+class Store[T: ApiObject]:
     """Stores objects by ``namespace/name``. Returned objects are shared, and must be copied before they are changed."""
 
     def __init__(self) -> None:

@@ -51,7 +51,7 @@ class Subresources(Calls):
         options = delete_options(grace_period_seconds)
         await self._call(self._stub.Evict, pb.EvictRequest(namespace=namespace, pod=pod, options=options))
 
-    async def create_token(self, namespace: str, account: str, request: "TokenRequest") -> "TokenRequest":
+    async def create_token(self, namespace: str, account: str, request: TokenRequest) -> TokenRequest:
         """Create a token for a service account. Returns ``request`` with the token in its status.
 
         Raises NotFound, Invalid.
@@ -59,20 +59,20 @@ class Subresources(Calls):
         message = pb.CreateTokenRequest(namespace=namespace, service_account=account, request=pack(request))
         return unpack(type(request), (await self._call(self._stub.CreateToken, message)).object)
 
-    async def log(self, request: LogRequest) -> AsyncGenerator[LogChunk, None]:
+    async def log(self, request: LogRequest) -> AsyncGenerator[LogChunk]:
         """Stream a container's log in chunks (``chunk.data``)."""
         async for chunk in self._stream(self._stub.Log(request, metadata=self._metadata)):
             yield chunk
 
-    def exec(self) -> "StreamCall[StreamResponse]":
+    def exec(self) -> StreamCall[StreamResponse]:
         """Open a bidirectional exec stream. It raises gRPC errors, which ``api_error`` converts to ApiError."""
         return self._stub.Exec(metadata=self._metadata)
 
-    def attach(self) -> "StreamCall[StreamResponse]":
+    def attach(self) -> StreamCall[StreamResponse]:
         """Open a bidirectional stream that sends AttachRequest and receives StreamResponse messages."""
         return self._stub.Attach(metadata=self._metadata)
 
-    def port_forward(self) -> "StreamCall[PortForwardResponse]":
+    def port_forward(self) -> StreamCall[PortForwardResponse]:
         """Open a bidirectional stream that forwards one TCP connection to a pod."""
         return self._stub.PortForward(metadata=self._metadata)
 

@@ -12,9 +12,7 @@ import threading
 import time
 from collections.abc import Coroutine, Generator
 from types import FrameType
-from typing import Any, Generic, TypeVar
-
-R = TypeVar("R")
+from typing import Any
 
 STEP_CPU_S = 2.0
 """The CPU seconds that a coroutine may use between two awaits. It is well below the 10 s lease renewal deadline."""
@@ -81,7 +79,7 @@ class CpuTimeLimit:
             _watchdog.ticks = self._before
 
 
-class Steps(Generic[R]):
+class Steps[R]:
     """Wraps a coroutine and limits the CPU time that it may use between two awaits.
 
     ``held_s`` is the total number of seconds for which the coroutine has blocked the event loop.

@@ -4,8 +4,6 @@ It works on the JSON that the user wrote. A decoded object cannot replace that, 
 that is empty (``namespaceSelector: {}``) from one that was omitted.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Any

@@ -1,9 +1,7 @@
 """Builds the output of ``describe``: an object, its related objects and its events."""
 
-from __future__ import annotations
-
 import time
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from knarr.control.api import errors
 from knarr.control.api.describers.ingress import backends_of
@@ -26,7 +24,6 @@ if TYPE_CHECKING:
     from knarr.protos.k8s.networking_v1_pb2 import Ingress
 
 NODE_LEASES = "kube-node-lease"
-RelatedT = TypeVar("RelatedT", core.Service, coordination.Lease)
 
 
 async def describe_object(
@@ -84,7 +81,9 @@ async def _of_claim(client: Client, obj: core.PersistentVolumeClaim) -> Sequence
     return [[pod for pod in pods if obj.metadata.name in used_by(pod)]]
 
 
-async def _get_or_none(client: Client, message: type[RelatedT], name: str, namespace: str) -> RelatedT | None:
+async def _get_or_none[RelatedT: (core.Service, coordination.Lease)](
+    client: Client, message: type[RelatedT], name: str, namespace: str
+) -> RelatedT | None:
     try:
         return await client.get(message, name, namespace=namespace)
     except errors.NotFound:

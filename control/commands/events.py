@@ -1,7 +1,5 @@
 """Lists the events of an object."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.kinds import by_name

@@ -1,7 +1,5 @@
 """Lists all objects of a kind, with pagination."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 

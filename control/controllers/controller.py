@@ -14,7 +14,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from knarr.concurrency import clock, progress
@@ -35,7 +35,6 @@ from knarr.protos.k8s.meta_v1_pb2 import OwnerReference
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T", bound=ApiObject)
 
 CREATION_CHECK_S = 30.0
 """How long after creating an object a controller checks that the object still exists."""
@@ -58,7 +57,7 @@ class Environment:
         self._running: dict[type[ApiObject], asyncio.Future[None]] = {}
         self._tasks: TaskGroup | None = None
 
-    def informer(self, cls: type[T]) -> Informer[T]:
+    def informer[T: ApiObject](self, cls: type[T]) -> Informer[T]:
         """Return the shared informer for a kind, creating it if necessary. Every informer has a "namespace" index."""
         if cls not in self._informers:
             self._informers[cls] = SharedInformer(self.client, cls)
@@ -76,7 +75,7 @@ class Environment:
     def _start(self, tasks: TaskGroup, cls: type[ApiObject]) -> None:
         self._running[cls] = tasks.create_task(self._informers[cls].run(), name=f"informer-{cls.__name__}")
 
-    def in_namespace(self, cls: type[T], namespace: str) -> list[T]:
+    def in_namespace[T: ApiObject](self, cls: type[T], namespace: str) -> list[T]:
         """The objects of a kind in a namespace."""
         return self.informer(cls).by_index("namespace", namespace)
 
@@ -127,7 +126,7 @@ class Controller(ABC):
     async def sync(self, key: str) -> None:
         """Reconcile the object with the given key. If this raises ApiError, it is retried with backoff."""
 
-    async def create(self, obj: T) -> T:
+    async def create[T: ApiObject](self, obj: T) -> T:
         """Create an object that must keep existing, and sync the current key once more later. Raises ApiError.
 
         If the object is created and deleted during a gap in the watch, no event reports either of these changes.

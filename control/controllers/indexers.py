@@ -4,14 +4,12 @@ Each function adds the index that it needs to the informer when it is first call
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import Selector
 from knarr.control.api.meta import ApiObject
 from knarr.control.client import Informer
-
-T = TypeVar("T", bound=ApiObject)
 
 
 def _by_label(obj: ApiObject) -> list[str]:
@@ -41,13 +39,13 @@ def list_selected(informer: Informer[Any], namespace: str, selector: Selector) -
     return [obj for obj in candidates if selector.matches(obj.metadata.labels)]
 
 
-def list_controlled(informer: Informer[T], owner: ApiObject) -> list[T]:
+def list_controlled[T: ApiObject](informer: Informer[T], owner: ApiObject) -> list[T]:
     """Return the objects that ``owner`` controls, sorted by key."""
     informer.add_index("controller", _by_controller)
     return informer.by_index("controller", f"{owner.metadata.namespace}/{owner.metadata.uid}")
 
 
-def list_claimable(informer: Informer[T], owner: ApiObject, selector: Selector) -> list[T]:
+def list_claimable[T: ApiObject](informer: Informer[T], owner: ApiObject, selector: Selector) -> list[T]:
     """Return the objects that ``owner`` controls or may adopt, sorted by key."""
     free = [
         obj for obj in list_selected(informer, owner.metadata.namespace, selector) if meta.controller_of(obj) is None
@@ -66,7 +64,7 @@ def _merge(parts: Iterable[list[Any]]) -> list[Any]:
     return filled[0] if len(filled) == 1 else sorted((obj for part in filled for obj in part), key=meta.key)
 
 
-class SelectorIndex(Generic[T]):
+class SelectorIndex[T: ApiObject]:
     """Finds the objects whose selector matches given labels, such as the Services that select a pod.
 
     Each object is indexed by the ``key=value`` terms of its selector. A search needs one lookup per distinct

@@ -38,7 +38,7 @@ def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], cl
         try:
             extension = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
             names += [host.lower() for host in extension.get_values_for_type(x509.DNSName)]
-        except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
+        except ValueError, x509.ExtensionNotFound, x509.DuplicateExtension:
             continue
     covered = set(names)
     uncovered = [host for host in hosts if host and covered.isdisjoint(patterns_of(host.lower()))]

@@ -34,7 +34,7 @@ SECRET = ("data", "stringData")
 """Fields of a Secret whose values are not shown."""
 
 
-def changes(before: "ApiObject | None", after: "ApiObject | None") -> list[str]:
+def changes(before: ApiObject | None, after: ApiObject | None) -> list[str]:
     """Describe the differences between two versions of an object. None means that the object does not exist."""
     if before is None:
         return ["created"]

@@ -77,7 +77,7 @@ class Checklist:
             text += f", but {self.warnings[0].text}"
         return text
 
-    def report(self, obj: "ApiObject", healthy: str, steps: Sequence[Step] = ()) -> pb.WhyResponse:
+    def report(self, obj: ApiObject, healthy: str, steps: Sequence[Step] = ()) -> pb.WhyResponse:
         """Build the explanation, with the first issue as its summary.
 
         If there are no issues, ``healthy`` is used for the summary and the commands in ``steps`` are suggested.

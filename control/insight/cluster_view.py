@@ -4,7 +4,7 @@ This module is pure (it does no I/O).
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from knarr.control.api import meta
 from knarr.control.api.gateway import names as gateway_api
@@ -25,8 +25,6 @@ Read = Callable[[Kind, str], Sequence[Any] | None]
 Allows = Callable[[str, str, str, str, str], bool]
 """A callback that checks authorization for (user, verb, API group, resource, namespace). It returns False if unsure."""
 
-
-T = TypeVar("T")
 
 TOPICS = {
     "log": ("get", "pods/log"),
@@ -168,7 +166,7 @@ class ClusterView:
         lines = self._query("previous log" if previous else "log", pod, container, lines=LINES_READ)
         return lines is not None and not lines
 
-    def sockets(self, pod: core.Pod) -> "Sequence[Socket] | None":
+    def sockets(self, pod: core.Pod) -> Sequence[Socket] | None:
         """Return the listening sockets in a pod's network namespace, or None if they are unknown."""
         sockets = self._sockets(pod)
         return None if sockets is ABSENT or pod.spec.hostNetwork else sockets
@@ -177,26 +175,26 @@ class ClusterView:
         """Whether the node reports no such container, although the pod's status says that it is running."""
         return self._sockets(pod) is ABSENT
 
-    def callers(self, service: core.Service) -> "Sequence[Caller] | None":
+    def callers(self, service: core.Service) -> Sequence[Caller] | None:
         """Return the clients that recently connected to a Service, or None if they are unknown."""
         callers: Sequence[Caller] | None = self._query("callers", service, "")
         return callers
 
     def probe(
         self, pod: core.Pod, port: int, protocol: str = "", host: str = "", path: str = ""
-    ) -> "ProbeResponse | None":
+    ) -> ProbeResponse | None:
         """Return the result of a test connection to a pod from its node, or None if no result is available."""
         if pod.spec.hostNetwork:  # its ports are those of the node
             return None
         result: ProbeResponse | None = self._query("probe", pod, "", port=port, protocol=protocol, host=host, path=path)
         return result
 
-    def probe_listener(self, service: core.Service, port: int, node: str = "") -> "ProbeResponse | None":
+    def probe_listener(self, service: core.Service, port: int, node: str = "") -> ProbeResponse | None:
         """Return the result of a test connection to a Service's cluster IP, or None if no result is available."""
         result: ProbeResponse | None = self._query("listener", service, "", port=port, node=node)
         return result
 
-    def container(self, pod: core.Pod, name: str) -> "InspectResponse | None":
+    def container(self, pod: core.Pod, name: str) -> InspectResponse | None:
         """Return the node's report on a container's image, environment and files, or None if it is unavailable."""
         facts: InspectResponse | None = self._query("container", pod, name)
         return facts
@@ -209,7 +207,7 @@ class ClusterView:
             f"requires permission to {' '.join(TOPICS[topic])}" if topic in self.denied else "no result from the node"
         )
 
-    def cached(self, compute: "Callable[[ClusterView, str], T]", namespace: str) -> T:
+    def cached[T](self, compute: Callable[[ClusterView, str], T], namespace: str) -> T:
         """Return ``compute(self, namespace)``, caching the result."""
         if (compute, namespace) not in self._computed:
             self._computed[compute, namespace] = compute(self, namespace)

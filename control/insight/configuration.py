@@ -232,7 +232,7 @@ def check_current(checks: Checklist, pod: core.Pod, name: str, cluster: ClusterV
 
 
 def _compare_configuration(
-    pod: core.Pod, spec: core.Container, facts: "InspectResponse", cluster: ClusterView
+    pod: core.Pod, spec: core.Container, facts: InspectResponse, cluster: ClusterView
 ) -> Iterator[tuple[str, Setting, bytes]]:
     """Yield ``(label, current value, hash of the value in use)`` for each setting from a ConfigMap or Secret."""
     if facts.env_digests:

@@ -23,23 +23,23 @@ NAME = r"[a-z0-9][-a-z0-9.]*"
 """The pattern of an object's name."""
 
 
-def kind_name(obj: "ApiObject") -> str:
+def kind_name(obj: ApiObject) -> str:
     """The kind of a built-in or custom object, such as ``Pod``."""
     return (type_name(obj) or ("", ""))[1]
 
 
-def builtin_kind(obj: "ApiObject") -> str:
+def builtin_kind(obj: ApiObject) -> str:
     """Return the kind of a built-in object, or "" for a custom resource."""
     kind = by_class(obj)
     return kind.native if kind is not None else ""
 
 
-def reference(obj: "ApiObject") -> pb.ObjectRef:
+def reference(obj: ApiObject) -> pb.ObjectRef:
     version, kind = type_name(obj) or ("", "")
     return pb.ObjectRef(api_version=version, kind=kind, namespace=obj.metadata.namespace, name=obj.metadata.name)
 
 
-def object_arg(obj: "ApiObject") -> str:
+def object_arg(obj: ApiObject) -> str:
     """Format an object as a shell-quoted command argument, such as ``pod/web-1``."""
     return quote(type_and_name(*type_name(obj) or ("", ""), obj.metadata.name))
 
@@ -51,7 +51,7 @@ def type_and_name(api_version: str, kind: str, name: str) -> str:
     return f"{kind.lower()}/{name}" if is_standard else f"{kind.lower()}.{group}/{name}"
 
 
-def namespace_flag(obj: "ApiObject") -> str:
+def namespace_flag(obj: ApiObject) -> str:
     """Return the ``-n NAMESPACE`` flag for an object, or "" if no flag is needed."""
     return flag_for(obj.metadata.namespace)
 
@@ -61,19 +61,19 @@ def flag_for(namespace: str) -> str:
     return f" -n {quote(namespace)}" if namespace not in ("", "default") else ""
 
 
-def because(text: str, reasons: Iterable[str | pb.Reason] = (), about: "ApiObject | None" = None) -> pb.Reason:
+def because(text: str, reasons: Iterable[str | pb.Reason] = (), about: ApiObject | None = None) -> pb.Reason:
     """Build one line of an explanation, with optional nested details and a reference to the object concerned."""
     nested = [reason if isinstance(reason, pb.Reason) else pb.Reason(text=reason) for reason in reasons]
     return pb.Reason(text=text, because=nested, object=reference(about) if about is not None else None)
 
 
 def build_response(
-    obj: "ApiObject",
+    obj: ApiObject,
     summary: str,
     reasons: Iterable[str | pb.Reason] = (),
     steps: Iterable[Step] = (),
     is_problem: bool = True,
-    cause: "ApiObject | None" = None,
+    cause: ApiObject | None = None,
     brief: str = "",
 ) -> pb.WhyResponse:
     """Build a ``ctl why`` response. ``cause`` is another object that is responsible for the problem.

@@ -145,7 +145,7 @@ def _read_record(line: str) -> tuple[str, str] | None:
         return None
     try:
         record = json.loads(line[:RECORD_MAX])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     level = _field(record, "level_name", "levelname", "level", "severity", "log.level", "LogLevel", "@level", "s")
     message = _field(record, "msg", "message", "Message", "@message", "event")

@@ -28,7 +28,7 @@ class Kubelets(Protocol):
     """Calls the unary RPCs of node.proto."""
 
     @property
-    def call(self) -> "NodeCall":
+    def call(self) -> NodeCall:
         """A function that calls one node's kubelet, as in ``await call(node, rpc, request)``. It raises ApiError."""
 
     async def callers(self, nodes: Sequence[Node], request: node_pb2.CallersRequest) -> list[node_pb2.CallersResponse]:
@@ -74,7 +74,7 @@ async def run_query(question: NodeQuery, cluster: ClusterView, kubelets: Kubelet
         return await kubelets.call(node, "Inspect", node_pb2.InspectRequest(target=target, with_files=with_files))
     try:
         return (await kubelets.call(node, "Sockets", target)).sockets
-    except (errors.NotFound, errors.BadRequest):
+    except errors.NotFound, errors.BadRequest:
         return ABSENT
 
 

@@ -34,7 +34,7 @@ class PodSubject(Subject):
     def name(self) -> str:
         return str(remedies.top_owner(self.pod, self.cluster).metadata.name)
 
-    def facts(self) -> "InspectResponse | None":
+    def facts(self) -> InspectResponse | None:
         return self.cluster.container(self.pod, self.spec.name)
 
     def mounts(self) -> list[Mount]:
@@ -127,7 +127,7 @@ class PodSubject(Subject):
         }
         return remedies.patch(self.pod, self.cluster, fields, f"mount an emptyDir volume on {path}")
 
-    def grant(self, file: "DeniedFile", mount: Mount) -> Step:
+    def grant(self, file: DeniedFile, mount: Mount) -> Step:
         needs_owner = file.action.startswith("change ")
         if not needs_owner and any(map(self._sources()[mount].HasField, GROUP_OWNED_SOURCES)):
             fields = {"securityContext": {"fsGroup": file.user}}

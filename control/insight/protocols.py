@@ -59,7 +59,7 @@ def set_app_protocol(service: core.Service, port: core.ServicePort, protocol: st
     return remedies.set_field(service, pointer, APP_PROTOCOLS[protocol], "declare the protocol that the pod speaks")
 
 
-def _mismatch(result: "ProbeResponse", expected: str) -> str:
+def _mismatch(result: ProbeResponse, expected: str) -> str:
     """Describe how a test request failed, such as "speaks HTTPS".
 
     Return "" if the server used the expected protocol.

@@ -103,7 +103,7 @@ class Placement:
             nodes_using=cache.nodes_using,
         )
 
-    def _device_claims(self) -> "PodClaims":
+    def _device_claims(self) -> PodClaims:
         from knarr.control.scheduler.devices.claims import pod_claims_of, taken_by
         from knarr.control.scheduler.devices.inventory import inventory_of
 

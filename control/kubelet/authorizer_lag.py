@@ -6,18 +6,15 @@ kubelet.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from knarr.control.client import errors
-
-T = TypeVar("T")
 
 DELAYS_S = (0.05, 0.15, 0.3, 0.5, 1.0)
 SYMPTOMS = ("no relationship found between node", "bound to a pod scheduled on a different node")
 """Message fragments that identify a temporary denial. The API's Status object has no field for this."""
 
 
-async def when_authorized(request: Callable[[], Awaitable[T]]) -> T:
+async def when_authorized[T](request: Callable[[], Awaitable[T]]) -> T:
     """Run an API request, retrying briefly while the authorizer does not yet know the pod's node. Raises ApiError."""
     for delay_s in DELAYS_S:
         try:

@@ -443,7 +443,7 @@ class Executor:
             await self.services.client.delete(
                 core.Pod, pod.metadata.name, pod.metadata.namespace, grace_period_seconds=0, uid=self.subject.uid
             )
-        except (errors.NotFound, errors.Conflict):
+        except errors.NotFound, errors.Conflict:
             log.debug("pod already gone", extra={"pod": self.subject.key})
 
     def _pod(self) -> core.Pod:

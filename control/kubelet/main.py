@@ -191,7 +191,7 @@ async def serve(args: argparse.Namespace) -> None:
 def _http_loader(args: argparse.Namespace, kubelet: Kubelet, secure: bool) -> Load:
     """Return a function that imports the HTTP API lazily, when its first client connects."""
 
-    def load() -> "Callable[[], web.Server]":
+    def load() -> Callable[[], web.Server]:
         from knarr.control.kubelet.api.access import Access
         from knarr.control.kubelet.api.configz import configuration
         from knarr.control.kubelet.api.server import http_server

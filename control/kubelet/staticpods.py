@@ -119,7 +119,7 @@ async def delete(client: Client, mirror: core.Pod) -> None:
     metadata = mirror.metadata
     try:
         await client.delete(core.Pod, metadata.name, metadata.namespace, grace_period_seconds=0, uid=metadata.uid)
-    except (errors.NotFound, errors.Conflict):
+    except errors.NotFound, errors.Conflict:
         log.debug("mirror is already gone", extra={"pod": meta.key(mirror)})
 
 

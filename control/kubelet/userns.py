@@ -89,7 +89,7 @@ def _read(record: Path) -> int:
     """Read the start of a pod's ID range from a file. Return 0 if the file is missing or invalid."""
     try:
         first = int(record.read_text())
-    except (FileNotFoundError, NotADirectoryError, ValueError):
+    except FileNotFoundError, NotADirectoryError, ValueError:
         return 0
     return first if first in RANGE_STARTS else 0
 

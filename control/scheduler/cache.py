@@ -61,7 +61,7 @@ class PodRecord:
     spread: TopologySpread | None = None
     image_shares: tuple[tuple[str, float], ...] = ()
     """Each of the pod's images that some node has, with the fraction of the nodes that have it."""
-    claimed: "PodClaims | None" = None
+    claimed: PodClaims | None = None
     """The pod's resource claims, if it has any."""
 
 
@@ -150,7 +150,7 @@ class NodeInfo:
         """Remove the pod ``key``, which must be on this node."""
         self._count(self.pods.pop(key), -1)
 
-    def copy_with(self, without: Container[str] = (), more: Iterable[PodRecord] = ()) -> "NodeInfo":
+    def copy_with(self, without: Container[str] = (), more: Iterable[PodRecord] = ()) -> NodeInfo:
         """Return a copy of the node, with the pods in ``without`` removed and the pods in ``more`` added."""
         other = replace(
             self,

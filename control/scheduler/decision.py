@@ -178,7 +178,7 @@ def _run_filters(checks: Iterable[Filter], pod: core.Pod, record: PodRecord, inf
 
 
 def _total(points: Iterable[int]) -> int:
-    return sum(map(mul, WEIGHTS, points))
+    return sum(map(mul, WEIGHTS, points, strict=False))
 
 
 @lru_cache(8192)

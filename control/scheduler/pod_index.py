@@ -7,14 +7,13 @@ This module is pure (it does no I/O).
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from knarr.control.api import meta
 from knarr.control.api.formats.selectors import NOTHING, Selector, SelectorError, from_message
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.meta_v1_pb2 import LabelSelector
 
-K = TypeVar("K")
 Labels = Mapping[str, str]
 REQUIRED_TERM_WEIGHT = 1
 """The weight with which the required affinity of a running pod attracts a new pod."""
@@ -136,7 +135,7 @@ class PodIndex:
                 yield profile
 
 
-def tally(counts: dict[K, int], key: K, change: int) -> None:
+def tally[K](counts: dict[K, int], key: K, change: int) -> None:
     """Add ``change`` to a count, and remove the key if its count becomes zero."""
     count = counts.get(key, 0) + change
     if count:

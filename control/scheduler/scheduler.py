@@ -186,7 +186,7 @@ class Scheduler:
             self._wake(*OCCUPANCY_FILTERS)
 
     @property
-    def devices(self) -> "DeviceBinder":
+    def devices(self) -> DeviceBinder:
         """The device allocator. It is created when the first pod with a ResourceClaim is scheduled."""
         if self._devices is None:
             from knarr.control.scheduler.devices.binder import DeviceBinder
@@ -219,13 +219,13 @@ class Scheduler:
         except errors.ApiError as err:
             log.debug("cannot write pod condition", extra={"pod": meta.key(pod), "cause": err.message})
 
-    async def _deallocate(self, pod: core.Pod, claimed: "PodClaims") -> None:
+    async def _deallocate(self, pod: core.Pod, claimed: PodClaims) -> None:
         try:
             await self.devices.give_back(pod, claimed)
         except errors.ApiError as err:  # this is retried with the pod's next attempt
             log.debug("cannot deallocate devices", extra={"pod": meta.key(pod), "cause": err.message})
 
-    async def _bind(self, pod: core.Pod, node: str, volumes: VolumeBinding | None, claimed: "PodClaims | None") -> None:
+    async def _bind(self, pod: core.Pod, node: str, volumes: VolumeBinding | None, claimed: PodClaims | None) -> None:
         key = meta.key(pod)
         try:
             if claimed is not None:

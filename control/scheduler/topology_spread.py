@@ -146,7 +146,7 @@ class TopologySpread:
             self.hard = []
             self.soft = [Constraint(key, max_skew, default) for key, max_skew in DEFAULT_MAX_SKEWS.items()]
         self._counts = [self._count_by_domain(constraint) for constraint in self.hard]
-        self._limits = list(map(self._limit, self.hard, self._counts))
+        self._limits = list(map(self._limit, self.hard, self._counts, strict=False))
 
     def refusal(self, node: Node, changes: Changes) -> str:
         """Return the reason why a DoNotSchedule constraint rules out a node, or "" if the pod fits."""
@@ -177,7 +177,7 @@ class TopologySpread:
         nodes = [node for node in feasible if node.labels.keys() >= required_keys] if required_keys else feasible
         totals = [0.0] * len(nodes)
         for constraint in self.soft:
-            totals = list(map(add, totals, self._penalties_of(constraint, nodes)))
+            totals = list(map(add, totals, self._penalties_of(constraint, nodes), strict=False))
         if len(nodes) == len(feasible):
             return totals
         by_name = {node.name: total for node, total in zip(nodes, totals, strict=True)}

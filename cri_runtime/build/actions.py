@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from knarr.concurrency.tasks import in_thread
 from knarr.containers import single_id
@@ -57,8 +57,6 @@ The field prevents the reuse of layers that knarr 0.8 or earlier has cached, bec
 owners.
 """
 _FILE_DIGESTS_MAX = 2000
-
-T = TypeVar("T")
 
 
 class Step(Protocol):
@@ -178,7 +176,7 @@ class ActionExecutor:
         await in_thread(self._tools.cache.put, key, record)
         return record
 
-    async def _fingerprint(self, step: Step, source_key: str, compute: Callable[[Count], T]) -> T:
+    async def _fingerprint[T](self, step: Step, source_key: str, compute: Callable[[Count], T]) -> T:
         """Return the checksum cached under ``source_key``, or compute it. An empty key bypasses the cache."""
 
         def remember(count: Count) -> T:

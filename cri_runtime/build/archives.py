@@ -72,5 +72,5 @@ def _is_archive(open_file: OpenFile) -> bool:
     try:
         with os.fdopen(open_file(), "rb") as file, LayerReader(decompress(file)) as reader:
             return is_header(reader.read(tarfile.BLOCKSIZE))
-    except (UnsafeLayer, EOFError, lzma.LZMAError, OSError):
+    except UnsafeLayer, EOFError, lzma.LZMAError, OSError:
         return False

@@ -71,7 +71,7 @@ class BuildCache:
                 return Record(body["created"], warnings=warnings)
             layer = parse_descriptor(body["layer"])
             return Record(body["created"], layer, Digest(body["diff_id"]), Digest(body["chain_id"]), warnings)
-        except (OSError, ValueError, KeyError, AttributeError, ImageError):
+        except OSError, ValueError, KeyError, AttributeError, ImageError:
             return None
 
     def put(self, key: str, record: Record) -> None:
@@ -89,7 +89,7 @@ class BuildCache:
         path = self._notes / Digest.of(step_id.encode()).hex
         try:
             before = json.loads(path.read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             before = {}
         if before != parts:
             replace_file(path, dump(dict(parts)), durable=False, shared=True)

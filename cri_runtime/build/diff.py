@@ -39,7 +39,7 @@ def changes_of(
     mount_points: Iterable[str],
     swap: IdSwap = NO_SWAP,
     warn: Callable[[str], object] = lambda text: None,
-) -> Generator[Entry, None, None]:
+) -> Generator[Entry]:
     """Yield the changes in an overlay's upper directory as the entries of a layer. Does blocking I/O.
 
     Args:

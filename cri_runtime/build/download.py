@@ -76,5 +76,5 @@ def _digest(text: str) -> Digest | None:
 def _parse_last_modified(text: str) -> int:
     try:
         return max(int(parsedate_to_datetime(text).timestamp()), 0)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return 0

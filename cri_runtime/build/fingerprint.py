@@ -29,7 +29,7 @@ class Fingerprinter:
         self._hasher = Hasher()
         self._noted: dict[str, Digest] = {}
 
-    def tee(self, entries: Generator[Entry, None, None]) -> Generator[Entry, None, None]:
+    def tee(self, entries: Generator[Entry]) -> Generator[Entry]:
         """Yield the entries while hashing them. The caller must read the whole content of each entry."""
         with closing(entries):
             for entry in entries:

@@ -9,13 +9,10 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from knarr.storage.files import SHARED_TEMP_PREFIX, make_directory, replace_file
 
 ENTRIES_MAX = 400
-
-T = TypeVar("T")
 
 
 class FingerprintCache:
@@ -25,7 +22,7 @@ class FingerprintCache:
         make_directory(root, 0o700)
         self._root = root
 
-    def remember(self, key: str, compute: Callable[[], T]) -> T:
+    def remember[T](self, key: str, compute: Callable[[], T]) -> T:
         """Return the value that is stored under ``key``, or else compute and store it. Raises OSError."""
         path = self._root / key
         with suppress(FileNotFoundError, ValueError):

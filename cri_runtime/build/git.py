@@ -98,7 +98,7 @@ def _split_login(url: str) -> tuple[str, UrlLogin | None]:
     return split_login(url) if url.startswith(("http://", "https://")) else (url, None)
 
 
-async def _fetch(git: "_Git", ref: str) -> None:
+async def _fetch(git: _Git, ref: str) -> None:
     """Fetch a ref and check it out. If the server refuses to send a single commit, fetch everything."""
     try:
         await git.run("fetch", "--quiet", "--depth=1", "--no-tags", "origin", ref)

@@ -115,9 +115,7 @@ def items_from_list(items: Sequence[Item], stage: Stack) -> Items:
     return Items([lambda: iter(items)], stage, lambda target: Item(target, 0, 0, 0o755, 0))
 
 
-def entries_of(
-    items: Iterable[Item], warn: Callable[[str], object] = lambda text: None
-) -> Generator[Entry, None, None]:
+def entries_of(items: Iterable[Item], warn: Callable[[str], object] = lambda text: None) -> Generator[Entry]:
     """Yield the items as the entries of a layer. Does blocking I/O."""
     readers: defaultdict[int, Reader] = defaultdict(lambda: Reader(LAYER_KEEPS))
     for item in items:

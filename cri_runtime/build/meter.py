@@ -3,7 +3,6 @@
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from knarr.concurrency.tasks import in_thread
 from knarr.cri_runtime.images.progress import Progress, Report
@@ -11,7 +10,6 @@ from knarr.cri_runtime.images.progress import Progress, Report
 INTERVAL_S = 1.0
 """The time between two reports. An operation that ends sooner is not reported at all."""
 
-T = TypeVar("T")
 
 Count = Callable[[int], None]
 """A callback that receives the size of each piece of work in bytes. It raises an exception if the work must stop."""
@@ -21,7 +19,7 @@ class _Stopped(Exception):
     """Raised in a worker thread to stop it after its asyncio task has been canceled."""
 
 
-async def metered(work: Callable[[Count], T], report: Callable[[int], None]) -> T:
+async def metered[T](work: Callable[[Count], T], report: Callable[[int], None]) -> T:
     """Run ``work(count)`` in a thread, and call ``report`` in the event loop with the bytes that it has counted.
 
     If the caller is canceled, this waits for the thread to stop, so the caller's locks outlast the work.

@@ -19,7 +19,7 @@ from knarr.cri_runtime.images.storage.store import ImageStore
 from knarr.trees.entry import SECOND_NS, Entry
 from knarr.trees.pack import tee
 
-Entries = Generator[Entry, None, None]
+Entries = Generator[Entry]
 
 
 class NewLayer:

@@ -28,7 +28,7 @@ class Stage:
     number: int
     name: str | None
     line: int
-    base: "int | str"
+    base: int | str
     """The stage's base, which is the index of an earlier stage, an image name, or ``scratch``."""
     platform: str
     instructions: tuple[Instruction, ...]

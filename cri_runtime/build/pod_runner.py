@@ -60,7 +60,7 @@ class PodRunner:
         """The parent cgroup of this runtime's RUN commands. It exists only while a command is running."""
 
     @classmethod
-    def after_recovery(cls, runtime: RuntimeState) -> "PodRunner":
+    def after_recovery(cls, runtime: RuntimeState) -> PodRunner:
         """Create the runner after a restart of the runtime, and clean up the builds of a killed runtime first."""
         runner = cls(runtime)
         runner._discard_leftovers()
@@ -95,7 +95,7 @@ class PodRunner:
             yield RunResult(code, run.home / "upper", run.shell, run.changed_network_files())
 
 
-async def _clean_up_shielded(run: "_Run") -> None:
+async def _clean_up_shielded(run: _Run) -> None:
     """Clean up completely, even if the build is canceled meanwhile."""
     await shielded(run.clean_up())
 
@@ -196,7 +196,7 @@ class _Run:
 
     async def _start(
         self, name: str, config: cri.ContainerConfig, attach: Sequence[str], fds: Sequence[int]
-    ) -> "asyncio.Future[int]":
+    ) -> asyncio.Future[int]:
         """Start a process in the container's root, and return a future for its exit code. Raises RunError."""
         assert self._supervisor is not None
         cgroup = self._cgroups[name]
@@ -329,7 +329,7 @@ class _Run:
 class _Shell(Session):
     """An interactive session with the debug shell that is opened after a RUN instruction fails."""
 
-    def __init__(self, output: int, terminal: int, exited: "asyncio.Future[int]") -> None:
+    def __init__(self, output: int, terminal: int, exited: asyncio.Future[int]) -> None:
         super().__init__((terminal, output, None), terminal)
         self._ended = exited
         self._closed = asyncio.Event()

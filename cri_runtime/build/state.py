@@ -137,7 +137,7 @@ class StageState:
         """Replace variables in one word. Raises WordError."""
         return expand(text, self.variables, self.escape)
 
-    def change(self, **fields: object) -> "StageState":
+    def change(self, **fields: object) -> StageState:
         """Return a copy of the state with the given fields of the image config replaced."""
         return replace(self, config=replace(self.config, **fields))  # type: ignore[arg-type]
 

@@ -24,7 +24,7 @@ class Usage:
     swap_bytes: int | None = None
     pids: int = 0
 
-    def __add__(self, other: "Usage") -> "Usage":
+    def __add__(self, other: Usage) -> Usage:
         return Usage(
             self.cpu_ns + other.cpu_ns,
             self.memory_bytes + other.memory_bytes,
@@ -109,7 +109,7 @@ class Cgroups(Protocol):
     def usage(self, path: str) -> Usage | None:
         """Return the cgroup's resource usage, or None if the cgroup does not exist."""
 
-    def counters(self, path: str) -> "dict[str, int]":
+    def counters(self, path: str) -> dict[str, int]:
         """Return additional counters for metrics, by name. Counters that the host does not provide are omitted.
 
         The names are cpu_user_ns, cpu_system_ns, periods, throttled_periods, throttled_ns, cache_bytes, mapped_bytes,

@@ -122,7 +122,7 @@ class EmulatedCgroups:
         If a chosen process's cgroup has ``memory.oom.group`` set, all processes of that container are killed.
         """
         threads = _live_threads(members)
-        victims = oom.rank_victims(filter(None, map(_candidate, threads, threads.values())), limit)
+        victims = oom.rank_victims(filter(None, map(_candidate, threads, threads.values(), strict=False)), limit)
         # Measure the memory again, because the caller's total may be too high. If a process exits during a measurement,
         # its shared pages are counted twice: once for that process, and again for the processes that are read later.
         # The loop below uses only this new measurement, because a process may free memory at any moment.

@@ -27,7 +27,7 @@ class DeviceRule:
     access: str
 
     @classmethod
-    def parse(cls, text: str) -> "DeviceRule":
+    def parse(cls, text: str) -> DeviceRule:
         """Parse a rule in cgroup v1 syntax, such as ``c 10:* rw``. Raises ValueError."""
         match = re.fullmatch(r"([abc]) ([0-9]{1,9}|\*):([0-9]{1,9}|\*) ([rwm]{1,3})", text)
         if not match:
@@ -70,7 +70,7 @@ class Limits:
     is_pod: bool = False
     """Whether the cgroup belongs to a whole pod. Pods use a different formula for CPU weights."""
 
-    def merged(self, change: "Limits") -> "Limits":
+    def merged(self, change: Limits) -> Limits:
         """Return a copy of these limits, overridden by the nonzero fields of ``change``."""
         overrides = {f.name: getattr(change, f.name) for f in fields(change) if getattr(change, f.name)}
         return replace(self, **overrides)

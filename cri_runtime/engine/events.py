@@ -98,7 +98,7 @@ class Events:
         except OSError as err:  # a full disk must not prevent containers from exiting
             log.warning("cannot write an event", extra={"cause": str(err)})
 
-    async def follow(self, since_ns: int | None, until_ns: int | None) -> AsyncGenerator[Event | None, None]:
+    async def follow(self, since_ns: int | None, until_ns: int | None) -> AsyncGenerator[Event | None]:
         """Yield past events since ``since_ns`` (if given), and then live events until ``until_ns``.
 
         The first item is None, which signals that the subscription is active. Raises Unavailable if the client reads

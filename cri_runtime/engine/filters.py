@@ -17,12 +17,12 @@ class Filters:
         self._values = {name: items for name, items in values.items() if items}
 
     @classmethod
-    def parse(cls, text: str, allowed: Collection[str], ignores_others: bool = False) -> "Filters":
+    def parse(cls, text: str, allowed: Collection[str], ignores_others: bool = False) -> Filters:
         """Read ``{"name": ["value"]}`` or ``{"name": {"value": true}}``. Raises BadRequest."""
         try:
             document = go_json.loads(text or "{}") or {}
             values = {name: list(items or ()) for name, items in document.items() if not isinstance(items, str)}
-        except (ValueError, TypeError, AttributeError):
+        except ValueError, TypeError, AttributeError:
             raise BadRequest("invalid filter") from None
         if len(values) != len(document) or not all(
             isinstance(item, str) for items in values.values() for item in items

@@ -55,7 +55,7 @@ class Runtime:
         self.config: dict[str, Any] = {}
         """The runtime's flags."""
 
-    def _stub(self, file: FileDescriptor, service: str) -> "Stub":
+    def _stub(self, file: FileDescriptor, service: str) -> Stub:
         return Stub(self.endpoint, self._channel, file.services_by_name[service])
 
     async def connect(self) -> None:
@@ -152,7 +152,7 @@ class Stub:
         path = f"/{self._service.full_name}/{name}"
         coding = GetMessageClass(method.input_type).SerializeToString, GetMessageClass(method.output_type).FromString
 
-        async def unary(request: "Message", **options: Any) -> Any:
+        async def unary(request: Message, **options: Any) -> Any:
             if method.client_streaming:
                 return [response async for response in call_streaming(request, **options)][0]  # noqa: RUF015
             with _translate_errors():
@@ -176,7 +176,7 @@ class Stub:
         return call
 
 
-async def _responses(stream: Stream, requests: AsyncIterable[Any] | None) -> AsyncGenerator[Any, None]:
+async def _responses(stream: Stream, requests: AsyncIterable[Any] | None) -> AsyncGenerator[Any]:
     """Send the requests while reading the responses. An error from ``requests`` cancels the call and is re-raised."""
     tasks = TaskSet()
     sending = None

@@ -11,7 +11,6 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import closing, suppress
-from typing import TypeVar
 
 from knarr.concurrency.tasks import race
 from knarr.rpc.client_trust import rejection_of
@@ -19,7 +18,6 @@ from knarr.streams.transport import send, send_eof
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 CHUNK_BYTES = 1 << 16
 HANDSHAKE_S = 20.0
 SESSION_REQUEST = re.compile(rb"POST (/v[\d.]+)?/(exec/\w+/start|containers/[\w.-]+/attach)[ ?]")
@@ -74,7 +72,7 @@ class Connection:
             self._tls.unwrap()
         await self._flush()
 
-    async def _drive(self, step: Callable[[], T]) -> T:
+    async def _drive[T](self, step: Callable[[], T]) -> T:
         """Retry a TLS operation until the client has sent enough data for it."""
         while True:
             try:

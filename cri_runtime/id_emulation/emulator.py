@@ -76,7 +76,7 @@ class Emulator:
         return self._socket.fileno()
 
 
-def join(process: "Mapping[str, object]", settings: "Emulation", emulator: int) -> None:
+def join(process: Mapping[str, object], settings: Emulation, emulator: int) -> None:
     """Install the seccomp filter in the current process, and ask the emulator to handle the intercepted calls.
 
     A process calls this function while it is setting up a container. Raises OSError.
@@ -94,18 +94,18 @@ def join(process: "Mapping[str, object]", settings: "Emulation", emulator: int) 
     os.getuid()
 
 
-def describe_user(process: "Mapping[str, object]") -> dict[str, object]:
+def describe_user(process: Mapping[str, object]) -> dict[str, object]:
     """Return the user, the groups and the capabilities from the ``process`` section of a container's spec."""
     return {name: process[name] for name in ("uid", "gid", "groups", *_CAPABILITY_SETS)}
 
 
-def credentials_of(fields: "Mapping[str, Any]") -> Credentials:
+def credentials_of(fields: Mapping[str, Any]) -> Credentials:
     """Build the initial credentials of a container's process from the fields that :func:`describe_user` returns."""
     credentials = Credentials(fields["uid"], fields["gid"], fields["groups"])
     return credentials.changed(**{name: fields[name] for name in _CAPABILITY_SETS})
 
 
-def receive(sock: socket.socket) -> "tuple[int, int, dict[str, Any]] | None":
+def receive(sock: socket.socket) -> tuple[int, int, dict[str, Any]] | None:
     """Receive the message that :func:`join` sends, or return None if the socket is closed.
 
     The result is the sender's pid, the attached file descriptor and the message's fields.

@@ -140,7 +140,7 @@ class File:
         another attribute overrides the method.
         """
 
-    def writable(self) -> "File":
+    def writable(self) -> File:
         """Return a version of this file that may be modified.
 
         This base method returns the file itself. A subclass may instead copy the file to the container's writable
@@ -172,10 +172,10 @@ class File:
                 raise
             return []
 
-    def is_in_mount_of(self, other: "File") -> bool:
+    def is_in_mount_of(self, other: File) -> bool:
         """Return whether both files are in the same mount."""
         return mount_id(self.fd) == mount_id(other.fd)
 
-    def is_same(self, other: "File") -> bool:
+    def is_same(self, other: File) -> bool:
         """Return whether both objects refer to the same file, reached through the same mount."""
         return os.path.samestat(self.st, other.st) and self.is_in_mount_of(other)

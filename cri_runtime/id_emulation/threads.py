@@ -21,7 +21,7 @@ _RLIMIT_LOCKS, _FIRST_MARK = 10, 1 << 62
 class Thread:
     """A thread in a container. ``tid`` is its thread ID on the node, outside the container's PID namespace."""
 
-    def __init__(self, tid: int, credentials: Credentials, mounts: Mounts, table: "Threads") -> None:
+    def __init__(self, tid: int, credentials: Credentials, mounts: Mounts, table: Threads) -> None:
         self.tid = tid
         self.credentials = credentials
         self.mounts = mounts
@@ -58,7 +58,7 @@ class Thread:
         """Drop the cached value of ``is_emulated``, because the thread may be about to enter another user namespace."""
         vars(self).pop("is_emulated", None)
 
-    def child(self, tid: int) -> "Thread":
+    def child(self, tid: int) -> Thread:
         """Return a Thread for ``tid``, a new thread or child process that inherits this thread's credentials."""
         child = type(self)(tid, self.credentials, self.mounts, self.table)
         child.is_set_up = self.is_set_up

@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 
 
 async def filter_images(
-    images: Sequence["Image"],
+    images: Sequence[Image],
     filters: Mapping[str, Sequence[str]],
-    inspect: Callable[[str], Awaitable["InspectResponse"]],
+    inspect: Callable[[str], Awaitable[InspectResponse]],
     until_s: float | None = None,
-) -> list["Image"]:
+) -> list[Image]:
     """Return the images that match all filters and were created before ``until_s``. Raises ImageInputError.
 
     The ``reference`` filter also removes non-matching names from each image, in place. ``inspect`` is called to look up
@@ -37,7 +37,7 @@ async def filter_images(
     if malformed := next(filter(wildcards.is_malformed, patterns), ""):
         raise ImageInputError(f"invalid filter 'reference={malformed}': syntax error in pattern")
 
-    def is_match(image: "Image") -> bool:
+    def is_match(image: Image) -> bool:
         labels = {text for name, value in dict(image.labels).items() for text in (name, f"{name}={value}")}
         return (
             all(created[image.id] < end for end in ends)
@@ -51,10 +51,10 @@ async def filter_images(
     return [*filter(is_match, images)]
 
 
-def _created_s(response: "InspectResponse") -> float:
+def _created_s(response: InspectResponse) -> float:
     try:
         return datetime.fromisoformat(json.loads(response.config)["created"]).timestamp()
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return response.image.created_s
 
 
@@ -64,7 +64,7 @@ def _parse_bool(value: str) -> bool:
     return value.lower() in ("true", "1")
 
 
-def _keep_names(image: "Image", patterns: Sequence[str]) -> bool:
+def _keep_names(image: Image, patterns: Sequence[str]) -> bool:
     """Remove the image's tags and digests that match no pattern, and return whether any remain."""
 
     def is_match(name: str) -> bool:
@@ -87,7 +87,7 @@ def repository(name: str) -> str:
     return familiar(parse(name).name)
 
 
-def document_of(response: "InspectResponse", steps: Sequence["HistoryEntry"] = ()) -> dict[str, Any]:
+def document_of(response: InspectResponse, steps: Sequence[HistoryEntry] = ()) -> dict[str, Any]:
     """What ``docker image inspect`` shows, without the fields that the image does not set.
 
     ``steps`` is the image's history, in which its parent is found.

@@ -28,7 +28,7 @@ def is_enabled() -> bool:
         return False
 
 
-def loaded_profiles() -> "frozenset[str] | None":
+def loaded_profiles() -> frozenset[str] | None:
     """Return the names of the loaded AppArmor profiles, or None if they cannot be read from securityfs."""
     try:
         with open(_PROFILES) as file:

@@ -163,13 +163,13 @@ class Registers:
         self._set_number(self._values, -1)
         self.set_result(result)
 
-    def replace_call(self, number: int, args: "Sequence[int]") -> None:
+    def replace_call(self, number: int, args: Sequence[int]) -> None:
         """Replace the system call that the thread is about to enter. This object keeps the original register values."""
         values = self._with_arguments(args)
         self._set_number(values, number)
         self._save(values)
 
-    def make_call(self, number: int, args: "Sequence[int]", is_at_instruction: bool) -> None:
+    def make_call(self, number: int, args: Sequence[int], is_at_instruction: bool) -> None:
         """Make the thread execute the system call ``number`` when it resumes.
 
         The thread must be stopped at the exit of another system call. ``is_at_instruction`` must be true if the program
@@ -195,13 +195,13 @@ class Registers:
         """Overwrite the eight bytes at the program counter."""
         syscall("ptrace", POKETEXT, self._tid, self._values[_COUNTER], word, subject=self._tid)
 
-    def _with_arguments(self, args: "Sequence[int]") -> "ctypes.Array[ctypes.c_uint64]":
+    def _with_arguments(self, args: Sequence[int]) -> ctypes.Array[ctypes.c_uint64]:
         values = _Words.from_buffer_copy(self._values)
         for index, value in zip(_ARGUMENTS, args, strict=False):
             values[index] = value
         return values
 
-    def _set_number(self, values: "ctypes.Array[ctypes.c_uint64]", number: int) -> None:
+    def _set_number(self, values: ctypes.Array[ctypes.c_uint64], number: int) -> None:
         if IS_X86:
             values[_NUMBER] = number
         else:
@@ -209,7 +209,7 @@ class Registers:
             vector = _Vector(ctypes.addressof(word), ctypes.sizeof(word))
             syscall("ptrace", SETREGSET, self._tid, _NT_ARM_SYSTEM_CALL, vector, subject=self._tid)
 
-    def _save(self, values: "ctypes.Array[ctypes.c_uint64] | None" = None) -> None:
+    def _save(self, values: ctypes.Array[ctypes.c_uint64] | None = None) -> None:
         # Use a new vector each time, because gVisor changes its length.
         vector = _Vector(ctypes.addressof(self._values if values is None else values), 8 * _REGISTER_COUNT)
         check(_ptrace(_SET, self._tid, _STATUS, vector), "ptrace", self._tid)

@@ -17,7 +17,6 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Interface
 from pathlib import Path
-from typing import TypeVar
 
 from knarr.concurrency.clock import until_tick
 from knarr.concurrency.tasks import TaskGroup, in_executor, in_thread
@@ -53,8 +52,6 @@ CHECK_INTERVAL_S = 3.0
 
 GONE = frozenset({errno.ENODEV})
 EXISTS = frozenset({errno.EEXIST})
-
-T = TypeVar("T")
 
 
 class BridgeNetwork:
@@ -235,7 +232,7 @@ class BridgeNetwork:
 
     # --- in the thread -----------------------------------------------------------------------------------------------
 
-    async def _run(self, work: Callable[..., T], *args: object) -> T:
+    async def _run[T](self, work: Callable[..., T], *args: object) -> T:
         try:
             return await in_executor(self._thread, self._work, work, *args)
         except NetlinkError as err:
@@ -245,7 +242,7 @@ class BridgeNetwork:
         finally:
             self._reserved.replace(self._pod_ports)
 
-    def _work(self, work: Callable[..., T], *args: object) -> T:
+    def _work[T](self, work: Callable[..., T], *args: object) -> T:
         """Call ``work``, and then update the list of pod host ports to reserve with a socket."""
         try:
             return work(*args)
@@ -392,7 +389,7 @@ class BridgeNetwork:
             addresses = [pool.allocate(owner, by_version.get(pool.network.version), lineage) for pool in self._pools]
             device = self._connect(owner, netns, addresses, interface, is_internal)
             self._publish(owner, mappings)
-        except (OSError, NetworkError):
+        except OSError, NetworkError:
             self._undo(owner)
             raise
         return Attachment([str(address.ip) for address in addresses], device.name, device.mac)

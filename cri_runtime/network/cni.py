@@ -57,7 +57,7 @@ class Record:
         replace_file(self.path, json.dumps(data))
 
     @classmethod
-    def load(cls, path: Path) -> "Record":
+    def load(cls, path: Path) -> Record:
         """Read a record."""
         return from_stored(cls, {**json.loads(path.read_bytes()), "path": path})
 
@@ -253,7 +253,7 @@ def failure_of(name: str, command: str, code: int, out: bytes, stderr: bytes) ->
     try:
         error = go_json.loads(out, {"code": int, "msg": str, "details": str})
         return PluginFailed(name, command, int(error["code"]), str(error["msg"]), str(error.get("details", "")))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         text = (stderr or out).decode(errors="replace").strip()
         return PluginFailed(name, command, code, text or f"exit code {code}")
 

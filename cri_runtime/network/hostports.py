@@ -59,7 +59,7 @@ class HostPort:
         """The IP protocol, the host's address and the host port."""
         return self.protocol, self.host_ip or "0.0.0.0", self.host_port
 
-    def collides(self, other: "HostPort") -> bool:
+    def collides(self, other: HostPort) -> bool:
         """Whether both mappings match the same connections."""
         share_address = not (self.host_ip and other.host_ip) or self.host_ip == other.host_ip
         return (self.protocol, self.host_port) == (other.protocol, other.host_port) and share_address

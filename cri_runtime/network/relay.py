@@ -192,7 +192,7 @@ class Relay:
     def _accept(self) -> None:
         try:
             near, client = self._socket.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError as err:  # no descriptor is free; the client waits in the backlog
             log.warning("cannot accept a connection", extra={"port": self.endpoint[1], "cause": str(err)})

@@ -51,7 +51,7 @@ class ReservedPort:
     def _refuse(self) -> None:
         try:
             connection, _ = self._socket.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError:  # no descriptor is free
             self._loop.remove_reader(self._socket)

@@ -3,8 +3,6 @@
 Unsupported adjustments cause an error instead of being ignored.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator, MutableSequence

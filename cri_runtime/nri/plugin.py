@@ -80,7 +80,7 @@ class Plugin:
             updates += nri.SynchronizeResponse.FromString(await self._call("Synchronize", request)).update
         return updates
 
-    async def _call(self, method: str, request: "Message") -> bytes:
+    async def _call(self, method: str, request: Message) -> bytes:
         try:
             return await self.connection.call(SERVICE, method, request.SerializeToString(), self.timeout_s)
         except TimeoutError as err:

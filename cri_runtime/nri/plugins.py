@@ -6,7 +6,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import DecodeError, Message
 
@@ -108,7 +108,7 @@ class Plugins(Hooks):
             self._connected -= 1
             self._drop(plugin)
 
-    async def _admit(self, plugin: Plugin, registered: "asyncio.Future[nri.RegisterPluginRequest]") -> None:
+    async def _admit(self, plugin: Plugin, registered: asyncio.Future[nri.RegisterPluginRequest]) -> None:
         async with asyncio.timeout(REGISTRATION_S):
             request = await registered
         plugin.name = request.plugin_name
@@ -168,7 +168,7 @@ class Plugins(Hooks):
             return b""
 
     async def _notify(
-        self, event: nri.Event, request: nri.LifecycleRequest, plugins: "list[Plugin] | None" = None
+        self, event: nri.Event, request: nri.LifecycleRequest, plugins: list[Plugin] | None = None
     ) -> None:
         """Notify all subscribed plugins, in order. The event has already happened, so a rejection is only logged."""
         for plugin in self._subscribers(event, plugins):
@@ -177,7 +177,7 @@ class Plugins(Hooks):
             except PluginRefused as err:
                 log.warning("an NRI plugin rejected a past event", extra={"plugin": plugin.name, "cause": str(err)})
 
-    def _subscribers(self, event: nri.Event, plugins: "list[Plugin] | None" = None) -> list[Plugin]:
+    def _subscribers(self, event: nri.Event, plugins: list[Plugin] | None = None) -> list[Plugin]:
         return [plugin for plugin in (self._plugins if plugins is None else plugins) if plugin.is_subscribed(event)]
 
     def _request_for(self, record: ContainerRecord) -> nri.LifecycleRequest:
@@ -317,7 +317,7 @@ class Plugins(Hooks):
         await self._apply("", updates)
 
 
-async def _after(before: "asyncio.Future[None] | None", work: Coroutine[Any, Any, None]) -> None:
+async def _after(before: asyncio.Future[None] | None, work: Coroutine[Any, Any, None]) -> None:
     if before is not None:
         await asyncio.wait([before])
     await work
@@ -327,17 +327,14 @@ def _is_index(text: str) -> bool:
     return len(text) == 2 and text.isascii() and text.isdigit()
 
 
-M = TypeVar("M", bound=Message)
-
-
-def _decode_request(kind: type[M], payload: bytes) -> M:
+def _decode_request[M: Message](kind: type[M], payload: bytes) -> M:
     try:
         return kind.FromString(payload)
     except DecodeError as err:
         raise CallFailed(INVALID_ARGUMENT, f"not a valid {kind.__name__}: {err}") from err
 
 
-def _decode_response(kind: type[M], payload: bytes, plugin: Plugin) -> M:
+def _decode_response[M: Message](kind: type[M], payload: bytes, plugin: Plugin) -> M:
     try:
         return kind.FromString(payload)
     except DecodeError as err:

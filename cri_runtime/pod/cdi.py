@@ -79,7 +79,7 @@ def _specs(directories: Iterable[Path]) -> Iterator[Mapping[str, Any]]:
                 continue
             try:
                 spec = _parse(path)
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 continue
             if isinstance(spec, dict) and spec.get("kind"):
                 yield spec

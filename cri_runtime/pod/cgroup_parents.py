@@ -39,7 +39,7 @@ class CgroupParents:
         """Load the list of parent cgroups from disk. A missing or damaged file counts as empty."""
         try:
             self._owned = set(json.loads(self._path.read_bytes()))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._owned = set()
 
     def create(self, path: str, limits: Limits) -> Join:

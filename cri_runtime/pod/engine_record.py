@@ -48,5 +48,5 @@ def read_engine_record(state: Path) -> EngineRecord:
     """Read the record in the directory ``state``. The result is an empty record if there is no valid one."""
     try:
         return from_stored(EngineRecord, json.loads((state / FILE).read_text()))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return EngineRecord()

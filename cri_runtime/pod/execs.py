@@ -196,7 +196,7 @@ class Execs:
         stdout: bool,
         stderr: bool,
         options: ExecOptions = DEFAULT_OPTIONS,
-    ) -> "ExecSession":
+    ) -> ExecSession:
         """Start a command in a container, and return a session for its standard streams.
 
         Raises NotFound, WrongState, InvalidConfig, StartFailed.
@@ -222,7 +222,7 @@ class Execs:
 
     async def attach(
         self, name: str, *, stdin: bool, stdout: bool, stderr: bool, patient: bool = False
-    ) -> "AttachSession":
+    ) -> AttachSession:
         """Attach to a running container's streams, without replaying earlier output.
 
         If ``patient`` is true, the container's writes block when the client is slow. Raises NotFound, WrongState,
@@ -250,7 +250,7 @@ class Execs:
         ends = (control if stdin and control >= 0 else None, *reads)
         return AttachSession(container, ends, control if control >= 0 else -1, bool(ok["terminal"]))
 
-    def attach_early(self, container: Container, *, stdout: bool, stderr: bool) -> "AttachSession":
+    def attach_early(self, container: Container, *, stdout: bool, stderr: bool) -> AttachSession:
         """Attach to a container's output before the container starts, so that no output is lost.
 
         The container's writes block when the client is slow, so the caller must close a session that no client uses.
@@ -335,7 +335,7 @@ class Process:
         try:
             await self._supervisor.request("signal", target=self._name, signal=int(signal.SIGKILL))
             await self._exit
-        except (SupervisorExited, ShimFailed):
+        except SupervisorExited, ShimFailed:
             pass
 
     def forget(self) -> None:

@@ -242,7 +242,7 @@ def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
         options = replace(options, ends_with_client=fields.get("stays") is False)
         switches: dict[str, Any] = {name: fields.pop(name, False) is True for name in ("privileged", "stays")}
         options = replace(options, env_words=max(fields.pop("env_words", 0) | 0, 0), **switches)
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         raise InvalidConfig(EXEC, f"must be JSON with user, cwd and env, not {text!r}") from None
     texts = [options.user, options.cwd, *options.env]
     if fields or not all(isinstance(value, str) and "\0" not in value for value in texts):

@@ -34,7 +34,7 @@ class LayerUsage:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 
-def _store_result(container: Container, measurement: "asyncio.Future[tuple[int, int]]") -> None:
+def _store_result(container: Container, measurement: asyncio.Future[tuple[int, int]]) -> None:
     container.pending_measurement = None
     if measurement.cancelled():
         return

@@ -155,7 +155,7 @@ class Metrics:
                 yield from pressure_rows(resource, _lines(f"{directory}/{resource}.pressure"))
 
 
-def _messages(rows: "list[Row] | Iterator[Row]", labels: tuple[str, ...]) -> list[cri.Metric]:
+def _messages(rows: list[Row] | Iterator[Row], labels: tuple[str, ...]) -> list[cri.Metric]:
     return [
         cri.Metric(
             name=name,

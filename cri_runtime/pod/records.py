@@ -14,15 +14,13 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from knarr.concurrency.cancellation import await_protected
 from knarr.concurrency.tasks import run_all
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import make_directory, remove_durably, replace_file, sync_directory, write_all
 from knarr.storage.stored_records import NewerFormat, check_version, from_stored
-
-T = TypeVar("T")
 
 THREADS = 4
 VERSION = 1
@@ -136,7 +134,7 @@ class Records:
             make_directory(directory, 0o700)
         self._threads = [ThreadPoolExecutor(1, thread_name_prefix=f"records-{n}") for n in range(THREADS)]
 
-    def create(self, record: Record, *also: Callable[[], None]) -> "asyncio.Future[None]":
+    def create(self, record: Record, *also: Callable[[], None]) -> asyncio.Future[None]:
         """Write a new record, and return a future that completes when the record is synced to disk.
 
         The callbacks in ``also`` run in a worker thread before the sync. Raises OSError.
@@ -161,7 +159,7 @@ class Records:
         removals = [self._run(record, remove_durably, self._path(record)) for record in records]
         await run_all(*map(await_protected, removals))
 
-    def _run(self, record: Record, function: Callable[..., T], *args: object) -> "asyncio.Future[T]":
+    def _run[T](self, record: Record, function: Callable[..., T], *args: object) -> asyncio.Future[T]:
         """Run blocking disk work in the record's thread, after earlier work for the same record."""
         thread = self._threads[hash(record.id) % THREADS]
         return asyncio.get_running_loop().run_in_executor(thread, function, *args)
@@ -192,7 +190,7 @@ class Records:
         return home / f"{record.id}.json"
 
 
-def _load(directory: Path, decode: Callable[[bytes], T], unreadable: list[Path]) -> list[T]:
+def _load[T](directory: Path, decode: Callable[[bytes], T], unreadable: list[Path]) -> list[T]:
     records: list[T] = []
     for path in sorted(directory.iterdir()):
         try:
@@ -202,7 +200,7 @@ def _load(directory: Path, decode: Callable[[bytes], T], unreadable: list[Path])
             records.append(decode(data))
         except NewerFormat as err:
             raise OSError(str(err)) from None
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             unreadable.append(path)
     return records
 

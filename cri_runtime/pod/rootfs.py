@@ -65,7 +65,7 @@ def _copy_aside(root: int, target: str, volume: Path) -> None:
     """Copy the image's directory ``target``, if it exists, to the volume's ``COMPLETE_COPY``."""
     try:
         source = openat2(root, target, _DIRECTORY)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return
     copy = volume / PARTIAL_COPY
     with Held(source):

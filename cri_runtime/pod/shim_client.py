@@ -128,7 +128,7 @@ class Connection:
             received = self._reader.receive()
         except BlockingIOError:
             return
-        except (EOFError, OSError, ValueError, messages.ProtocolError):
+        except EOFError, OSError, ValueError, messages.ProtocolError:
             self._end()
             return
         for message, fds in received:
@@ -243,7 +243,7 @@ class Supervisor:
         state: Path,
         on_event: Callable[[dict[str, Any]], None],
         on_end: Callable[[], None],
-    ) -> "Supervisor":
+    ) -> Supervisor:
         """Start a pod's supervisor, and wait until the pod's namespaces exist. Raises ShimFailed, OSError."""
         kind = {name: pod.get(name) or None for name in KIND}
         with bind_unix(str(state), SOCKET) as listener:
@@ -261,7 +261,7 @@ class Supervisor:
     @staticmethod
     async def find(
         state: Path, on_event: Callable[[dict[str, Any]], None], on_end: Callable[[], None]
-    ) -> "tuple[Supervisor, dict[str, Any]] | None":
+    ) -> tuple[Supervisor, dict[str, Any]] | None:
         """Reconnect to a running supervisor, and return it with the status of its containers.
 
         Return None if the supervisor is dead. An unresponsive supervisor is killed and counts as dead.
@@ -314,7 +314,7 @@ class Supervisor:
             try:
                 async with asyncio.timeout(QUIT_TIMEOUT_S):
                     await self.request("quit")
-            except (ShimFailed, TimeoutError):
+            except ShimFailed, TimeoutError:
                 if not _is_supervisor(self.pid, self._state):
                     return  # it was dead already, and another process has its pid
                 _kill(pidfd)
@@ -338,7 +338,7 @@ async def _kill_hung(state: Path) -> None:
     try:
         pid = int((state / PID).read_text())
         pidfd = compat.pidfd_open(pid)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     try:
         if _is_supervisor(pid, state):

@@ -23,6 +23,6 @@ def read_spec(home: Path) -> Spec | None:
     """Read a container's spec, or return None if the file is missing or damaged."""
     try:
         document: Spec = json.loads((home / "spec.json").read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return document

@@ -6,7 +6,7 @@ import os
 from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from knarr.concurrency.tasks import TaskGroup, TaskSet, in_thread, shielded
 from knarr.cri_runtime.cgroups import Cgroups
@@ -78,7 +78,7 @@ class Container:
     """The previous (timestamp, CPU time) sample in nanoseconds, used to compute the CPU usage rate."""
     layer: tuple[int, int, int] | None = None
     """The last measured size of the writable layer: time in nanoseconds, bytes, inodes."""
-    pending_measurement: "asyncio.Future[tuple[int, int]] | None" = None
+    pending_measurement: asyncio.Future[tuple[int, int]] | None = None
     """A measurement of the writable layer that is in progress."""
     early_pipes: dict[str, int] = field(default_factory=dict)
     """The output pipes of a client that attached before the container started, by stream name."""
@@ -105,7 +105,7 @@ class Sandbox:
     ended: bool = False
     """Whether the sandbox has been fully stopped, leaving only its record and its containers' files."""
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    execs: dict[str, "asyncio.Future[int]"] = field(default_factory=dict)
+    execs: dict[str, asyncio.Future[int]] = field(default_factory=dict)
     cpu_sample: tuple[int, int] = (0, 0)
     cpu_ns: dict[str, int] = field(default_factory=dict)
     """The last CPU usage of each container, removed ones included, so that the sum never decreases."""
@@ -170,7 +170,7 @@ class RuntimeState:
         self.state = self.state.resolve()  # the shim follows no links
         self.ancestors = CgroupParents(self.state, self.cgroups)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Future[None] | None":
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Future[None] | None:
         """Run ``work`` in the background, and log any error.
 
         If the runtime is not serving, return None without running ``work``.
@@ -230,9 +230,6 @@ class RuntimeState:
         return self.root / "containers" / container_id
 
 
-T = TypeVar("T")
-
-
 async def roll_back(undo: Coroutine[Any, Any, None]) -> None:
     """Undo a failed or canceled creation. An error is only logged, so that it cannot replace the original cause."""
     await shielded(_log_errors(undo))
@@ -259,7 +256,7 @@ def _log_error(error: BaseException) -> None:
         log.error("background task failed", exc_info=error)
 
 
-def _find(table: dict[str, T], name: str, kind: str) -> T:
+def _find[T](table: dict[str, T], name: str, kind: str) -> T:
     entry = table.get(name)
     if entry is not None:
         return entry

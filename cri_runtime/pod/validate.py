@@ -1,7 +1,5 @@
 """Validate CRI requests before anything is created."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

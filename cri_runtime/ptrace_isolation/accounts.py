@@ -69,7 +69,7 @@ def find_receiver(destination: Endpoint, source: Endpoint | None = None) -> tupl
     if _names_owners(socket.IPPROTO_UDP):
         _, inode, bound = _look_up(socket.IPPROTO_UDP, source or _NOBODY, destination) or (0, 0, b"?")
         return inode, not any(bound)
-    inodes = {}
+    inodes: dict[bytes, int] = {}
     for table in ("udp6", "udp"):
         with suppress(FileNotFoundError):  # the kernel has no IPv6
             rows = procfs.sockets("self", table, _UNCONNECTED)

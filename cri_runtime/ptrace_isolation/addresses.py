@@ -66,7 +66,7 @@ def scope_of(on_host: Endpoint) -> int:
     return int(on_host[0].split(".")[1]) if on_host[0].startswith("127.") else 0
 
 
-def read_site(netns: "str | os.PathLike[str]") -> int:
+def read_site(netns: str | os.PathLike[str]) -> int:
     """Return the port number that is reserved for a pod on the host (the pod's *site*). Raises OSError."""
     with open(f"{netns}/{SITE}", "rb") as file:
         return int(file.read())
@@ -87,7 +87,7 @@ class Address:
         return not (first ^ second) >> 32 - self.prefix_length
 
 
-def read_addresses(netns: "str | os.PathLike[str]") -> list[Address]:
+def read_addresses(netns: str | os.PathLike[str]) -> list[Address]:
     """Return a pod's addresses, starting with the one that has the default route. Raises OSError."""
     try:
         with open(f"{netns}/{ADDRESSES}", "rb") as file:
@@ -113,7 +113,7 @@ def table_entries(site: int, netns: str, address: Address) -> dict[str, str]:
     return {address.ip: str(site), f"{site}@{address.gateway}": address.ip, f"{address.ip}@netns": netns}
 
 
-def bindings_link(netns: "str | os.PathLike[str]", port: int, kind: int) -> str:
+def bindings_link(netns: str | os.PathLike[str], port: int, kind: int) -> str:
     """Return the path of a symbolic link whose target lists the IP addresses to which a pod has bound ``port``.
 
     The addresses are in the order of their scopes in ``OWN``. The link does not exist if the port is bound to all

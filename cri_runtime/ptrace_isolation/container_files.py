@@ -31,7 +31,7 @@ def _real(path: str) -> bytes:
     return os.fsencode(os.path.realpath(path))
 
 
-def build(spec: "Spec", terminal: str, step: "Steps") -> Union:
+def build(spec: Spec, terminal: str, step: Steps) -> Union:
     """Create the container's mount points and its /dev, and return its merged file tree.
 
     ``terminal`` is the host path of the container's terminal, or "" if the container has no terminal.
@@ -75,7 +75,7 @@ def _workspace_in(work: str, is_durable: bool) -> Workspace:
     return Workspace(directory, is_durable)
 
 
-def _seal(union: Union, spec: "Spec") -> None:
+def _seal(union: Union, spec: Spec) -> None:
     """Apply the container's masked and read-only paths, skipping paths that do not exist."""
     os.makedirs(empty := _real(f"{spec['work']}/empty"), 0o555, exist_ok=True)
     for path in spec["masked"]:
@@ -91,7 +91,7 @@ def _seal(union: Union, spec: "Spec") -> None:
                 union.mounts[node.path] = Mount(node.path, upper, node.lowers, node.mount.kind, True)
 
 
-def _system_mounts(spec: "Spec", terminal: str) -> list[Mount]:
+def _system_mounts(spec: Spec, terminal: str) -> list[Mount]:
     dev = _real(f"{spec['work']}/dev")
     with suppress(FileExistsError):
         os.mkdir(dev, 0o755)
@@ -128,7 +128,7 @@ def hide_foreign_terminals(union: Union, own: terminals.Terminals) -> None:
         mount.shows = own.shows
 
 
-def _limit_mounts(spec: "Spec") -> Iterator[Mount]:
+def _limit_mounts(spec: Spec) -> Iterator[Mount]:
     """Yield mounts that replace the host's cgroup files with files that show the container's CPU and memory limits.
 
     A container without limits sees the host's files. If knarr itself runs in a container, programs then find the limits
@@ -143,7 +143,7 @@ def _limit_mounts(spec: "Spec") -> Iterator[Mount]:
                 yield Mount(os.fsencode(f"{target}/{name}"), _real(f"{source}/{name}"), kind=SHARED, is_readonly=True)
 
 
-def _mount_of(row: "Row", kind: str) -> Mount:
+def _mount_of(row: Row, kind: str) -> Mount:
     target = os.fsencode(row["target"])
     if not row.get("recursive", True):
         raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format("a bind mount without its submounts"))

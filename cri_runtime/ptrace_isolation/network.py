@@ -151,7 +151,7 @@ class Network(Router):
         self._connections = _open_connections(table)
         self._senders = os.open(f"{table}/senders", os.O_RDWR | os.O_CREAT, 0o600)
 
-    def socket_of(self, inode: int, find_open: "Callable[[], Container[int]]") -> Socket:
+    def socket_of(self, inode: int, find_open: Callable[[], Container[int]]) -> Socket:
         """Return what the tracer knows about the socket with this inode number. An unknown socket gets an empty entry.
 
         The tracer does not see close(2), so it occasionally calls ``find_open`` for the inode numbers of the open
@@ -200,7 +200,7 @@ class Network(Router):
             return
         require(_is_on_host(ip), errno.EADDRNOTAVAIL)
 
-    def prepare_binding(self, ip: str, port: int, kind: int) -> "Callable[[int], None]":
+    def prepare_binding(self, ip: str, port: int, kind: int) -> Callable[[int], None]:
         """Return a function that lets clients find a socket. Call it with the scope, once the socket is bound."""
         bound = self._bindings_with(ip, port, kind)
 

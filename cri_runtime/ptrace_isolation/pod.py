@@ -53,7 +53,7 @@ class TracedSupervisor(Supervisor):
     def prepare_zygote(cls) -> None:
         cls._host_namespaces = spawn.HostNamespaces()
 
-    def make_namespaces(self, kind: "Message", step: Steps) -> None:
+    def make_namespaces(self, kind: Message, step: Steps) -> None:
         this.set_name(SPARE)
         this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
         kept = int(procfs.status("self")["CapPrm"], 16) & _KEPT_CAPABILITIES
@@ -62,7 +62,7 @@ class TracedSupervisor(Supervisor):
             raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format("a pod with its own users or with shared processes"))
         self._listen_to_signals()
 
-    def take(self, pod: "Message", step: Steps) -> None:
+    def take(self, pod: Message, step: Steps) -> None:
         self._state = pod["state"]
         step("set up the pod's network")
         if pod.get("join"):
@@ -81,19 +81,19 @@ class TracedSupervisor(Supervisor):
         if not self._precreated:
             self._apply_settings(pod, step)
 
-    def _apply_settings(self, pod: "Message", step: Steps) -> None:
+    def _apply_settings(self, pod: Message, step: Steps) -> None:
         this.set_name(name_of(pod["id"]))
         self.hostname = pod["hostname"]
         if pod["sysctls"]:
             raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format(f"the sysctl {next(iter(pod['sysctls']))}"))
 
-    def _new_container(self, directory: str, lease: "Lease | None") -> Container:
+    def _new_container(self, directory: str, lease: Lease | None) -> Container:
         container = _TracedContainer(self._loop, directory, self)
         if container.spec["pid"] != "container" or lease:
             raise Failure("begin", errno.ENOTSUP, "", NEEDS_NAMESPACES.format("sharing the processes of a container"))
         return container
 
-    def fence_in(self, spec: "Spec", union: Union) -> None:
+    def fence_in(self, spec: Spec, union: Union) -> None:
         """Use Landlock to restrict the pod to the files of its first container. Raises OSError."""
         if self.is_fenced:
             return
@@ -111,7 +111,7 @@ class TracedSupervisor(Supervisor):
         self.is_fenced = True
 
 
-def _table_of(spec: "Spec") -> str:
+def _table_of(spec: Spec) -> str:
     return f"{os.path.dirname(spec['emulation']['peers'])}/{addresses.TABLE}"
 
 
@@ -141,7 +141,7 @@ class _TracedContainer(Container):
         self._tracer: TracerProcess | None = None
 
     def prepare(
-        self, host_namespaces: "HostNamespaces", user_namespace: int, others: "SharedPidNamespace", emulator: Emulator
+        self, host_namespaces: HostNamespaces, user_namespace: int, others: SharedPidNamespace, emulator: Emulator
     ) -> None:
         spec, pod, step = self.spec, self._pod, Steps()
         process = spawn.InitProcess()
@@ -187,7 +187,7 @@ class _TracedContainer(Container):
         if self._tracer:
             self._tracer.socket.close()
 
-    def spawn(self, process: "Message", streams: tuple[int, ...], tty: bool) -> tuple[int, socket.socket]:
+    def spawn(self, process: Message, streams: tuple[int, ...], tty: bool) -> tuple[int, socket.socket]:
         supervisor_end, child_end = spawn.status_socket()
         with child_end:
             fds = init.InitDescriptors(streams, child_end.fileno())
@@ -198,7 +198,7 @@ class _TracedContainer(Container):
         with Held(os.open("/dev/ptmx", linux.O_PATH)) as multiplexer:
             return spawn.open_terminal(multiplexer)
 
-    def _fork(self, spec: "Spec", fds: init.InitDescriptors) -> int:
+    def _fork(self, spec: Spec, fds: init.InitDescriptors) -> int:
         assert self._tracer is not None
         tracer_pid = self._tracer.pid
         fds.emulator = self._tracer.socket.fileno()
@@ -207,7 +207,7 @@ class _TracedContainer(Container):
         return pid
 
 
-def _set_up(spec: "Spec", fds: init.InitDescriptors, step: Steps, tracer_pid: int) -> None:
+def _set_up(spec: Spec, fds: init.InitDescriptors, step: Steps, tracer_pid: int) -> None:
     """Set up this newly forked process as a container's first process or as an exec, and execute its command.
 
     This function replaces ``init.run``, which needs namespaces.

@@ -41,7 +41,7 @@ _FORBIDDEN = "this host forbids ptrace(2), which containers need where namespace
 class TracerProcess:
     """The object through which the pod's supervisor controls a container's tracer process."""
 
-    def __init__(self, spec: "Spec", union: Union, network: "Callable[[], Network]", hostname: str) -> None:
+    def __init__(self, spec: Spec, union: Union, network: Callable[[], Network], hostname: str) -> None:
         """Fork the tracer process. Raises OSError."""
         self.socket, other_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with other_end:
@@ -60,7 +60,7 @@ class TracerProcess:
                     os._exit(0)
 
 
-def join(spec: "Spec", sock: int, tracer_pid: int) -> None:
+def join(spec: Spec, sock: int, tracer_pid: int) -> None:
     """Ask the container's tracer to attach to this process, and wait until it has done so. Raises OSError."""
     with suppress(OSError):  # this call fails if the kernel lacks the Yama security module
         this.prctl(PR_SET_PTRACER, tracer_pid)

@@ -32,7 +32,7 @@ def _parse_size(text: str) -> int:
     return int(number) << 10 * (_UNITS.index(text[-1].lower()) + 1 if number != text else 0)
 
 
-def read(directory: bytes) -> "Tmpfs | None":
+def read(directory: bytes) -> Tmpfs | None:
     """Return the tmpfs that ``directory`` stands in for, or None if it is an ordinary directory."""
     with suppress(OSError):
         return Tmpfs(directory, *map(int, os.getxattr(directory, _XATTR).split()))

@@ -106,7 +106,7 @@ class Tracee(Caller):
         self.next_image: Image | None = None
         """The program of the thread's last execve(2), which may have failed."""
 
-    def child(self, tid: int) -> "Tracee":
+    def child(self, tid: int) -> Tracee:
         child = Tracee(tid, self.credentials, self.mounts, self.table)
         child.directories = Directories(self.directories.root, self.directories.umask)
         child.scratch = Scratch(tid, self.scratch.address)
@@ -114,13 +114,13 @@ class Tracee(Caller):
         child.next_image = self.next_image
         return child
 
-    def relative(self, pid: int) -> "Tracee | None":
+    def relative(self, pid: int) -> Tracee | None:
         """Return the container's thread whose ID is ``pid``, or None. The ID 1 means the container's first process."""
         thread = self.table.traced.get(self.mounts.main_pid if pid == 1 else pid)
         assert thread is None or isinstance(thread, Tracee)
         return thread
 
-    def find(self, dirfd: int, path: bytes, follows: bool = True, who: Credentials | None = None) -> "LayerFile":
+    def find(self, dirfd: int, path: bytes, follows: bool = True, who: Credentials | None = None) -> LayerFile:
         return layer_file(self.locate(dirfd, path, follows or path.endswith(b"/"), who).existing())
 
     def locate(
@@ -135,7 +135,7 @@ class Tracee(Caller):
         require(layer_file(start).node.mount is not _ELSEWHERE, errno.ENOTDIR)
         return walk.run(start, path, follows)
 
-    def descriptor(self, fd: int, who: Credentials | None = None) -> "LayerFile":
+    def descriptor(self, fd: int, who: Credentials | None = None) -> LayerFile:
         fd &= INT
         try:
             node = self.mounts.node_behind(
@@ -145,7 +145,7 @@ class Tracee(Caller):
             raise OSError(errno.EBADF, "no such descriptor") from None
         return LayerFile(node, self, who or self.credentials)
 
-    def root(self, who: Credentials) -> "LayerFile":
+    def root(self, who: Credentials) -> LayerFile:
         """Return the thread's root directory."""
         node = self.mounts.union.at(self.directories.root)
         if node is None:
@@ -214,7 +214,7 @@ class LayerFile(File):
     def location(self) -> str:
         return os.fsdecode(self.node.path)
 
-    def writable(self) -> "LayerFile":
+    def writable(self) -> LayerFile:
         if self.node.in_upper and not self.is_readonly:
             return self
         file = LayerFile(self.thread.mounts.union.writable(self.node), self.thread, self.who)

@@ -20,7 +20,7 @@ from knarr.linux.privileges import PRIVILEGES
 
 _CACHED_MAX = 50_000
 _LINKS_MAX = 40
-_NOTHING: "tuple[tuple[bytes, ...], os.stat_result | None]" = (), None
+_NOTHING: tuple[tuple[bytes, ...], os.stat_result | None] = (), None
 
 
 class Mount:
@@ -209,7 +209,7 @@ class Union:
         host = parent.upper + b"/" + name
         return Node(parent.path + b"/" + name, parent.mount, host, True, (), os.lstat(host))
 
-    def entries(self, directory: Node) -> dict[bytes, "os.DirEntry[bytes]"]:
+    def entries(self, directory: Node) -> dict[bytes, os.DirEntry[bytes]]:
         """Return the entries of a directory, merged from all layers and keyed by name."""
         entries: dict[bytes, os.DirEntry[bytes]] = {}
         repeated = set()

@@ -196,7 +196,7 @@ class Mirror:
             elif started.exception() is None:
                 await started.result().end(failure)
 
-    async def _fetch_into(self, repository: Repository, digest: Digest, started: "asyncio.Future[Download]") -> None:
+    async def _fetch_into(self, repository: Repository, digest: Digest, started: asyncio.Future[Download]) -> None:
         remote = self._remote(repository)
         async with remote.request("GET", remote.url(f"blobs/{digest}"), digest) as response:
             with ExitStack() as writers:

@@ -55,13 +55,13 @@ class Repositories:
         self._link_lock = threading.Lock()
         self.blobs.sweep(self._linked_blobs())
 
-    def get(self, name: str) -> "Repository":
+    def get(self, name: str) -> Repository:
         """Return the repository with this name, which need not exist yet. An invalid name raises RegistryRefusal."""
         if not _NAME.match(name) or len(name) > _NAME_LENGTH_MAX:
             raise errors.name_invalid(name)
         return Repository(name, self._root / name, self)
 
-    def all(self) -> Iterator["Repository"]:
+    def all(self) -> Iterator[Repository]:
         """Every repository that exists, sorted by name."""
         names = []
         for directory, subdirectories, _ in os.walk(self._root):
@@ -171,7 +171,7 @@ class Repository:
     def _read_tag(self, tag: str) -> Digest | None:
         try:
             return Digest((self._path / "_tags" / tag).read_text())
-        except (OSError, InvalidDigest):
+        except OSError, InvalidDigest:
             return None
 
     def media_type(self, digest: Digest) -> str:

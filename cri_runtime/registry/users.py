@@ -55,7 +55,7 @@ class Users:
 def _decode(text: str) -> tuple[str, str]:
     try:
         name, _, password = base64.b64decode(text.strip(), validate=True).decode().partition(":")
-    except (binascii.Error, UnicodeDecodeError):
+    except binascii.Error, UnicodeDecodeError:
         return "", ""
     return name, password
 

@@ -1,12 +1,10 @@
 """Maps the runtime's errors to gRPC status codes. The error's message becomes the status text."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import wraps
 from inspect import isasyncgenfunction
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import grpc
 
@@ -78,10 +76,7 @@ async def _abort(context: grpc.aio.ServicerContext, err: Exception) -> None:
     await context.abort(code_of(err), redact(full_disk.explain(err)))
 
 
-Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any] | AsyncIterator[Any]])
-
-
-def translate_errors(handler: Handler) -> Handler:
+def translate_errors[Handler: Callable[..., Awaitable[Any] | AsyncIterator[Any]]](handler: Handler) -> Handler:
     """Decorate an RPC method so that known exceptions become gRPC errors."""
     if isasyncgenfunction(handler):
 

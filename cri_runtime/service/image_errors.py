@@ -3,11 +3,9 @@
 For an unavailable registry CRI clients expect code UNKNOWN and a text that begins with ``RegistryUnavailable``.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 
@@ -36,8 +34,6 @@ It lets clients tell runtime errors from connection errors.
 """
 _UNAVAILABLE_PREFIX = "RegistryUnavailable: "
 
-F = TypeVar("F", bound=Callable[..., Awaitable[Any]])
-
 
 def status_of(err: Exception) -> tuple[grpc.StatusCode, str]:
     """The status code and text for an error of images or builds, or an OSError."""
@@ -47,17 +43,17 @@ def status_of(err: Exception) -> tuple[grpc.StatusCode, str]:
     return next(code for kind, code in _STATUS_CODES if isinstance(err, kind)), full_disk.explain(err)
 
 
-def translate_image_errors(handler: F) -> F:
+def translate_image_errors[F: Callable[..., Awaitable[Any]]](handler: F) -> F:
     """Decorate an RPC method so that image errors become gRPC errors."""
     return _translate(handler, cri=False)
 
 
-def translate_cri_errors(handler: F) -> F:
+def translate_cri_errors[F: Callable[..., Awaitable[Any]]](handler: F) -> F:
     """Decorate a CRI rpc: for an unavailable registry it returns code UNKNOWN with the prefix that kubelets expect."""
     return _translate(handler, cri=True)
 
 
-def _translate(handler: F, cri: bool) -> F:
+def _translate[F: Callable[..., Awaitable[Any]]](handler: F, cri: bool) -> F:
     @functools.wraps(handler)
     async def wrapper(self: object, request: Message, context: grpc.aio.ServicerContext) -> Any:
         try:

@@ -1,7 +1,5 @@
 """The runtime's own Prometheus metrics, named as in containerd. Container metrics are in ``pod/metrics.py``."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any

@@ -7,7 +7,7 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import asdict, dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 
@@ -44,9 +44,6 @@ Missing support in the underlying file system is only detected when a container 
 """
 CHUNK_ITEMS = 100
 """The number of items per message in streamed list responses."""
-
-T = TypeVar("T")
-F = TypeVar("F", cri.PodSandboxFilter, cri.ContainerFilter)
 
 
 @dataclass(frozen=True)
@@ -480,10 +477,12 @@ def _require(value: str, field: str) -> str:
     return value
 
 
-def _filter_matching(items: list[T], item_filter: F, matches: Callable[[T, F], bool]) -> list[T]:
+def _filter_matching[T, F: (cri.PodSandboxFilter, cri.ContainerFilter)](
+    items: list[T], item_filter: F, matches: Callable[[T, F], bool]
+) -> list[T]:
     """Return the items that match a filter. The common empty filter skips the costly per-item check."""
     return [item for item in items if matches(item, item_filter)] if item_filter.ByteSize() else items
 
 
-def _chunks(items: list[T]) -> Iterator[list[T]]:
+def _chunks[T](items: list[T]) -> Iterator[list[T]]:
     return (items[start : start + CHUNK_ITEMS] for start in range(0, len(items), CHUNK_ITEMS))

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 class Container:
     """One container, as managed by the pod's supervisor process. Call :meth:`prepare` and then :meth:`start`."""
 
-    def __init__(self, loop: Loop, directory: str, lease: "Lease | None" = None) -> None:
+    def __init__(self, loop: Loop, directory: str, lease: Lease | None = None) -> None:
         """If ``lease`` is given, the container runs an idle placeholder while a host process serves in its place."""
         self.spec = read_spec(directory)
         self.spec["stand_in"] = lease is not None
@@ -75,7 +75,7 @@ class Container:
     # --- from the supervisor's requests
 
     def prepare(
-        self, host_namespaces: HostNamespaces, user_namespace: int, others: "SharedPidNamespace", emulator: Emulator
+        self, host_namespaces: HostNamespaces, user_namespace: int, others: SharedPidNamespace, emulator: Emulator
     ) -> None:
         """Fork the container's main process, which sets up the container and then waits for :meth:`start`."""
         if self.spec["process"].get("apparmor"):
@@ -108,8 +108,8 @@ class Container:
 
     def start(
         self,
-        on_started: "Callable[[Message], None]",
-        on_exited: "Callable[[Message], None]",
+        on_started: Callable[[Message], None],
+        on_exited: Callable[[Message], None],
         size: list[int] | None = None,
     ) -> None:
         """Let the prepared process execute the container's program. Raises OSError.
@@ -142,7 +142,7 @@ class Container:
         self.pid = self.pidfd = -1
         self._close_watchdog()
 
-    def spawn(self, process: "Message", streams: tuple[int, ...], tty: bool) -> tuple[int, socket.socket]:
+    def spawn(self, process: Message, streams: tuple[int, ...], tty: bool) -> tuple[int, socket.socket]:
         """Start an exec process, and return its pid and status socket. Raises OSError.
 
         ``process`` holds the settings that differ from the container's main process.
@@ -250,8 +250,8 @@ class Container:
         self,
         sock: socket.socket,
         ends: tuple[int, ...],
-        on_started: "Callable[[Message], None]",
-        on_exited: "Callable[[Message], None]",
+        on_started: Callable[[Message], None],
+        on_exited: Callable[[Message], None],
     ) -> None:
         self._on_started = on_started
         self.on_exited = on_exited
@@ -342,7 +342,7 @@ class Container:
         try:
             with open(path) as file:
                 counts = dict(line.split() for line in file)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
         return int(counts.get("oom_kill", 0)) > 0
 
@@ -357,7 +357,7 @@ def _nested_cgroup(directory: str, pid: int) -> str:
     return f"{directory}/{path.partition(f'/{os.path.basename(directory)}/')[2]}"
 
 
-def _kill_all(cgroup: "Cgroup", is_reused: bool = False) -> None:
+def _kill_all(cgroup: Cgroup, is_reused: bool = False) -> None:
     """SIGKILL all processes of a cgroup, and of the cgroups below it. Raises OSError.
 
     After a write to cgroup.kill, Linux 6.18 kills whatever starts in the cgroup next. ``is_reused`` avoids that file.
@@ -386,7 +386,7 @@ def _pids_below(top: str) -> list[int]:
     return pids
 
 
-def _v1_freezer(cgroup: "Cgroup") -> str:
+def _v1_freezer(cgroup: Cgroup) -> str:
     """Return the cgroup's directory in the v1 freezer hierarchy, or "" if there is no such directory."""
     directories = map(os.path.dirname, cgroup["tasks"])
     return next((directory for directory in directories if os.path.exists(f"{directory}/freezer.state")), "")

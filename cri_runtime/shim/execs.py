@@ -26,9 +26,9 @@ class Exec:
     def __init__(
         self,
         loop: Loop,
-        request: "Message",
-        started: "tuple[int, socket.socket]",
-        send: "Callable[..., None]",
+        request: Message,
+        started: tuple[int, socket.socket],
+        send: Callable[..., None],
         terminal: tuple[int, ...],
     ) -> None:
         self.name = request["exec"]

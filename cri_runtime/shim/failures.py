@@ -23,12 +23,12 @@ class Failure(Exception):
         self.path = path
         self.text = text
 
-    def to_dict(self) -> "Message":
+    def to_dict(self) -> Message:
         """Convert the failure to a dict that can be sent to another process."""
         return {"step": self.step, "errno": self.errno, "path": self.path, "text": self.text}
 
     @staticmethod
-    def of(step: str, err: BaseException) -> "Failure":
+    def of(step: str, err: BaseException) -> Failure:
         """Convert ``err``, which aborted ``step``, to a failure."""
         if isinstance(err, Failure):
             return err
@@ -37,7 +37,7 @@ class Failure(Exception):
         return Failure(step, 0, "", f"{type(err).__name__}: {err}")
 
 
-def complete_error(error: "Message", exit_code: int) -> "Message":
+def complete_error(error: Message, exit_code: int) -> Message:
     """Fill in the missing errno and text of an error report. The exit code of the failed process is the errno."""
     errno = error.get("errno", exit_code)
     return {**error, "errno": errno, "text": error["text"] or os.strerror(errno)}

@@ -35,7 +35,7 @@ OUTPUT_BYTES = 1000
 """How many bytes from the end of a failed hook's output are included in the error."""
 
 
-def run(spec: "Spec", name: str, pid: int, enter: "Callable[[], None] | None" = None) -> None:
+def run(spec: Spec, name: str, pid: int, enter: Callable[[], None] | None = None) -> None:
     """Run the container's OCI hooks for one stage, such as "poststart". This blocks the supervisor.
 
     ``pid`` is the container's main process. ``enter`` is called in each hook's process to switch namespaces. Raises
@@ -53,7 +53,7 @@ def run(spec: "Spec", name: str, pid: int, enter: "Callable[[], None] | None" = 
                     raise Failure(f"run the {name} hook {hook['path']}", 0, "", text)
 
 
-def _execute(hook: "Hook", streams: tuple[int, ...], enter: "Callable[[], None] | None") -> str:
+def _execute(hook: Hook, streams: tuple[int, ...], enter: Callable[[], None] | None) -> str:
     """Run a hook to completion. Return an error message, or "" on success."""
     pid, pidfd = clone3(0)
     if pid == 0:
@@ -69,7 +69,7 @@ def _execute(hook: "Hook", streams: tuple[int, ...], enter: "Callable[[], None] 
     return f"exit code {code}" if code else ""
 
 
-def _exec_hook(hook: "Hook", streams: tuple[int, ...], enter: "Callable[[], None] | None") -> None:
+def _exec_hook(hook: Hook, streams: tuple[int, ...], enter: Callable[[], None] | None) -> None:
     """Execute the hook in this process. Never returns."""
     try:
         os.setsid()

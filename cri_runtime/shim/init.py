@@ -45,7 +45,7 @@ PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 class InitDescriptors:
     """The file descriptors that the supervisor passes to a new container process. Unused descriptors are -1."""
 
-    def __init__(self, streams: "Sequence[int]", status: int) -> None:
+    def __init__(self, streams: Sequence[int], status: int) -> None:
         self.streams = streams
         self.status = status
         self.container = -1
@@ -62,7 +62,7 @@ class InitDescriptors:
         """The container's volume mounts, with their sources already opened."""
 
 
-def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
+def run(spec: Spec, fds: InitDescriptors, step: Steps) -> None:
     """Turn this process into a container, and execute the container's program.
 
     After an OSError, ``step`` identifies the failed step.
@@ -169,7 +169,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     execute(process, fds, step)
 
 
-def execute(process: "Process", fds: InitDescriptors, step: Steps) -> None:
+def execute(process: Process, fds: InitDescriptors, step: Steps) -> None:
     """Execute the container's program, or the init process that starts it."""
     if fds.keeper >= 0:
         step("become the program's keeper")
@@ -177,7 +177,7 @@ def execute(process: "Process", fds: InitDescriptors, step: Steps) -> None:
     _execute(process, step)
 
 
-def main(spec: "Spec", fds: InitDescriptors, set_up: "Callable[[Spec, InitDescriptors, Steps], None]" = run) -> None:
+def main(spec: Spec, fds: InitDescriptors, set_up: Callable[[Spec, InitDescriptors, Steps], None] = run) -> None:
     """Run the container setup in a newly forked process, and report any failure to the supervisor.
 
     This function never returns.
@@ -224,7 +224,7 @@ def wait() -> None:
         raise OSError(errno.EPIPE, "the supervisor has given this process up")
 
 
-def set_oom_score(adjustment: "int | None") -> list[str]:
+def set_oom_score(adjustment: int | None) -> list[str]:
     """Set this process's OOM score adjustment. Return a warning if the node does not allow the value."""
     try:
         if adjustment is not None:
@@ -311,7 +311,7 @@ def _execute_reaper(reaper_fd: int, args: list[str]) -> None:
     os.execve(reaper_fd, ["init", "--", *args], {})
 
 
-def _execute(process: "Process", step: Steps) -> None:
+def _execute(process: Process, step: Steps) -> None:
     """Execute the container's program. If that fails, raise the first error other than "not found"."""
     name = process["args"][0]
     environment = environment_of(process)
@@ -320,19 +320,19 @@ def _execute(process: "Process", step: Steps) -> None:
         step(EXEC, path)
         try:
             os.execve(path, process["args"], environment)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except OSError as err:
             failures.append(step.failure(err))
     raise failures[0] if failures else not_found_failure(name)
 
 
-def environment_of(process: "Process") -> dict[str, str]:
+def environment_of(process: Process) -> dict[str, str]:
     """Return a process's environment as a dict. If a name is repeated, the last value wins."""
     return {name: value for name, _, value in (pair.partition("=") for pair in process["env"]) if name}
 
 
-def candidate_paths(process: "Process") -> list[str]:
+def candidate_paths(process: Process) -> list[str]:
     """Return the paths at which to look for the program. PATH is searched unless the name contains a slash."""
     name = process["args"][0]
     path = environment_of(process).get("PATH") or PATH

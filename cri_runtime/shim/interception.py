@@ -45,8 +45,8 @@ class Interceptions:
         self,
         loop: Loop,
         containers: dict[str, Container],
-        prepare: "Callable[[str, Lease | None], Container]",
-        send: "Callable[[Message], None]",
+        prepare: Callable[[str, Lease | None], Container],
+        send: Callable[[Message], None],
     ) -> None:
         self._loop = loop
         self._containers = containers
@@ -55,17 +55,17 @@ class Interceptions:
         self._leases: dict[str, Lease] = {}
         self._kill_at: dict[Container, float] = {}
 
-    def maybe_lease(self, name: str, terms: "Message | None") -> Lease | None:
+    def maybe_lease(self, name: str, terms: Message | None) -> Lease | None:
         """Begin an interception for a container that is about to start.
 
         Return None if none was requested or it is no longer valid.
         """
         try:
             return self._lease(name, terms) if terms else None
-        except (OSError, Failure):
+        except OSError, Failure:
             return None
 
-    def _lease(self, name: str, terms: "Message") -> Lease:
+    def _lease(self, name: str, terms: Message) -> Lease:
         if name in self._leases:
             raise Failure("intercept", 0, "", f"it is intercepted by {self._leases[name].description}")
         lease = Lease(terms)
@@ -73,7 +73,7 @@ class Interceptions:
         self._loop.watch(lease.pidfd, lambda: self._on_holder_exit(name))
         return lease
 
-    def begin(self, name: str, container: Container, terms: "Message") -> None:
+    def begin(self, name: str, container: Container, terms: Message) -> None:
         """Begin intercepting a running container, by replacing its program with an idle process.
 
         Raises Failure or OSError.
@@ -100,7 +100,7 @@ class Interceptions:
             container.record_exit(exit_code)
 
     def _start_successor(self, name: str, container: Container) -> bool:
-        def on_started(response: "Message") -> None:
+        def on_started(response: Message) -> None:
             if "ok" in response:
                 self._send({"event": "changed", "container": name, "status": response["ok"]})
 
@@ -108,7 +108,7 @@ class Interceptions:
         try:
             successor = self._prepare(container.directory, self._leases.get(name))
             successor.start(on_started, container.on_exited)
-        except (OSError, Failure, ValueError):  # the container exits, and its restart policy applies
+        except OSError, Failure, ValueError:  # the container exits, and its restart policy applies
             if successor is not None:
                 successor.discard()
             return False
@@ -142,6 +142,6 @@ def _request_stop(container: Container) -> float:
         children = procfs.children(pid)
         for child in children:
             kill(child, number=stop["signal"])
-    except (OSError, KeyError, ValueError):  # it has exited, or its AppArmor profile refuses the signal
+    except OSError, KeyError, ValueError:  # it has exited, or its AppArmor profile refuses the signal
         return 0
     return CHILDREN_GRACE_S if children else 0

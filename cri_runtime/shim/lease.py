@@ -26,7 +26,7 @@ class Lease:
     and must be a child of the holder in its own mount namespace. Both processes are given as (pid, start time).
     """
 
-    def __init__(self, terms: "Message") -> None:
+    def __init__(self, terms: Message) -> None:
         self.holder_pid = terms["holder"][0]
         self.description = terms["description"]
         self._route_localnet = "" if terms["host_network"] else _read_sysctl(ROUTE_LOCALNET)

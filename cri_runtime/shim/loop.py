@@ -75,7 +75,7 @@ class Channel:
         self,
         loop: Loop,
         sock: socket.socket,
-        on_message: "Callable[[Message, list[int]], None]",
+        on_message: Callable[[Message, list[int]], None],
         on_end: Callable[[], None],
     ) -> None:
         self._loop = loop
@@ -88,7 +88,7 @@ class Channel:
         sock.setblocking(False)
         loop.watch(sock.fileno(), self._readable)
 
-    def send(self, message: "Message", fds: tuple[int, ...] = ()) -> None:
+    def send(self, message: Message, fds: tuple[int, ...] = ()) -> None:
         """Send a message, queuing it if the socket is full. The file descriptors are closed after they are sent."""
         data = messages.encode({**message, "fds": len(fds)} if fds else message)
         self._queue.append((memoryview(data), fds))
@@ -112,7 +112,7 @@ class Channel:
         except BlockingIOError:
             self._flush()
             return
-        except (EOFError, OSError, ValueError, messages.ProtocolError):
+        except EOFError, OSError, ValueError, messages.ProtocolError:
             self._end()
             return
         for message, fds in received:

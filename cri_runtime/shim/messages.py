@@ -64,7 +64,7 @@ class ProtocolError(Exception):
     """The peer uses another protocol, or another version of this one."""
 
 
-def encode(message: "Message") -> bytes:
+def encode(message: Message) -> bytes:
     """The message as bytes, header included."""
     body = json.dumps(message, separators=(",", ":")).encode()
     return HEADER.pack(len(body)) + body
@@ -74,7 +74,7 @@ BORN = encode({"seq": 0, "born": True})
 """The message with which a forked container process announces itself. The kernel attaches the sender's pid."""
 
 
-def check(message: "Message") -> "Message":
+def check(message: Message) -> Message:
     """Return a received message unchanged if it is known and complete. Raises ProtocolError."""
     if "op" in message:
         required = REQUESTS.get(message["op"])
@@ -101,7 +101,7 @@ class Reader:
         self._fds: list[int] = []
         self.sender = -1
 
-    def receive(self) -> "list[tuple[Message, list[int]]]":
+    def receive(self) -> list[tuple[Message, list[int]]]:
         """Read from the socket once, and return each complete message with its file descriptors.
 
         Raises EOFError at EOF, and BlockingIOError if no data is pending. May also raise ProtocolError or OSError.
@@ -123,7 +123,7 @@ class Reader:
             raise EOFError
         self._buffer += data
 
-    def cut(self) -> "list[tuple[Message, list[int]]]":
+    def cut(self) -> list[tuple[Message, list[int]]]:
         """Remove the complete messages from the buffer, and return them. Raises ProtocolError."""
         messages = []
         while len(self._buffer) >= HEADER.size:
@@ -148,7 +148,7 @@ class Reader:
         self._buffer.clear()
 
 
-def send(sock: socket.socket, message: "Message", fds: tuple[int, ...] = ()) -> None:
+def send(sock: socket.socket, message: Message, fds: tuple[int, ...] = ()) -> None:
     """Send a whole message. Only for blocking sockets, or messages that surely fit into the buffer. Raises OSError."""
     data = encode({**message, "fds": len(fds)} if fds else message)
     sent = socket.send_fds(sock, [data], list(fds)) if fds else sock.send(data)

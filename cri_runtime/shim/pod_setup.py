@@ -29,7 +29,7 @@ def name_of(pod: str) -> str:
     return f"pod:{pod[:11]}"
 
 
-def make_shm(path: str, ids: "UserNamespace | None") -> None:
+def make_shm(path: str, ids: UserNamespace | None) -> None:
     """Create the directory for /dev/shm: world-writable, owned by the pod's root user. Raises OSError."""
     os.mkdir(path)
     os.chmod(path, 0o1777)  # whatever the umask
@@ -37,7 +37,7 @@ def make_shm(path: str, ids: "UserNamespace | None") -> None:
         os.chown(path, ids["uid"], ids["gid"])
 
 
-def apply_settings(pod: "Message", step: Steps) -> None:
+def apply_settings(pod: Message, step: Steps) -> None:
     """Apply a pod's process name, hostname and sysctls. Raises OSError."""
     set_name(name_of(pod["id"]))
     if pod["hostname"]:

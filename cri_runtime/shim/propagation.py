@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from knarr.cri_runtime.shim.spec import Spec
 
 
-def has_shared_mounts(spec: "Spec") -> bool:
+def has_shared_mounts(spec: Spec) -> bool:
     """Return whether any of the container's mounts can propagate to the host."""
     return any(entry["propagation"] == "shared" for entry in spec["mounts"])
 

@@ -42,7 +42,7 @@ After a change to those files, ``test_code.py`` prints the new bytes.
 MACHINES = frozenset(CODE)
 
 
-def executable(process: "Process") -> int:
+def executable(process: Process) -> int:
     """Generate an init executable that starts the given process, and return its file descriptor.
 
     The executable must be started with all signals blocked. Raises OSError.

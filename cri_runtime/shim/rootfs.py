@@ -53,7 +53,7 @@ INERT = MS_NOSUID | MS_NOEXEC | MS_NODEV
 SYS_ADMIN = 1 << 21
 
 
-def create(spec: "Spec", user_namespace: int, step: Steps) -> int:
+def create(spec: Spec, user_namespace: int, step: Steps) -> int:
     """Mount the image's layers and the standard file systems, such as /proc, and return a descriptor of the new root.
 
     Paths that a volume covers are skipped. ``user_namespace`` is a descriptor, or -1. Raises OSError.
@@ -102,7 +102,7 @@ def _directory(root: int, name: str) -> Held:
     return Held(openat2(root, name, O_PATH, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS))
 
 
-def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
+def _mount_layers(spec: Spec, user_namespace: int, step: Steps) -> int:
     """Mount the image's layers as an overlay.
 
     The upper directory doubles as the mount point, which saves a directory.
@@ -124,7 +124,7 @@ def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
     return os.open(upper, O_PATH | os.O_DIRECTORY)
 
 
-def _mount_cgroups(root: int, spec: "Spec") -> None:
+def _mount_cgroups(root: int, spec: Spec) -> None:
     """Mount the container's /sys/fs/cgroup, skipping any v1 hierarchy that cannot be mounted.
 
     As in runc, cgroup v2 shows the root of the container's cgroup namespace, and v1 shows only the container's own
@@ -158,7 +158,7 @@ def _mount_cgroups(root: int, spec: "Spec") -> None:
             mount("", _fd_path(top), "", MS_BIND | MS_REMOUNT | flags)
 
 
-def _show_limits(root: int, files: "LimitFiles") -> None:
+def _show_limits(root: int, files: LimitFiles) -> None:
     """Mount the files that show an emulated cgroup's limits below the container's /sys/fs/cgroup.
 
     Java and Go read limits only from a real cgroup file system. This function therefore mounts the host cgroup in which
@@ -188,7 +188,7 @@ def _link_controllers(top: int, directory: str) -> None:
             os.symlink(directory, controller, dir_fd=top)
 
 
-def _make_devices(root: int, spec: "Spec", taken: Callable[[str], bool], step: Steps) -> None:
+def _make_devices(root: int, spec: Spec, taken: Callable[[str], bool], step: Steps) -> None:
     step("look at the image's /dev", "/dev")
     with _directory(root, "dev") as fd:
         step("mount tmpfs on /dev", "/dev")
@@ -213,7 +213,7 @@ def _make_devices(root: int, spec: "Spec", taken: Callable[[str], bool], step: S
                 mount("mqueue", f"{_fd_path(dev)}/mqueue", "mqueue", INERT)
 
 
-def _make_node(dev: int, node: "Device") -> None:
+def _make_node(dev: int, node: Device) -> None:
     name, kind, major, minor, mode, uid, gid = node
     if "/" in name:
         os.close(ensure(dev, os.path.dirname(name)))
@@ -243,7 +243,7 @@ def find_device(name: str, kind: str, number: int) -> str:
         return "/dev/" + os.fsdecode(file.read().partition(b"DEVNAME=")[2].partition(b"\n")[0])
 
 
-def seal(root: int, spec: "Spec", step: Steps) -> None:
+def seal(root: int, spec: Spec, step: Steps) -> None:
     """Apply the container's masked and read-only paths, skipping paths that do not exist. Raises OSError."""
     may_propagate = has_shared_mounts(spec)
     for name, paths, change in (
@@ -254,7 +254,7 @@ def seal(root: int, spec: "Spec", step: Steps) -> None:
             step(name, path)
             try:
                 fd = openat2(root, path, O_PATH)
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 continue
             with Held(fd) as target, contained(target, may_propagate):
                 change(target)

@@ -49,7 +49,7 @@ POLL_INTERVAL_US = 100_000
 STOPPED = "a signal stopped the first process before its program ran"
 
 
-def read_spec(directory: str, process: "Message | None" = None, tty: bool = False) -> "Spec":
+def read_spec(directory: str, process: Message | None = None, tty: bool = False) -> Spec:
     """Read ``spec.json`` from a container's directory. Raises OSError or ValueError.
 
     For an exec, ``process`` overrides fields of the container's process and adds environment variables.
@@ -63,7 +63,7 @@ def read_spec(directory: str, process: "Message | None" = None, tty: bool = Fals
     return result
 
 
-def fork(spec: "Spec", fds: init.InitDescriptors, flags: int = 0) -> tuple[int, int]:
+def fork(spec: Spec, fds: init.InitDescriptors, flags: int = 0) -> tuple[int, int]:
     """Fork a process that runs ``init.py``, and return its pid and pidfd. Raises OSError.
 
     ``flags`` selects the namespaces to create. With cgroup v2, the process starts in the container's cgroup.
@@ -111,7 +111,7 @@ class InitProcess:
         self.pidfd = -1
         self.pidfd = compat.pidfd_open(child_pid)
 
-    def _receive(self) -> "Message":
+    def _receive(self) -> Message:
         started_at = runnable_at = time.monotonic()
         while True:
             try:
@@ -132,7 +132,7 @@ class InitProcess:
                     text = f"the first process does nothing for {SETUP_TIMEOUT_S} s"
                     raise Failure("begin", errno.ETIMEDOUT, "", text) from None
 
-    def _fail(self, error: "Message") -> None:
+    def _fail(self, error: Message) -> None:
         _, status = os.waitpid(self.pid, os.WUNTRACED)
         if os.WIFSTOPPED(status):
             raise Failure("begin", errno.EINTR, "", STOPPED)
@@ -185,9 +185,9 @@ class HostNamespaces:
 
 def spawn_init(
     host_namespaces: HostNamespaces,
-    spec: "Spec",
+    spec: Spec,
     user_namespace: int,
-    others: "SharedPidNamespace" = (),
+    others: SharedPidNamespace = (),
     emulator: int = -1,
 ) -> InitProcess:
     """Fork a container's first process, which sets itself up and waits for the start request. Raises Failure.
@@ -264,7 +264,7 @@ def open_process(pid: int, ticks: int, step: str = "find the process") -> Held:
         pidfd = compat.pidfd_open(pid)
         if procfs.Stat(pid).started_ticks == ticks:
             return Held(pidfd)
-    except (ProcessLookupError, FileNotFoundError):
+    except ProcessLookupError, FileNotFoundError:
         pass
     if pidfd >= 0:
         os.close(pidfd)

@@ -119,7 +119,7 @@ class Stop(TypedDict):
     name: str
     """The name by which other containers' stop plans refer to this container."""
     signal: int
-    plan: "StopPlan"
+    plan: StopPlan
 
 
 class Spec(TypedDict):
@@ -184,7 +184,7 @@ class Spec(TypedDict):
     """Whether the log keeps carriage returns at the ends of lines."""
     hooks: NotRequired[list[Hook]]
     stop: NotRequired[Stop]
-    emulation: NotRequired["Emulation"]
+    emulation: NotRequired[Emulation]
     """How the container's users are emulated, on a node that has only one user ID."""
     cgroup: Cgroup
     process: Process

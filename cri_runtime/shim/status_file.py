@@ -25,14 +25,14 @@ def reserve_space(directory: str) -> None:
         os.close(fd)
 
 
-def write(directory: str, report: "Message") -> None:
+def write(directory: str, report: Message) -> None:
     """Replace the status file atomically. Raises OSError."""
     temporary = f"{directory}/{FILE}.new"
     os.close(_fill(temporary, report))
     os.rename(temporary, f"{directory}/{FILE}")
 
 
-def write_last(directory: str, report: "Message") -> None:
+def write_last(directory: str, report: Message) -> None:
     """Write the final status atomically and durably, using the reserved space. Raises OSError."""
     temporary = f"{directory}/{LAST}"
     fd = _fill(temporary, report)
@@ -44,7 +44,7 @@ def write_last(directory: str, report: "Message") -> None:
     os.close(fd)
 
 
-def _fill(path: str, report: "Message") -> int:
+def _fill(path: str, report: Message) -> int:
     """Overwrite a file in place, which works even on a full disk, and return its open descriptor."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
@@ -55,11 +55,11 @@ def _fill(path: str, report: "Message") -> int:
     return fd
 
 
-def read(directory: str) -> "Message | None":
+def read(directory: str) -> Message | None:
     """Return the stored status, or None if the file is missing or incomplete."""
     try:
         with open(f"{directory}/{FILE}", "rb") as file:
             report: Message = json.load(file)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return report if report.get("state") in ("running", "exited") else None

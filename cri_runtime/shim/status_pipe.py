@@ -51,7 +51,7 @@ class StatusPipe:
                 on_end, self._on_end = self._on_end, _noop  # no reference cycle: free the memory at once
                 on_end()
 
-    def _handle(self, message: "Message") -> None:
+    def _handle(self, message: Message) -> None:
         if self.error is not None or ("error" not in message and self.child_pid >= 0):
             # Endless messages would block the supervisor.
             raise messages.ProtocolError("unexpected message after the last report")

@@ -16,7 +16,7 @@ ATTACH_BACKLOG_BYTES = 1 << 20
 class Output:
     """One stream (``stdout``, ``stderr``) of one container."""
 
-    def __init__(self, loop: Loop, framer: Framer, fd: int, log: "LogFile | None", keep: bool = False) -> None:
+    def __init__(self, loop: Loop, framer: Framer, fd: int, log: LogFile | None, keep: bool = False) -> None:
         """Start reading from ``fd``.
 
         With ``keep``, early output is replayed to the first client that attaches, unless it exceeds
@@ -149,7 +149,7 @@ def _capacity(fd: int) -> int:
         return ATTACH_BACKLOG_BYTES
 
 
-def _write(fd: int, data: bytes) -> "bytes | None":
+def _write(fd: int, data: bytes) -> bytes | None:
     """Write without blocking. Return the unwritten bytes, or None if the reader has disconnected."""
     try:
         return data[os.write(fd, data) :]

@@ -57,7 +57,7 @@ SPARE = "knarr-spare"
 """The process name of a supervisor that has no pod yet."""
 
 
-def main(kind: "Message", connection: socket.socket, supervisor: "Supervisor") -> None:
+def main(kind: Message, connection: socket.socket, supervisor: Supervisor) -> None:
     """Create the namespaces that ``kind`` describes, wait for a pod, and supervise the pod until told to quit.
 
     Return early if the daemon exits before assigning a pod.
@@ -123,7 +123,7 @@ class Supervisor:
 
     # --- the pod
 
-    def make_namespaces(self, kind: "Message", step: Steps) -> None:
+    def make_namespaces(self, kind: Message, step: Steps) -> None:
         """Create the namespaces before a pod is assigned. They disappear when this process exits. Raises OSError."""
         set_name(SPARE)
         prctl(PR_SET_CHILD_SUBREAPER, 1)
@@ -150,7 +150,7 @@ class Supervisor:
             self._make_pod_init()
         self._listen_to_signals()
 
-    def take(self, pod: "Message", step: Steps) -> None:
+    def take(self, pod: Message, step: Steps) -> None:
         """Become the supervisor of ``pod``. Use :meth:`tear_down` to undo the setup. Raises OSError."""
         self._state = pod["state"]
         if pod["network"] == "pod":
@@ -174,7 +174,7 @@ class Supervisor:
         if not self._precreated:
             self._apply_settings(pod, step)
 
-    def _apply_settings(self, pod: "Message", step: Steps) -> None:
+    def _apply_settings(self, pod: Message, step: Steps) -> None:
         apply_settings(pod, step)
 
     def _make_pod_init(self) -> None:
@@ -242,14 +242,14 @@ class Supervisor:
             if not running.stays:
                 running.kill(signal.SIGKILL)
 
-    def _send(self, message: "Message", fds: tuple[int, ...] = ()) -> None:
+    def _send(self, message: Message, fds: tuple[int, ...] = ()) -> None:
         if self._channel:
             self._channel.send(message, fds)
         else:
             for fd in fds:
                 os.close(fd)
 
-    def _on_request(self, request: "Message", fds: list[int]) -> None:
+    def _on_request(self, request: Message, fds: list[int]) -> None:
         handler = getattr(self, f"_do_{request['op']}")
         try:
             response = handler(request, fds)
@@ -262,7 +262,7 @@ class Supervisor:
 
     # --- requests: each handler returns (ok, fds), or None if the response is sent later
 
-    def _do_settle(self, request: "Message", fds: list[int]) -> "Result":
+    def _do_settle(self, request: Message, fds: list[int]) -> Result:
         step = Steps()
         try:
             self._apply_settings(request, step)
@@ -271,10 +271,10 @@ class Supervisor:
         self._precreated = False
         return {}, ()
 
-    def _do_prepare(self, request: "Message", fds: list[int]) -> None:
+    def _do_prepare(self, request: Message, fds: list[int]) -> None:
         self._containers[request["container"]] = self._prepare(request["directory"])
 
-    def _prepare(self, directory: str, lease: "Lease | None" = None) -> Container:
+    def _prepare(self, directory: str, lease: Lease | None = None) -> Container:
         if self._terminations is not None:
             raise Failure("begin", 0, "", "the pod is terminating")
         container = self._new_container(directory, lease)
@@ -287,18 +287,18 @@ class Supervisor:
             container.prepare(self._host_namespaces, self._user_namespace, others, self._emulator)
         return container
 
-    def _new_container(self, directory: str, lease: "Lease | None") -> Container:
+    def _new_container(self, directory: str, lease: Lease | None) -> Container:
         return Container(self._loop, directory, lease)
 
-    def _do_start(self, request: "Message", outputs: list[int]) -> None:
+    def _do_start(self, request: Message, outputs: list[int]) -> None:
         name = request["container"]
         seq = request["seq"]
 
         # These callbacks do not refer to the container, which refers to them: its memory is freed at once.
-        def on_started(response: "Message") -> None:
+        def on_started(response: Message) -> None:
             self._send({"seq": seq, **response})
 
-        def on_exited(status: "Message") -> None:
+        def on_exited(status: Message) -> None:
             self._send({"event": "exited", "container": name, "status": status})
             self._maybe_stopped()
 
@@ -321,7 +321,7 @@ class Supervisor:
             raise
         self._containers[name] = container
 
-    def _shared_pid_namespace(self, spec: "Spec") -> "SharedPidNamespace":
+    def _shared_pid_namespace(self, spec: Spec) -> SharedPidNamespace:
         """Return the PID namespace that a container joins and its ``/proc``, or an empty tuple. Raises Failure."""
         if spec["pid"] == "pod":
             if self._pod_proc < 0:
@@ -338,7 +338,7 @@ class Supervisor:
             raise Failure("find the container", 0, name, "it is not running")
         return container
 
-    def _do_exec(self, request: "Message", fds: list[int]) -> "Result | None":
+    def _do_exec(self, request: Message, fds: list[int]) -> Result | None:
         streams = tuple(fds)
         terminal: tuple[int, ...] = ()
         try:
@@ -359,13 +359,13 @@ class Supervisor:
         self._execs.append(Exec(self._loop, request, started, self._send, terminal))
         return None
 
-    def _do_intercept(self, request: "Message", fds: list[int]) -> "Result":
+    def _do_intercept(self, request: Message, fds: list[int]) -> Result:
         if self._terminations is None:
             name = request["container"]
             self._interceptions.begin(name, self._require_running(name), request["lease"])
         return {}, ()
 
-    def _do_signal(self, request: "Message", fds: list[int]) -> "Result":
+    def _do_signal(self, request: Message, fds: list[int]) -> Result:
         for running in self._execs:
             if running.name == request["target"]:
                 running.kill(request["signal"])
@@ -376,14 +376,14 @@ class Supervisor:
             os.kill(container.pid, request["signal"])
         return {"pid": container.pid}, ()
 
-    def _do_kill(self, request: "Message", fds: list[int]) -> "Result":
+    def _do_kill(self, request: Message, fds: list[int]) -> Result:
         container = self._containers[request["container"]]
         container.has_successor = False
         if container.pid > 0:
             container.kill()
         return {}, ()
 
-    def _do_attach(self, request: "Message", fds: list[int]) -> "Result":
+    def _do_attach(self, request: Message, fds: list[int]) -> Result:
         try:
             container = self._require_running(request["container"])
         except Failure:
@@ -394,11 +394,11 @@ class Supervisor:
         stdin = container.take_input() if request["stdin"] else -1
         return {"terminal": container.terminal >= 0}, (() if stdin < 0 else (stdin,))
 
-    def _do_reopen(self, request: "Message", fds: list[int]) -> "Result":
+    def _do_reopen(self, request: Message, fds: list[int]) -> Result:
         self._require_running(request["container"]).reopen()
         return {}, ()
 
-    def _do_forget(self, request: "Message", fds: list[int]) -> "Result":
+    def _do_forget(self, request: Message, fds: list[int]) -> Result:
         container = self._containers.get(request["container"])
         if container is not None and container.waiting:
             container.discard()
@@ -406,14 +406,14 @@ class Supervisor:
             del self._containers[request["container"]]
         return {}, ()
 
-    def _do_state(self, request: "Message", fds: list[int]) -> "Result":
+    def _do_state(self, request: Message, fds: list[int]) -> Result:
         containers = {name: c.status for name, c in self._containers.items() if c.status["state"] != "starting"}
         return {"pid": os.getpid(), "containers": containers, "emulates_users": True}, ()
 
-    def _do_namespaces(self, request: "Message", fds: list[int]) -> "Result":
+    def _do_namespaces(self, request: Message, fds: list[int]) -> Result:
         return {}, (os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC),)
 
-    def _do_stop(self, request: "Message", fds: list[int]) -> None:
+    def _do_stop(self, request: Message, fds: list[int]) -> None:
         self._stopping.append(request["seq"])
         for container in self._containers.values():
             container.has_successor = False
@@ -427,7 +427,7 @@ class Supervisor:
                 self._send({"seq": seq, "ok": {}})
             self._stopping = []
 
-    def _do_quit(self, request: "Message", fds: list[int]) -> "Result":
+    def _do_quit(self, request: Message, fds: list[int]) -> Result:
         self.tear_down()
         self._loop.stopping = True
         return {}, ()

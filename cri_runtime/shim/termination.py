@@ -56,7 +56,7 @@ class Termination:
             container.thaw()
             if self._grace_s and "hook" in self._plan:
                 self._is_hook_running = self._start_hook(loop, self._plan["hook"], execs)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass  # as in Kubernetes, a failed hook does not delay the signal
 
     @property
@@ -83,7 +83,7 @@ class Termination:
         if now >= self._kill_at:
             self._container.kill()
 
-    def _start_hook(self, loop: Loop, hook: "PreStop", execs: list[Exec]) -> "Callable[[], bool]":
+    def _start_hook(self, loop: Loop, hook: PreStop, execs: list[Exec]) -> Callable[[], bool]:
         """Start the hook, and return a function that reports whether it is still running. Raises OSError."""
         if "command" in hook:
             with Held(os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)) as null:
@@ -99,7 +99,7 @@ class Termination:
         return lambda: time.monotonic() - self._started_at < hook.get("sleep_s", 0)
 
 
-def _request_in_child(hook: "PreStop", timeout_s: int) -> int:
+def _request_in_child(hook: PreStop, timeout_s: int) -> int:
     """Fork a process that sends the request of a hook, from the pod's network. Returns its pidfd. Raises OSError."""
     pid, pidfd = clone3(0)
     if pid == 0:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from knarr.cri_runtime.shim.spec import Process, Spec, UserNamespace
 
 
-def create_namespace(ids: "UserNamespace", flags: int) -> int:
+def create_namespace(ids: UserNamespace, flags: int) -> int:
     """Create a pod's user namespace and return its descriptor. Raises OSError.
 
     Also create and join the namespaces in ``flags``, which are owned by the new user namespace.
@@ -35,7 +35,7 @@ def create_swapped_namespace(uid: int, gid: int) -> int:
     return create_user_namespace(maps)
 
 
-def open_same_user(pid: int, process: "Process") -> Held | None:
+def open_same_user(pid: int, process: Process) -> Held | None:
     """Open the user namespace of ``pid`` if it gives the node's only user the IDs that ``process`` asks for.
 
     An exec must join that namespace, because it could not open the files in /proc/1 from a namespace of its own.
@@ -52,7 +52,7 @@ def open_same_user(pid: int, process: "Process") -> Held | None:
     return None
 
 
-def chown_streams(spec: "Spec", fds: tuple[int, ...]) -> None:
+def chown_streams(spec: Spec, fds: tuple[int, ...]) -> None:
     """Make the container's user the owner of its standard streams. Raises OSError.
 
     This lets programs reopen the streams through paths such as /dev/stdout.

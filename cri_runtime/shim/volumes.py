@@ -55,13 +55,13 @@ LXCFS = tuple(f"/proc/{name}" for name in ("cpuinfo", "diskstats", "loadavg", "m
 """The files in /proc that LXCFS may replace so that a container sees its own resource limits."""
 
 
-def taken_by(mounts: "list[Mount]") -> "Callable[[str], bool]":
+def taken_by(mounts: list[Mount]) -> Callable[[str], bool]:
     """Return a function that tests whether a path is at or under the target of any of the mounts."""
     targets = [mount["target"].rstrip("/") for mount in mounts]
     return lambda path: any(path == target or path.startswith(target + "/") for target in targets)
 
 
-def devpts_options(spec: "Spec") -> dict[str, str]:
+def devpts_options(spec: Spec) -> dict[str, str]:
     """Return the mount options for a container's devpts."""
     _, tty = PRIVILEGES.owner(0, 5 + (spec["userns"]["gid"] if spec["userns"] else 0))
     return {"ptmxmode": "0666", "mode": "0620", "gid": str(tty)}
@@ -316,7 +316,7 @@ class Volume(Tree):
     The path stays in the container's root file system, but is writable even if the root is read-only.
     """
 
-    def __init__(self, target: str, owner: "UserNamespace | None") -> None:
+    def __init__(self, target: str, owner: UserNamespace | None) -> None:
         self.target = target
         self.owner = owner
 
@@ -355,7 +355,7 @@ def map_ids(lower: list[str], scratch: str, user_namespace: int) -> list[str]:
     return paths
 
 
-def plan(spec: "Spec", processes: "ProcMount | None" = None) -> list[Tree]:
+def plan(spec: Spec, processes: ProcMount | None = None) -> list[Tree]:
     """Return a container's mounts in order. A user's mount replaces any default mounts at or under its target."""
     taken = taken_by(spec["mounts"])
     volumes: list[Tree] = [processes] if processes else []
@@ -369,7 +369,7 @@ def _depth(volume: Tree) -> int:
     return volume.target.rstrip("/").count("/")
 
 
-def _from_spec(row: "Mount") -> Tree:
+def _from_spec(row: Mount) -> Tree:
     if "lower" in row:
         return ImageVolume(row["lower"], row["sub_path"], row["source"], row["target"])
     idmap = row.get("idmap", False)
@@ -377,7 +377,7 @@ def _from_spec(row: "Mount") -> Tree:
     return Bind(row["source"], row["target"], row["readonly"], row["propagation"], idmap, recursive)
 
 
-def add(root: int, spec: "Spec", operations: list[Tree], step: Steps) -> None:
+def add(root: int, spec: Spec, operations: list[Tree], step: Steps) -> None:
     """Execute the mount operations beneath ``root``. Raises OSError."""
     may_propagate = has_shared_mounts(spec)
     for operation in operations:

@@ -65,7 +65,7 @@ class Watchdog:
             try:
                 compat.pidfd_send_signal(self._pidfd, signal.SIGKILL)
                 os.waitid(P_PIDFD, self._pidfd, os.WEXITED)
-            except (ProcessLookupError, ChildProcessError):
+            except ProcessLookupError, ChildProcessError:
                 pass  # another process has killed it
 
 

@@ -41,7 +41,7 @@ def _serve(connection: socket.socket, supervisor_class: type[supervisor.Supervis
     while True:
         try:
             reader.fill()  # one message: the socket is a SOCK_SEQPACKET
-        except (EOFError, OSError):  # the daemon is gone
+        except EOFError, OSError:  # the daemon is gone
             return
         if os.fork() == 0:
             break

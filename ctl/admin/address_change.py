@@ -82,7 +82,7 @@ def check_own_node(cluster: LocalCluster, report: Reporter) -> None:
 
     settings = cluster.settings
 
-    async def own_node() -> "Node":
+    async def own_node() -> Node:
         async with client_of(cluster, timeout_s=TIMEOUT_S) as client:
             return await client.get(Node, settings.node_name)
 
@@ -134,7 +134,7 @@ async def notify_nodes(cluster: LocalCluster) -> list[str]:
         now=settings.at(settings.node_ip, "apiserver"),
     )
 
-    async def notify(node: "Node") -> bool:
+    async def notify(node: Node) -> bool:
         try:
             async with open_channel(kubelet_of(node), cluster.layout.admin_tls()) as channel:
                 await NodeStub(channel).Moved(request, timeout=TIMEOUT_S)

@@ -47,7 +47,7 @@ def doctor(
         raise Failure(1)
 
 
-def check_host(cluster: "LocalCluster", starts_node: bool) -> None:
+def check_host(cluster: LocalCluster, starts_node: bool) -> None:
     """Print warnings about what will not work in the cluster that is about to start.
 
     Raises LocalClusterError if the node is to be started, and could not run containers. A node that is already running,
@@ -67,7 +67,7 @@ def check_host(cluster: "LocalCluster", starts_node: bool) -> None:
     cli.echo(report.warnings(results), nl=False, err=True)
 
 
-def note_logout(cluster: "LocalCluster") -> None:
+def note_logout(cluster: LocalCluster) -> None:
     """Print a note with the remedy if the cluster will stop when its user logs out."""
     from knarr.ctl.local.doctor.cgroups import session
     from knarr.ctl.local.doctor.facts import Facts

@@ -133,7 +133,7 @@ async def _claims(context: Context, node: str) -> dict[str, str]:
         async with asyncio.timeout(CLAIM_LOOKUP_S), context.client() as client:
             selector = "" if client.is_http else f"{claims.NODE_FIELD}={node}"  # Kubernetes lacks this field
             volumes = (await client.list(core.PersistentVolume, field_selector=selector)).items
-    except (errors.ApiError, TimeoutError):
+    except errors.ApiError, TimeoutError:
         return {}
     return {
         spec.persistentVolumeSource.local.path: f"claim {spec.claimRef.namespace}/{spec.claimRef.name}"

@@ -48,7 +48,7 @@ def partial_file(file: Path, name: Path) -> Iterator[Path]:
         raise CtlError(f"cannot write {name}: {err.strerror or err}") from err
 
 
-async def save_to(endpoints: Sequence[str], tls: "TLS | None", file: Path) -> int:
+async def save_to(endpoints: Sequence[str], tls: TLS | None, file: Path) -> int:
     """Write a snapshot of the running store, and return its size. Raises CtlError, OSError."""
     from knarr.raftstore.client import Client, errors
 

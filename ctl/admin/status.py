@@ -176,7 +176,7 @@ async def _member(layout: Layout, server: str) -> overview.Member | None:
     try:
         async with Client([f"https://{server}"], layout.admin_tls(), TIMEOUT_S) as store:
             status = await store.status()
-    except (errors.EtcdError, OSError):
+    except errors.EtcdError, OSError:
         return None
     return overview.Member(
         status.header.member_id,

@@ -1,7 +1,5 @@
 """``ctl store``: reads and writes the store directly, without the API server. It works with any etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable

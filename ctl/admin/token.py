@@ -3,7 +3,6 @@
 import time
 from base64 import b64encode
 from collections.abc import Sequence
-from typing import TypeVar
 
 from knarr.control.api import errors, meta
 from knarr.control.api.formats.times import human_duration
@@ -111,10 +110,7 @@ async def _send_keys(
     return key
 
 
-Data = TypeVar("Data", core.Secret, core.ConfigMap)
-
-
-async def _ensure(client: Client, desired: Data) -> None:
+async def _ensure[Data: (core.Secret, core.ConfigMap)](client: Client, desired: Data) -> None:
     """Create or update an object."""
     try:
         await client.create(desired)

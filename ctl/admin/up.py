@@ -480,7 +480,7 @@ def _wait_for_borrowed_port(cluster: LocalCluster) -> None:
         is_forwarded(cluster.layout.logs, f"127.0.0.1:{port}")
 
 
-async def _publish_registry(client: "Client", cluster: LocalCluster, report: Reporter) -> None:
+async def _publish_registry(client: Client, cluster: LocalCluster, report: Reporter) -> None:
     from knarr.control.client import errors
 
     try:

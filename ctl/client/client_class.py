@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from knarr.control.client import Client
 
 
-def client_class() -> "type[Client]":
+def client_class() -> type[Client]:
     """Import and return the API client class. Raises CtlError if knarr is installed in another Python environment."""
     if installed.python != sys.executable:
         raise CtlError(

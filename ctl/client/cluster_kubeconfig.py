@@ -444,7 +444,7 @@ def _read(layout: Layout) -> Record:
     try:
         record = read_location(layout).moved_paths.translate_json(json.loads(_record_path(layout).read_text()))
         return from_stored(Record, {**record, "files": tuple(from_stored(File, file) for file in record["files"])})
-    except (OSError, ValueError, TypeError, KeyError):
+    except OSError, ValueError, TypeError, KeyError:
         return Record()
 
 

@@ -1,10 +1,8 @@
 """Shared support for commands that use the API server: a client, an event loop and common flags."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from knarr.control.api import errors
 from knarr.control.commands.listing import page_size
@@ -41,8 +39,6 @@ __all__ = [
     "selectors",
     "validation",
 ]
-
-T = TypeVar("T")
 
 
 def cluster_command(
@@ -104,19 +100,19 @@ def _container_hint(context: Context, verb: str, values: dict[str, Any]) -> Iter
         raise Failure(code) from err
 
 
-def run_in_loop(context: Context, work: Callable[[Client], Awaitable[T]]) -> T:
+def run_in_loop[T](context: Context, work: Callable[[Client], Awaitable[T]]) -> T:
     """Run ``work`` on an event loop, with a client that supports concurrent calls, and return its result."""
     import asyncio
 
     return asyncio.run(_with_client(context, False, work))
 
 
-async def _with_client(context: Context, blocking: bool, work: Callable[[Client], Awaitable[T]]) -> T:
+async def _with_client[T](context: Context, blocking: bool, work: Callable[[Client], Awaitable[T]]) -> T:
     async with context.client(blocking) as client:
         return await work(client)
 
 
-async def for_each(objects: Iterable[T], work: Callable[[T], Awaitable[None]]) -> None:
+async def for_each[T](objects: Iterable[T], work: Callable[[T], Awaitable[None]]) -> None:
     """Call ``work`` for each object in order. If the server rejects one, print the error and continue, like kubectl.
 
     Raises Failure(1) at the end if there was an error, and Unavailable at once.

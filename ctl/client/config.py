@@ -65,7 +65,7 @@ def merge_config(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
     return merged
 
 
-def target_of(context: "GlobalFlags") -> "Target":
+def target_of(context: GlobalFlags) -> Target:
     """Return the server, credentials and namespace that the flags and the config select. Raises NoCluster."""
     from knarr.control.client.config import Target
     from knarr.ctl.client.config_source import UnusableContext
@@ -100,7 +100,7 @@ def target_of(context: "GlobalFlags") -> "Target":
     )
 
 
-def _through_proxy(context: "GlobalFlags", target: "Target", proxy: str) -> "Target":
+def _through_proxy(context: GlobalFlags, target: Target, proxy: str) -> Target:
     """Return a target for the cluster's HTTP API, because gRPC connections cannot use a proxy. Raises NoCluster."""
     from knarr.control.client.http.login import Login
     from knarr.ctl.client.config_source import local_addresses
@@ -118,12 +118,12 @@ def _through_proxy(context: "GlobalFlags", target: "Target", proxy: str) -> "Tar
     return target._replace(server=url, tls=None, login=login)
 
 
-def configured_target(context: "GlobalFlags") -> "Target":
+def configured_target(context: GlobalFlags) -> Target:
     """Return the selected context's server, credentials and namespace, without overrides such as ``--server``."""
     return context.resolve_once("target", _resolve_target)
 
 
-def _resolve_target(context: "GlobalFlags") -> "Target":
+def _resolve_target(context: GlobalFlags) -> Target:
     from knarr.control.client.config import HttpApiRequired, target_in
     from knarr.ctl.client.config_source import local_addresses, source_of, warn_about_source
 
@@ -149,7 +149,7 @@ def _resolve_target(context: "GlobalFlags") -> "Target":
     return target
 
 
-def _save_tokens(source: "Source", tokens: Mapping[str, str]) -> None:
+def _save_tokens(source: Source, tokens: Mapping[str, str]) -> None:
     """Store renewed OpenID Connect tokens in the file that defines the context's user, as kubectl does."""
     from knarr.control.client.kubeconfig import entries
     from knarr.ctl.client.kubeconfig import change_merged
@@ -164,7 +164,7 @@ def _save_tokens(source: "Source", tokens: Mapping[str, str]) -> None:
     change_merged(source.files, edit)
 
 
-def _missing_config_message(context: "GlobalFlags", path: Path) -> str:
+def _missing_config_message(context: GlobalFlags, path: Path) -> str:
     if context.config is not None:
         return f"the config file {path} does not exist"
     import shlex

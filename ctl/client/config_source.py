@@ -74,7 +74,7 @@ class ExternalClusterError(UnusableContext):
         )
 
 
-def source_of(context: "GlobalFlags") -> Source:
+def source_of(context: GlobalFlags) -> Source:
     """Return the kubeconfig and context that the global flags select.
 
     Raises CtlError, ConfigError, DecodeError or OSError.
@@ -82,13 +82,13 @@ def source_of(context: "GlobalFlags") -> Source:
     return context.resolve_once("source", _select)
 
 
-def warn_about_source(context: "GlobalFlags") -> None:
+def warn_about_source(context: GlobalFlags) -> None:
     """Warn, at most once per command, if $KUBECONFIG is being ignored."""
     if warning := source_of(context).warning:
         context.resolve_once("warning", lambda _: cli.echo(f"Warning: {warning}", err=True))
 
 
-def _select(context: "GlobalFlags") -> Source:
+def _select(context: GlobalFlags) -> Source:
     if context.config is not None:
         return _source(context.config, context.context_name or "")
     if not context.heeds_kubeconfig_variable():
@@ -123,7 +123,7 @@ def _select(context: "GlobalFlags") -> Source:
     return _with_warning(local, "$KNARR_STATE_DIR takes precedence", "unset one of them, or use --kubeconfig")
 
 
-def _select_from_variable(context: "GlobalFlags", has_pipe: bool) -> Source:
+def _select_from_variable(context: GlobalFlags, has_pipe: bool) -> Source:
     """Select a context from $KUBECONFIG. If the file is meant for another cluster, fall back to the local cluster."""
     source = _read_variable(context)
     if source.has_context:
@@ -145,7 +145,7 @@ def _select_from_variable(context: "GlobalFlags", has_pipe: bool) -> Source:
     raise error
 
 
-def _read_variable(context: "GlobalFlags") -> Source:
+def _read_variable(context: GlobalFlags) -> Source:
     """Read and merge the files in $KUBECONFIG. Raises CtlError if they are damaged or select no context."""
     source = _merged_source(kubeconfig_env_files(), context.context_name or "")
     if not source.files:
@@ -163,7 +163,7 @@ def _read_variable(context: "GlobalFlags") -> Source:
     raise UnusableContext(f"$KUBECONFIG ({os.environ['KUBECONFIG']}) {problem} or unset the variable", source)
 
 
-def _select_local(context: "GlobalFlags") -> Source:
+def _select_local(context: GlobalFlags) -> Source:
     """Select the state directory's config. Fall back to kubectl's files if it is unreadable or lacks the context."""
     name = context.context_name or ""
     try:
@@ -181,7 +181,7 @@ def _select_local(context: "GlobalFlags") -> Source:
     return source
 
 
-def _find_in_home(context: "GlobalFlags") -> Source | None:
+def _find_in_home(context: GlobalFlags) -> Source | None:
     """Select a context from ~/.kube/config. Return None if it has none or a state directory is set. Raises CtlError."""
     if context.state_dir is not None:
         return None
@@ -193,7 +193,7 @@ def _find_in_home(context: "GlobalFlags") -> Source | None:
     return source
 
 
-def _find_local_context(context: "GlobalFlags") -> Source | None:
+def _find_local_context(context: GlobalFlags) -> Source | None:
     """Find a context for the local cluster in the user's kubeconfig files, preferring the selected context."""
     files = [path for path in (*kubeconfig_env_files(), _home()) if os.access(path, os.R_OK)]
     source = _merged_source(files, context.context_name or "")
@@ -217,7 +217,7 @@ def _identity(source: Source) -> tuple[object, ...]:
     return target.server, target.namespace, target.act_as, login, access and access.cert and read_file(access.cert)
 
 
-def local_addresses(context: "GlobalFlags") -> Addresses:
+def local_addresses(context: GlobalFlags) -> Addresses:
     """Return the API addresses from the state directory's kubeconfig. They are empty if the HTTP API is disabled."""
     with suppress(OSError, ValueError):
         for cluster in entries(read_config(context.layout.kubeconfig), "clusters").values():
@@ -226,7 +226,7 @@ def local_addresses(context: "GlobalFlags") -> Addresses:
     return Addresses()
 
 
-def _is_local_cluster(context: "GlobalFlags", source: Source) -> bool:
+def _is_local_cluster(context: GlobalFlags, source: Source) -> bool:
     """Return whether the selected context points to the cluster in the state directory."""
     if mark := mark_of(source.cluster):
         return mark.get("state-dir") == str(context.layout.state_dir.absolute())
@@ -238,7 +238,7 @@ def _is_local_cluster(context: "GlobalFlags", source: Source) -> bool:
     return ca is None or read_file(ca).split() == read_file(context.layout.admin_tls().ca).split()
 
 
-def other_state_dir(context: "GlobalFlags") -> str:
+def other_state_dir(context: GlobalFlags) -> str:
     """Return a note if the command uses the default state directory but the current context uses another, or ""."""
     import shlex
 
@@ -246,7 +246,7 @@ def other_state_dir(context: "GlobalFlags") -> str:
         return ""
     try:
         source = source_of(context)
-    except (CtlError, OSError, ValueError):
+    except CtlError, OSError, ValueError:
         return ""
     state_dir = mark_of(source.cluster).get("state-dir", "")
     if Path(state_dir) == context.layout.state_dir or not os.path.isdir(state_dir):  # noqa: PTH112 - it never raises

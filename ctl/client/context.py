@@ -1,7 +1,5 @@
 """Resolves the global flags: which server, namespace, runtime and store a command uses."""
 
-from __future__ import annotations
-
 import os
 
 from knarr.ctl.client.global_flags import KUBECONFIG_VARIABLE as KUBECONFIG_VARIABLE

@@ -1,7 +1,5 @@
 """Fast path for reading the config that ``ctl up`` wrote, without importing the kubeconfig library."""
 
-from __future__ import annotations
-
 import os
 
 from knarr.ctl.client.global_flags import DEFAULT_CONTEXT

@@ -4,8 +4,6 @@ They match kubectl's names, so that users can alternate between ctl and kubectl,
 treat both alike.
 """
 
-from __future__ import annotations
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence

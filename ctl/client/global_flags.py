@@ -1,7 +1,5 @@
 """Holds the values of ctl's global flags as the user gave them."""
 
-from __future__ import annotations
-
 import os
 
 from knarr.ctl.lib.errors import CtlError
@@ -10,11 +8,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
-    from typing import Any, TypeVar
+    from typing import Any
 
     from knarr.ctl.local.state.layout import Layout
 
-    T = TypeVar("T")
 
 KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
 """The environment variable that, when set to ``no``, makes ``ctl up`` leave the user's kubeconfig unchanged."""
@@ -80,7 +77,7 @@ class GlobalFlags:
         self.__dict__.update(flags)
         self._resolved: dict[str, Any] = {}
 
-    def resolve_once(self, key: str, resolve: Callable[[GlobalFlags], T]) -> T:
+    def resolve_once[T](self, key: str, resolve: Callable[[GlobalFlags], T]) -> T:
         """Call ``resolve`` once per key and cache its result or CtlError, to keep the configuration consistent."""
         if key not in self._resolved:
             try:

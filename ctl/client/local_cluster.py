@@ -16,7 +16,7 @@ def local_state_dir(context: Context) -> Path | None:
         return context.layout.state_dir
     try:
         source = source_of(context)
-    except (CtlError, OSError, ValueError):
+    except CtlError, OSError, ValueError:
         return None
     cluster = entries(source.config, "contexts").get(source.name, {}).get("cluster")
     directory = mark_of(entries(source.config, "clusters").get(str(cluster), {})).get("state-dir", "")

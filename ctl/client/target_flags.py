@@ -5,8 +5,6 @@ flag can have no effect. The command is then refused if ignoring the flag could 
 mean. Otherwise it prints a warning and runs. A command that no table here lists is assumed to overwrite data.
 """
 
-from __future__ import annotations
-
 import os
 
 from knarr.ctl.client.context import RUNTIME_VARIABLE, Context
@@ -213,5 +211,5 @@ def _selects_local_cluster(context: Context) -> bool:
         if access is None or access.ca is None:
             return False
         return access.ca.read_bytes().split() == layout.admin_tls().ca.read_bytes().split()
-    except (CtlError, OSError):
+    except CtlError, OSError:
         return False

@@ -5,8 +5,6 @@ server (``knarr.ctl.warm``) responds with ``ACCEPTED``, and later with the exit 
 connection without accepting, the client runs the command itself.
 """
 
-from __future__ import annotations
-
 import marshal
 import os
 import sys
@@ -126,7 +124,7 @@ def _hand_over(connection: _socket.socket, directory: str, words: Sequence[str])
         connection.sendmsg([b"\0"], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, descriptors)])
         connection.sendall(marshal.dumps(request) + marshal.dumps(numbers))
         return connection.recv(1) == ACCEPTED
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         _start(directory)
     except OSError:  # declined before the whole request was read, or there are too many descriptors
         pass

@@ -1,7 +1,5 @@
 """Finds completion candidates: commands, options and their values."""
 
-from __future__ import annotations
-
 from knarr.ctl.completion.cursor import Cursor, load
 from knarr.ctl.lib.parsing import cli
 

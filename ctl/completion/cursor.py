@@ -3,8 +3,6 @@
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.cli import Command, Group, Parameter

@@ -3,8 +3,6 @@
 Only running servers are queried, with a short timeout: pressing TAB must not block or start anything.
 """
 
-from __future__ import annotations
-
 import os
 
 from knarr.ctl.lib.parsing.cli import PATH, Choice

@@ -1,7 +1,5 @@
 """Defines the ``ctl compose`` command group, its global flags, and helpers shared by its commands."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Defines the ``ctl container`` command group, and helpers for connecting to the engine and printing errors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 

@@ -77,7 +77,7 @@ def events(
         cli.echo(event_text(event, form))
 
 
-def event_text(event: "Event", form: str) -> str:
+def event_text(event: Event, form: str) -> str:
     """Format an event as one line, using local time. Raises CtlError for an invalid template."""
     if form in ("json", "{{json .}}"):
         return json.dumps(event, ensure_ascii=False, separators=(",", ":"))

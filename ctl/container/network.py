@@ -77,7 +77,7 @@ def pools(subnets: Texts, ranges: Texts, gateways: Texts, reserved: dict[str, st
         try:
             first = ip_network(text, strict=False)[0]
             return next(pool for subnet, pool in by_subnet.items() if first in ip_network(subnet, strict=False))
-        except (ValueError, StopIteration):
+        except ValueError, StopIteration:
             fail(f"no matching subnet for {flag} {text}: add a --subnet that contains it")
 
     for text in ranges:

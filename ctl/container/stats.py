@@ -53,7 +53,7 @@ def stats(
             return
 
 
-def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, "Stats"]:
+def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, Stats]:
     if names:
         selected = [
             (info["Id"], info["Name"][1:]) for info in (client.inspect_container(path_of(name)) for name in names)
@@ -70,7 +70,7 @@ def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, "
     return samples
 
 
-def usage_row(before: "Stats", now: "Stats", full: bool = False) -> dict[str, str]:
+def usage_row(before: Stats, now: Stats, full: bool = False) -> dict[str, str]:
     """Compute a container's ``docker stats`` row from two consecutive samples."""
     shown_id = now["id"] if full else now["id"][:12]
     memory = now["memory_stats"]

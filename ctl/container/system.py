@@ -1,7 +1,5 @@
 """``ctl container system``: docker's ``df``, ``prune``, ``info`` and ``version``."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING
 

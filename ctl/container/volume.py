@@ -66,7 +66,7 @@ def ls(
     cli.echo(docker_format.format_rows(records, form, COLUMNS), nl=False)
 
 
-def row_of(document: "Volume") -> dict[str, str]:
+def row_of(document: Volume) -> dict[str, str]:
     """Return a volume's fields for ``volume ls``, using Docker's field names."""
     usage = document.get("UsageData")
     return {

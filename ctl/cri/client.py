@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from knarr.concurrency.tasks import outcomes
 from knarr.concurrency.unraised import pick_first
@@ -19,13 +19,12 @@ if TYPE_CHECKING:
     from knarr.protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub
 
 Function = Callable[..., Any]
-T = TypeVar("T")
 
 
 class Cri:
     """The gRPC clients for a CRI runtime's RuntimeService and ImageService."""
 
-    def __init__(self, settings: Settings, channel: "grpc.aio.Channel", image_channel: "grpc.aio.Channel") -> None:
+    def __init__(self, settings: Settings, channel: grpc.aio.Channel, image_channel: grpc.aio.Channel) -> None:
         from knarr.protos.cri import runtime_pb2_grpc
 
         self.settings = settings
@@ -33,7 +32,7 @@ class Cri:
         self.runtime: RuntimeServiceStub = runtime_pb2_grpc.RuntimeServiceStub(channel)
         self.images: ImageServiceStub = runtime_pb2_grpc.ImageServiceStub(image_channel)
 
-    async def call(self, rpc: Awaitable[T], what: str) -> T:
+    async def call[T](self, rpc: Awaitable[T], what: str) -> T:
         """Await a gRPC call, and return its response.
 
         On failure, raise a CtlError that describes the action ``what``.
@@ -48,7 +47,7 @@ class Cri:
             cli.echo(f"debug: {what}: {type(response).__name__} {{{' '.join(str(response).split())}}}", err=True)
         return response
 
-    def failure(self, err: "grpc.aio.AioRpcError", what: str) -> CtlError:
+    def failure(self, err: grpc.aio.AioRpcError, what: str) -> CtlError:
         """Convert a gRPC error into a CtlError. ``what`` describes the action that failed."""
         import grpc
 
@@ -84,7 +83,7 @@ async def _with_runtime(function: Callable[..., Awaitable[None]], settings: Sett
         await function(Cri(settings, channel, images), **values)
 
 
-async def _wait_until_ready(channel: "grpc.aio.Channel", settings: Settings) -> None:
+async def _wait_until_ready(channel: grpc.aio.Channel, settings: Settings) -> None:
     """Wait for the runtime until the configured timeout. Raises CtlError."""
     timeout_s = settings.timeout * (1 + settings.max_retries) if settings.max_retries >= 0 else None
     try:

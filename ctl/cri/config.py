@@ -3,7 +3,7 @@
 import base64
 import uuid
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from knarr.ctl.lib.console.text_files import text_of, warn_about
 from knarr.ctl.lib.errors import CtlError
@@ -15,11 +15,10 @@ if TYPE_CHECKING:
 
     from knarr.protos.cri.runtime_pb2 import ContainerConfig, PodSandboxConfig
 
-ConfigT = TypeVar("ConfigT", "PodSandboxConfig", "ContainerConfig")
 SIGNAL_PREFIX = "SIGNAL_"
 
 
-def load_pod_config(path: Path) -> "PodSandboxConfig":
+def load_pod_config(path: Path) -> PodSandboxConfig:
     """Read a PodSandboxConfig from a file, generating a UID if there is none. Raises CtlError if it is invalid."""
     from knarr.protos.cri.runtime_pb2 import PodSandboxConfig
 
@@ -30,7 +29,7 @@ def load_pod_config(path: Path) -> "PodSandboxConfig":
     return config
 
 
-def load_container_config(path: Path) -> "ContainerConfig":
+def load_container_config(path: Path) -> ContainerConfig:
     """Read a ContainerConfig from a file. Raises CtlError if it is invalid."""
     from knarr.protos.cri.runtime_pb2 import ContainerConfig
 
@@ -43,7 +42,7 @@ def load_container_config(path: Path) -> "ContainerConfig":
     return config
 
 
-def _load(path: Path, message: ConfigT) -> ConfigT:
+def _load[ConfigT: ("PodSandboxConfig", "ContainerConfig")](path: Path, message: ConfigT) -> ConfigT:
     from google.protobuf.json_format import ParseDict, ParseError
 
     from knarr.control.api.serialization.errors import DecodeError
@@ -83,7 +82,7 @@ def unknown_fields(data: object, descriptor: Any, path: str = "") -> list[str]:
     return unknown
 
 
-def _is_map(field: "FieldDescriptor") -> bool:
+def _is_map(field: FieldDescriptor) -> bool:
     return field.message_type is not None and field.message_type.GetOptions().map_entry
 
 

@@ -1,7 +1,5 @@
 """The ``ctl cri`` commands for containers: ps, inspect, create, start, run, stop, rm and update."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 

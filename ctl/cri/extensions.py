@@ -40,13 +40,13 @@ async def diff(cri: Cri, form: str, container_id: str = cli.argument(metavar="CO
         cli.echo("".join(f"{kind} {path}\n" for kind, path in differences), nl=False)
 
 
-def info_of(response: "pb.ContainerStatusResponse | pb.PodSandboxStatusResponse") -> dict[str, Any]:
+def info_of(response: pb.ContainerStatusResponse | pb.PodSandboxStatusResponse) -> dict[str, Any]:
     """Parse the JSON in the ``info`` field of a verbose status response."""
     info = json.loads(response.info.get("info", "{}"))
     return info if isinstance(info, dict) else {}
 
 
-def _layers(info: dict[str, Any], status: "pb.ContainerStatus") -> tuple[str, Sequence[str], list[str]]:
+def _layers(info: dict[str, Any], status: pb.ContainerStatus) -> tuple[str, Sequence[str], list[str]]:
     """Return the upper and lower directories of a container's overlay file system, and its mount points."""
     mounts = [mount.container_path for mount in status.mounts]
     spec = info.get("spec", {})
@@ -89,7 +89,7 @@ async def _sample(cri: Cri) -> dict[str, Any]:
     return {stats.attributes.id: stats for stats in (await cri.call(rpc, "listing container stats")).stats}
 
 
-def _usage_row(old: "pb.ContainerStats", new: "pb.ContainerStats") -> tuple[float, int, tuple[str, ...]]:
+def _usage_row(old: pb.ContainerStats, new: pb.ContainerStats) -> tuple[float, int, tuple[str, ...]]:
     """Return a container's CPU percentage, memory usage in bytes, and table row, computed from two samples."""
     try:
         percent = cpu_percent(old, new)
@@ -119,7 +119,7 @@ class Branch:
     """A line of the tree, and its children."""
 
     text: str
-    below: list["Branch"] = field(default_factory=list)
+    below: list[Branch] = field(default_factory=list)
 
 
 @cri_command(cri, "tree")
@@ -181,7 +181,7 @@ async def _container(cri: Cri, container_id: str, shared: dict[str, str]) -> Bra
     return branch
 
 
-def _mount(mount: "pb.Mount") -> str:
+def _mount(mount: pb.Mount) -> str:
     source = mount.host_path or mount.image.image
     return f"{mount.container_path} <- {source}{' (read-only)' if mount.readonly else ''}"
 

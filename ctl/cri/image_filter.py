@@ -4,8 +4,6 @@ The conditions are applied in order. ``since=IMAGE`` keeps the images listed abo
 images listed below it. This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import takewhile
 from typing import TYPE_CHECKING

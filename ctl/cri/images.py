@@ -1,7 +1,5 @@
 """Commands for images: images, inspecti, pull, rmi, imagefsinfo."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """``logs``: prints a container's log file, at the path that the runtime reports."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Commands for pods: pods, inspectp, runp, stopp, rmp."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 

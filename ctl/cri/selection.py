@@ -5,7 +5,7 @@ The runtime filters by ID, state and label, and this module applies the remainin
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from knarr.ctl.cri.client import Cri
 from knarr.ctl.cri.config import labels_of
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 POD_NAME = "io.kubernetes.pod.name"
 POD_NAMESPACE = "io.kubernetes.pod.namespace"
 
-T = TypeVar("T", bound=Any)
-
 
 async def find_pods(
     cri: Cri,
@@ -32,7 +30,7 @@ async def find_pods(
     labels: tuple[str, ...] = (),
     latest: bool = False,
     last: int = 0,
-) -> list["PodSandbox"]:
+) -> list[PodSandbox]:
     """The pods that match all filters, newest first. Raises CtlError."""
     from knarr.protos.cri import runtime_pb2 as pb
 
@@ -58,7 +56,7 @@ async def find_containers(
     latest: bool = False,
     last: int = 0,
     every: bool = False,
-) -> list["Container"]:
+) -> list[Container]:
     """Return the containers that match all filters, newest first. Raises CtlError.
 
     Only running containers are included, unless ``every``, ``state``, ``latest`` or ``last`` is set.
@@ -91,12 +89,12 @@ async def id_of_image(cri: Cri, reference: str) -> str:
     return response.image.id
 
 
-def namespace_of(container: "Container") -> str:
+def namespace_of(container: Container) -> str:
     """The pod's namespace, from the label that Kubernetes sets."""
     return container.labels.get(POD_NAMESPACE, "unknown")
 
 
-def pod_name_of(container: "Container") -> str:
+def pod_name_of(container: Container) -> str:
     """The pod's name, from the label that Kubernetes sets."""
     return container.labels.get(POD_NAME, "unknown")
 
@@ -109,6 +107,6 @@ def _matcher(pattern: str) -> Callable[[str], bool]:
     return partial(patterns.search, pattern)
 
 
-def _newest(items: Iterable[T], latest: bool, last: int) -> list[T]:
+def _newest[T: Any](items: Iterable[T], latest: bool, last: int) -> list[T]:
     ordered = sorted(items, key=lambda item: -item.created_at)
     return ordered[: 1 if latest else (last or None)]

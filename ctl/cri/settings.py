@@ -33,7 +33,7 @@ class Settings:
     max_retries: int = 0
     """How many times to retry connecting to the runtime. A negative number means no limit."""
 
-    def set(self, key: str, text: str) -> "Settings":
+    def set(self, key: str, text: str) -> Settings:
         """A copy with one key changed. Raises CtlError for an unknown key or a value of the wrong kind."""
         if key not in KEYS:
             raise CtlError(f"no configuration option named {key}: valid options are {', '.join(KEYS)}")
@@ -106,7 +106,7 @@ def update_yaml(text: str, rows: Mapping[str, str]) -> str:
     return text
 
 
-def _value(key: str, text: str, current: object) -> "Any":
+def _value(key: str, text: str, current: object) -> Any:
     if isinstance(current, bool):
         if text.lower() not in TRUE + FALSE:
             raise CtlError(f"{key} must be true or false, not {text!r}")

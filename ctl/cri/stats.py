@@ -1,10 +1,8 @@
 """Commands for resource usage: stats, statsp."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from knarr.ctl.cri import options
 from knarr.ctl.cri.client import Cri, cri_command
@@ -18,7 +16,6 @@ from knarr.formats.units import human_size
 if TYPE_CHECKING:
     from knarr.protos.cri import runtime_pb2 as pb
 
-Stats = TypeVar("Stats", bound="pb.ContainerStats | pb.PodSandboxStats")
 CONTAINER_COLUMNS = ("CONTAINER", "NAME", "CPU %", "MEM", "DISK", "INODES", "SWAP")
 POD_COLUMNS = ("POD", "POD ID", "CPU %", "MEM")
 CLEAR_SCREEN = "\033[2J\033[H"
@@ -94,7 +91,7 @@ async def statsp(
     await _display(sample, lambda item: item.linux, POD_COLUMNS, row, False, seconds, watch, form)
 
 
-async def _display(
+async def _display[Stats: "pb.ContainerStats | pb.PodSandboxStats"](
     sample: Callable[[], Awaitable[list[Stats]]],
     usage: Callable[[Stats], pb.ContainerStats | pb.LinuxPodSandboxStats],
     columns: tuple[str, ...],

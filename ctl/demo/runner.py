@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from knarr.ctl.client.context import environment_for
 from knarr.ctl.demo.leaks import Markers
@@ -16,8 +15,6 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
-
-T = TypeVar("T")
 
 COMMAND_DEADLINE_S = 180.0
 SHOWN_LINES = 30
@@ -108,7 +105,7 @@ class DemoRun:
         """Print a comment between commands."""
         cli.inform(f"# {text}")
 
-    def until(self, what: str, check: Callable[[], T | None], deadline_s: float = 60.0) -> T:
+    def until[T](self, what: str, check: Callable[[], T | None], deadline_s: float = 60.0) -> T:
         """Call ``check`` until it returns something other than None. Raises StepFailed after the deadline.
 
         The demo polls because it uses only the command line, which has no notifications.

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @image_command("save", short_help="Write images to an archive.")
 async def save(
-    images: "ImagesStub",
+    images: ImagesStub,
     names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
     output: str | None = cli.option("-o", "--output", metavar="FILE", help="File to write to [stdout]."),
     form: str = cli.option(
@@ -50,7 +50,7 @@ async def save(
 
 @image_command("load", short_help="Read images from an archive.")
 async def load(
-    images: "ImagesStub",
+    images: ImagesStub,
     source: str | None = cli.option(
         "-i", "--input", metavar="FILE|DIR", help="Archive or OCI layout directory to read [stdin]."
     ),
@@ -74,7 +74,7 @@ async def load(
     return [name for name in names if not name.startswith("sha256:")]
 
 
-async def _upload(images: "ImagesStub", chunks: "Iterable[pb.Chunk]", quiet: bool) -> list[str]:
+async def _upload(images: ImagesStub, chunks: Iterable[pb.Chunk], quiet: bool) -> list[str]:
     """Load an archive, and return the names of its images. As in Docker, only a terminal shows the progress."""
     if quiet or not sys.stdout.isatty():
         return [*(await images.Load(chunks)).images]

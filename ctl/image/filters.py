@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 KEYS = ("dangling", "reference", "label", "label!", "before", "since", "until")
 
 
-async def filter_images(images: "ImagesStub", candidates: Sequence["Image"], filters: Sequence[str]) -> list["Image"]:
+async def filter_images(images: ImagesStub, candidates: Sequence[Image], filters: Sequence[str]) -> list[Image]:
     """Return the images that match all filters. Raises CtlError.
 
     A ``reference`` filter also removes each image's non-matching names.
@@ -28,7 +28,7 @@ async def filter_images(images: "ImagesStub", candidates: Sequence["Image"], fil
             fail(f"invalid filter '{text}': expected KEY=VALUE, where KEY is one of {', '.join(KEYS)}")
         parsed.setdefault(key, []).append(value)
 
-    async def inspect(name: str) -> "pb.InspectResponse":
+    async def inspect(name: str) -> pb.InspectResponse:
         response: pb.InspectResponse = await images.Inspect(pb.InspectRequest(image=name))
         return response
 

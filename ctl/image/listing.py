@@ -50,7 +50,7 @@ def short(digest: str, full: bool = False) -> str:
 @_format
 @_no_trunc
 async def ls(
-    images: "ImagesStub",
+    images: ImagesStub,
     every: bool,
     filters: tuple[str, ...],
     form: str,
@@ -82,7 +82,7 @@ async def ls(
     cli.echo(format_rows([row for image in found for row in _rows(image, no_trunc)], form, columns), nl=False)
 
 
-def _rows(image: "Image", full: bool) -> Iterator[dict[str, str]]:
+def _rows(image: Image, full: bool) -> Iterator[dict[str, str]]:
     created = image.created_s or not image.artifact_type
     for repository, tag, digest in _names(image):
         yield {
@@ -99,7 +99,7 @@ def _rows(image: "Image", full: bool) -> Iterator[dict[str, str]]:
         }
 
 
-def _names(image: "Image") -> Iterator[tuple[str, str, str]]:
+def _names(image: Image) -> Iterator[tuple[str, str, str]]:
     """Yield (repository, tag, digest) for each of an image's tags, and for each untagged repository."""
     by_repository = dict(familiar(name).split("@", 1) for name in image.repo_digests)
     tags = [familiar(name).rpartition(":") for name in image.repo_tags]
@@ -124,7 +124,7 @@ def format_time(created_s: int) -> str:
 
 @image_command("inspect", short_help="Display details of images, as JSON.")
 async def inspect(
-    images: "ImagesStub",
+    images: ImagesStub,
     names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
     form: str = cli.option(
         "-f", "--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
@@ -136,7 +136,7 @@ async def inspect(
     cli.echo(format_documents(documents, form, "Image"), raw=True)
 
 
-async def _document(images: "ImagesStub", response: pb.InspectResponse) -> dict[str, Any]:
+async def _document(images: ImagesStub, response: pb.InspectResponse) -> dict[str, Any]:
     if response.image.artifact_type:
         return _artifact_document(response)
     from knarr.cri_runtime.images.docker_format import document_of
@@ -168,7 +168,7 @@ def _artifact_document(response: pb.InspectResponse) -> dict[str, Any]:
 @_format
 @_no_trunc
 async def history(
-    images: "ImagesStub",
+    images: ImagesStub,
     form: str,
     no_trunc: bool,
     name: str = cli.argument(metavar="IMAGE"),
@@ -184,7 +184,7 @@ async def history(
     cli.echo(format_rows([_history_row(entry, no_trunc, human) for entry in entries], form, _HISTORY), nl=False)
 
 
-def _history_row(entry: "HistoryEntry", full: bool, human: bool) -> dict[str, str]:
+def _history_row(entry: HistoryEntry, full: bool, human: bool) -> dict[str, str]:
     command = " ".join(entry.created_by.split())
     if not full and len(command) > _CREATED_BY_CHARACTERS:
         command = command[: _CREATED_BY_CHARACTERS - 1] + "…"

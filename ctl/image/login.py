@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @image_command("login", short_help="Log in to a registry.")
 async def login(
-    images: "ImagesStub",
+    images: ImagesStub,
     server: str = cli.argument(default="docker.io", metavar="[REGISTRY]"),
     username: str = cli.option(
         "-u", "--username", default="", metavar="NAME", help="User name; prompted for by default."

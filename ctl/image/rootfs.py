@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 @image_command("import", short_help="Create an image from a tar archive.")
 @changes_option
 async def import_(
-    images: "ImagesStub",
+    images: ImagesStub,
     changes: tuple[str, ...],
     source: str = cli.argument(metavar="FILE|URL|-"),
     tag: str = cli.argument(default="", metavar="[NAME[:TAG]]"),

@@ -1,7 +1,5 @@
 """``ctl image pull`` and ``push``: copy images between this node and registries."""
 
-from __future__ import annotations
-
 from knarr.containers.image_names import familiar, split_name
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import image_command

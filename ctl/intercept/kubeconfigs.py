@@ -51,7 +51,7 @@ def _mode_of(path: Path, is_strict: bool = False) -> int:
     """
     try:
         return path.stat().st_mode
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return 0
     except PermissionError:
         if is_strict:

@@ -30,7 +30,7 @@ def add_volumes(
     container: int,
     mount_points: Sequence[str],
     own_paths: Sequence[str],
-    shadows: "Shadows",
+    shadows: Shadows,
     prepare: Callable[[int], None] | None = None,
 ) -> list[Path]:
     """Copy a container's volume mounts into the current mount namespace, and return their paths.

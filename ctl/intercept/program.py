@@ -44,7 +44,7 @@ class User(NamedTuple):
     is_rootless: bool
 
     @classmethod
-    def current(cls) -> "User":
+    def current(cls) -> User:
         """The user who has started ``ctl``, with or without sudo."""
         if os.geteuid():
             return cls(os.geteuid(), os.getegid(), is_rootless=True)
@@ -158,7 +158,7 @@ def _run_child(
         os.execvpe(command[0], [*command], variables)
     except OSError as err:
         cli.echo(f"error: cannot {step}: {err}", err=True)
-    except (EOFError, KeyboardInterrupt):
+    except EOFError, KeyboardInterrupt:
         pass  # ctl has exited, or is about to
     finally:
         os._exit(code)

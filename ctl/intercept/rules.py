@@ -170,7 +170,7 @@ def protected_by(target: str, own_paths: Iterable[str]) -> str:
         if all(mine == theirs for mine, theirs in zip(parts, PurePosixPath(path).parts, strict=False)):
             return path
     for pattern in SYSTEM_PATHS:
-        if all(map(fnmatchcase, parts, PurePosixPath(pattern).parts)):
+        if all(map(fnmatchcase, parts, PurePosixPath(pattern).parts, strict=False)):
             return pattern
     return ""
 

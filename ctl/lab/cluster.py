@@ -166,7 +166,7 @@ class Cluster:
 
     def run(
         self, *words: str, stdin: str | None = None, timeout_s: float = 120, machine: str = ""
-    ) -> "subprocess.CompletedProcess[str]":
+    ) -> subprocess.CompletedProcess[str]:
         """Run ``ctl words...`` and return the finished process, even if it failed.
 
         ``machine`` selects the machine that runs the command, and defaults to the first running machine.
@@ -196,7 +196,7 @@ class Cluster:
         """Run ``ctl get words... -o json`` and return the decoded output."""
         return json.loads(self.ctl("get", *words, "-o", "json"))
 
-    def client(self) -> "Client":
+    def client(self) -> Client:
         """Return an asyncio API client with admin permissions, for use with ``async with``.
 
         Raises CtlError if knarr is installed in a different Python environment from the calling program.
@@ -266,12 +266,12 @@ class Cluster:
             self._required_lab.resume(machine)
 
     @property
-    def _required_lab(self) -> "Lab":
+    def _required_lab(self) -> Lab:
         if self._lab is None:
             raise CtlError("this cluster has no machines: create it with Cluster(machines=3)")
         return self._lab
 
-    def _pick_machine(self, name: str = "") -> "Machine":
+    def _pick_machine(self, name: str = "") -> Machine:
         """The machine with this name, or the first running machine that has a control plane."""
         if name:
             return self._required_lab.machine(name)

@@ -71,7 +71,7 @@ async def publish_events(directory: Path, state_dir: Path) -> None:
                 marker.write_text(str(count + 1))
 
 
-def event_of(entry: Entry) -> "core.Event":
+def event_of(entry: Entry) -> core.Event:
     """Convert a timeline entry to a Kubernetes Event."""
     from knarr.protos.k8s import core_v1_pb2 as core
 

@@ -99,7 +99,7 @@ class Machine:
             env=self.environment(),
         )
 
-    def run(self, *command: str, stdin: str | None = None, timeout: float = 600) -> "subprocess.CompletedProcess[str]":
+    def run(self, *command: str, stdin: str | None = None, timeout: float = 600) -> subprocess.CompletedProcess[str]:
         """Run a command on the machine, and return the finished process, even if it failed."""
         started = self.start(*command, stdin=subprocess.DEVNULL if stdin is None else subprocess.PIPE)
         with closing(started):

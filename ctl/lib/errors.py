@@ -8,8 +8,6 @@ stale generated code         error: the files in ... are newer ...    1
 a command's own exit code    (nothing)                                that code
 """
 
-from __future__ import annotations
-
 import sys
 
 from knarr.ctl.lib.messages import format_message

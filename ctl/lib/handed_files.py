@@ -20,7 +20,7 @@ def require_small_file(path: Path) -> None:
             read_file(path)  # a device has no size
     except FileTooLarge as err:
         fail(str(err))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
 
 
@@ -51,7 +51,7 @@ def _matches(pattern: str, path: PurePosixPath, is_directory: bool) -> bool:
     pattern = pattern.removesuffix("/").replace("[^", "[!")
     names = path.parts if "/" in pattern else [path.name]
     patterns = pattern.removeprefix("/").split("/")
-    return len(names) == len(patterns) and all(map(fnmatchcase, names, patterns))
+    return len(names) == len(patterns) and all(map(fnmatchcase, names, patterns, strict=False))
 
 
 def _is_entered(chart: Path, directory: PurePosixPath, rules: Sequence[str]) -> bool:

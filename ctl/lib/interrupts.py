@@ -4,8 +4,6 @@ Their handlers raise an exception in whatever code is running. If that is a ``__
 reference, Python prints "Exception ignored" and continues. Every import ends with such a callback.
 """
 
-from __future__ import annotations
-
 import sys
 
 

@@ -1,7 +1,5 @@
 """Prepares messages for the stream that shows them. Every command's errors, warnings and notes pass through here."""
 
-from __future__ import annotations
-
 import os
 
 from knarr.ctl.lib.sanitize import printable
@@ -15,7 +13,7 @@ def columns_of(stream: TextIO) -> int:
     """Return the width of the terminal that ``stream`` writes to, or 0 if there is none or its width is unknown."""
     try:
         return os.get_terminal_size(stream.fileno()).columns
-    except (OSError, ValueError, AttributeError):  # a closed standard stream is None
+    except OSError, ValueError, AttributeError:  # a closed standard stream is None
         return 0
 
 

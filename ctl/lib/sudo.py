@@ -1,7 +1,5 @@
 """Detects whether ctl was started with sudo, and builds command lines with sudo."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import TYPE_CHECKING

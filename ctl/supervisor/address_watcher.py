@@ -1,7 +1,5 @@
 """Detects a change of the host's address or of a shared setting, and runs the program that applies it."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,7 +1,5 @@
 """Starts the processes of components, and reads their state from /proc."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

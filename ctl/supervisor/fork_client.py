@@ -1,7 +1,5 @@
 """The client of the fork server (``knarr.processes.forks``), from which components are started."""
 
-from __future__ import annotations
-
 import _socket  # socket adds enumerations to this, which would take memory
 import json
 import os

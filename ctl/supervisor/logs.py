@@ -6,8 +6,6 @@ the log is emptied once all of it is copied, as logrotate's ``copytruncate`` doe
 between the two is lost.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -8,8 +8,6 @@ The loop is built on ``select.poll`` to save memory. The supervisor has 4.5 MB; 
 For the same reason it runs without ``site``.
 """
 
-from __future__ import annotations
-
 import _socket  # socket adds enumerations to this, which would take memory
 import fcntl
 import json

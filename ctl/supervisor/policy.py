@@ -4,8 +4,6 @@ The backoff follows the kubelet's: the first restart is immediate, and later del
 minutes. This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from knarr.concurrency.backoff import Backoff
 
 BACKOFF_FIRST_S = 10.0

@@ -4,8 +4,6 @@ The probe opens a connection and sends a few bytes, and any reaction counts as s
 close_notify alert, so that no handshake is needed.
 """
 
-from __future__ import annotations
-
 import _socket  # socket adds enumerations to this, which would take memory
 from contextlib import suppress
 
@@ -42,7 +40,7 @@ class LivenessProbe:
             self._connection.recv(1)
         except BlockingIOError:
             return False
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             pass
         except OSError:
             self.close()

@@ -1,7 +1,5 @@
 """Runs the program that renews certificates: every hour, after a clock jump, and again while it fails."""
 
-from __future__ import annotations
-
 import os
 import signal
 

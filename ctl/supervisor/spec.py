@@ -3,8 +3,6 @@
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 import signal
 
 from knarr.ctl.supervisor.policy import BACKOFF_MAX_S

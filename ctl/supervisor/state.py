@@ -1,7 +1,5 @@
 """The supervisor's state of each component, and of each connection from ``ctl``."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 

@@ -6,8 +6,6 @@ retry, so they start together, and on Linux they are forked from one process to 
 Many imports here are inside functions, so that they overlap with the start of those processes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ This module uses files to tell the keeper whether to keep or remove the cluster.
 keeper and those files.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -23,8 +23,6 @@ startup or the cleanup by acquiring the corresponding lock:
 Many imports are inside functions, so that a test run that never uses its Docker engine has almost no overhead.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

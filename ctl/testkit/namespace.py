@@ -85,7 +85,7 @@ class Namespace:
         """Stop the port forwards of :meth:`url` and the programs of :meth:`start`. Namespace cleanup calls this."""
         self._cleanup.close()
 
-    def in_namespace(self, name: str) -> "Namespace":
+    def in_namespace(self, name: str) -> Namespace:
         """Return a ``Namespace`` object for another namespace, without creating or deleting that namespace."""
         if name != self.namespace and name not in self._others:
             self._others[name] = other = Namespace(self._cluster, name)
@@ -406,12 +406,12 @@ class Namespace:
 
     # -- other clients ---------------------------------------------------------------------------------------------
 
-    def run(self, *words: str, stdin: str | None = None) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
         """Run ``ctl words...`` in this namespace and return the finished process, even if it failed."""
         __tracebackhide__ = True
         return self._run(self._programs, *words, stdin=stdin)
 
-    def _run(self, watched: Programs, *words: str, stdin: str | None = None) -> "subprocess.CompletedProcess[str]":
+    def _run(self, watched: Programs, *words: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
         __tracebackhide__ = True
         if words and words[0] in RUNTIME_COMMANDS:
             self._require_containers(f"'ctl {words[0]}'")
@@ -435,7 +435,7 @@ class Namespace:
             raise CtlError(f"ctl {' '.join(words)}: exit code {result.returncode}\n{output}")
         return result.stdout
 
-    def client(self) -> "Client":
+    def client(self) -> Client:
         """Return an asyncio client of the API, with the administrator's permissions. Use it with ``async with``."""
         return client_class().from_config(self.kubeconfig)
 

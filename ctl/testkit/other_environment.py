@@ -21,8 +21,8 @@ LOADER = '''\
 import sys
 from importlib.util import module_from_spec, spec_from_file_location
 
-if sys.version_info < (3, 11):
-    raise ImportError("knarr's fixtures need Python 3.11 or newer: use 'ctl test-cluster -- pytest' instead")
+if sys.version_info < (3, 15):
+    raise ImportError("knarr's fixtures need Python 3.15 or newer: use 'ctl test-cluster -- pytest' instead")
 
 spec = spec_from_file_location("knarr", {package!a})
 sys.modules["knarr"] = module_from_spec(spec)

@@ -129,7 +129,7 @@ class Programs(list[Program]):
             sections.append([f"$ {program._name}", *program.output.splitlines()[-OUTPUT_LINES:]])
         return ["\n".join(lines) for lines in sections]
 
-    def run_beside(self, argv: Sequence[str], stdin: str, **options: Any) -> "subprocess.CompletedProcess[str]":
+    def run_beside(self, argv: Sequence[str], stdin: str, **options: Any) -> subprocess.CompletedProcess[str]:
         """Run another command and capture its output, but raise CtlError as soon as one of the programs exits."""
         __tracebackhide__ = True
         with TemporaryFile() as file:  # communicate() would not resume writing to a pipe after a timeout

@@ -4,8 +4,6 @@ It prints a URL when the pods behind it accept connections: a pod without a read
 listens. If the URL is a forwarded port, it keeps running until its standard input is closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys
@@ -169,7 +167,7 @@ async def _is_listening(client: Client, pod: core.Pod, port: int) -> bool:
             await call.read()
     except TimeoutError:
         pass
-    except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+    except grpc.aio.AioRpcError, asyncio.InvalidStateError:
         return False
     finally:
         call.cancel()

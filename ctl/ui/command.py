@@ -137,7 +137,7 @@ def _open_in_windows(address: str) -> bool:
     command = ["powershell.exe", "-NoProfile", "-NonInteractive", "-Command", "Start-Process ([Console]::ReadLine())"]
     try:
         subprocess.run(command, input=f"{address}\n".encode(), capture_output=True, timeout=POWERSHELL_S, check=True)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return False
     return True
 
@@ -147,5 +147,5 @@ def _open(address: str) -> bool:
 
     try:
         return webbrowser.open(address)
-    except (webbrowser.Error, OSError):
+    except webbrowser.Error, OSError:
         return False

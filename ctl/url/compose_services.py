@@ -101,7 +101,7 @@ async def compose_urls(context: Context, name: str, every: bool, timeout_s: floa
         containers = containers_of(engine, "")
         async with context.client(blocking=True) as client:
             found = await client.list(Service, namespace, field_selector=f"metadata.name={name}")
-    except (CtlError, OSError, errors.ApiError):  # the lookup of the Service or container reports the cause
+    except CtlError, OSError, errors.ApiError:  # the lookup of the Service or container reports the cause
         return []
     container = select_container(containers, name, Path.cwd(), namespace, next(iter(found.items), None))
     if container is None:

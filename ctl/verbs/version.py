@@ -1,7 +1,5 @@
 """``ctl version``: prints the versions of ctl and of the server."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from knarr.ctl.client.context import Context

@@ -31,7 +31,7 @@ class Backoff:
         """Return the delay that follows a delay of ``previous_s``. Pass 0 to get the first delay."""
         return min(max(2 * previous_s, self.first_s), self.max_s)
 
-    def delays(self) -> "Iterator[float]":
+    def delays(self) -> Iterator[float]:
         """Yield the delays in order, without end."""
         delay_s = 0.0
         while True:

@@ -8,13 +8,12 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from knarr.concurrency.unraised import log_unraised
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 DEADLINE_S = 30
 """How long canceled tasks may take to finish before they count as stuck."""
@@ -62,7 +61,7 @@ def keep_cancellation() -> Iterator[None]:
         raise asyncio.CancelledError
 
 
-async def await_protected(step: asyncio.Future[T]) -> T:
+async def await_protected[T](step: asyncio.Future[T]) -> T:
     """Await ``step`` without ever canceling it. A cancellation of the caller is raised once the step has finished."""
     if current_task().cancelling():  # the step is part of the cleanup after an earlier cancellation
         _protected_steps.add(step)

@@ -4,8 +4,6 @@ The wall clock jumps when it is set, or when the host resumes from suspend. Time
 never jumps, so a delay that was computed from the wall clock is wrong after a jump.
 """
 
-from __future__ import annotations
-
 import time
 
 TYPE_CHECKING = False

@@ -14,14 +14,10 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import ParamSpec, Protocol, Self, TypeVar
+from typing import Protocol, Self
 from weakref import WeakKeyDictionary
 
 from knarr.concurrency.cpu_budget import LoopBudget, Stopped, ThreadBudget, check_size, current_budget
-
-P = ParamSpec("P")
-R = TypeVar("R")
-M = TypeVar("M", bound="_Copyable")
 
 LOOP_CPU_S = 0.008
 """The CPU time that a function may use in the event loop before it is restarted in a thread."""
@@ -60,7 +56,7 @@ _loop_states: WeakKeyDictionary[asyncio.AbstractEventLoop, _LoopState] = WeakKey
 _is_limited = contextvars.ContextVar("limited", default=False)
 
 
-async def compute(function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
+async def compute[**P, R](function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
     """Return ``function(*args)``, moving the call to a thread if it turns out to be slow.
 
     The function may be restarted wherever it checks its budget. So it must not modify its arguments, it must be safe to
@@ -83,7 +79,7 @@ def limit() -> None:
     _is_limited.set(True)
 
 
-async def edit(message: M, change: Callable[[M], object]) -> None:
+async def edit[M: "_Copyable"](message: M, change: Callable[[M], object]) -> None:
     """Modify a protobuf message through ``compute``. ``change`` works on a copy, so it can be restarted safely."""
 
     def changed(original: M) -> M:
@@ -95,7 +91,7 @@ async def edit(message: M, change: Callable[[M], object]) -> None:
     message.CopyFrom(await compute(changed, message))
 
 
-async def _try_in_loop(function: partial[R], run_in_thread: Callable[[Callable[[], R]], Awaitable[R]]) -> R:
+async def _try_in_loop[R](function: partial[R], run_in_thread: Callable[[Callable[[], R]], Awaitable[R]]) -> R:
     state = _loop_state()
     while state.spent_s > LOOP_CPU_S:  # noqa: ASYNC110  # many short functions in one iteration are a long one
         await asyncio.sleep(0)
@@ -117,7 +113,7 @@ def _loop_state() -> _LoopState:
     return _loop_states.get(loop) or _loop_states.setdefault(loop, _LoopState())
 
 
-async def _in_thread(function: Callable[[], R]) -> R:
+async def _in_thread[R](function: Callable[[], R]) -> R:
     """Return ``function()`` from a new thread.
 
     After the deadline or a cancellation, the thread runs until it next checks its budget, and counts toward ``THREADS``

@@ -15,8 +15,8 @@ from contextvars import ContextVar
 UNHEALTHY_S = 30.0
 """How long a step may go without progress before its component reports that it is unhealthy."""
 
-_open: dict["Step", None] = {}
-_current: ContextVar["Step | None"] = ContextVar("step", default=None)
+_open: dict[Step, None] = {}
+_current: ContextVar[Step | None] = ContextVar("step", default=None)
 
 
 class Step:
@@ -38,7 +38,7 @@ class Step:
         self.effective_s = 0.0
         """The part of ``stalled_s`` that cannot be blamed on a busy CPU or a slow disk."""
 
-    def __enter__(self) -> "Step":
+    def __enter__(self) -> Step:
         _open[self] = None
         self._outer = _current.get()
         _current.set(self if self._follows_calls else None)

@@ -10,20 +10,15 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequen
 from concurrent.futures import Executor
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, ParamSpec, Self, TypeVar
+from typing import Any, Self
 
 from knarr.concurrency.cancellation import await_protected, current_task, wait_until_stopped
 from knarr.concurrency.unraised import leaves, log_unraised, pick_first
 
 log = logging.getLogger(__name__)
 
-P = ParamSpec("P")
-T = TypeVar("T")
-U = TypeVar("U")
-E = TypeVar("E", bound=BaseException)
 
-
-def expected_errors(error: BaseException, *types: type[E]) -> list[E]:
+def expected_errors[E: BaseException](error: BaseException, *types: type[E]) -> list[E]:
     """Flatten an exception or exception group into a list. Re-raise it unless every exception is one of ``types``.
 
     Use this instead of ``except*`` in a handler that raises another exception. Before Python 3.11.4, ``except*`` wraps
@@ -72,13 +67,13 @@ class TaskSet:
                 log_unraised(self._submitted_errors, raised=error)
             self._submitted_errors = None
 
-    def start(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
         """Start a task. If the set is closed, the task is canceled before it runs."""
         task = self.submit(work, name)
         self._tasks[task] = self._report
         return task
 
-    def submit(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+    def submit[T](self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
         """Like :meth:`start`, for a task whose result the caller will read.
 
         The error is logged only if the set's ``async with`` block ends without raising it, or if the set is closed.
@@ -90,7 +85,7 @@ class TaskSet:
             task.cancel()
         return task
 
-    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Await ``work`` in a task. If the caller is canceled, the task goes on, and the set reports its error.
 
         Unlike :func:`shielded`, this lets the caller leave at once, so it suits work that has no time limit.
@@ -183,7 +178,7 @@ class TaskGroup:
         if self._errors:
             raise self._outcome()
 
-    def create_task(self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
+    def create_task[T](self, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
         """Start a task. If it fails, the other tasks and the body of the ``async with`` statement are canceled."""
         return self._tasks.start(work, name)
 
@@ -240,7 +235,7 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
     await wait_until_stopped(tasks)
 
 
-async def race(*coroutines: Coroutine[Any, Any, T]) -> T:
+async def race[T](*coroutines: Coroutine[Any, Any, T]) -> T:
     """Return the result or raise the error of the coroutine that finishes first. The others are canceled.
 
     If several finish together, the earliest argument wins.
@@ -251,7 +246,7 @@ async def race(*coroutines: Coroutine[Any, Any, T]) -> T:
         return next(task for task in racing if task.done()).result()
 
 
-async def gather(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
+async def gather[T](work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
     """Run coroutines concurrently, and return their results in order.
 
     The first failure cancels the others and is raised itself, not as a group.
@@ -265,13 +260,13 @@ async def gather(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
     return [task.result() for task in started]
 
 
-async def both(first: Coroutine[Any, Any, T], second: Coroutine[Any, Any, U]) -> tuple[T, U]:
+async def both[T, U](first: Coroutine[Any, Any, T], second: Coroutine[Any, Any, U]) -> tuple[T, U]:
     """Like :func:`gather`, for two coroutines whose results have different types."""
     results: list[Any] = await gather([first, second])
     return results[0], results[1]
 
 
-async def outcomes(work: Sequence[Coroutine[Any, Any, T]]) -> list[T | BaseException]:
+async def outcomes[T](work: Sequence[Coroutine[Any, Any, T]]) -> list[T | BaseException]:
     """Run all coroutines concurrently to completion, and return the result or the error of each, in order."""
     errors: list[BaseException] = []
     try:
@@ -290,7 +285,7 @@ async def run_all(*coroutines: Coroutine[Any, Any, object]) -> None:
         raise pick_first(errors)
 
 
-async def shielded(work: Coroutine[Any, Any, T]) -> T:
+async def shielded[T](work: Coroutine[Any, Any, T]) -> T:
     """Await ``work`` to completion. If the caller is canceled meanwhile, CancelledError is raised only afterwards.
 
     Use it for a step that could not be undone if it were half finished.
@@ -298,7 +293,7 @@ async def shielded(work: Coroutine[Any, Any, T]) -> T:
     return await await_protected(asyncio.create_task(work))
 
 
-async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+async def in_thread[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Like ``asyncio.to_thread``, but if the caller is canceled, wait for ``function`` to return first.
 
     A thread cannot be canceled. Use this for a function that changes files or kernel state, or that uses one of the
@@ -307,6 +302,6 @@ async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwar
     return await in_executor(None, contextvars.copy_context().run, partial(function, *args, **kwargs))
 
 
-async def in_executor(executor: Executor | None, function: Callable[..., T], *args: object) -> T:
+async def in_executor[T](executor: Executor | None, function: Callable[..., T], *args: object) -> T:
     """Like :func:`in_thread`, but use a thread from ``executor``."""
     return await await_protected(asyncio.get_running_loop().run_in_executor(executor, function, *args))

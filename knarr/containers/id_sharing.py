@@ -105,7 +105,7 @@ def needs_owner(source: Path, is_readonly: bool, host_user: int) -> bool:
         info = source.stat()
     except FileNotFoundError:  # it is created at the start
         return not is_readonly
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     is_plain = stat.S_ISDIR(info.st_mode) or stat.S_ISREG(info.st_mode)
     is_public = is_readonly and bool(info.st_mode & stat.S_IROTH)

@@ -67,7 +67,7 @@ def similar_image(name: str, existing: list[str]) -> str:
 
     def is_similar(other: str) -> bool:
         typed, base = base_name(name), base_name(other)
-        has_one_typo = len(typed) == len(base) > 2 and sum(map(str.__ne__, typed, base)) == 1
+        has_one_typo = len(typed) == len(base) > 2 and sum(map(str.__ne__, typed, base, strict=False)) == 1
         return has_one_typo or sorted(typed) == sorted(base) or SequenceMatcher(None, typed, base).ratio() >= 0.8
 
     _, tag, digest = split_name(name)

@@ -3,8 +3,6 @@
 These functions make blocking calls (``rpc/blocking_client.py``), so a server must run them in a thread.
 """
 
-from __future__ import annotations
-
 import os
 
 from knarr.protos.knarr import images_plain_pb2

@@ -125,7 +125,7 @@ class LogReader:
                         file.close()
                     else:
                         files.insert(0, file)
-            if paths == self._paths() and len(files) == len(paths) and all(map(_is_at, files, paths)):
+            if paths == self._paths() and len(files) == len(paths) and all(map(_is_at, files, paths, strict=False)):
                 break
         return files
 

@@ -55,7 +55,7 @@ class NodeMount(NamedTuple):
         return ":".join(paths) + read_only + slave
 
     @classmethod
-    def parse(cls, text: str) -> "NodeMount":
+    def parse(cls, text: str) -> NodeMount:
         """Read ``HOST_PATH:NODE_PATH[:ro][:rslave]``, whose paths may be percent-encoded. Raises ValueError."""
         start = text.removesuffix(":rslave")
         paths = [unquote(word, errors="surrogateescape") for word in start.removesuffix(":ro").split(":")]
@@ -87,7 +87,7 @@ class NodeFiles:
     mounts: Sequence[NodeMount] = ()
 
     @classmethod
-    def of(cls, kubelet: Path, runtime_socket: Path, extra: Sequence[NodeMount]) -> "NodeFiles":
+    def of(cls, kubelet: Path, runtime_socket: Path, extra: Sequence[NodeMount]) -> NodeFiles:
         """Combine the standard mounts with ``extra``, which takes precedence for the same node path."""
         standard = [
             *(NodeMount(Path(path), PurePosixPath(path), is_slave=True) for path in ("/dev", "/proc", "/sys")),

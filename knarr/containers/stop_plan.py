@@ -48,7 +48,7 @@ TIMEOUT_S = 60
 """The default cap on grace periods at shutdown. It is below the 90 s after which systemd kills a session."""
 
 
-def read(container: "Mapping[str, str]", sandbox: "Mapping[str, str]") -> "StopPlan":
+def read(container: Mapping[str, str], sandbox: Mapping[str, str]) -> StopPlan:
     """Return a container's stop plan, given the annotations of the container and its sandbox.
 
     If an earlier release or another kubelet created the container, the result contains only the grace period.
@@ -57,7 +57,7 @@ def read(container: "Mapping[str, str]", sandbox: "Mapping[str, str]") -> "StopP
         plan: StopPlan = json.loads(container.get(ANNOTATION, ""))
         if isinstance(plan["grace_s"], int):
             return plan
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         pass
     seconds = container.get(POD_GRACE) or sandbox.get(POD_GRACE, "")
     return {"grace_s": int(seconds) if seconds.isdecimal() else DEFAULT_GRACE_S}
@@ -68,7 +68,7 @@ def remaining_grace_s(grace_s: float, elapsed_s: float) -> float:
     return max(grace_s - elapsed_s, min(grace_s, MIN_GRACE_S))
 
 
-def send_request(hook: "PreStop", timeout_s: float) -> None:
+def send_request(hook: PreStop, timeout_s: float) -> None:
     """Send a preStop hook's GET request, and block until the response arrives. Raises OSError.
 
     As in the kubelet, TLS certificates are not verified.
@@ -98,7 +98,7 @@ def send_request(hook: "PreStop", timeout_s: float) -> None:
         raise OSError(f"HTTP status {status}")
 
 
-def is_wait_pointless(plan: "StopPlan", pid: int, stop_signal: int) -> bool:
+def is_wait_pointless(plan: StopPlan, pid: int, stop_signal: int) -> bool:
     """Return whether the container is a single idle process that will never see its stop signal, such as ``sleep``.
 
     The kernel discards signals that PID 1 of a namespace does not handle. The result is False if the check is
@@ -108,7 +108,7 @@ def is_wait_pointless(plan: "StopPlan", pid: int, stop_signal: int) -> bool:
         return False
     try:
         return discards_signal(pid, stop_signal) and not procfs.children(pid)
-    except (OSError, KeyError, ValueError):
+    except OSError, KeyError, ValueError:
         return False
 
 

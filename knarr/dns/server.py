@@ -80,7 +80,7 @@ class Resolver:
         """
         try:
             query = DNSRecord.parse(message)
-        except (DNSError, ValueError, IndexError):
+        except DNSError, ValueError, IndexError:
             return _format_error_response(message)
         if query.header.qr:
             return b""  # responding to a response could loop forever
@@ -104,7 +104,7 @@ class Resolver:
             if result is None:
                 return await self.upstream.resolve(message, tcp)
             return _encode_response(await self._follow(query, result), query, tcp)
-        except (NoResponse, DNSError):
+        except NoResponse, DNSError:
             return _error_response(query, RCODE.SERVFAIL)
         finally:
             self._pending -= 1
@@ -228,7 +228,7 @@ async def _serve_stream(
                 return
             async with asyncio.timeout(IDLE_S):
                 await send(writer, struct.pack("!H", len(response)) + response)
-    except (EOFError, OSError, TimeoutError):
+    except EOFError, OSError, TimeoutError:
         return
 
 

@@ -53,7 +53,7 @@ class Upstream:
             try:
                 async with asyncio.timeout(TIMEOUT_S):
                     return await (self._query_tcp(server, query) if tcp else self._query_udp(server, query))
-            except (OSError, TimeoutError, EOFError):
+            except OSError, TimeoutError, EOFError:
                 continue
         raise NoResponse("no name server responded")
 
@@ -104,7 +104,7 @@ class Upstream:
 
 
 class _Exchange(asyncio.DatagramProtocol):
-    def __init__(self, query: bytes, future: "asyncio.Future[bytes]") -> None:
+    def __init__(self, query: bytes, future: asyncio.Future[bytes]) -> None:
         self.query = query
         self.future = future
 

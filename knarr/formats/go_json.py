@@ -10,8 +10,6 @@ one of the classes below. :func:`loads` applies the rules above, and leaves all 
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 import json
 import re
 from functools import cache
@@ -23,9 +21,8 @@ from knarr.formats.text import to_unicode
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from typing import Any, TypeVar
+    from typing import Any
 
-    T = TypeVar("T")
 
 _KINDS = {str: "a string", int: "an integer", bool: "true or false", list: "a list", dict: "an object"}
 _ESCAPE = r"\\\\|\\u(?i:d[89ab]..)\\u(?i:d[c-f]..)|(\\u(?i:d[89a-f][0-9a-f]{2}))"
@@ -193,7 +190,7 @@ def _complete(value: Any, schema: Any) -> Any:
     return _complete(value, schema.shape) if isinstance(schema, Pointer) else value
 
 
-def decode(value: object, kind: type[T], path: str = "the body") -> T:
+def decode[T](value: object, kind: type[T], path: str = "the body") -> T:
     """Validate and normalize parsed JSON as the type ``kind``. Raises WrongType."""
     decoded: T = conform(value, schema_of(kind), path)  # type: ignore[arg-type]  # mypy doubts that it is hashable
     return decoded
@@ -204,7 +201,7 @@ def discarded_fields(value: object, kind: type) -> Iterator[str]:
     return unknown_fields(value, schema_of(kind))
 
 
-def zero_value(kind: type[T]) -> T:
+def zero_value[T](kind: type[T]) -> T:
     """Return an instance of ``kind`` in which every field has its zero value, as in Go."""
     return decode(None, kind)
 

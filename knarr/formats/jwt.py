@@ -54,5 +54,5 @@ def decode(token: str, signer: Signer, now: float) -> dict[str, Any] | None:
     try:
         claims = json.loads(_SIGNATURES.decode(token, signer.public, [signer.method]))
         return claims if claims["exp"] > now else None
-    except (PyJWTError, ValueError, KeyError, TypeError, RecursionError):
+    except PyJWTError, ValueError, KeyError, TypeError, RecursionError:
         return None

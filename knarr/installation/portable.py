@@ -6,8 +6,6 @@ fast, this module imports only what the interpreter has already loaded.
 """
 # ruff: noqa: PTH115, PTH208 -- pathlib takes long to load
 
-from __future__ import annotations
-
 import os
 import sys
 import time
@@ -76,7 +74,7 @@ def has_exited(pid: int) -> bool:
         return os.waitpid(pid, os.WNOHANG)[0] == pid
     except ChildProcessError:
         return False
-    except (FileNotFoundError, ProcessLookupError, PermissionError):  # PermissionError: another user reused the pid
+    except FileNotFoundError, ProcessLookupError, PermissionError:  # PermissionError: another user reused the pid
         return True
 
 

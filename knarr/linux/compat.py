@@ -5,8 +5,6 @@ functions even if the host supports them. knarr therefore always makes the calls
 commands fast, ctypes is imported only at the first call. All functions raise OSError.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

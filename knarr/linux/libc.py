@@ -55,7 +55,7 @@ def syscall(name: str, *args: object, subject: str | int | None = None) -> int:
     return check(_libc.syscall(number_of(name, _MACHINE), *args, *unused), name, subject)
 
 
-def prepared_syscall(name: str) -> "functools.partial[int]":
+def prepared_syscall(name: str) -> functools.partial[int]:
     """Return a function that makes a raw system call twice as fast as :func:`syscall`.
 
     The function returns -1 instead of raising an error. It passes a Python integer as a C ``int``, so a 64-bit argument

@@ -126,7 +126,7 @@ def _remount_all_readonly(tree: int) -> None:
             continue
         try:
             submount = os.open(point, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             continue
         try:
             make_readonly(submount)

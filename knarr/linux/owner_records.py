@@ -105,7 +105,7 @@ def read(file: str, st: os.stat_result) -> Record | None:
     return Record(divmod(st.st_atime_ns - FIRST_TIME_NS, _GIDS), is_in_time=True)
 
 
-def read_link(path: "AnyStr", dir_fd: int | None = None) -> "AnyStr":
+def read_link[AnyStr: (bytes, str)](path: AnyStr, dir_fd: int | None = None) -> AnyStr:
     """Return a symbolic link's target, and preserve the owner that is stored in its access time. Raises OSError."""
     if not compat.IS_GVISOR:
         return os.readlink(path, dir_fd=dir_fd)
@@ -170,20 +170,20 @@ def _may_have_xattrs(st: os.stat_result) -> bool:
     return stat.S_IFMT(st.st_mode) in (stat.S_IFREG, stat.S_IFDIR)
 
 
-def record_of(path: "str | os.PathLike[str]", dir_fd: int | None = None) -> Record | None:
+def record_of(path: str | os.PathLike[str], dir_fd: int | None = None) -> Record | None:
     """Return a file's stored owner, like :func:`read`, but do not follow a symbolic link at the end of the path."""
     with Held(os.open(path, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)) as fd:
         return read(fd_path(fd), os.fstat(fd))
 
 
-def recorded_owner(path: "str | os.PathLike[str]", dir_fd: int | None = None) -> Owner | None:
+def recorded_owner(path: str | os.PathLike[str], dir_fd: int | None = None) -> Owner | None:
     """Return the stored user and group of a file, or None. If ``path`` is a symbolic link, it is not followed."""
     record = record_of(path, dir_fd)
     return record.owner if record else None
 
 
 def record_owner(
-    path: "str | os.PathLike[str]", owner: Owner, dir_fd: int | None = None, mode: int | None = None
+    path: str | os.PathLike[str], owner: Owner, dir_fd: int | None = None, mode: int | None = None
 ) -> None:
     """Store a file's owner, and also its mode if one is given. If ``path`` is a symbolic link, it is not followed."""
     with Held(os.open(path, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)) as fd:
@@ -197,7 +197,7 @@ def _set_owner(file: str, st: os.stat_result, owner: Owner, mode: int | None = N
     write(file, st, owner, mode=record.mode if record and mode is None else mode)
 
 
-def is_volume(path: "str | os.PathLike[str]") -> bool:
+def is_volume(path: str | os.PathLike[str]) -> bool:
     """Return whether ``path`` is a volume that knarr has created, in which emulated owners may be stored.
 
     Such a volume is recognized by its top directory, which has a stored owner or the mark from :func:`mark_volume`. A
@@ -211,7 +211,7 @@ def is_volume(path: "str | os.PathLike[str]") -> bool:
     return False
 
 
-def mark_volume(path: "str | os.PathLike[str]") -> None:
+def mark_volume(path: str | os.PathLike[str]) -> None:
     """Mark a directory as a volume in which emulated owners may be stored, without giving the directory an owner.
 
     This does nothing unless the node has a single user ID.
@@ -221,7 +221,7 @@ def mark_volume(path: "str | os.PathLike[str]") -> None:
             os.setxattr(path, XATTR, _NO_OWNER, os.XATTR_CREATE)
 
 
-def chown(path: "str | os.PathLike[str]", uid: int, gid: int) -> None:
+def chown(path: str | os.PathLike[str], uid: int, gid: int) -> None:
     """Set the owner that containers see for a file that knarr has created. Pass -1 to leave an ID unchanged.
 
     On a node with a single ID, this writes the file's owner record. On other nodes, it changes the real owner, and uses

@@ -26,7 +26,7 @@ def _load_crypt() -> Callable[..., bytes | None]:
     for library in ("libcrypt.so.1", "libcrypt.so.2", None):  # musl has it in the C library
         try:
             function = ctypes.CDLL(library).crypt_r
-        except (OSError, AttributeError):
+        except OSError, AttributeError:
             continue
         function.restype = ctypes.c_char_p
         return function

@@ -88,7 +88,7 @@ def namespace(process: int | str, kind: str) -> str:
     return os.readlink(f"/proc/{process}/ns/{kind}")
 
 
-def open_files(pid: int) -> "Iterator[str]":
+def open_files(pid: int) -> Iterator[str]:
     """Yield the target of each open file descriptor of a process, such as a path or ``socket:[INODE]``."""
     with os.scandir(f"/proc/{pid}/fd") as entries:
         for entry in entries:
@@ -242,7 +242,7 @@ def routes() -> list[Route]:
     return [Route(line) for line in _lines(read("thread-self", "net/route"))[1:]]
 
 
-def sockets(process: int | str, table: str, state: str) -> "Iterator[tuple[bytes, int, int, int]]":
+def sockets(process: int | str, table: str, state: str) -> Iterator[tuple[bytes, int, int, int]]:
     """Yield the local address, port, inode and owner of each socket that has ``state`` in a table such as ``tcp6``."""
     with open(f"/proc/{process}/net/{table}") as lines:  # a busy host has too many to read them at once
         for fields in map(str.split, lines):

@@ -18,7 +18,7 @@ OPEN_MAX = 128
 """The maximum number of pidfds to open at once, because a container's processes may outnumber our descriptor limit."""
 
 
-def signal_found(pids: "Iterable[int]", number: int, find: "Callable[[], Iterable[int]]") -> None:
+def signal_found(pids: Iterable[int], number: int, find: Callable[[], Iterable[int]]) -> None:
     """Send a signal to each of ``pids`` that ``find`` still returns. Permission errors are ignored."""
     pending = sorted(pids)
     for start in range(0, len(pending), OPEN_MAX):
@@ -30,14 +30,14 @@ def signal_found(pids: "Iterable[int]", number: int, find: "Callable[[], Iterabl
             for pid in sorted(pidfds.keys() & find()):
                 try:
                     compat.pidfd_send_signal(pidfds[pid], number)
-                except (ProcessLookupError, PermissionError):
+                except ProcessLookupError, PermissionError:
                     continue
         finally:
             for pidfd in pidfds.values():
                 os.close(pidfd)
 
 
-def signal_every(find: "Callable[[], Iterable[int]]", number: int) -> None:
+def signal_every(find: Callable[[], Iterable[int]], number: int) -> None:
     """Signal each process that ``find`` returns, including processes that are forked in the meantime."""
     signaled: set[int] = set()
     while pids := set(find()) - signaled:

@@ -88,7 +88,7 @@ def normalize_proxy(proxy: str) -> str:
     return f"{scheme}://{quote(login, safe='%:', errors='surrogateescape')}{at}{address}"
 
 
-def open_url(request: "Request | str", timeout_s: float) -> "HTTPResponse":
+def open_url(request: Request | str, timeout_s: float) -> HTTPResponse:
     """Like ``urlopen``, but support credentials in the URL, and select the proxy with :func:`proxy_of`.
 
     Raises OSError, ValueError or HTTPException. Their messages do not include the credentials.

@@ -19,7 +19,7 @@ class PublishedPort(NamedTuple):
         return f"{self.address}:{self.host_port}:{self.node_port}/{self.protocol.lower()}"
 
     @classmethod
-    def parse(cls, text: str) -> "PublishedPort":
+    def parse(cls, text: str) -> PublishedPort:
         """Read ``[ADDRESS:]HOST_PORT:NODE_PORT[/tcp|udp]``. Raises ValueError."""
         match = re.fullmatch(r"(?:([0-9.]+):)?([0-9]{1,5}):([0-9]{1,5})(?:/(tcp|udp))?", text.lower())
         if match is None or not all(0 < int(port) < 65536 for port in match.group(2, 3)):
@@ -28,7 +28,7 @@ class PublishedPort(NamedTuple):
         protocol = match[4] or "tcp"
         return cls(str(address), int(match[2]), int(match[3]), protocol.upper())
 
-    def conflicts_with(self, other: "PublishedPort") -> bool:
+    def conflicts_with(self, other: PublishedPort) -> bool:
         """Return whether both mappings would bind the same host port."""
         shares_address = self.address == other.address or ANY in (self.address, other.address)
         return shares_address and (self.host_port, self.protocol) == (other.host_port, other.protocol)

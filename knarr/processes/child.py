@@ -97,7 +97,7 @@ class ProcessGroup:
         """Return whether any member is still running. Outside Linux, a zombie may count as running."""
         try:
             os.killpg(self.pid, 0)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             return False
         # Signal 0 also finds zombies, which the init process of a container may never reap.
         return not portable.LINUX or any(map(self._is_running_member, procfs.pids()))

@@ -79,7 +79,7 @@ async def wait_readable(fd: int) -> None:
         loop.remove_reader(fd)
 
 
-def _set_ready(ready: "asyncio.Future[None]") -> None:
+def _set_ready(ready: asyncio.Future[None]) -> None:
     if not ready.done():
         ready.set_result(None)
 

@@ -5,8 +5,6 @@ Loading grpcio and asyncio would take longer than everything else that such a co
 so its ``await`` never suspends, and :func:`run_blocking` runs such functions without an event loop.
 """
 
-from __future__ import annotations
-
 import sys
 from _warnings import warn  # the module warnings takes time to load
 
@@ -17,14 +15,13 @@ from knarr.rpc.targets import NOT_CONNECTED
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
-    from typing import Any, Self, TypeVar
+    from typing import Any, Self
 
     from google.protobuf.descriptor import ServiceDescriptor
 
     from knarr.rpc.blocking_connection import Metadata
     from knarr.rpc.tls import TLS
 
-    T = TypeVar("T")
 
 CODES = (
     *("OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS"),
@@ -59,7 +56,7 @@ def failure_of(err: BaseException) -> CallFailed | None:
     return CallFailed(err.code().name, details, dict(pairs), is_unsent=details.startswith(NOT_CONNECTED))
 
 
-def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine without an event loop. It may only await the blocking calls of a :class:`Service`."""
     try:
         coroutine.send(None)
@@ -145,7 +142,7 @@ class Service:
 
     def _call(
         self, method: str, requests: Iterable[bytes | None], metadata: Metadata, timeout_s: float | None
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[bytes]:
         """Yield the response messages as they arrive. Raises CallFailed."""
         is_repeatable = self._idle is not None and isinstance(requests, list)
         connection = self._get_connection()
@@ -205,7 +202,7 @@ def _check(trailers: Mapping[str, str]) -> None:
 class Response:
     """A pending gRPC response. Use ``await`` for a single message, or ``async for`` for a stream."""
 
-    def __init__(self, parse: Callable[[bytes], Any], messages: Generator[bytes, None, None]) -> None:
+    def __init__(self, parse: Callable[[bytes], Any], messages: Generator[bytes]) -> None:
         self._parse = parse
         self._messages = messages
 

@@ -5,8 +5,6 @@ A failure of the connection raises OSError. The status of a call is in its trail
 Source: RFC 9113 (HTTP/2) and gRPC's "gRPC over HTTP2".
 """
 
-from __future__ import annotations
-
 import _socket  # not socket, whose enumerations take longer to load than a call takes
 import time
 

@@ -41,7 +41,7 @@ def _openssl() -> ctypes.CDLL | None:
         library.SSL_load_client_CA_file.argtypes = (ctypes.c_char_p,)
         library.SSL_CTX_set_client_CA_list.restype = None
         library.SSL_CTX_set_client_CA_list.argtypes = (ctypes.c_void_p, ctypes.c_void_p)
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return None
     is_same = library.OpenSSL_version(0).decode() == ssl.OPENSSL_VERSION
     return library if is_same else None

@@ -76,7 +76,7 @@ def rejection_of(connection: ssl.SSLObject | None) -> str:
     return connection.chain.rejection(connection.current_bundle(), time.time())
 
 
-def guard_http(server: "web.Server", unauthorized: "Callable[[str], web.Response] | None" = None) -> None:
+def guard_http(server: web.Server, unauthorized: Callable[[str], web.Response] | None = None) -> None:
     """Make an aiohttp server reject malformed requests, and those whose client certificate is no longer trusted.
 
     ``unauthorized`` builds the response from the reason. The default is a plain-text 401.

@@ -8,6 +8,6 @@ from cryptography import x509
 warnings.filterwarnings("ignore", "Attribute's length must be", UserWarning, r"knarr\.")
 
 
-def common_name(text: str) -> "x509.NameAttribute[str]":
+def common_name(text: str) -> x509.NameAttribute[str]:
     """Return a common name attribute for a certificate subject, without checking its length."""
     return x509.NameAttribute(x509.NameOID.COMMON_NAME, text, _validate=False)

@@ -41,7 +41,7 @@ def peer_chain(connection: Any, kind: Literal["unverified", "verified"] = "unver
         else:
             members = getattr(connection._sslobj, method)() or ()
             chain = [ssl.PEM_cert_to_DER_cert(member.public_bytes()) for member in members]
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         chain = []
     if not chain and connection.session_reused:  # a stored session may have only the leaf
         return [leaf]

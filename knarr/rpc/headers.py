@@ -7,8 +7,6 @@ decoding, because that import takes longer than a call.
 Source: RFC 7541 (HPACK), sections 5 and 6.
 """
 
-from __future__ import annotations
-
 from knarr.rpc.http2.frames import hpack_integer
 
 TYPE_CHECKING = False

@@ -9,8 +9,6 @@ unset list or message, assign it as a whole.
 Source: protobuf.dev, "Language Guide (proto 3)" and "Encoding".
 """
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 TYPE_CHECKING = False

@@ -4,8 +4,6 @@ It uses ``_ssl`` directly, which is the OpenSSL binding underneath ``ssl``. The 
 always verified.
 """
 
-from __future__ import annotations
-
 import _socket
 import _ssl
 
@@ -74,6 +72,6 @@ class Connection:
         """Receive up to ``size`` bytes, or empty bytes at the end of the stream. Raises OSError."""
         try:
             data: bytes = self._tls.read(size)
-        except (_ssl.SSLEOFError, _ssl.SSLZeroReturnError):
+        except _ssl.SSLEOFError, _ssl.SSLZeroReturnError:
             return b""
         return data

@@ -37,17 +37,17 @@ async def render_page(describe: Describe) -> str:
     return text.render()
 
 
-def metrics_server(describe: Describe, deny_reason: Callable[[bytes], str] | None = None) -> "SharedServer":
+def metrics_server(describe: Describe, deny_reason: Callable[[bytes], str] | None = None) -> SharedServer:
     """Create a gRPC server that also serves /metrics.
 
     ``deny_reason`` receives the client's DER certificate. It returns an error message to deny access to the metrics, or
     an empty string to allow it.
     """
 
-    def load() -> "Callable[[], web.Server]":
+    def load() -> Callable[[], web.Server]:
         from aiohttp import web
 
-        async def respond(request: "web.BaseRequest") -> "web.Response":
+        async def respond(request: web.BaseRequest) -> web.Response:
             if request.path != "/metrics":
                 return web.Response(status=404, text="404 page not found: only /metrics is served\n")
             tls = request.get_extra_info("ssl_object")
@@ -60,7 +60,7 @@ def metrics_server(describe: Describe, deny_reason: Callable[[bytes], str] | Non
     return shared_server(load)
 
 
-def methods_of(*files: "ModuleType") -> dict[str, str]:
+def methods_of(*files: ModuleType) -> dict[str, str]:
     """Return the Prometheus labels of each RPC method in the generated modules, keyed by request path."""
     return {
         f"/{service.full_name}/{method.name}": _labels(method)
@@ -70,13 +70,13 @@ def methods_of(*files: "ModuleType") -> dict[str, str]:
     }
 
 
-def _labels(method: "MethodDescriptor") -> str:
+def _labels(method: MethodDescriptor) -> str:
     kinds = {(False, False): "unary", (True, False): "client_stream", (False, True): "server_stream"}
     kind = kinds.get((method.client_streaming, method.server_streaming), "bidi_stream")
     return f'grpc_method="{method.name}",grpc_service="{method.containing_service.full_name}",grpc_type="{kind}"'
 
 
-def add_call_metrics(text: Text, server: "http2.Server", methods: Mapping[str, str]) -> None:
+def add_call_metrics(text: Text, server: http2.Server, methods: Mapping[str, str]) -> None:
     """Add the gRPC call counters, including zero counts for methods that were never called.
 
     A series must begin at 0, because Prometheus would otherwise miss its first increase.

@@ -28,7 +28,7 @@ class ReloadingServerContext(ssl.SSLContext):
 
     sslobject_class = ServerConnection
 
-    def __new__(cls, *_: object) -> "ReloadingServerContext":
+    def __new__(cls, *_: object) -> ReloadingServerContext:
         return super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
 
     def __init__(
@@ -64,7 +64,7 @@ class ReloadingServerContext(ssl.SSLContext):
         connection.current_bundle = self._current_bundle
         return connection
 
-    def newest(self) -> "ReloadingServerContext":
+    def newest(self) -> ReloadingServerContext:
         """Return the context for a new connection, after reloading the certificates if their files have changed."""
         current = self._successor or self
         try:

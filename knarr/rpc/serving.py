@@ -15,7 +15,7 @@ exits with 0.
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import grpc
 
@@ -148,14 +148,14 @@ def open_channel(
     return channel
 
 
-def new_server() -> "Server":
+def new_server() -> Server:
     """Create a gRPC server with knarr's standard message size limit and keepalive settings."""
     from knarr.rpc.http2 import Server  # imported here: clients do not need it and should start fast
 
     return Server(RECEIVE_BYTES_MAX, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S)
 
 
-def shared_server(load: "Load") -> "SharedServer":
+def shared_server(load: Load) -> SharedServer:
     """Create a gRPC server that also serves HTTP/1 on the same port.
 
     ``load`` sets up the HTTP/1 server on first use.
@@ -202,7 +202,7 @@ async def running(
     tls: TLS | None = None,
     services: Sequence[str] = (),
     insecure: Iterable[str] = (),
-) -> AsyncIterator["health.aio.HealthServicer"]:
+) -> AsyncIterator[health.aio.HealthServicer]:
     """Run a gRPC server for the duration of the block, and then shut it down gracefully. Raises AddressInUse.
 
     This adds health checking and reflection for ``services``. ``tls`` applies to the ``listen`` addresses, except for
@@ -244,10 +244,7 @@ def _bind(server: grpc.aio.Server, address: str, tls: TLS | None) -> None:
         ) from err
 
 
-S = TypeVar("S")
-
-
-def unimplemented(servicer: type[S]) -> type[S]:
+def unimplemented[S](servicer: type[S]) -> type[S]:
     """Decorate a gRPC servicer class so that the RPCs it omits return UNIMPLEMENTED with a helpful message."""
     base = servicer.__mro__[1]
     for name in vars(base):

@@ -99,7 +99,7 @@ class _ProtocolDetector(asyncio.Protocol):
             self._loading = self._http()
             self._loading.add_done_callback(self._to_http)
 
-    def _to_http(self, loading: "asyncio.Task[asyncio.Protocol]") -> None:
+    def _to_http(self, loading: asyncio.Task[asyncio.Protocol]) -> None:
         if loading.cancelled():
             self._transport.abort()
         elif not self._transport.is_closing():

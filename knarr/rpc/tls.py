@@ -3,20 +3,16 @@
 ``ssl`` is imported lazily, because short commands need only the file paths (see ``lite_tls.py``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     import ssl
 
     import grpc
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -106,7 +102,7 @@ def _empty_context() -> ssl.SSLContext:
     return ClientContext()
 
 
-class Reloading(Generic[T]):
+class Reloading[T]:
     """Holds a client's TLS context or gRPC channel, and rebuilds it when the TLS files change."""
 
     def __init__(self, tls: TLS, build: Callable[[], T]) -> None:

@@ -51,7 +51,7 @@ def rewrite(path: Path, edit: Callable[[bytes], bytes]) -> None:
     try:
         before = path.read_bytes()
         after = edit(before)
-    except (FileNotFoundError, ValueError, KeyError, TypeError, AttributeError):
+    except FileNotFoundError, ValueError, KeyError, TypeError, AttributeError:
         return
     if after != before:
         with replacing(path, 0o600) as file:

@@ -2,9 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import fields
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class NewerFormat(Exception):
@@ -25,7 +23,7 @@ def check_version(row: object, supported: int, source: object) -> None:
         )
 
 
-def from_stored(cls: type[T], row: Mapping[str, Any]) -> T:
+def from_stored[T](cls: type[T], row: Mapping[str, Any]) -> T:
     """Create a dataclass instance from a stored record. Unknown fields are ignored.
 
     Raises TypeError if a field that has no default is missing. A ``row`` that is not a mapping usually causes the same

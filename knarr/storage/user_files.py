@@ -3,8 +3,6 @@
 Errors are OSErrors, so callers report a file that is too large like any other that they cannot read.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 

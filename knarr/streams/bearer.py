@@ -24,5 +24,5 @@ def split(header: str) -> tuple[list[str], str | None]:
 def _decode(text: str) -> str:
     try:
         return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True).decode()
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return ""

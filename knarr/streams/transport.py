@@ -12,7 +12,7 @@ import struct
 import termios
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from knarr.concurrency.backoff import Backoff
 from knarr.concurrency.tasks import TaskSet
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 READ_BYTES = 64 << 10
 FLUSH_POLLS = Backoff(0.01, 0.5)
 """The polling intervals while waiting for a socket's send buffer to empty."""
@@ -38,7 +37,7 @@ _deliveries = TaskSet(log_stream_error)
 """The tasks that belong to the whole process. The event loop's runner cancels and awaits them when it exits."""
 
 
-def in_background(coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+def in_background[T](coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Start a task that may outlive the handler of a request. Await it through ``asyncio.shield``."""
     return _deliveries.start(coroutine, name="stream-delivery")
 
@@ -76,15 +75,15 @@ class LosslessProtocol(asyncio.StreamReaderProtocol):
         super().connection_lost(None)
 
 
-def _unread_bytes(sock: "TransportSocket") -> int:
+def _unread_bytes(sock: TransportSocket) -> int:
     return int(struct.unpack("i", fcntl.ioctl(sock.fileno(), termios.FIONREAD, bytes(4)))[0]) if _is_open(sock) else 0
 
 
-def _is_open(sock: "TransportSocket | None") -> "TypeGuard[TransportSocket]":
+def _is_open(sock: TransportSocket | None) -> TypeGuard[TransportSocket]:
     return sock is not None and sock.fileno() >= 0
 
 
-def _has_peer_closed(sock: "TransportSocket | None") -> bool:
+def _has_peer_closed(sock: TransportSocket | None) -> bool:
     return not _is_open(sock) or portable.has_peer_closed(sock.fileno())
 
 
@@ -120,7 +119,7 @@ def send_eof(writer: asyncio.StreamWriter) -> None:
             writer.write_eof()
 
 
-async def flush(sock: "TransportSocket | None") -> None:
+async def flush(sock: TransportSocket | None) -> None:
     """Wait until the peer has acknowledged all data written to a TCP socket, or has closed it.
 
     If the socket were closed earlier, the next byte from the peer would make the kernel discard the unsent data.

@@ -17,7 +17,7 @@ _NUMBERS_BYTES = 48
 _END = bytes(2 * tarfile.BLOCKSIZE)
 
 
-def pack(entries: Iterable[Entry], exact_times: bool = False) -> Generator[bytes, None, None]:
+def pack(entries: Iterable[Entry], exact_times: bool = False) -> Generator[bytes]:
     """Yield a complete archive in chunks. Raises OSError.
 
     Times are rounded down to seconds unless ``exact_times`` is set, because a fraction needs an extended header.

@@ -35,7 +35,7 @@ class Reader:
 
     def read_tree(
         self, path: str | Path, name: str, dir_fd: int | None = None, enters: Enters | None = None
-    ) -> Generator[Entry, None, None]:
+    ) -> Generator[Entry]:
         """Yield the file at ``path`` as the entry ``name``, and then everything below it. Raises OSError.
 
         If ``name`` is empty, only the contents of the directory are yielded. ``path`` may be relative to ``dir_fd``.

@@ -52,5 +52,5 @@ def ns_of(seconds: int | str) -> int:
 
     try:
         return int(min(max(Decimal(seconds), Decimal(_MTIME_S_MIN)), Decimal(_MTIME_S_MAX)) * 1_000_000_000)
-    except (InvalidOperation, ValueError, OverflowError):
+    except InvalidOperation, ValueError, OverflowError:
         return 0

@@ -72,7 +72,7 @@ def _handle_request(link: socket.socket, is_local: Callable[[str, bytes], bool])
     try:
         packet, (device, _, kind, *_) = link.recvfrom(PACKET.size)
         *_, operation, mac, sender, _, target = PACKET.unpack(packet)
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return
     if operation != REQUEST or sender == target or kind not in (PACKET_HOST, PACKET_BROADCAST):
         return

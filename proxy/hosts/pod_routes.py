@@ -108,7 +108,7 @@ class PodRoutes:
         except (NetlinkError, OSError) as err:
             self._failures[subject] = str(err)
 
-    def _add_routes(self, kernel: "IPRoute", here: list[Host], others: list[Host]) -> None:
+    def _add_routes(self, kernel: IPRoute, here: list[Host], others: list[Host]) -> None:
         """Add a route to each remote pod CIDR, either directly through its host or through the VXLAN tunnel."""
         remote = []
         for machine in others:
@@ -129,13 +129,13 @@ class PodRoutes:
                 self._add_tunnel_route(kernel, tunnel, machine)
         return None
 
-    def _remove(self, kernel: "IPRoute", device: str) -> None:
+    def _remove(self, kernel: IPRoute, device: str) -> None:
         """Remove a tunnel, if it exists."""
         for index in kernel.link_lookup(ifname=device):
             kernel.link("del", index=index)
 
     def _add_encrypted_routes(
-        self, kernel: "IPRoute", tunnel: Tunnel, here: list[Host], others: list[Host]
+        self, kernel: IPRoute, tunnel: Tunnel, here: list[Host], others: list[Host]
     ) -> list[Host]:
         """Route the remote pod CIDRs through the WireGuard tunnel. Return the hosts for which a route was added."""
         reached = [machine for machine in others if machine.wireguard] if here else []
@@ -149,12 +149,12 @@ class PodRoutes:
             kernel.route("replace", dst=machine.pod_cidr, oif=index, prefsrc=own, proto=RTPROT_PODS)
         return reached
 
-    def _is_behind_router(self, kernel: "IPRoute", address: str) -> bool:
+    def _is_behind_router(self, kernel: IPRoute, address: str) -> bool:
         """Whether packets to an address pass a router."""
         route = kernel.route("get", dst=address)[0]
         return route.get_attr("RTA_GATEWAY") is not None
 
-    def _tunnel(self, kernel: "IPRoute", own: Host, remote: Host) -> int:
+    def _tunnel(self, kernel: IPRoute, own: Host, remote: Host) -> int:
         """Ensure that the VXLAN device exists with the current addresses, and return its interface index."""
         for link in (kernel.get_links(index)[0] for index in kernel.link_lookup(ifname=self._device)):
             local = link.get_nested("IFLA_LINKINFO", "IFLA_INFO_DATA", "IFLA_VXLAN_LOCAL")
@@ -170,14 +170,14 @@ class PodRoutes:
         kernel.link("set", index=index, state="up", mtu=mtu_towards(kernel, remote.address) - OVERHEAD_BYTES)
         return index
 
-    def _add_tunnel_route(self, kernel: "IPRoute", tunnel: int, machine: Host) -> None:
+    def _add_tunnel_route(self, kernel: IPRoute, tunnel: int, machine: Host) -> None:
         """Route a remote host's pod CIDR through the VXLAN tunnel."""
         kernel.fdb("replace", ifindex=tunnel, lladdr=machine.tunnel_mac, dst=machine.address, flags=NTF_SELF)
         kernel.neigh("replace", ifindex=tunnel, lladdr=machine.tunnel_mac, dst=machine.tunnel_ip, state="permanent")
         onlink = {"gateway": machine.tunnel_ip, "oif": tunnel, "flags": ["onlink"]}
         kernel.route("replace", dst=machine.pod_cidr, proto=RTPROT_PODS, **onlink)
 
-    def _forget(self, kernel: "IPRoute", desired: set[str]) -> None:
+    def _forget(self, kernel: IPRoute, desired: set[str]) -> None:
         """Remove the routes to hosts that no longer exist."""
         for route in kernel.get_routes(family=socket.AF_INET, proto=RTPROT_PODS):
             cidr = f"{route.get_attr('RTA_DST')}/{route['dst_len']}"

@@ -62,7 +62,7 @@ class AnyIPRoutes:
         self._networks = {ip_network(network) for network in networks}
         self._created: set[Network] = set()
 
-    def __enter__(self) -> "AnyIPRoutes":
+    def __enter__(self) -> AnyIPRoutes:
         """Create the routes, or take them over if they already exist. Raises RouteError."""
         try:
             for network in sorted(self._networks, key=str):

@@ -63,7 +63,7 @@ class Tunnel:
         self._key = key
         self._peers: dict[str, Peer] | None = None
 
-    def match(self, kernel: "IPRoute", own: str, peers: Sequence[Peer]) -> int:
+    def match(self, kernel: IPRoute, own: str, peers: Sequence[Peer]) -> int:
         """Configure the WireGuard device with the IP address ``own`` and these peers, and return its index.
 
         If there are no peers or no address, delete the device and return 0. Raises NetlinkError or OSError.
@@ -113,7 +113,7 @@ def _keys(responses: Iterable[Any]) -> list[str]:
     return keys
 
 
-def mtu_towards(kernel: "IPRoute", address: str) -> int:
+def mtu_towards(kernel: IPRoute, address: str) -> int:
     """The MTU of the device through which packets to an address leave."""
     route = kernel.route("get", dst=address)[0]
     size: int = kernel.get_links(route.get_attr("RTA_OIF"))[0].get_attr("IFLA_MTU")

@@ -43,7 +43,7 @@ class Upstream(Protocol):
     is_used: bool
     """Whether the connection is being reused, in which case the backend may be about to close it."""
 
-    def send_request(self, exchange: "Exchange", body: Sequence[bytes]) -> None:
+    def send_request(self, exchange: Exchange, body: Sequence[bytes]) -> None:
         """Send the request headers and the ``body`` received so far. The response is delivered to ``exchange``."""
 
     def send(self, data: bytes) -> None:

@@ -1,7 +1,5 @@
 """The server side of HTTP/2 connections. The requests of a connection run concurrently."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -26,7 +26,7 @@ class Backend(Session):
     is_used = False
     scheme = b"http"
 
-    def __init__(self, forget: Callable[["Backend"], None]) -> None:
+    def __init__(self, forget: Callable[[Backend], None]) -> None:
         """``forget`` is called when the connection is lost."""
         super().__init__()
         self._on_lost = forget
@@ -55,7 +55,7 @@ class Backend(Session):
         """Let the pool use the connection, now that the backend's limit on streams is known."""
         self.has_responded.set()
 
-    def open(self, handler: "Call") -> Stream:
+    def open(self, handler: Call) -> Stream:
         """Open a stream. The caller must send its headers immediately, because stream IDs must be used in order."""
         self.is_used = True
         stream = Stream(self, self.core.next_id(), handler)

@@ -48,7 +48,7 @@ class HttpsPort:
             while True:
                 client, _ = sock.accept()
                 self._state.tasks.start(self._serve(client), "accept a connection")
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             pass
         except OSError as err:
             log.warning("cannot accept a connection: %s", err.strerror)

@@ -89,7 +89,7 @@ def dns_names(pem: str) -> list[str]:
     try:
         extensions = x509.load_pem_x509_certificate(pem.encode()).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.InvalidVersion):
+    except ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.InvalidVersion:
         return []
     return [name.lower() for name in names.get_values_for_type(x509.DNSName)]
 

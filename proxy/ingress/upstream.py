@@ -43,7 +43,7 @@ The protocol is "" for HTTP/1.1, "https" for HTTP/1.1 over TLS, "h2c" for HTTP/2
 class Upstream(asyncio.Protocol):
     """An HTTP/1.1 connection to a backend, which carries one request at a time."""
 
-    def __init__(self, pool: "Pool", address: Address) -> None:
+    def __init__(self, pool: Pool, address: Address) -> None:
         self.address = address
         self._pool = pool
         self.transport: Any = None
@@ -226,13 +226,13 @@ class Pool:
         """The socket of the Docker engine that knows the addresses of containers, if there is one."""
 
     @cached_property
-    def _http2(self) -> "Http2Pool":
+    def _http2(self) -> Http2Pool:
         """The HTTP/2 connections. Most clusters have none, so their code is loaded on first use."""
         from knarr.proxy.ingress.http2_upstream import Http2Pool
 
         return Http2Pool(self._open, self._tasks)
 
-    def take(self, address: Address, may_repeat: bool = True) -> "Upstream | Call | None":
+    def take(self, address: Address, may_repeat: bool = True) -> Upstream | Call | None:
         """Return a pooled connection to ``address``, or None if there is none.
 
         An idle HTTP/1.1 connection may be stale, so it is only used if the request can be retried (``may_repeat``).
@@ -258,7 +258,7 @@ class Pool:
         if not idle:
             self._idle.pop(upstream.address, None)
 
-    async def connect(self, address: Address) -> "Upstream | Call":
+    async def connect(self, address: Address) -> Upstream | Call:
         """Open a new connection. Raises OSError, TimeoutError."""
         if address[2] in HTTP2:
             return await self._http2.connect(address)

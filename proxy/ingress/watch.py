@@ -1,7 +1,5 @@
 """Watches Ingresses and Gateways, and runs and configures the HTTP server while there is anything to serve."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

@@ -30,7 +30,7 @@ when their total usage is below ``IDLE``.
 class Worker:
     """One HTTP server process. ``load`` is the fraction of a CPU that it last reported using."""
 
-    def __init__(self, on_line: Callable[["Worker", str], None], tasks: TaskSet) -> None:
+    def __init__(self, on_line: Callable[[Worker, str], None], tasks: TaskSet) -> None:
         self.process, self._socket = start_worker("knarr.proxy.ingress.server")
         self.ending = tasks.start(wait_for_exit(self.process))
         self.load = IDLE  # until its first report
@@ -40,7 +40,7 @@ class Worker:
         tasks.start(self._listen(on_line))
         log.info("HTTP server started", extra={"server_pid": self.process.pid})
 
-    async def _listen(self, on_line: Callable[["Worker", str], None]) -> None:
+    async def _listen(self, on_line: Callable[[Worker, str], None]) -> None:
         reader, self._writer = await asyncio.open_connection(sock=self._socket)
         with closing(self._writer), suppress(ConnectionError):
             if self._is_leaving:

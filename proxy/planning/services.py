@@ -326,13 +326,13 @@ def _from_endpoints(endpoints: Endpoints, port: ServicePort, include_unready: bo
     return candidates
 
 
-def _serves(endpoint_port: "EndpointPort | SliceEndpointPort", port: ServicePort) -> bool:
+def _serves(endpoint_port: EndpointPort | SliceEndpointPort, port: ServicePort) -> bool:
     """Return whether an endpoint port has the same name and protocol as a Service port."""
     same_protocol = (endpoint_port.protocol or "TCP") == (port.protocol or "TCP")
     return same_protocol and endpoint_port.name == port.name
 
 
-def _pod(reference: "ObjectReference") -> str:
+def _pod(reference: ObjectReference) -> str:
     return f"{reference.namespace}/{reference.name}" if reference.kind == "Pod" else ""
 
 

@@ -63,7 +63,7 @@ class HealthPorts:
                     await reader.readuntil(b"\r\n\r\n")
                     port = self._ports[number]
                     await send(writer, response(port.service, port.pods))
-            except (TimeoutError, OSError, KeyError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+            except TimeoutError, OSError, KeyError, asyncio.IncompleteReadError, asyncio.LimitOverrunError:
                 pass  # the client disconnected or does not speak HTTP, or the port was closed in the meantime
 
         with closing(await asyncio.start_server(accept_into(self._tasks, respond), sock=await self._listen(number))):

@@ -75,12 +75,12 @@ class DataPath:
         """Return whether the connection limit has been reached."""
         return len(self.connections) >= self.connections_max
 
-    def wait_for_capacity(self, listener: "Listener") -> None:
+    def wait_for_capacity(self, listener: Listener) -> None:
         """Resume ``listener`` when a connection has ended."""
         if listener not in self._waiting:
             self._waiting.append(listener)
 
-    def watch_connect(self, connection: "Connection") -> None:
+    def watch_connect(self, connection: Connection) -> None:
         """Start the connect timeout, after which ``connection`` tries another backend.
 
         All timeouts have the same length, so a single timer for the oldest connection is enough.
@@ -89,7 +89,7 @@ class DataPath:
         if self._watchdog is None:
             self._watchdog = self.reactor.call_later(CONNECT_TIMEOUT_S, self._expire_connects)
 
-    def cancel_connect_timeout(self, connection: "Connection") -> None:
+    def cancel_connect_timeout(self, connection: Connection) -> None:
         """Cancel the connect timeout of ``connection``."""
         self._connecting.pop(connection, None)
 
@@ -102,7 +102,7 @@ class DataPath:
             oldest = next(iter(self._connecting.values()))
             self._watchdog = self.reactor.call_later(oldest - now, self._expire_connects)
 
-    def on_connection_end(self, connection: "Connection") -> None:
+    def on_connection_end(self, connection: Connection) -> None:
         """Remove a finished connection, and resume the listeners that were waiting for capacity."""
         self.connections.discard(connection)
         if self._waiting:
@@ -204,7 +204,7 @@ class End:
         "waiting",
     )
 
-    def __init__(self, connection: "Connection", sock: socket.socket) -> None:
+    def __init__(self, connection: Connection, sock: socket.socket) -> None:
         self.connection = connection
         self.path = connection.path
         self.sock = sock
@@ -271,7 +271,7 @@ class End:
                         break
         return self._wait_for_next_iteration()
 
-    def _pump_pipe(self, pipe: Pipe, peer: "End") -> None:
+    def _pump_pipe(self, pipe: Pipe, peer: End) -> None:
         """Copy data from this socket to its peer with splice(2), using ``pipe`` as the buffer."""
         moved = 0
         for _ in range(TURN_READS):
@@ -325,7 +325,7 @@ class End:
         self.full = False
         peer.pump(1)
 
-    def _end_of_file(self, peer: "End") -> None:
+    def _end_of_file(self, peer: End) -> None:
         """Handle end of file by half-closing the peer, or by closing the connection if both directions are done."""
         self.done = True
         self._drop_pipe()
@@ -336,7 +336,7 @@ class End:
         except OSError:
             self.connection.reset()
 
-    def _on_peer_reset(self, peer: "End") -> None:
+    def _on_peer_reset(self, peer: End) -> None:
         """Handle a failed write to the peer. Forward any data that the peer sent earlier, then close the connection."""
         peer.unwritable = True
         peer.pending = None

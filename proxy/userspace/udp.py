@@ -68,7 +68,7 @@ class DatagramListener:
             self._forget(flow, failed=True)
             flow = None
 
-    def _open(self, client: tuple[Any, ...], local: bytes, tried: tuple[Slot, ...]) -> "Flow | None":
+    def _open(self, client: tuple[Any, ...], local: bytes, tried: tuple[Slot, ...]) -> Flow | None:
         """Create a UDP flow for a client. Return None if the client is not allowed or no backend is available."""
         if not admits(self.sources, client[0]):
             return None
@@ -101,7 +101,7 @@ class DatagramListener:
         busiest = self if has_share else max(path.datagram_listeners, key=lambda listener: len(listener._flows))
         busiest._forget(next(iter(busiest._flows.values())))
 
-    def send_reply(self, flow: "Flow", datagram: memoryview) -> None:
+    def send_reply(self, flow: Flow, datagram: memoryview) -> None:
         """Send a backend's datagram to its client, from the address that the client used."""
         try:
             if flow.local:
@@ -112,12 +112,12 @@ class DatagramListener:
         except OSError:
             pass  # the datagram is lost, as UDP allows
 
-    def touch(self, flow: "Flow") -> None:
+    def touch(self, flow: Flow) -> None:
         """Record a datagram in either direction, which keeps the flow alive."""
         flow.last_active_at = self.path.reactor.clock()
         self._flows.move_to_end((flow.client, flow.local))
 
-    def refused(self, flow: "Flow") -> None:
+    def refused(self, flow: Flow) -> None:
         """End a flow whose backend reports that the port is closed."""
         self._forget(flow, failed=True)
 
@@ -135,7 +135,7 @@ class DatagramListener:
                 return
             self._forget(flow)
 
-    def _forget(self, flow: "Flow", failed: bool = False) -> None:
+    def _forget(self, flow: Flow, failed: bool = False) -> None:
         if self._flows.pop((flow.client, flow.local), None) is None:
             return
         flow.close()

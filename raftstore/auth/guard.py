@@ -3,8 +3,6 @@
 Everything is allowed while authentication is off, and the cluster's own requests are always allowed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

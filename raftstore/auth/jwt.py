@@ -46,7 +46,7 @@ class JWTTokens:
         claims = jwt.decode(token, self._signer, self._clock())
         try:
             return Identity(str(claims["username"]), int(claims["revision"])) if claims else None
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             return None
 
     def forget_user(self, user: str) -> None:

@@ -123,7 +123,7 @@ class Store:
 
     # -- writing -------------------------------------------------------------------------------------------------
 
-    def write(self) -> "Write":
+    def write(self) -> Write:
         """Begin a write transaction. Call its ``end`` method before beginning another one."""
         return Write(self)
 

@@ -26,7 +26,7 @@ class Branch(NamedTuple):
 
     succeeded: bool
     ops: Sequence[RequestOp]
-    nested: dict[int, "Branch"]
+    nested: dict[int, Branch]
     """The branches of nested transactions, by their position in ``ops``."""
 
 

@@ -58,7 +58,7 @@ class ConfChange:
     """Application data that Raft does not interpret, such as the names and addresses of members."""
 
     @classmethod
-    def leave(cls) -> "ConfChange":
+    def leave(cls) -> ConfChange:
         """Return the empty change that ends a joint configuration."""
         return cls()
 
@@ -68,7 +68,7 @@ class ConfChange:
         return b"".join([_HEAD.pack(self.transition, len(steps)), *steps, self.context])
 
     @classmethod
-    def decode(cls, data: bytes) -> "ConfChange":
+    def decode(cls, data: bytes) -> ConfChange:
         """The inverse of ``encode``. Raises ConfChangeRefused if ``data`` is not an encoded change."""
         try:
             transition, count = _HEAD.unpack_from(data)

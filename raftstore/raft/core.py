@@ -86,7 +86,7 @@ class RoleState(ABC):
     handlers: ClassVar[dict[type, Callable[[Any, Any], None]]]
     """The handler for each message type. Messages of other types are ignored in this role."""
 
-    def __init__(self, core: "Core") -> None:
+    def __init__(self, core: Core) -> None:
         self.core = core
 
     @abstractmethod

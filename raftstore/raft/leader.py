@@ -138,7 +138,7 @@ class Leader(RoleState):
         """Append proposals that a follower forwarded. If they are rejected, the follower's clients simply time out."""
         try:
             index = self.propose(m.proposals)
-        except (ProposalDropped, ConfChangeRefused):
+        except ProposalDropped, ConfChangeRefused:
             return
         if m.sender in self.progress:
             self.progress[m.sender].awaited_commit = index

@@ -51,7 +51,7 @@ class RaftLog:
         check(self.committed <= self.last_index, "the log holds all that was committed", commit=commit)
 
     @classmethod
-    def recover(cls, applied: tuple[Index, Term], entries: Sequence[Entry], commit: Index) -> "RaftLog":
+    def recover(cls, applied: tuple[Index, Term], entries: Sequence[Entry], commit: Index) -> RaftLog:
         """Rebuild the log after a restart from the ``entries`` on disk.
 
         ``applied`` is the index and term of the state machine's last entry. Entries up to that one are dropped. If a

@@ -64,7 +64,7 @@ class Peers:
         if connection is None or not connection.put(message, data):
             self.on_lost(message)
 
-    async def run(self, address: Address, listening: "asyncio.Future[None]") -> None:
+    async def run(self, address: Address, listening: asyncio.Future[None]) -> None:
         """Serve until canceled.
 
         ``listening`` completes when others can connect. Raises OSError if the address is unusable.

@@ -12,7 +12,7 @@ from knarr.raftstore.replicated.replica import Replica, parse_address
 log = logging.getLogger(__name__)
 
 _replicas: list[Replica] = []
-_waiters: set["asyncio.Future[None]"] = set()
+_waiters: set[asyncio.Future[None]] = set()
 
 
 async def register(
@@ -45,7 +45,7 @@ async def register(
     _notify_waiters()
 
 
-def stop() -> "_Stopping":
+def stop() -> _Stopping:
     """Stop all nodes of this process.
 
     Awaiting the result is optional and waits until their files and ports are free.
@@ -96,7 +96,7 @@ class _Stopping:
     def __init__(self, replicas: list[Replica]) -> None:
         self._replicas = replicas
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         for replica in self._replicas:
             yield from replica.stopped().__await__()
 

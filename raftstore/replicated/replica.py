@@ -142,7 +142,7 @@ class Replica:
         """Whether the node runs and accepts requests."""
         return self._task is not None and not self._task.done()
 
-    async def _run(self, listening: "asyncio.Future[None]") -> None:
+    async def _run(self, listening: asyncio.Future[None]) -> None:
         async with TaskGroup() as tasks:
             tasks.create_task(self._peers.run(self._addresses[self.id], listening), name="peers")
             tasks.create_task(self._watch(), name="failure")
@@ -150,7 +150,7 @@ class Replica:
             tasks.create_task(self._driver.run(), name="core")
             tasks.create_task(self._checkpoint_repeatedly(), name="checkpoints")
 
-    def _on_stop(self, task: "asyncio.Task[None]", resources: ExitStack) -> None:
+    def _on_stop(self, task: asyncio.Task[None], resources: ExitStack) -> None:
         resources.close()
         failure = self._failure()
         if not isinstance(failure, NotRegistered):
@@ -180,7 +180,7 @@ class Replica:
             self._core.tick()
             self._driver.notify()
 
-    def _in_thread(self, work: Callable[..., Any], *args: object) -> "asyncio.Future[Any]":
+    def _in_thread(self, work: Callable[..., Any], *args: object) -> asyncio.Future[Any]:
         return asyncio.get_running_loop().run_in_executor(self._thread, work, *args)
 
     def _recover(self) -> Core:

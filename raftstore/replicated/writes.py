@@ -13,7 +13,7 @@ from knarr.raftstore.replicated.errors import NotALeaderException
 class _Write:
     index: Index
     """The write's log index, or 0 if it was forwarded to the leader."""
-    future: "asyncio.Future[Any]"
+    future: asyncio.Future[Any]
 
 
 class Writes:
@@ -23,7 +23,7 @@ class Writes:
         self._waiting: dict[int, _Write] = {}
         self._proposed: dict[Index, int] = {}
 
-    def add(self, id: int, index: Index) -> "asyncio.Future[Any]":
+    def add(self, id: int, index: Index) -> asyncio.Future[Any]:
         """Register a pending write, and return a future for its result. ``index`` is 0 for a forwarded write."""
         future = asyncio.get_running_loop().create_future()
         self._waiting[id] = _Write(index, future)
@@ -52,7 +52,7 @@ class Writes:
             _complete(write.future, err)
 
 
-def _complete(future: "asyncio.Future[Any]", outcome: object) -> None:
+def _complete(future: asyncio.Future[Any], outcome: object) -> None:
     if future.done():
         return
     if isinstance(outcome, BaseException):

@@ -1,7 +1,5 @@
 """etcdserverpb.Auth: login, users and roles. Passwords are hashed here, so that they never enter the log."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any
 

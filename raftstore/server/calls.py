@@ -1,10 +1,8 @@
 """Helpers for all services: convert errors to gRPC statuses, and stop the member when an invariant is broken."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import grpc
 
@@ -55,11 +53,10 @@ class Service(Protocol):
     _member: Member
 
 
-S = TypeVar("S", bound=Service)
-Method = Callable[[S, Any, grpc.aio.ServicerContext], Awaitable[Any]]
+type Method[S: Service] = Callable[[S, Any, grpc.aio.ServicerContext], Awaitable[Any]]
 
 
-def unary(method: Method[S]) -> Method[S]:
+def unary[S: Service](method: Method[S]) -> Method[S]:
     """Decorate a unary RPC handler so that an EtcdError ends the call with the matching gRPC status."""
 
     @wraps(method)
@@ -76,7 +73,7 @@ def unary(method: Method[S]) -> Method[S]:
     return call
 
 
-def with_fast_path(handle: Callable[[S, Any, bytes, UnaryCall], bool]) -> Callable[[Method[S]], Method[S]]:
+def with_fast_path[S: Service](handle: Callable[[S, Any, bytes, UnaryCall], bool]) -> Callable[[Method[S]], Method[S]]:
     """Add ``handle`` to an RPC handler as a synchronous fast path (see ``knarr.rpc.http2.fast_path``).
 
     If ``handle`` raises an EtcdError, the call ends with the matching gRPC status.
@@ -99,7 +96,7 @@ def with_fast_path(handle: Callable[[S, Any, bytes, UnaryCall], bool]) -> Callab
 def write(kind: Kind, check: Callable[[Any], None]) -> Method[Service]:
     """Create an RPC handler that validates its request, replicates it through Raft, and returns the result."""
 
-    def submit(self: S, request: Message, encoded: bytes, call: UnaryCall) -> bool:
+    def submit[S: Service](self: S, request: Message, encoded: bytes, call: UnaryCall) -> bool:
         def on_result(outcome: Message | EtcdError) -> None:
             if isinstance(outcome, EtcdError):
                 call.finish(*to_wire(outcome))
@@ -112,7 +109,7 @@ def write(kind: Kind, check: Callable[[Any], None]) -> Method[Service]:
 
     @with_fast_path(submit)
     @unary
-    async def call(self: S, request: Message, context: grpc.aio.ServicerContext) -> object:
+    async def call[S: Service](self: S, request: Message, context: grpc.aio.ServicerContext) -> object:
         check(request)
         return await self._member.propose(kind, request, identify(self._member, context))
 

@@ -1,7 +1,5 @@
 """etcdserverpb.Cluster: list and change the members. Response headers have revision 0, as in etcd."""
 
-from typing import TypeVar
-
 import grpc
 from google.protobuf.message import Message
 
@@ -11,8 +9,6 @@ from knarr.raftstore.member import Member
 from knarr.raftstore.server.calls import unary
 from knarr.raftstore.server.forward import call_leader
 from knarr.raftstore.server.identity import identify
-
-R = TypeVar("R", bound=Message)
 
 
 class Cluster(rpc.ClusterServicer):
@@ -59,7 +55,9 @@ class Cluster(rpc.ClusterServicer):
         """Make a learner a voter."""
         return await self._change("MemberPromote", request, pb.MemberPromoteResponse, context)
 
-    async def _change(self, method: str, request: Message, response: type[R], context: grpc.aio.ServicerContext) -> R:
+    async def _change[R: Message](
+        self, method: str, request: Message, response: type[R], context: grpc.aio.ServicerContext
+    ) -> R:
         self._member.state_machine.auth.check_admin(identify(self._member, context))
         changed = await call_leader(self._member, method, request, response)
         changed.header.CopyFrom(self._member.header(0))  # type: ignore[attr-defined]

@@ -4,7 +4,7 @@ The member that received a client's request checks the client's permissions. The
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from google.protobuf.message import Message
@@ -21,10 +21,8 @@ from knarr.raftstore.server.errors import from_wire
 
 _ATTEMPTS = 3
 
-R = TypeVar("R", bound=Message)
 
-
-async def call_leader(member: Member, method: str, request: Message, response: type[R]) -> R:
+async def call_leader[R: Message](member: Member, method: str, request: Message, response: type[R]) -> R:
     """Have the leader serve a client's request. Returns a message of type ``response``.
 
     Raises the leader's error, or LeaderChanged.
@@ -41,7 +39,7 @@ async def call_leader(member: Member, method: str, request: Message, response: t
     raise LeaderChanged("the leader changed too often to serve the request")
 
 
-async def _forward(member: Member, method: str, request: Message, response: type[R]) -> R:
+async def _forward[R: Message](member: Member, method: str, request: Message, response: type[R]) -> R:
     stub = member.peers.stub(member.node.leader)
     if stub is None:
         raise LeaderChanged("the leader cannot be reached")

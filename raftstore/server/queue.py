@@ -4,8 +4,6 @@ Each waiter writes the key ``<name>/<lease id in hex>`` with its lease. The key 
 in the queue. All requests run with the caller's identity, so the caller's permissions apply.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any

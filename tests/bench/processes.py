@@ -142,7 +142,7 @@ def pss_mib(pid: int, kind: str = "Pss") -> float:
     exited. ``Pss_Anon`` excludes file-backed pages, whose share depends on the other processes on the host."""
     try:
         lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0.0
     return sum(int(line.split()[1]) for line in lines if line.startswith(f"{kind}:")) / 1024
 
@@ -151,7 +151,7 @@ def cpu_s(pid: int) -> float:
     """Return the CPU time of a process and of the children that it has reaped, in seconds; 0 if it has exited."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0.0
     return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
 

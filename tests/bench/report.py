@@ -77,7 +77,7 @@ def table(section: Section) -> str:
         return f"  not measured: {section.skipped}"
     lines = [HEADINGS, *map(cells, section.rows)]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    return "\n".join("  " + "  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
+    return "\n".join("  " + "  ".join(map(str.ljust, line, widths, strict=False)).rstrip() for line in lines)
 
 
 def cells(row: Row) -> tuple[str, ...]:

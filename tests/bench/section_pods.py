@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 from bench.grpcload import Caller, CallFailed
@@ -45,7 +45,6 @@ REST_S = 0.25
 affect the next runtime's measurement."""
 CNI_BIN = Path("/usr/lib/cni")
 
-T = TypeVar("T")
 Samples = dict[tuple[str, str], list[float]]
 
 CONTAINERD = """version = 2
@@ -309,7 +308,7 @@ def remove_all(runtime: Runtime) -> None:
     try:
         for pod in runtime.stub.ListPodSandbox(pb.ListPodSandboxRequest(), timeout=5).items:
             runtime.stop(pod.id)
-    except (grpc.RpcError, Skip):
+    except grpc.RpcError, Skip:
         pass  # the daemon has exited, so its pods cannot be listed
 
 
@@ -362,7 +361,7 @@ def _parallel(samples: Samples, runtime: Runtime) -> bool:
     return not failed
 
 
-def _run_blocking(steps: Generator[None, None, T]) -> T:
+def _run_blocking[T](steps: Generator[None, None, T]) -> T:
     """Run ``steps`` to completion with blocking waits, and return its result."""
     while True:
         try:

@@ -175,7 +175,7 @@ class Cluster:
         self._undo = ExitStack()
         self._stubs: dict[int, Stubs] = {}
 
-    async def __aenter__(self) -> "Cluster":
+    async def __aenter__(self) -> Cluster:
         with ExitStack() as undo:
             undo.enter_context(self.network)
             for number in range(self.network.size):

@@ -160,7 +160,7 @@ class Load:
             await call.write(pb.LeaseKeepAliveRequest(ID=lease))
             response = await call.read()
             return response.TTL if response is not grpc.aio.EOF else None
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        except grpc.aio.AioRpcError, asyncio.InvalidStateError:
             return None
         finally:
             call.cancel()
@@ -221,7 +221,7 @@ class Load:
                     if response.canceled:
                         break
                     self._record(segment, response)
-            except (grpc.aio.AioRpcError, asyncio.InvalidStateError, TimeoutError):
+            except grpc.aio.AioRpcError, asyncio.InvalidStateError, TimeoutError:
                 pass  # resumed elsewhere
             await asyncio.sleep(0.2)
 
@@ -278,5 +278,5 @@ async def _request_progress(call: grpc.aio.StreamStreamCall) -> None:
         await asyncio.sleep(PROGRESS_S)
         try:
             await call.write(pb.WatchRequest(progress_request=pb.WatchProgressRequest()))
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        except grpc.aio.AioRpcError, asyncio.InvalidStateError:
             return

@@ -29,7 +29,7 @@ class Network:
         self._kilobits: dict[int, int] = {}
         """The rate of members that are slowed."""
 
-    def __enter__(self) -> "Network":
+    def __enter__(self) -> Network:
         with ExitStack() as undo:
             run("ip", "link", "add", self.bridge, "type", "bridge")
             undo.callback(run, "ip", "link", "del", self.bridge)

@@ -174,7 +174,7 @@ async def _revisions(cluster: Cluster) -> set[int]:
     return revisions
 
 
-def _outcomes(history: History) -> "Counter[str]":
+def _outcomes(history: History) -> Counter[str]:
     counts = Counter(f"{op.kind} {'failed' if op.returned == UNKNOWN else 'done'}" for op in history.ops)
     counts["leases"] = len(history.leases)
     counts["revisions"] = history.revision

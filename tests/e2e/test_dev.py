@@ -99,7 +99,7 @@ class Directory:
         draft.rename(path)
 
     @contextmanager
-    def running(self, command: str) -> Iterator["Output"]:
+    def running(self, command: str) -> Iterator[Output]:
         """Run a command during the block, and then press Ctrl-C. It must close whatever it opens."""
         output = Output(self.host.directory / "output")
         with output.path.open("w") as file:

@@ -81,7 +81,7 @@ REQUEST = "import socket; print(socket.create_connection(('api', 8000)).recv(9).
 
 
 @contextmanager
-def spawned(host: Host, *argv: str) -> Iterator["subprocess.Popen[str]"]:
+def spawned(host: Host, *argv: str) -> Iterator[subprocess.Popen[str]]:
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([*host.as_user, *argv], text=True, bufsize=1, **pipes) as process:
         try:
@@ -102,7 +102,7 @@ def debugged(project: Directory, program: str, port: int) -> Iterator[None]:
         yield
 
 
-def request_from_pod(project: Directory) -> AbstractContextManager["subprocess.Popen[str]"]:
+def request_from_pod(project: Directory) -> AbstractContextManager[subprocess.Popen[str]]:
     return spawned(project.host, "ctl", "-n", project.path.name, "exec", "client", "--", "python3", "-c", REQUEST)
 
 

@@ -45,7 +45,7 @@ class Host:
         self.computer = computer
         self._mounts: list[str] = []
 
-    def run(self, *words: str, **more: object) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: str, **more: object) -> subprocess.CompletedProcess[str]:
         nsenter = ["nsenter", "-t", str(self.computer.pid), "-n", "-m"]
         ctl = [sys.executable, "-P", "-m", "knarr.ctl", "--state-dir", str(self.computer.directory / "x")]
         return subprocess.run([*nsenter, *ctl, *words], capture_output=True, text=True, check=False, **more)

@@ -148,7 +148,7 @@ class Guest(contextlib.AbstractContextManager["Guest"]):
             raise GuestDied(f"{err}\n{logs}") from None
 
 
-def _accept(listener: socket.socket, qemu: "subprocess.Popen[bytes]", deadline: float) -> socket.socket:
+def _accept(listener: socket.socket, qemu: subprocess.Popen[bytes], deadline: float) -> socket.socket:
     listener.settimeout(0.5)
     while time.monotonic() < deadline:
         with contextlib.suppress(TimeoutError):
@@ -277,7 +277,7 @@ def _serve(stack: contextlib.ExitStack, directory: Path, tag: str, options: str,
     return path
 
 
-def _start(stack: contextlib.ExitStack, command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
+def _start(stack: contextlib.ExitStack, command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
     """Start a process that does not outlive this one."""
     with log.open("wb") as output:
         process = subprocess.Popen(
@@ -288,7 +288,7 @@ def _start(stack: contextlib.ExitStack, command: Sequence[str], log: Path) -> "s
 
 
 @contextlib.contextmanager
-def _ending(process: "subprocess.Popen[bytes]") -> Iterator[None]:
+def _ending(process: subprocess.Popen[bytes]) -> Iterator[None]:
     try:
         yield
     finally:

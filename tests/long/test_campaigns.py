@@ -9,7 +9,6 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from run import Results
@@ -26,10 +25,9 @@ KERNEL_TESTS = """
 """
 CGROUP_TESTS = "tests/unit/cri_runtime/cgroups tests/contract/engine/test_cgroups.py"
 SEED = seeds.chosen_seed(int(time.time()))
-Size = TypeVar("Size")
 
 
-def size(full: Size, short: Size) -> Size:
+def size[Size](full: Size, short: Size) -> Size:
     """``make release-check`` sets the variable that selects the short runs."""
     return short if os.environ.get("KNARR_TEST_SHORT") else full
 

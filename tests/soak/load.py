@@ -50,7 +50,7 @@ async def repeat(work: Callable[[], Awaitable[None]], every_s: float, end: async
     while not end.is_set():
         try:
             await work()
-        except (errors.ApiError, TimeoutError):
+        except errors.ApiError, TimeoutError:
             pass
         await asyncio.sleep(every_s)
 
@@ -130,7 +130,7 @@ def ask(host: str, ledger: Ledger) -> Callable[[], Awaitable[None]]:
                     succeeded = b" 200 " in await reader.readline()
                 finally:
                     writer.close()
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             pass
         ledger.requests.append((start, succeeded))
 

@@ -101,7 +101,7 @@ class Draft:
 
     name: str
     extensions: dict[str, bytes | None]
-    issuer: "Draft | None" = None
+    issuer: Draft | None = None
     key: Any = field(default_factory=new_key)
     critical: tuple[str, ...] = (BASIC, USAGE)
     version: int = 3

@@ -4,10 +4,8 @@ import asyncio
 import selectors
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 from unittest import mock
-
-T = TypeVar("T")
 
 
 class _SkippingSelector(selectors.DefaultSelector):
@@ -29,7 +27,7 @@ class _VirtualTimeLoop(asyncio.SelectorEventLoop):
         return self._clock.now
 
 
-def run_in_virtual_time(work: Coroutine[Any, Any, T]) -> T:
+def run_in_virtual_time[T](work: Coroutine[Any, Any, T]) -> T:
     """Run code without I/O in a loop whose clock only moves by jumping to the next timer."""
     with asyncio.Runner(loop_factory=_VirtualTimeLoop) as runner:
         return runner.run(work)

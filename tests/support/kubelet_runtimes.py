@@ -19,7 +19,7 @@ CGROUP_ROOT = f"/knarr_test_{os.getpid()}"
 CHUNK_BYTES = 1 << 20
 
 
-def spawn(command: list[str], log: Path) -> "subprocess.Popen[bytes]":
+def spawn(command: list[str], log: Path) -> subprocess.Popen[bytes]:
     """Start a process that appends its output to ``log``."""
     with log.open("ab") as file:
         return subprocess.Popen(command, stdout=file, stderr=file, start_new_session=True)

@@ -22,7 +22,7 @@ TIMEOUT_S = 600.0 * int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
 class Machine:
     """One machine. Its name is also that of its node."""
 
-    def __init__(self, lab: Lab, here: Namespaces, outside: "Machine | None" = None) -> None:
+    def __init__(self, lab: Lab, here: Namespaces, outside: Machine | None = None) -> None:
         self._lab = lab
         self._here = here
         self.outside = outside
@@ -36,13 +36,13 @@ class Machine:
         """The file of its network namespace."""
         return Path(f"/proc/{self._here.process.pid}/ns/net")
 
-    def run(self, *command: str, check: bool = True, timeout: float = TIMEOUT_S) -> "subprocess.CompletedProcess[str]":
+    def run(self, *command: str, check: bool = True, timeout: float = TIMEOUT_S) -> subprocess.CompletedProcess[str]:
         """Run a command on the machine."""
         result = self._here.run(*command, timeout=timeout)
         assert result.returncode == 0 or not check, f"{self.name}: {' '.join(command)}\n{result.stdout}{result.stderr}"
         return result
 
-    def start(self, *command: str) -> "subprocess.Popen[str]":
+    def start(self, *command: str) -> subprocess.Popen[str]:
         """Start a command on the machine, without waiting for it to exit."""
         return self._here.start(*command)
 
@@ -69,7 +69,7 @@ class Machine:
 
         return str(until(status, f"{text!r} in the status of {self.name}", retry_on=AssertionError))
 
-    def cut(self, *others: "Machine", one_way: bool = False) -> None:
+    def cut(self, *others: Machine, one_way: bool = False) -> None:
         """Silently drop all packets between this machine and ``others``; with ``one_way``, only outgoing ones."""
         self._lab.cut(self.name, *(other.name for other in others), one_way=one_way)
 

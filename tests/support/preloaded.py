@@ -102,7 +102,7 @@ def run(
     cwd: Path | None = None,
     timeout: float = 120,
     text: bool = True,
-) -> "subprocess.CompletedProcess[Any]":
+) -> subprocess.CompletedProcess[Any]:
     """Run ``python -m`` with these arguments to completion, like ``subprocess.run``, and capture its output."""
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         read, write = os.pipe()

@@ -12,7 +12,7 @@ from knarr.linux import procfs
 
 POD_NETWORKS = IPv4Network("10.240.0.0/12")
 
-_ports: "deque[socket.socket]" = deque()
+_ports: deque[socket.socket] = deque()
 
 
 @atexit.register

@@ -100,7 +100,7 @@ class Computer:
             variables.append(f"KNARR_ISOLATION={self.isolation}")
         return ["nsenter", "-t", str(self.pid), "-n", "-m", *ids, "env", "-i", *variables]
 
-    def run(self, *command: str, check: bool = True, **more: Any) -> "subprocess.CompletedProcess[str]":
+    def run(self, *command: str, check: bool = True, **more: Any) -> subprocess.CompletedProcess[str]:
         """Run a command as the user."""
         result = subprocess.run([*self.as_user, *command], capture_output=True, text=True, check=False, **more)
         assert result.returncode == 0 or not check, f"{shlex.join(command)}\n{result.stdout}{result.stderr}"

@@ -6,17 +6,15 @@ their own namespaces and ports. Tests with the marker ``long`` take over no host
 
 from collections.abc import Callable, Hashable
 from contextlib import AbstractContextManager, ExitStack
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
-
-T = TypeVar("T")
 
 _stack = ExitStack()
 _hosts: dict[Hashable, Any] = {}
 
 
-def acquire(variant: Hashable, create: Callable[[], AbstractContextManager[T]]) -> T:
+def acquire[T](variant: Hashable, create: Callable[[], AbstractContextManager[T]]) -> T:
     """The current host if it is of this variant, or else a new one that replaces it. It lasts until ``release``."""
     if variant not in _hosts:
         release()

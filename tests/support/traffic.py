@@ -58,7 +58,7 @@ print(json.dumps([len(waits), failed, max(waits)]))
 """Uses a service until a file exists. Prints the number of requests, the errors, and the longest wait."""
 
 
-def start_writing(machine: Machine, name: str) -> "subprocess.Popen[str]":
+def start_writing(machine: Machine, name: str) -> subprocess.Popen[str]:
     end = machine.state_dir / "end"
     end.unlink(missing_ok=True)
     writer = machine.start(sys.executable, "-c", WRITER, name, str(end))
@@ -66,7 +66,7 @@ def start_writing(machine: Machine, name: str) -> "subprocess.Popen[str]":
     return writer
 
 
-def stop_writing(machine: Machine, writer: "subprocess.Popen[str]") -> tuple[float, list[str]]:
+def stop_writing(machine: Machine, writer: subprocess.Popen[str]) -> tuple[float, list[str]]:
     """The longest time without an acknowledged write, and what was acknowledged."""
     (machine.state_dir / "end").touch()
     longest, written = json.loads(writer.communicate(timeout=60)[0])
@@ -77,13 +77,13 @@ def stored(machine: Machine) -> list[str]:
     return machine.ctl("get", "configmaps", "-o", "jsonpath={.items[*].metadata.name}").split()
 
 
-def start_requests(machine: Machine, address: str) -> "subprocess.Popen[str]":
+def start_requests(machine: Machine, address: str) -> subprocess.Popen[str]:
     visitor = machine.start(sys.executable, "-c", VISITOR, address, str(machine.state_dir / "end-of-visits"))
     assert visitor.stdout is not None and visitor.stdout.readline() == "ready\n", visitor.communicate()
     return visitor
 
 
-def stop_requests(machine: Machine, visitor: "subprocess.Popen[str]") -> tuple[int, list[str], float]:
+def stop_requests(machine: Machine, visitor: subprocess.Popen[str]) -> tuple[int, list[str], float]:
     (machine.state_dir / "end-of-visits").touch()
     requests, failed, longest = json.loads(visitor.communicate(timeout=60)[0])
     return requests, failed, longest

@@ -54,7 +54,7 @@ def main() -> None:
 def _conda_python() -> Path | None:
     python = CONDA_PREFIX / "bin/python3"
     if not python.exists() and shutil.which("micromamba"):
-        command = ["micromamba", "create", "-qy", "-p", CONDA_PREFIX, "-c", "conda-forge", "python=3.14"]
+        command = ["micromamba", "create", "-qy", "-p", CONDA_PREFIX, "-c", "conda-forge", "python=3.15"]
         subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
     return python if python.exists() else None
 

@@ -29,7 +29,7 @@ class Declaration:
     type: str
     tags: dict[str, list[str]] = field(default_factory=dict)
     struct_tags: dict[str, str] = field(default_factory=dict)
-    fields: dict[int, "Declaration"] = field(default_factory=dict)
+    fields: dict[int, Declaration] = field(default_factory=dict)
 
     def tag(self, name: str) -> str:
         return ", ".join(self.tags.get(name, ()))

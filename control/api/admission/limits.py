@@ -5,8 +5,6 @@ Source: Kubernetes' LimitRanger admission plugin, whose error messages this modu
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 

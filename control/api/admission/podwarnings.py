@@ -5,8 +5,6 @@ The messages are those of Kubernetes (package pkg/api/pod), because tools match 
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 

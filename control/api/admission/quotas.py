@@ -5,8 +5,6 @@ Amounts are integers, millicores for cpu. Source: Kubernetes' page on quotas and
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any

@@ -6,10 +6,8 @@ warnings, because they usually come from programs rather than people.
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 import ipaddress
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from knarr.containers.kind.differences import UNREAD_ANNOTATION
@@ -265,9 +263,10 @@ def webhook_warnings(
     configuration: MutatingWebhookConfiguration | ValidatingWebhookConfiguration, is_new: bool
 ) -> Iterator[str]:
     """Warn about rules that name a resource which webhooks never see."""
+    hooks: Sequence[Any] = configuration.Webhooks
     rules = {
         f"webhooks[{index}].rules[{number}]": entry.rule
-        for index, hook in enumerate(configuration.Webhooks)
+        for index, hook in enumerate(hooks)
         for number, entry in enumerate(hook.rules)
     }
     for path, rule in rules.items():

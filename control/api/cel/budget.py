@@ -5,11 +5,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from functools import cache
 from timeit import repeat
-from typing import TypeVar
 
 from knarr.concurrency.cpu_budget import check_budget
-
-T = TypeVar("T")
 
 EXPRESSION_COST_MAX, REQUEST_COST_MAX = 1_000_000, 10_000_000
 """Kubernetes' CEL cost limits for a single expression, and for all expressions of a schema or policy per request."""
@@ -78,7 +75,7 @@ class Budget:
             raise CostLimitExceeded("operation cancelled: actual cost limit exceeded (CPU time)")
         self._next_tick = self.cost + TICK_COST
 
-    def run(self, expression: Callable[..., T], *args: object) -> T:
+    def run[T](self, expression: Callable[..., T], *args: object) -> T:
         """Call ``expression`` under the cost and time limits for one expression. Nested calls get their own limits."""
         check_budget(items=10)
         cost_left = self._cost_max - self.cost

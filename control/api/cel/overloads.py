@@ -3,11 +3,9 @@
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from knarr.control.api.cel.types import Type
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True)
@@ -53,7 +51,7 @@ def define(signature: str, run: Callable[..., Any], cost: Callable[..., int] | N
     OVERLOADS.setdefault(name, []).append(overload)
 
 
-def defines(*signatures: str, cost: Callable[..., int] | None = None) -> Callable[[F], F]:
+def defines[F: Callable[..., Any]](*signatures: str, cost: Callable[..., int] | None = None) -> Callable[[F], F]:
     """Return a decorator that registers a function under the given CEL signatures."""
 
     def add(run: F) -> F:

@@ -3,14 +3,12 @@
 import re
 from collections.abc import Callable, Iterator
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.cel.budget import ExpressionError
 from knarr.control.api.cel.library import OVERLOADS
 from knarr.control.api.cel.values import INT_MAX, INT_MIN, RESERVED, UINT_MAX, Uint
-
-T = TypeVar("T")
 
 LENGTH_MAX, DEPTH_MAX = 100_000, 250
 KEYWORD_LITERALS = {"true": True, "false": False, "null": None}
@@ -58,10 +56,10 @@ class Node(NamedTuple):
     kind: str
     at: int
     value: Any
-    parts: tuple["Node", ...] = ()
+    parts: tuple[Node, ...] = ()
     depth: int = 0
 
-    def walk(self) -> Iterator["Node"]:
+    def walk(self) -> Iterator[Node]:
         """Yield this node and all its descendants."""
         stack = [self]
         while stack:
@@ -261,7 +259,7 @@ class _Parser:
         self._expect(":")
         return self._node("entry", at, is_optional, key, self._expression())
 
-    def _parse_items(self, end: str, read: Callable[[], T]) -> list[T]:
+    def _parse_items[T](self, end: str, read: Callable[[], T]) -> list[T]:
         """Parse comma-separated items, and the closing bracket."""
         items: list[T] = []
         while self._word != end or (items and end == ")"):
@@ -294,7 +292,7 @@ class _Parser:
         body = quoted[width:-width].replace("\r\n", "\n").replace("\r", "\n")
         try:
             data = body.encode() if is_raw else b"".join(_unescape(part, is_bytes) for part in ESCAPE.finditer(body))
-        except (KeyError, ValueError, OverflowError):
+        except KeyError, ValueError, OverflowError:
             raise self._error(at, "Syntax error: invalid escape sequence in a string") from None
         return data if is_bytes else data.decode()
 

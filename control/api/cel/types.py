@@ -15,14 +15,14 @@ class Type:
     """
 
     name: str
-    params: tuple["Type", ...] = ()
+    params: tuple[Type, ...] = ()
     size: int = field(default=1, compare=False)
-    fields: Callable[[str], "Type | None"] | None = field(default=None, compare=False)
+    fields: Callable[[str], Type | None] | None = field(default=None, compare=False)
 
     def __str__(self) -> str:
         return _text(self, 5)
 
-    def with_size(self, size: int) -> "Type":
+    def with_size(self, size: int) -> Type:
         """The same type with a different maximum length."""
         return replace(self, size=size)
 

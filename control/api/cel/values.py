@@ -9,11 +9,9 @@ import math
 import re
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from knarr.control.api.cel.budget import ExpressionError, spend
-
-C = TypeVar("C", bound=type)
 
 INT_MIN = -(2**63)
 INT_MAX = 2**63 - 1
@@ -30,7 +28,7 @@ TYPE_NAMES |= {class_: class_.__name__ for class_ in (bool, int, bytes, list)}
 """Maps a Python class to the name of its CEL type."""
 
 
-def value_class(name: str) -> Callable[[C], C]:
+def value_class[C: type](name: str) -> Callable[[C], C]:
     """Return a class decorator that registers the class as the CEL type ``name``."""
 
     def declare(class_: C) -> C:
@@ -144,7 +142,7 @@ def equal(one: Any, other: Any) -> bool:
             return False
         if isinstance(one, KeyedList):
             return equal(one.by_key(one), one.by_key(other))
-        return all(map(equal_item, one, other))
+        return all(map(equal_item, one, other, strict=False))
     if isinstance(one, dict) and isinstance(other, dict):
         return len(one) == len(other) and all(key in other and equal_item(one[key], other[key]) for key in one)
     if type(one) is Optional and type(other) is Optional:

@@ -39,7 +39,7 @@ class FieldErrors:
         self.causes: list[Cause] = []
 
     @cached_property
-    def tolerated(self) -> "FieldErrors":
+    def tolerated(self) -> FieldErrors:
         """Collects the errors that do not reject the object. Clients receive them as warnings."""
         return FieldErrors()
 

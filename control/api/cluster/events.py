@@ -1,7 +1,5 @@
 """Build events, and define the event reasons that other components read."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from knarr.control.api.kinds import by_message

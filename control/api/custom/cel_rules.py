@@ -181,7 +181,7 @@ class _Value(NamedTuple):
     old: Any
     schema: Schema
     path: str
-    parent: "_Value | None" = None
+    parent: _Value | None = None
 
     def is_ratcheted(self) -> bool:
         """Return whether the update leaves the value unchanged.

@@ -126,5 +126,5 @@ def value_of(data: JSON, schema: Schema) -> Any:
         if type(data) is int and schema.get("type") == "number":
             return float(data)
         return int(data) if type(data) is float and schema.get("type") == "integer" else data
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return data

@@ -5,8 +5,6 @@ Source: Kubernetes' page "Versions in CustomResourceDefinitions".
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

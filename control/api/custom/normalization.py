@@ -1,7 +1,5 @@
 """Normalize a custom object for its version: prune it, apply defaults, and store it as canonical JSON."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from knarr.control.api.custom.defaulting import set_defaults

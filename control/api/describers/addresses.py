@@ -1,7 +1,5 @@
 """Describe EndpointSlices, IngressClasses, ServiceCIDRs and IPAddresses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 

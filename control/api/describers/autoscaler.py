@@ -1,7 +1,5 @@
 """Describe HorizontalPodAutoscalers: measured and target values, bounds and conditions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Sections that the descriptions of several kinds share. One level of indentation is two spaces."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Describe ConfigMaps and Secrets. Secret values are never shown, only their sizes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Describe any other kind by listing its fields, as kubectl does for kinds that it does not know."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

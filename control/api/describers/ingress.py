@@ -1,7 +1,5 @@
 """Describe an ingress, with the endpoints behind its paths."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Describe Jobs and CronJobs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Describe ResourceQuotas, LimitRanges, PriorityClasses and PodDisruptionBudgets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 

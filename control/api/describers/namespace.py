@@ -1,7 +1,5 @@
 """Describe a namespace, with its quotas and limit ranges."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Describe network policies: the traffic that they allow in each direction."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Describe a node: conditions, capacity, and the resources that its pods request."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from fractions import Fraction
 from typing import TYPE_CHECKING

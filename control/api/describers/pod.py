@@ -1,7 +1,5 @@
 """Describe a pod, and the parts that it shares with the pod templates of controllers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Describe roles, their bindings and service accounts, and list the rules of a role."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 

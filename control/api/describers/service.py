@@ -1,7 +1,5 @@
 """Describe Services, with the endpoints of each port, and Endpoints objects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

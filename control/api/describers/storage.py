@@ -1,7 +1,5 @@
 """Describe persistent volumes, their claims, and storage classes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 

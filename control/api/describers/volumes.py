@@ -1,7 +1,5 @@
 """Describe the volumes of pods and templates, and the sources of persistent volumes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 

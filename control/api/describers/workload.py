@@ -1,7 +1,5 @@
 """Describe ReplicationControllers, ReplicaSets, Deployments, StatefulSets and DaemonSets."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING

@@ -87,7 +87,7 @@ def _is_equal(old: Any, new: Any) -> bool:
         return meta.equal(old, new)
     if isinstance(old, Mapping):
         return old.keys() == new.keys() and all(_is_equal(old[key], new[key]) for key in old)
-    return len(old) == len(new) and all(map(_is_equal, old, new))
+    return len(old) == len(new) and all(map(_is_equal, old, new, strict=False))
 
 
 def _children(type_: Type, value: Any) -> dict[str, Any]:

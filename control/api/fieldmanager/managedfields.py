@@ -7,8 +7,6 @@ Source: apimachinery, util/managedfields/internal.
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from contextlib import suppress

@@ -7,8 +7,6 @@ Source: structured-merge-diff, typed/; its schema of the Kubernetes API.
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import Callable, Mapping

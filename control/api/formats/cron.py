@@ -140,7 +140,7 @@ def parse(text: str, zone: str = "") -> Schedule:
     if len(terms) != len(FIELDS):
         raise CronError(f"expected exactly {len(FIELDS)} fields, found {len(terms)}: [{' '.join(terms)}]")
     starred = any(STAR.fullmatch(term) for field in (terms[2], terms[4]) for term in field.split(","))
-    minutes, hours, days, months, weekdays = map(_numbers, FIELDS, terms)
+    minutes, hours, days, months, weekdays = map(_numbers, FIELDS, terms, strict=False)
     return Schedule(minutes, hours, days, months, weekdays, not starred, zone_of(zone) if zone else None)
 
 

@@ -13,8 +13,6 @@ docs/reference/differences.md lists the expressions that only knarr accepts.
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 import json
 import operator
 import re

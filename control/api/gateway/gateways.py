@@ -45,7 +45,7 @@ class Listener:
 class Gateway:
     """A Gateway that knarr is responsible for. Unsupported fields have been removed from ``spec``."""
 
-    obj: "ApiObject"
+    obj: ApiObject
     spec: dict[str, Any]
     listeners: list[Listener]
     rejected: Problem | None

@@ -1,7 +1,5 @@
 """References between Gateway API objects: lookups, ReferenceGrants, and hostname matching."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 

@@ -65,7 +65,7 @@ class Route:
     because an unsupported filter may be the one that restricts access.
     """
 
-    obj: "ApiObject"
+    obj: ApiObject
     kind: str
     hostnames: list[str]
     rules: list[Rule] = field(default_factory=list)

@@ -1,7 +1,5 @@
 """The status of GatewayClasses, Gateways and routes, as JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

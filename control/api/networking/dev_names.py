@@ -49,7 +49,7 @@ def names_of(service: Service) -> list[DevName]:
         stored = json.loads(service.metadata.annotations[ANNOTATION])
         entries = stored["names"] if stored["version"] == VERSION else ()
         names = [DevName(entry["host"], entry["port"], entry["scheme"]) for entry in entries]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return []
     return [name for name in names if _is_valid(name)]
 

@@ -5,9 +5,6 @@ API. The empty pattern matches every hostname. This module is pure (it does no I
 """
 
 from collections.abc import Mapping
-from typing import TypeVar
-
-T = TypeVar("T")
 
 LABELS_MAX = 127
 
@@ -20,7 +17,7 @@ def patterns_of(name: str) -> list[str]:
     return [*dict.fromkeys((name, *wildcards, ""))]
 
 
-def most_specific(by_pattern: Mapping[str, T], name: str) -> T | None:
+def most_specific[T](by_pattern: Mapping[str, T], name: str) -> T | None:
     """The value of the most specific pattern that matches a name."""
     return next((by_pattern[pattern] for pattern in patterns_of(name) if pattern in by_pattern), None)
 

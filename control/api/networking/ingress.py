@@ -113,10 +113,10 @@ def _check_key_pair(certificate_pem: bytes, key_pem: bytes) -> str:
 
     try:
         public_key = x509.load_pem_x509_certificate(certificate_pem).public_key()
-    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, UnsupportedAlgorithm, x509.InvalidVersion:
         return "has no certificate in tls.crt"
     try:
         key = load_pem_private_key(key_pem, password=None, unsafe_skip_rsa_key_validation=True)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         return "has no private key in tls.key"
     return "" if key.public_key() == public_key else "has a key in tls.key that does not match its certificate"

@@ -28,5 +28,5 @@ def compile_route_pattern(text: str, ignores_case: bool = False) -> Any:
         try:
             with warnings.catch_warnings(action="error"):  # for sets whose meaning will change
                 return re.compile(text, re.ASCII | (re.IGNORECASE if ignores_case else 0))
-        except (re.error, OverflowError, RecursionError, Warning):
+        except re.error, OverflowError, RecursionError, Warning:
             raise refusal from None

@@ -4,8 +4,6 @@ All are pure: they do not change the target, and the result shares no data with 
 fields.tsv which key identifies the items of a list. Source: apimachinery, util/strategicpatch.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 from collections import defaultdict, deque

@@ -14,8 +14,6 @@ lists of a JSON merge patch, are single values. Reference: apimachinery, util/st
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
@@ -162,5 +160,5 @@ def _equal(left: JSON, right: JSON) -> bool:
     if isinstance(left, dict) and isinstance(right, dict):
         return left.keys() == right.keys() and all(_equal(value, right[key]) for key, value in left.items())
     if isinstance(left, list) and isinstance(right, list):
-        return len(left) == len(right) and all(map(_equal, left, right))
+        return len(left) == len(right) and all(map(_equal, left, right, strict=False))
     return bool(left == right) and isinstance(left, bool) == isinstance(right, bool)

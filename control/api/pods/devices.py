@@ -42,19 +42,19 @@ def lacks_claims(pod: core.Pod) -> bool:
     return bool(pod.spec.resourceClaims) and "" in claim_names(pod).values()
 
 
-def reference_to(pod: core.Pod) -> "ResourceClaimConsumerReference":
+def reference_to(pod: core.Pod) -> ResourceClaimConsumerReference:
     """The pod's entry for a claim's ``reservedFor``."""
     from knarr.protos.k8s.resource_v1_pb2 import ResourceClaimConsumerReference
 
     return ResourceClaimConsumerReference(resource="pods", name=pod.metadata.name, uid=pod.metadata.uid)
 
 
-def is_reserved(claim: "ResourceClaim", pod: core.Pod) -> bool:
+def is_reserved(claim: ResourceClaim, pod: core.Pod) -> bool:
     """Whether the pod may use the devices of the claim."""
     return any(user.uid == pod.metadata.uid for user in claim.status.reservedFor)
 
 
-def ownership_error(claim: "ResourceClaim", pod: core.Pod) -> str:
+def ownership_error(claim: ResourceClaim, pod: core.Pod) -> str:
     """Return an error message if the claim was generated for a different pod, and otherwise ""."""
     owners = claim.metadata.ownerReferences
     if claim.metadata.annotations.get(POD_CLAIM) and all(owner.uid != pod.metadata.uid for owner in owners):

@@ -1,7 +1,5 @@
 """Table cells of ``apps/v1``."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from knarr.control.api.printers.common import NONE

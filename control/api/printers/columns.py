@@ -3,8 +3,6 @@
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Table cells that several kinds share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 

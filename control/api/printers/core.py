@@ -1,7 +1,5 @@
 """Table cells of the core group, ``v1``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 Source: apiextensions-apiserver, registry/customresource/tableconvertor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Table cells of ``apiregistration.k8s.io``."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

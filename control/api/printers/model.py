@@ -7,8 +7,6 @@
 The kind's ``cells`` function computes the columns that have no path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any

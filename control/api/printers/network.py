@@ -1,7 +1,5 @@
 """Table cells of discovery and networking: endpoint slices, ingresses, IP addresses."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from knarr.control.api.printers.common import NONE, UNSET, first_of

@@ -1,7 +1,5 @@
 """The table row of a pod. The rules for the STATUS column are those of kubectl, because users know its values."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

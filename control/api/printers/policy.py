@@ -1,7 +1,5 @@
 """Table cells of RBAC, disruption budgets and autoscalers."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.meta import copy_of
@@ -58,7 +56,9 @@ def autoscaler_v1_cells(scaler: HorizontalPodAutoscaler, now_s: float) -> dict[s
     orders = ([*metrics[:at], metrics[-1], *metrics[at:-1]] for at in range(TARGETS_MAX))
     if len(metrics) > 1 and metrics[-1].resource.name == "cpu":
         scaler = copy_of(scaler)
-        fitting = (order for order in orders if all(map(_is_measured_by, order, scaler.status.currentMetrics)))
+        fitting = (
+            order for order in orders if all(map(_is_measured_by, order, scaler.status.currentMetrics, strict=False))
+        )
         del scaler.spec.metrics[:]
         scaler.spec.metrics.extend(next(fitting, metrics))
     return autoscaler_cells(scaler, now_s)

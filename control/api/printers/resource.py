@@ -1,7 +1,5 @@
 """Table cells of ``resource.k8s.io``."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from knarr.control.api.printers.common import age

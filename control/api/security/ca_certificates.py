@@ -16,7 +16,7 @@ def covers(candidate: str, known: str) -> bool:
     try:
         [new], [old] = (x509.load_pem_x509_certificates(pem.encode()) for pem in (candidate, known))
         new.verify_directly_issued_by(old)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return (
         (new.subject, new.public_key()) == (old.subject, old.public_key())

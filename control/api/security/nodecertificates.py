@@ -22,14 +22,14 @@ GROUP = "system:nodes"
 PREFIX = "system:node:"
 
 
-def generate_key() -> "ec.EllipticCurvePrivateKey":
+def generate_key() -> ec.EllipticCurvePrivateKey:
     """Generate a private key."""
     from cryptography.hazmat.primitives.asymmetric import ec
 
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def to_pem(key: "ec.EllipticCurvePrivateKey") -> bytes:
+def to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     """Serialize a private key in PEM format."""
     from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
@@ -37,7 +37,7 @@ def to_pem(key: "ec.EllipticCurvePrivateKey") -> bytes:
 
 
 def request_for(
-    node: str, signer: str, key: "ec.EllipticCurvePrivateKey", hosts: Sequence[str] = ()
+    node: str, signer: str, key: ec.EllipticCurvePrivateKey, hosts: Sequence[str] = ()
 ) -> CertificateSigningRequest:
     """Build a node's CertificateSigningRequest. ``hosts`` become the subject alternative names."""
     from cryptography import x509
@@ -60,7 +60,7 @@ def request_for(
 
 
 def self_signed(
-    subject: str, key: "ec.EllipticCurvePrivateKey", hosts: Sequence[str], begin: "datetime", end: "datetime"
+    subject: str, key: ec.EllipticCurvePrivateKey, hosts: Sequence[str], begin: datetime, end: datetime
 ) -> bytes:
     """Create a self-signed serving certificate in PEM format."""
     from cryptography import x509
@@ -76,7 +76,7 @@ def self_signed(
     return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
 
-def host_name(text: str) -> "x509.GeneralName":
+def host_name(text: str) -> x509.GeneralName:
     """The name or address of a host as a subject alternative name."""
     from cryptography import x509
 
@@ -86,7 +86,7 @@ def host_name(text: str) -> "x509.GeneralName":
         return x509.DNSName(text)
 
 
-def is_valid_for(certificate: "x509.Certificate", host: str) -> bool:
+def is_valid_for(certificate: x509.Certificate, host: str) -> bool:
     """Whether the certificate is valid for ``host``."""
     from cryptography import x509
 

@@ -30,7 +30,7 @@ def verify(token: str, ca: bytes, now: float) -> x509.Certificate | None:
         certificate = x509.load_der_x509_certificate(bytes.fromhex(encoded))
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca))
         usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-    except (ValueError, TypeError, InvalidSignature, x509.InvalidVersion, x509.ExtensionNotFound):
+    except ValueError, TypeError, InvalidSignature, x509.InvalidVersion, x509.ExtensionNotFound:
         return None
     claims = jwt.decode(proof, jwt.Signer(ALGORITHM, certificate.public_key(), None), now)
     is_fresh = claims is not None and claims["exp"] <= now + 2 * LIFETIME_S

@@ -1,7 +1,5 @@
 """Decode Kubernetes JSON to protobuf objects. Decoding is strict and reports all errors at once, with full paths."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Callable

@@ -86,7 +86,7 @@ SCALARS = {
 _resolved: dict[str, Fields] = {}
 
 
-def fields_of(descriptor: "MessageDescriptor") -> Fields:
+def fields_of(descriptor: MessageDescriptor) -> Fields:
     """Return the JSON layout of a message type. A type that is missing from fields.tsv has no fields."""
     fields = _resolved.get(descriptor.full_name)
     if fields is None:

@@ -62,7 +62,7 @@ def _json_documents(text: str) -> list[JSON] | None:
             data, at = decoder.raw_decode(text, at)
         except DecodeError:
             raise
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
         documents.append(data)
         at = _end(_SEPARATORS, text, at)

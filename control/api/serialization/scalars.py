@@ -4,8 +4,6 @@
 ValueError. Source: the custom marshallers of apimachinery.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

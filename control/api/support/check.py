@@ -4,8 +4,6 @@ For speed, the search skips every field whose type cannot contain an unsupported
 variables and labels.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache

@@ -4,8 +4,6 @@ If ignoring a setting would leave access open or data unprotected, knarr must fa
 the object, or the pod is not started.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@
 of kinds has its own module, and objectmeta.py checks the metadata of all kinds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import reduce
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Validation of the conditions in a status."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

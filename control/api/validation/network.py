@@ -1,7 +1,5 @@
 """Validation of network policies, ingresses and ingress classes. Source: the API reference of each."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

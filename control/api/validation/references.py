@@ -1,7 +1,5 @@
 """Validation of references to objects, fields of a pod, resources of containers, and keys of ConfigMaps and Secrets."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

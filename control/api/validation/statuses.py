@@ -1,7 +1,5 @@
 """Validation of status updates for all kinds except pods and jobs, which have their own files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 

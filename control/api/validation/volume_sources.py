@@ -3,8 +3,6 @@
 Volumes of pods and persistent volumes have most of these sources in common. Source: the Volume API reference.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any

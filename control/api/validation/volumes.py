@@ -1,7 +1,5 @@
 """Validation of a pod's volumes. Source: the Pod API reference."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

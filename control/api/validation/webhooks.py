@@ -181,7 +181,7 @@ def _validate_wildcard_list(values: Sequence[str], path: str, label: str, errors
 
 
 def validate_conditions(
-    conditions: Iterable[MatchCondition], path: str, errors: FieldErrors, scope: "Scope | None" = None
+    conditions: Iterable[MatchCondition], path: str, errors: FieldErrors, scope: Scope | None = None
 ) -> None:
     """Check that match conditions have unique names and valid CEL expressions.
 

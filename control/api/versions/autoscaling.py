@@ -4,8 +4,6 @@ The only metric in v1 is CPU utilization. Everything else that v1 cannot express
 kubernetes, apis/autoscaling/v1/conversion.go.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, MutableMapping
 from typing import TYPE_CHECKING, Any
@@ -19,7 +17,7 @@ from knarr.protos.k8s import autoscaling_v1_pb2 as v1
 from knarr.protos.k8s import autoscaling_v2_pb2 as v2
 
 if TYPE_CHECKING:
-    from knarr.control.api.kind import MessageT
+    from knarr.control.api.kind import MessageLike
 
 PREFIX = "autoscaling.alpha.kubernetes.io/"
 METRICS, CURRENT, CONDITIONS, BEHAVIOR = (
@@ -133,7 +131,7 @@ def _pop(annotations: MutableMapping[str, str], name: str, expected: type) -> An
     return value
 
 
-def _read(data: JSON, message: type[MessageT]) -> MessageT:
+def _read[MessageT: MessageLike](data: JSON, message: type[MessageT]) -> MessageT:
     result: MessageT = from_json(data, message, unknown=[])
     return result
 

@@ -1,7 +1,5 @@
 """Convert and validate events.k8s.io/v1 Events, which are stored as core/v1 Events."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from knarr.control.api.checks import names as syntax
@@ -12,7 +10,7 @@ from knarr.protos.k8s import events_v1_pb2 as events
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from knarr.control.api.kind import MessageT
+    from knarr.control.api.kind import MessageLike
 
 NAMES = {
     "regarding": "involvedObject",
@@ -39,7 +37,7 @@ def from_stored(event: core.Event) -> events.Event:
     return _copy_fields(event, events.Event(), {old: new for new, old in FIELDS.items()})
 
 
-def _copy_fields(source: Message, target: MessageT, names: dict[str, str]) -> MessageT:
+def _copy_fields[MessageT: MessageLike](source: Message, target: MessageT, names: dict[str, str]) -> MessageT:
     for field, value in source.ListFields():
         name = names[field.name]
         if field.message_type is None:

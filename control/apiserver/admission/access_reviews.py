@@ -2,7 +2,7 @@
 
 from knarr.control.api import errors
 from knarr.control.api.checks.field_errors import FieldErrors
-from knarr.control.api.meta import ObjectT
+from knarr.control.api.meta import ApiObject
 from knarr.control.api.validation.reviews import validate_access_review
 from knarr.control.apiserver.auth import rbac
 from knarr.control.apiserver.auth.authorization import is_allowed, is_path_allowed
@@ -14,7 +14,7 @@ from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 from knarr.protos.k8s.authorization_v1_pb2 import SelfSubjectAccessReviewSpec, SubjectAccessReviewSpec
 
 
-def evaluate_review(review: ObjectT, user: User, feed: Feed) -> ObjectT:
+def evaluate_review[ObjectT: ApiObject](review: ObjectT, user: User, feed: Feed) -> ObjectT:
     """Return ``review`` with the result in its status. ``user`` is the user who created it."""
     review.ClearField("status")
     if isinstance(review, SelfSubjectReview):

@@ -99,7 +99,7 @@ def _groups(obj: CertificateSigningRequest) -> set[str]:
     """Return the groups in the CSR's subject, or an empty set if the CSR cannot be parsed."""
     try:
         subject = x509.load_pem_x509_csr(obj.spec.request).subject
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return set()
     return {str(attribute.value) for attribute in subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)}
 

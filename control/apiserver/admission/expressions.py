@@ -1,7 +1,7 @@
 """Evaluates the CEL expressions of a policy or webhook for one request, without blocking the event loop."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from knarr.concurrency.offload import TooLong, compute
 from knarr.control.api.cel.budget import Budget, CostLimitExceeded, ExpressionError
@@ -17,7 +17,6 @@ from knarr.control.apiserver.store.feed import Feed
 if TYPE_CHECKING:
     from knarr.protos.k8s.admissionregistration_v1_pb2 import Variable
 
-T = TypeVar("T")
 Decisions = dict[tuple[AuthorizationCheck, str], Decision]
 
 
@@ -82,12 +81,12 @@ class Expressions:
         return value
 
 
-async def run(
+async def run[T](
     work: Callable[[Expressions], T],
     inputs: Mapping[str, Any],
     request: Request,
     feed: Feed,
-    variables: "Iterable[Variable]" = (),
+    variables: Iterable[Variable] = (),
 ) -> T:
     """Call ``work`` with a CEL evaluator for the request, and return the result. Raises ExpressionError.
 

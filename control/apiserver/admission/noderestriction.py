@@ -171,7 +171,7 @@ def _certificate_request(node: str, request: Request, feed: Feed) -> Iterator[st
         return
     try:
         subject = x509.load_pem_x509_csr(csr.spec.request).subject
-    except (ValueError, TypeError):  # validation reports it
+    except ValueError, TypeError:  # validation reports it
         return
     if [attribute.value for attribute in subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)] != [
         request.user.name

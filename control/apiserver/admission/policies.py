@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from knarr.control.api import errors, meta
 from knarr.control.api.admission.matching import EXEMPT, Resource, matches_rules
@@ -42,7 +42,6 @@ from knarr.protos.k8s.admissionregistration_v1_pb2 import (
 if TYPE_CHECKING:
     from knarr.control.apiserver.admission.expressions import Expressions
 
-T = TypeVar("T")
 
 VALIDATING = by_name("validatingadmissionpolicies"), by_name("validatingadmissionpolicybindings")
 MUTATING = by_name("mutatingadmissionpolicies"), by_name("mutatingadmissionpolicybindings")
@@ -72,8 +71,8 @@ class Verdict:
     annotations: dict[str, str] = field(default_factory=dict)
 
 
-async def _run(
-    work: Callable[["Expressions"], T], bound: BoundPolicy, request: Request, feed: Feed, client: WebhookClient
+async def _run[T](
+    work: Callable[[Expressions], T], bound: BoundPolicy, request: Request, feed: Feed, client: WebhookClient
 ) -> T:
     """Call ``work`` with a CEL evaluator for the policy. Raises ExpressionError."""
     from knarr.control.apiserver.admission.expressions import run
@@ -95,7 +94,7 @@ async def validate(request: Request, feed: Feed, client: WebhookClient) -> None:
         _enforce(bound, request, verdict)
 
 
-def _verdict(bound: BoundPolicy, expressions: "Expressions") -> Verdict:
+def _verdict(bound: BoundPolicy, expressions: Expressions) -> Verdict:
     """Evaluate a validating policy. Raises ExpressionError if a match condition cannot be evaluated."""
     spec = bound.policy.spec
     verdict = Verdict()
@@ -179,7 +178,7 @@ async def mutate(
     return changed
 
 
-def _apply_mutation(mutation: Mutation, kind: Kind, expressions: "Expressions") -> JSON:
+def _apply_mutation(mutation: Mutation, kind: Kind, expressions: Expressions) -> JSON:
     """Return the object after one mutation, or None if it is unchanged."""
     before = expressions.value("object")
     if mutation.patchType == "JSONPatch":

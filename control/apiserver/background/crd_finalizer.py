@@ -37,7 +37,7 @@ async def run_definition_lifecycle(registry: Registry) -> None:
                     await _delete_objects(registry, item.obj)
                 elif not meta.condition_is(item.obj.status.conditions, "NamesAccepted") or warnings_of(item.obj):
                     await registry.update(meta.copy_of(item.obj), "status")
-            except (errors.NotFound, errors.Conflict):  # something has changed, which starts another round
+            except errors.NotFound, errors.Conflict:  # something has changed, which starts another round
                 continue
             except errors.ApiError as err:
                 extra = {"definition": item.obj.metadata.name, "cause": err.message}

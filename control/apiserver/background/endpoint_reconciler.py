@@ -21,7 +21,7 @@ from knarr.control.api import errors, meta
 from knarr.control.api.codec import MAGIC, DecodeError, from_envelope, to_envelope
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_name
-from knarr.control.api.meta import ObjectT
+from knarr.control.api.meta import ApiObject
 from knarr.control.apiserver.objects.registry import Registry
 from knarr.control.apiserver.store.storage import key_of
 from knarr.protos.k8s.core_v1_pb2 import Endpoints
@@ -172,7 +172,7 @@ class EndpointReconciler:
             try:
                 # The last server stays in the endpoints, because it may restart.
                 return await self._replace(current, servers) if servers else None
-            except (errors.AlreadyExists, errors.Conflict, errors.NotFound):
+            except errors.AlreadyExists, errors.Conflict, errors.NotFound:
                 await feed.reach(await self._registry.revision(), ROUND_S)
 
     async def _replace(self, current: dict[tuple[Kind, str], Any], servers: list[Address]) -> None:
@@ -185,7 +185,9 @@ class EndpointReconciler:
             if kind is SLICES and name.startswith(f"{NAME}-ipv") and name not in slices:
                 await self._registry.delete(SLICES, NAMESPACE, name)
 
-    async def _put(self, kind: Kind, current: ObjectT | None, desired: ObjectT, *parts: str) -> None:
+    async def _put[ObjectT: ApiObject](
+        self, kind: Kind, current: ObjectT | None, desired: ObjectT, *parts: str
+    ) -> None:
         if current is None:
             await self._registry.create(desired)
         elif any(getattr(current, part) != getattr(desired, part) for part in parts) or any(

@@ -52,7 +52,7 @@ async def _update_status(registry: Registry, schema: FlowSchema, level: str, exi
         return
     try:
         await registry.update(changed, "status")
-    except (errors.NotFound, errors.Conflict):
+    except errors.NotFound, errors.Conflict:
         return  # it has changed: the next round sees it
     except errors.ApiError as err:
         log.info(

@@ -80,7 +80,7 @@ async def _ensure_defaults(registry: Registry, namespace: str, ca: str) -> bool:
             elif isinstance(desired, ConfigMap) and current.data != desired.data:
                 desired.metadata.CopyFrom(current.metadata)
                 await registry.update(desired)
-        except (errors.AlreadyExists, errors.NotFound, errors.Conflict):
+        except errors.AlreadyExists, errors.NotFound, errors.Conflict:
             continue  # the caches will show it
         except errors.ApiError as err:
             extra = {"namespace": namespace, "object": name, "cause": err.message}

@@ -121,7 +121,7 @@ async def _empty(registry: Registry, namespace: Namespace) -> None:
             await _update_conditions(registry, namespace, remaining)
         else:
             await _finalize(registry, namespace)
-    except (errors.NotFound, errors.Conflict):  # the namespace has changed, which starts another pass
+    except errors.NotFound, errors.Conflict:  # the namespace has changed, which starts another pass
         return
     except errors.ApiError as err:
         log.warning("cannot empty a namespace yet", extra={"namespace": name, "cause": err.message})

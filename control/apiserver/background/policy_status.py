@@ -42,7 +42,7 @@ async def _update(registry: Registry, policy: ValidatingAdmissionPolicy) -> None
     await complete_policy(registry, policy)
     try:
         await registry.update(policy, "status")
-    except (errors.NotFound, errors.Conflict):
+    except errors.NotFound, errors.Conflict:
         return  # it has changed: the next round sees it
     except errors.ApiError as err:
         log.info("cannot update the status of a policy", extra={"policy": policy.metadata.name, "cause": err.message})

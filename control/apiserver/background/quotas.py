@@ -46,7 +46,7 @@ async def _count(registry: Registry, quota: ResourceQuota) -> None:
         return
     try:
         await registry.update(changed, "status")
-    except (errors.NotFound, errors.Conflict):
+    except errors.NotFound, errors.Conflict:
         return  # the quota has changed: the next round sees it
     except errors.ApiError as err:
         log.warning("cannot update the status of a quota", extra={"quota": meta.key(quota), "cause": err.message})

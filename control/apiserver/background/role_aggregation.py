@@ -69,7 +69,7 @@ async def _update(registry: Registry, role: ClusterRole, roles: list[ClusterRole
     try:
         if (desired := aggregate(role, roles)) != role:
             await registry.update(desired)
-    except (errors.NotFound, errors.Conflict):
+    except errors.NotFound, errors.Conflict:
         return True  # the role has changed, which starts another round
     except errors.ApiError as err:
         log.warning("cannot update an aggregated role", extra={"role": role.metadata.name, "cause": err.message})

@@ -56,7 +56,7 @@ async def run_ranges(registry: Registry) -> None:
 async def _log_api_errors(work: Awaitable[object]) -> None:
     try:
         await work
-    except (errors.AlreadyExists, errors.Conflict, errors.NotFound):
+    except errors.AlreadyExists, errors.Conflict, errors.NotFound:
         log.debug("another apiserver has already made the change")
     except errors.ApiError as err:
         log.warning("cannot update the objects of cluster IPs yet", extra={"cause": err.message})

@@ -94,7 +94,7 @@ async def _problems(registry: Registry, user: User, request: pb.WhyRequest) -> p
     )
 
 
-async def _state_at_scheduling(registry: Registry, user: User, pod: Pod) -> "ClusterView | None":
+async def _state_at_scheduling(registry: Registry, user: User, pod: Pod) -> ClusterView | None:
     """The cluster state at the time when the scheduler chose the pod's node."""
     from knarr.control.apiserver.diagnostics import snapshots
     from knarr.control.apiserver.objects.pods import PODS

@@ -8,7 +8,7 @@ kubelet, the explanation is built without that node's data.
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -27,10 +27,8 @@ from knarr.control.insight.node_queries import QUERIES_MAX, QUERY_TIMEOUT_S, ROU
 from knarr.protos.k8s.core_v1_pb2 import Node
 from knarr.protos.knarr import node_pb2
 
-T = TypeVar("T")
 
-
-async def explain_with_node_data(
+async def explain_with_node_data[T](
     registry: Registry, user: User, explain: Callable[[ClusterView], T], passive: bool = False
 ) -> T:
     """Run ``explain`` on the objects that ``user`` may read, fetching data from the nodes as needed.

@@ -9,7 +9,7 @@ from typing import Any
 
 from knarr.control.api import errors
 from knarr.control.api.cluster.nodes import HOLLOW, runs_knarr_kubelet
-from knarr.control.api.kind import MessageT
+from knarr.control.api.kind import MessageLike
 from knarr.control.api.kinds import by_name
 from knarr.control.apiserver.kubelets import GrpcKubelet, HttpKubelet, Kubelet
 from knarr.control.apiserver.objects.registry import Registry
@@ -44,7 +44,7 @@ class NodeRelay:
         for kubelet in self._kubelets.values():
             await kubelet.aclose()
 
-    async def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk, None]:
+    async def log(self, request: stream.LogRequest) -> AsyncGenerator[stream.LogChunk]:
         """Stream a container's log."""
         target = request.target
         pod, kubelet = await self._resolve(target.namespace, target.pod)
@@ -55,7 +55,7 @@ class NodeRelay:
 
     async def exec(
         self, first: stream.ExecRequest, rest: AsyncIterator[stream.ExecRequest]
-    ) -> AsyncGenerator[stream.StreamResponse, None]:
+    ) -> AsyncGenerator[stream.StreamResponse]:
         """Run a command in a container, streaming its input and output."""
         async with aclosing(self._interactive(lambda kubelet: kubelet.exec, first, rest)) as messages:
             async for message in messages:
@@ -63,7 +63,7 @@ class NodeRelay:
 
     async def attach(
         self, first: stream.AttachRequest, rest: AsyncIterator[stream.AttachRequest]
-    ) -> AsyncGenerator[stream.StreamResponse, None]:
+    ) -> AsyncGenerator[stream.StreamResponse]:
         """Attach to a container's main process, streaming its input and output."""
         async with aclosing(self._interactive(lambda kubelet: kubelet.attach, first, rest)) as messages:
             async for message in messages:
@@ -71,7 +71,7 @@ class NodeRelay:
 
     async def port_forward(
         self, first: stream.PortForwardRequest, rest: AsyncIterator[stream.PortForwardRequest]
-    ) -> AsyncGenerator[stream.PortForwardResponse, None]:
+    ) -> AsyncGenerator[stream.PortForwardResponse]:
         """Forward one TCP connection to a pod."""
         pod, kubelet = await self._resolve(first.start.namespace, first.start.pod)
         async with aclosing(self._with_context(pod, kubelet.port_forward(first, rest))) as messages:
@@ -92,8 +92,8 @@ class NodeRelay:
         method: Callable[[Kubelet], Any],
         first: stream.ExecRequest | stream.AttachRequest,
         rest: AsyncIterator[stream.ExecRequest | stream.AttachRequest],
-    ) -> AsyncGenerator[stream.StreamResponse, None]:
-        async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[stream.StreamResponse, None]:
+    ) -> AsyncGenerator[stream.StreamResponse]:
+        async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[stream.StreamResponse]:
             target = first.start.target
             pod, kubelet = await self._resolve(target.namespace, target.pod)
             target.container = container_of(pod, target.container)
@@ -117,7 +117,9 @@ class NodeRelay:
             raise errors.BadRequest(f"pod {namespace}/{name} is not on a node yet: wait until it is scheduled")
         return pod, await self._registry.get(NODES, "", pod.spec.nodeName)
 
-    async def _with_context(self, pod: Pod, messages: AsyncGenerator[MessageT, None]) -> AsyncGenerator[MessageT, None]:
+    async def _with_context[MessageT: MessageLike](
+        self, pod: Pod, messages: AsyncGenerator[MessageT]
+    ) -> AsyncGenerator[MessageT]:
         """Yield the responses of a kubelet, and add the pod and the node to its errors."""
         try:
             async with aclosing(messages):

@@ -12,7 +12,7 @@ from knarr.control.api import errors, meta
 from knarr.control.api.custom.status import accept_names, report_unevaluated_rules
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_name
-from knarr.control.api.meta import ObjectT
+from knarr.control.api.meta import ApiObject
 from knarr.control.api.pods.staticpods import is_mirror
 from knarr.control.apiserver.admission import service_account, strategy
 from knarr.control.apiserver.auth.issuer import Issuer
@@ -149,7 +149,7 @@ async def settle_definition(
     return ()
 
 
-def _others(server: Server, kind: Kind, obj: ObjectT) -> list[ObjectT]:
+def _others[ObjectT: ApiObject](server: Server, kind: Kind, obj: ObjectT) -> list[ObjectT]:
     """Return all cached objects of the kind except ``obj``. The caller must ensure that the cache is up to date."""
     objects = (item.obj for item in server.feed.cache(kind).items(kind.registry_prefix))
     return [other for other in objects if meta.key(other) != meta.key(obj)]

@@ -35,7 +35,7 @@ class Decisions:
     """Makes allocation and quota decisions for writes, and returns the transaction preconditions that protect them."""
 
     def __init__(
-        self, server: "Server", storage: Storage, feed: Feed, enforces_quotas: bool, counts_quotas: bool
+        self, server: Server, storage: Storage, feed: Feed, enforces_quotas: bool, counts_quotas: bool
     ) -> None:
         self._server = server
         self._storage = storage

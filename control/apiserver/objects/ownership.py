@@ -27,7 +27,7 @@ from knarr.control.api.fieldmanager.fieldsets import SELF, Tree
 from knarr.control.api.fieldmanager.managedfields import UPDATE, Entry, Manager
 from knarr.control.api.kind import Kind, load
 from knarr.control.api.kinds import UnknownKind, by_kind, stored_kind
-from knarr.control.api.meta import ApiObject, ObjectT
+from knarr.control.api.meta import ApiObject
 from knarr.control.api.validation.objectmeta import validate_managed_fields
 from knarr.control.apiserver.objects.type_errors import check_message
 
@@ -189,7 +189,7 @@ def _update_entries(entries: list[Entry], write: Write, manager: Manager, now_s:
     return managedfields.cap_updates([entry for entry in result if not entry.is_empty])
 
 
-def _with_defaults(kind: Kind, obj: ObjectT) -> ObjectT:
+def _with_defaults[ObjectT: ApiObject](kind: Kind, obj: ObjectT) -> ObjectT:
     result = meta.copy_of(obj)
     set_defaults(result, kind)
     normalize(kind, result)

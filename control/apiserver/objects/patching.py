@@ -10,7 +10,7 @@ from knarr.control.api.checks.field_errors import IMMUTABLE, go_quote
 from knarr.control.api.codec import DecodeError, from_json, to_json
 from knarr.control.api.errors import BadRequest, Cause, Details, Invalid, TooLarge, about, invalid, unknown_format
 from knarr.control.api.kind import Kind
-from knarr.control.api.meta import ApiObject, ObjectT
+from knarr.control.api.meta import ApiObject
 from knarr.control.api.patching import patch
 from knarr.control.api.serialization.decode import describe_unknown_field
 from knarr.control.api.serialization.scalars import JSON
@@ -24,7 +24,9 @@ UNKNOWN = "unknown field"
 CUSTOM_PATCHES = ("application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml")
 
 
-def apply_patch(kind: Kind, obj: ObjectT, type_: str, body: JSON, unknown: Unknown | None = None) -> ObjectT:
+def apply_patch[ObjectT: ApiObject](
+    kind: Kind, obj: ObjectT, type_: str, body: JSON, unknown: Unknown | None = None
+) -> ObjectT:
     """Return a copy of ``obj`` with the patch ``body`` applied. ``type_`` is json, merge or strategic.
 
     Unknown fields are collected in ``unknown`` if that list is given, and are rejected otherwise.

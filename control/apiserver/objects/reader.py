@@ -360,7 +360,7 @@ class Reader:
 
     async def watch(
         self, selection: Selection, resource_version: str, bookmarks: bool, send_initial: bool
-    ) -> AsyncGenerator[Event, None]:
+    ) -> AsyncGenerator[Event]:
         """Yield the changes after ``resource_version`` indefinitely.
 
         If the version is empty or "0", the existing objects are yielded first. Raises Expired if the version is too old
@@ -388,7 +388,7 @@ class Reader:
 
     async def _follow(
         self, selection: Selection, cursor: Cursor, position: int, bookmarks: bool
-    ) -> AsyncGenerator[Event, None]:
+    ) -> AsyncGenerator[Event]:
         loop = asyncio.get_running_loop()
         sent_revision = 0
         due = loop.time() + BOOKMARK_S

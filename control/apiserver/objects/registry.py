@@ -13,7 +13,7 @@ from knarr.control.api import errors, meta
 from knarr.control.api.formats import times
 from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_kind
-from knarr.control.api.meta import ApiObject, ObjectT
+from knarr.control.api.meta import ApiObject
 from knarr.control.api.serialization.scalars import JSON
 from knarr.control.apiserver.admission import strategy
 from knarr.control.apiserver.admission.webhooks import connect_request
@@ -42,14 +42,14 @@ _SCALE = replace(by_kind("apps/v1", "Deployment"), group="autoscaling", version=
 class Registry(Writer):
     """Implements all API verbs for all kinds, on top of the store and the watch caches."""
 
-    kubelet_of: "Callable[[Node], Kubelet] | None" = None
+    kubelet_of: Callable[[Node], Kubelet] | None = None
     """A function that returns the kubelet client for a node. It is set at startup."""
     client_ca: Path | None = None
     """The path of the CA certificate for verifying clients. It is set at startup."""
-    store: "Client"
+    store: Client
     """The etcd client, for data other than API objects. It is set at startup."""
 
-    async def update(
+    async def update[ObjectT: ApiObject](
         self,
         obj: ObjectT,
         subresource: str = "",

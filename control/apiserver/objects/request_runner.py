@@ -7,7 +7,7 @@ handled once more after they have caught up.
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import DecodeError as ProtobufError
 
@@ -19,13 +19,11 @@ from knarr.control.apiserver.objects.registry import Registry
 from knarr.control.apiserver.requests.audit import run_with_seat, wait_for_seat
 from knarr.control.apiserver.requests.flow_control import Busy
 
-T = TypeVar("T")
-
 FROM_CACHES = (errors.Unauthorized, errors.Forbidden, errors.NotFound, errors.BadRequest, errors.MethodNotAllowed)
 """Errors that stale caches can cause."""
 
 
-async def run_handler(
+async def run_handler[T](
     registry: Registry, handle: Callable[[], Awaitable[T]], has_started: Callable[[], bool] = lambda: False
 ) -> T:
     """Return the result of ``handle``, retrying once if stale caches may have caused its error.
@@ -56,9 +54,7 @@ def _limits() -> Iterator[None]:
         raise errors.Timeout(f"the request is too costly: {err}; send or request less data at once") from err
 
 
-async def run_stream_handler(
-    registry: Registry, handle: Callable[[], AsyncGenerator[Any, None]]
-) -> AsyncGenerator[Any, None]:
+async def run_stream_handler(registry: Registry, handle: Callable[[], AsyncGenerator[Any]]) -> AsyncGenerator[Any]:
     """Run a streaming handler like ``run_handler``, but retry only if no message has been sent yet."""
     seen = registry.feed.revision
     is_open = False

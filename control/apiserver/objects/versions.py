@@ -51,7 +51,7 @@ class VersionedRegistry(Registry):
 
     def watch(
         self, selection: Selection, resource_version: str, bookmarks: bool, send_initial: bool
-    ) -> AsyncGenerator[Event, None]:
+    ) -> AsyncGenerator[Event]:
         """Yield the changes after ``resource_version``. If it is empty or "0", yield the existing objects first."""
         if has_webhook(selection.kind):
             unfiltered = select(selection.kind, selection.namespace, "", "")
@@ -70,8 +70,8 @@ class VersionedRegistry(Registry):
         return converted
 
     async def _by_webhook(
-        self, selection: Selection, events: AsyncGenerator[Event, None], initial: bool
-    ) -> AsyncGenerator[Event, None]:
+        self, selection: Selection, events: AsyncGenerator[Event], initial: bool
+    ) -> AsyncGenerator[Event]:
         """Convert watch events by webhook, and filter them.
 
         ``initial`` is true if the watch starts with the existing objects.
@@ -171,7 +171,7 @@ def _check(kind: Kind, new: ApiObject, old: ApiObject | None) -> None:
         raise errors.invalid(kind, new.metadata.name, field_errors.causes)
 
 
-async def _convert_events(kind: Kind, events: AsyncGenerator[Event, None]) -> AsyncGenerator[Event, None]:
+async def _convert_events(kind: Kind, events: AsyncGenerator[Event]) -> AsyncGenerator[Event]:
     async with aclosing(events) as stream:
         async for event in stream:
             if event.initial is not None:

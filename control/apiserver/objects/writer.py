@@ -18,7 +18,7 @@ from knarr.control.api.fieldmanager import managedfields
 from knarr.control.api.formats import times
 from knarr.control.api.kind import ANSWERED, Kind, load
 from knarr.control.api.kinds import UnknownKind
-from knarr.control.api.meta import ApiObject, ObjectT
+from knarr.control.api.meta import ApiObject
 from knarr.control.api.serialization.scalars import JSON
 from knarr.control.api.support.check import Finding
 from knarr.control.apiserver.admission import access_reviews, admission, plugins
@@ -128,7 +128,7 @@ class Writer(Reader):
 
     # -- creating ------------------------------------------------------------------------------------------------
 
-    async def create(
+    async def create[ObjectT: ApiObject](
         self, obj: ObjectT, namespace: str = "", user: User = LOCAL, dry_run: bool = False, is_checked: bool = False
     ) -> ObjectT:
         """Store a new object, or evaluate a review object such as a TokenReview.
@@ -137,7 +137,7 @@ class Writer(Reader):
         """
         return await self._create_with(obj, namespace, WriteOptions("", user, dry_run, is_checked=is_checked))
 
-    async def _create_with(self, obj: ObjectT, namespace: str, options: WriteOptions) -> ObjectT:
+    async def _create_with[ObjectT: ApiObject](self, obj: ObjectT, namespace: str, options: WriteOptions) -> ObjectT:
         kind = self._kind_of(obj)
         user = options.user
         audit.record_objects(obj)
@@ -161,7 +161,7 @@ class Writer(Reader):
                     raise _already_exists(kind, new.metadata.name, existing) from err
         raise errors.TooManyRequests(BUSY, errors.Details(retry_after_seconds=1))
 
-    async def _evaluate(self, kind: Kind, review: ObjectT, namespace: str, user: User) -> ObjectT:
+    async def _evaluate[ObjectT: ApiObject](self, kind: Kind, review: ObjectT, namespace: str, user: User) -> ObjectT:
         resolve_namespace(kind, review, namespace)
         check_and_warn(kind, review)
         if kind.completion:
@@ -169,7 +169,7 @@ class Writer(Reader):
             return review
         return access_reviews.evaluate_review(review, user, self.feed)
 
-    async def _create(self, kind: Kind, obj: ObjectT, options: WriteOptions) -> ObjectT:
+    async def _create[ObjectT: ApiObject](self, kind: Kind, obj: ObjectT, options: WriteOptions) -> ObjectT:
         create: Create = load(kind.creation)(kind, obj, options)
         basis = self._decisions.admission_basis(kind) | self._decisions.namespace_basis(kind, obj.metadata.namespace)
         basis |= await self.admission.mutate(create)
@@ -188,7 +188,9 @@ class Writer(Reader):
         if findings and not request.dry_run and not self.unsupported.full():
             self.unsupported.put_nowait((request.obj, findings))
 
-    async def _write_new(self, kind: Kind, obj: ObjectT, options: WriteOptions, basis: Basis) -> ObjectT:
+    async def _write_new[ObjectT: ApiObject](
+        self, kind: Kind, obj: ObjectT, options: WriteOptions, basis: Basis
+    ) -> ObjectT:
         name = obj.metadata.name
         key = key_of(kind, obj.metadata.namespace, name)
         if options.dry_run:

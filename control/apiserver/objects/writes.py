@@ -226,6 +226,6 @@ def resolve_namespace(kind: Kind, obj: ApiObject, namespace: str) -> None:
     obj.metadata.namespace = own or namespace or "default"
 
 
-def _raise_if_invalid(kind: Kind, obj: ApiObject, causes: "list[errors.Cause]") -> None:
+def _raise_if_invalid(kind: Kind, obj: ApiObject, causes: list[errors.Cause]) -> None:
     if causes:
         raise errors.invalid(kind, obj.metadata.name, causes)

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from io import TextIOWrapper
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from google.protobuf.message import Message
 
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from knarr.control.apiserver.identity import User
     from knarr.control.apiserver.requests.request import Attributes
 
-T = TypeVar("T")
 
 NONE = "None"
 METADATA = "Metadata"
@@ -56,9 +55,9 @@ class Entry:
     source: str
     agent: str
     started_ns: int = field(default_factory=time.time_ns)
-    caller: "User | None" = None
-    user: "User | None" = None
-    about: "Attributes | None" = None
+    caller: User | None = None
+    user: User | None = None
+    about: Attributes | None = None
     sent: Any = None
     response_object: Any = None
     annotations: dict[str, str] = field(default_factory=dict)
@@ -85,7 +84,7 @@ class Rule:
     resources: Sequence[Mapping[str, Any]] = ()
     omit_managed_fields: bool = False
 
-    def covers(self, user: "User", attributes: "Attributes") -> bool:
+    def covers(self, user: User, attributes: Attributes) -> bool:
         """Whether the rule matches this request."""
         return (
             (not self.users or user.name in self.users)
@@ -96,7 +95,7 @@ class Rule:
         )
 
 
-def _matches_resource(attributes: "Attributes", entry: Mapping[str, Any]) -> bool:
+def _matches_resource(attributes: Attributes, entry: Mapping[str, Any]) -> bool:
     """Whether a request matches the resources of a rule, such as ``pods``, ``pods/log``, ``pods/*`` or ``*/scale``."""
     plural, slash, part = attributes.resource.partition("/")
     names = {attributes.resource, f"*{slash}{part}", f"{plural}/*" if slash else plural, "*"}
@@ -144,7 +143,7 @@ class Auditor:
                     self._write(json.dumps(event, ensure_ascii=False))
 
 
-def record_attributes(user: "User", attributes: "Attributes") -> None:
+def record_attributes(user: User, attributes: Attributes) -> None:
     """Record the current request's user and attributes, and apply flow control.
 
     Only the request's main authorization check is recorded. Raises Busy if the request's priority level is at its
@@ -158,7 +157,7 @@ def record_attributes(user: "User", attributes: "Attributes") -> None:
             entry.seat = entry.fairness.enter(user, attributes)
 
 
-async def run_with_seat(handle: Callable[[], Awaitable[T]]) -> T:
+async def run_with_seat[T](handle: Callable[[], Awaitable[T]]) -> T:
     """Call ``handle``. If flow control raises Busy, wait for capacity and call it again."""
     try:
         return await handle()
@@ -174,7 +173,7 @@ async def wait_for_seat(busy: Busy) -> None:
     await busy.wait_for_seat()
 
 
-def record_impersonator(caller: "User") -> None:
+def record_impersonator(caller: User) -> None:
     """Record the user who impersonates another user in the current request."""
     if (entry := _current.get()) is not None:
         entry.caller = caller
@@ -193,7 +192,7 @@ def annotate(key: str, value: str) -> None:
         entry.annotations.setdefault(key, value)
 
 
-def _event(entry: Entry, user: "User", attributes: "Attributes", rule: Rule, code: int) -> dict[str, Any]:
+def _event(entry: Entry, user: User, attributes: Attributes, rule: Rule, code: int) -> dict[str, Any]:
     level = rule.level
     plural, _, part = attributes.resource.partition("/")
     if code == 200 and attributes.verb == "create" and part not in STREAMED:
@@ -229,7 +228,7 @@ def _event(entry: Entry, user: "User", attributes: "Attributes", rule: Rule, cod
     return event
 
 
-def _user_info(user: "User") -> dict[str, Any]:
+def _user_info(user: User) -> dict[str, Any]:
     return {"username": user.name, "groups": [*user.groups], **({"uid": user.uid} if user.uid else {})}
 
 

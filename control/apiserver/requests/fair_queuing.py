@@ -23,7 +23,7 @@ class Full(Exception):
 class Queue:
     """A queue of waiting requests. The queue with the lowest ``served`` count is served next."""
 
-    waiting: "deque[asyncio.Future[None]]" = field(default_factory=deque)
+    waiting: deque[asyncio.Future[None]] = field(default_factory=deque)
     served: int = 0
 
 
@@ -43,7 +43,7 @@ class Level:
     hand_size: int = 1
     length_max: int = 0
     executing: int = 0
-    others: Sequence["Level"] = ()
+    others: Sequence[Level] = ()
     """All priority levels that have a concurrency limit, including this level."""
     refused: Counter[str] = field(default_factory=Counter)
     """Rejected requests by reason."""
@@ -124,7 +124,7 @@ class Level:
                 self._refuse("time-out")
             raise
 
-    def _forget(self, number: int, waiter: "asyncio.Future[None]") -> None:
+    def _forget(self, number: int, waiter: asyncio.Future[None]) -> None:
         queue = self._queues.get(number)
         if queue is not None and waiter in queue.waiting:
             queue.waiting.remove(waiter)

@@ -86,7 +86,7 @@ class Busy(Exception):
 class Fairness:
     """Assigns requests to priority levels according to the FlowSchemas, and enforces the concurrency limits."""
 
-    def __init__(self, feed: "Feed", seats: int = SEATS) -> None:
+    def __init__(self, feed: Feed, seats: int = SEATS) -> None:
         self._seats = seats
         self.changed = asyncio.Event()
         """Set when a request detects that a flow schema or a priority level has changed."""
@@ -99,7 +99,7 @@ class Fairness:
         self._flows: dict[tuple[str, tuple[str, ...], str, str, str, str], Flow | None] = {}
         self._dispatched: Counter[tuple[str, str]] = Counter()
 
-    def enter(self, user: "User", attributes: "Attributes") -> Seat | None:
+    def enter(self, user: User, attributes: Attributes) -> Seat | None:
         """Take a concurrency slot for a request, or return None if no FlowSchema matches.
 
         Raises Busy if the request must wait.
@@ -123,7 +123,7 @@ class Fairness:
             return Seat(flow, True)
         raise Busy(Seat(flow, False))
 
-    def classify(self, user: "User", verb: str, path: str) -> Seat | None:
+    def classify(self, user: User, verb: str, path: str) -> Seat | None:
         """Like ``enter``, for a non-resource URL such as discovery. Such a request never waits."""
         if self._seen != self._schema_cache.changes + self._level_cache.changes:
             self._read()
@@ -133,7 +133,7 @@ class Fairness:
                 return Seat(Flow(level, schema.metadata.name, schema.metadata.uid, "", is_long_running=True), False)
         return None
 
-    def _find(self, user: "User", attributes: "Attributes") -> Flow | None:
+    def _find(self, user: User, attributes: Attributes) -> Flow | None:
         for schema in self._schemas:
             level = self._levels.get(schema.spec.priorityLevelConfiguration.name)
             if level is not None and matches(schema, user, attributes):
@@ -190,12 +190,12 @@ class Fairness:
 
 
 def _share(
-    level: "flowcontrol.PriorityLevelConfiguration",
-) -> "flowcontrol.LimitedPriorityLevelConfiguration | flowcontrol.ExemptPriorityLevelConfiguration":
+    level: flowcontrol.PriorityLevelConfiguration,
+) -> flowcontrol.LimitedPriorityLevelConfiguration | flowcontrol.ExemptPriorityLevelConfiguration:
     return level.spec.limited if level.spec.type == "Limited" else level.spec.exempt
 
 
-def _level(spec: "flowcontrol.PriorityLevelConfiguration", shares: int, seats: int, old: Level | None) -> Level:
+def _level(spec: flowcontrol.PriorityLevelConfiguration, shares: int, seats: int, old: Level | None) -> Level:
     """Build a Level from a PriorityLevelConfiguration. If ``old`` is given, update and return it instead."""
     level = old if old is not None else Level(spec.metadata.name)
     level.uid = spec.metadata.uid

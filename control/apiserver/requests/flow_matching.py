@@ -20,7 +20,7 @@ def sort_by_precedence(schemas: Iterable[flowcontrol.FlowSchema]) -> list[flowco
     return sorted(schemas, key=lambda schema: (schema.spec.matchingPrecedence, schema.metadata.name))
 
 
-def matches(schema: flowcontrol.FlowSchema, user: "User", attributes: "Attributes") -> bool:
+def matches(schema: flowcontrol.FlowSchema, user: User, attributes: Attributes) -> bool:
     """Whether a rule of the schema covers a request for a resource."""
     return any(
         any(_is_subject(subject, user) for subject in rule.subjects)
@@ -29,7 +29,7 @@ def matches(schema: flowcontrol.FlowSchema, user: "User", attributes: "Attribute
     )
 
 
-def matches_path(schema: flowcontrol.FlowSchema, user: "User", verb: str, path: str) -> bool:
+def matches_path(schema: flowcontrol.FlowSchema, user: User, verb: str, path: str) -> bool:
     """Return whether the schema matches a request for a non-resource URL. A trailing ``*`` in a rule is a wildcard."""
     return any(
         any(_is_subject(subject, user) for subject in rule.subjects)
@@ -40,7 +40,7 @@ def matches_path(schema: flowcontrol.FlowSchema, user: "User", verb: str, path: 
     )
 
 
-def _is_subject(subject: flowcontrol.Subject, user: "User") -> bool:
+def _is_subject(subject: flowcontrol.Subject, user: User) -> bool:
     if subject.kind == "User":
         return subject.user.name in ("*", user.name)
     if subject.kind == "Group":
@@ -50,7 +50,7 @@ def _is_subject(subject: flowcontrol.Subject, user: "User") -> bool:
     return user.name.startswith(ACCOUNT) and account.namespace == namespace and account.name in ("*", name)
 
 
-def _covers(rule: flowcontrol.ResourcePolicyRule, attributes: "Attributes") -> bool:
+def _covers(rule: flowcontrol.ResourcePolicyRule, attributes: Attributes) -> bool:
     return (
         not {"*", attributes.verb}.isdisjoint(rule.verbs)
         and not {"*", attributes.group}.isdisjoint(rule.apiGroups)
@@ -59,7 +59,7 @@ def _covers(rule: flowcontrol.ResourcePolicyRule, attributes: "Attributes") -> b
     )
 
 
-def flow_of(schema: flowcontrol.FlowSchema, user: "User", attributes: "Attributes") -> str:
+def flow_of(schema: flowcontrol.FlowSchema, user: User, attributes: Attributes) -> str:
     """Return the name of the request's flow, which is the schema name plus any user or namespace that the schema groups
     by.
     """

@@ -37,7 +37,7 @@ class RequestMetrics:
         self._counts: Counter[tuple[str, str, int]] = Counter()
         self._durations: defaultdict[str, Histogram] = defaultdict(Histogram)
 
-    def observe_request(self, attributes: "Attributes", code: int, seconds: float) -> None:
+    def observe_request(self, attributes: Attributes, code: int, seconds: float) -> None:
         """Count one request."""
         verb = VERBS.get(attributes.verb, attributes.verb.upper())
         (resource, _, part) = attributes.resource.partition("/")

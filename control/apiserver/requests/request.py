@@ -71,7 +71,7 @@ class Attributes:
     @classmethod
     def of(
         cls, verb: str, kind: Kind, namespace: str, name: str = "", subresource: str = "", field_selector: str = ""
-    ) -> "Attributes":
+    ) -> Attributes:
         """Build the authorization attributes of a request for objects of ``kind``.
 
         A Namespace object counts as being in its own namespace. A list or watch that selects on ``metadata.name``

@@ -120,7 +120,7 @@ class Aggregator:
             authorize_path(user, method.lower(), url.path, self._registry.feed)
 
     async def _forward(
-        self, request: web.Request, service: APIService, path: str, headers: "LooseHeaders"
+        self, request: web.Request, service: APIService, path: str, headers: LooseHeaders
     ) -> web.StreamResponse:
         body = request.content if request.can_read_body else None
         async with self._call(service, request.method, path, headers, body) as upstream:
@@ -150,7 +150,7 @@ class Aggregator:
         service: APIService,
         method: str,
         path: str,
-        headers: "LooseHeaders",
+        headers: LooseHeaders,
         body: aiohttp.StreamReader | None = None,
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Start a request to an extension API server. Raises NotFound, Unavailable or ValueError."""
@@ -284,7 +284,7 @@ class Aggregator:
         try:
             entry = (await self._read(service, DOCUMENTS))["paths"][path.strip("/")]
             self._documents[service.metadata.name] = entry
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             self._documents.pop(service.metadata.name, None)
 
     def extend(self, document: dict[str, Any]) -> dict[str, Any]:

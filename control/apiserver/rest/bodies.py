@@ -11,7 +11,7 @@ from typing import Any
 
 from knarr.control.api import errors
 from knarr.control.api.codec import DecodeError, from_envelope, from_json, parse_json, to_json, yaml_documents
-from knarr.control.api.kind import Kind, MessageLike, MessageT
+from knarr.control.api.kind import Kind, MessageLike
 from knarr.control.api.kinds import UnknownKind, by_kind
 from knarr.control.api.serialization.decode import TYPE
 from knarr.control.api.serialization.scalars import JSON
@@ -83,7 +83,7 @@ def decode_object(kind: Kind, message: type[Any], data: bytes, content_type: str
     return Body(obj, [*warnings_of(unknown), *duplicates] if validation != "Ignore" else [])
 
 
-def expect(message: type[MessageT], obj: MessageLike) -> MessageT:
+def expect[MessageT: MessageLike](message: type[MessageT], obj: MessageLike) -> MessageT:
     """Return ``obj`` if it is an instance of ``message``, or else raise DecodeError."""
     if not isinstance(obj, message):
         raise DecodeError([("kind", f"expected a {message.DESCRIPTOR.name}, got a {obj.DESCRIPTOR.name}")])

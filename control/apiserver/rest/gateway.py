@@ -105,7 +105,7 @@ class Gateway:
         self._health = health.Health()
         self._documents = Documents(registry, self._aggregator)
 
-    def application(self, before: "Middleware | None" = None) -> web.Application:
+    def application(self, before: Middleware | None = None) -> web.Application:
         """Create the aiohttp application. The optional middleware ``before`` runs ahead of the API's handler."""
         middlewares: list[Middleware] = [self._reformat, errors_as_status]
         if before is not None:
@@ -132,7 +132,7 @@ class Gateway:
         await self._resources.aclose()
         await self._aggregator.aclose()
 
-    async def _watch_api_services(self, app: web.Application) -> AsyncGenerator[None, None]:
+    async def _watch_api_services(self, app: web.Application) -> AsyncGenerator[None]:
         """Watch the API services while the application runs."""
         async with TaskSet() as tasks:
             tasks.start(self._aggregator.watch(), name="api-services")
@@ -192,7 +192,7 @@ class Gateway:
             return
         try:
             self._classify(request, await self._user(request), path)
-        except (errors.Unauthorized, errors.Forbidden):
+        except errors.Unauthorized, errors.Forbidden:
             raise
         except errors.ApiError:
             pass  # health checks must also respond while the store cannot confirm a token

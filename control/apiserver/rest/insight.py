@@ -67,7 +67,7 @@ def _read(request: web.Request, message: type[Message]) -> Message:
         raise errors.BadRequest(f"the query cannot be read: {err}") from err
 
 
-def _value(field: "FieldDescriptor | NativeFieldDescriptor", text: str) -> bool | str:
+def _value(field: FieldDescriptor | NativeFieldDescriptor, text: str) -> bool | str:
     return text in ("", "true", "1") if field.type == field.TYPE_BOOL else text
 
 

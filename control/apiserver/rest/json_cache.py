@@ -39,7 +39,7 @@ class JsonCache:
         self._cleared_at = time.monotonic()
         self._texts: dict[tuple[Any, str, str], tuple[str, bytes]] = {}
 
-    def of(self, obj: "ApiObject", part: str = "") -> bytes:
+    def of(self, obj: ApiObject, part: str = "") -> bytes:
         """Return the object's JSON without apiVersion and kind. If ``part`` is given, encode only that field."""
         key = (obj.DESCRIPTOR, obj.metadata.uid, part)
         version = obj.metadata.resourceVersion
@@ -57,7 +57,7 @@ class JsonCache:
             self._cleared_at = time.monotonic()
         return encoded
 
-    def encode_object(self, obj: "ApiObject") -> bytes:
+    def encode_object(self, obj: ApiObject) -> bytes:
         """Return the object's JSON, including apiVersion and kind."""
         type_meta = type_name(obj)
         text = self.of(obj)

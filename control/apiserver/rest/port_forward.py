@@ -24,7 +24,7 @@ V4_TEXT = "v4.base64.channel.k8s.io"
 
 Relay = Callable[
     [int, AsyncIterator[stream.PortForwardRequest]],
-    AsyncGenerator[stream.PortForwardResponse, None],
+    AsyncGenerator[stream.PortForwardResponse],
 ]
 """A function that connects to a pod's port, sends the client's messages, and yields the pod's responses."""
 

@@ -299,7 +299,7 @@ class Resources:
         if wants_spdy(request):
             return await tunnel_to_kubelet(request, target, self._relay)
 
-        def connect(port: int, rest: AsyncIterator[Any]) -> AsyncGenerator[stream.PortForwardResponse, None]:
+        def connect(port: int, rest: AsyncIterator[Any]) -> AsyncGenerator[stream.PortForwardResponse]:
             start = stream.PortForwardStart(namespace=target.namespace, pod=target.name, port=port)
             return self._relay.port_forward(stream.PortForwardRequest(start=start), rest)
 

@@ -4,7 +4,7 @@ import json
 import time
 from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate
-from typing import Any, TypeVar
+from typing import Any
 
 from aiohttp import web
 
@@ -32,8 +32,6 @@ WARNINGS_MAX = 40
 """The maximum number of Warning headers. Python clients reject responses with more than 100 headers."""
 WARNINGS_CHARS_MAX, WARNING_CHARS_MAX = 4096, 256
 """The maximum total length of a response's warnings, and the length to which each is cut if that total is exceeded."""
-
-T = TypeVar("T")
 
 
 class JsonResponse(web.Response):
@@ -163,7 +161,7 @@ def _row(kind: Kind, obj: ApiObject, now_s: float, include: str, default: str, t
     return b'%b,"object":{%b,"metadata":%b}}' % (row[:-1], PARTIAL, texts.of(obj, "metadata"))
 
 
-async def _map_in_steps(objects: Sequence[Any], convert: Callable[[Any], T]) -> list[T]:
+async def _map_in_steps[T](objects: Sequence[Any], convert: Callable[[Any], T]) -> list[T]:
     """The result of ``convert`` for each object, computed in steps so that other requests can run."""
 
     def step(at: int) -> list[T]:

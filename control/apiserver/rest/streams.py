@@ -22,7 +22,7 @@ from knarr.streams.resize import SizeReader
 BASE64 = "base64.binary.k8s.io"
 """The WebSocket subprotocol that sends logs as base64 text, for clients that cannot read binary messages."""
 
-OpenLog = Callable[[stream.LogRequest], AsyncGenerator[stream.LogChunk, None]]
+OpenLog = Callable[[stream.LogRequest], AsyncGenerator[stream.LogChunk]]
 
 
 async def stream_channels(request: web.Request, message: type[Any], relay: Relay) -> web.StreamResponse:
@@ -55,7 +55,7 @@ async def stream_log(request: web.Request, options: stream.LogRequest, open_log:
     return socket
 
 
-async def _send_log(socket: web.WebSocketResponse, chunks: AsyncGenerator[stream.LogChunk, None]) -> None:
+async def _send_log(socket: web.WebSocketResponse, chunks: AsyncGenerator[stream.LogChunk]) -> None:
     try:
         async with aclosing(chunks):
             async for chunk in chunks:
@@ -78,7 +78,7 @@ async def _send_text(socket: web.WebSocketResponse, data: bytes) -> None:
             await socket.send_bytes(part)
 
 
-async def _pump(channels: WebSocketChannels, output: AsyncGenerator[stream.StreamResponse, None]) -> dict[str, Any]:
+async def _pump(channels: WebSocketChannels, output: AsyncGenerator[stream.StreamResponse]) -> dict[str, Any]:
     """Forward a process's output to the client, and return the final Status."""
     try:
         async with aclosing(output) as responses:

@@ -242,7 +242,7 @@ def _schema(schema: Mapping[str, Any]) -> pb.Schema:
     return message
 
 
-def _add_schemas(named_schemas: "RepeatedCompositeFieldContainer[pb.NamedSchema]", schemas: Mapping[str, Any]) -> None:
+def _add_schemas(named_schemas: RepeatedCompositeFieldContainer[pb.NamedSchema], schemas: Mapping[str, Any]) -> None:
     for name, schema in schemas.items():
         named_schemas.add(name=name, value=_schema(schema))
 

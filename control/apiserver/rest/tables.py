@@ -82,6 +82,6 @@ def row_of(kind: Kind, obj: Any, now_s: float, include: str, default: str = "") 
     return row
 
 
-def partial(obj: "ApiObject") -> dict[str, Any]:
+def partial(obj: ApiObject) -> dict[str, Any]:
     """An object's metadata alone, as PartialObjectMetadata."""
     return {"kind": "PartialObjectMetadata", **META, "metadata": encode(obj.metadata)}

@@ -75,7 +75,7 @@ class Renderer:
 
 
 async def stream_events(
-    request: web.Request, events: AsyncGenerator[Event, None], renderer: Renderer, timeout_s: float
+    request: web.Request, events: AsyncGenerator[Event], renderer: Renderer, timeout_s: float
 ) -> web.StreamResponse:
     """Respond to ``request`` with ``events``. An error during the stream becomes the last event, of type ERROR."""
     if request.headers.get("Upgrade", "").lower() == "websocket":
@@ -93,7 +93,7 @@ async def stream_events(
 
 
 async def _stream_messages(
-    request: web.Request, events: AsyncGenerator[Event, None], renderer: Renderer, timeout_s: float
+    request: web.Request, events: AsyncGenerator[Event], renderer: Renderer, timeout_s: float
 ) -> web.WebSocketResponse:
     """Send watch events over a WebSocket. Stop when the client closes the socket, even if no events arrive."""
     socket = await accept(request, offered_protocols(request))
@@ -108,7 +108,7 @@ async def _stream_messages(
 
 
 async def _send_all(
-    events: AsyncGenerator[Event, None],
+    events: AsyncGenerator[Event],
     renderer: Renderer,
     timeout_s: float,
     send: Callable[[bytes], Awaitable[None]],

@@ -75,7 +75,7 @@ class CommandServicer(ClusterServicer):
         return response
 
     @stream_handler
-    async def Apply(self, request: pb.ApplyRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
+    async def Apply(self, request: pb.ApplyRequest, context: Call) -> AsyncGenerator[pb.Said]:
         """Create or update objects from manifests."""
         from knarr.control.commands.apply import CLIENT_SIDE_MANAGER, apply_one
 
@@ -92,7 +92,7 @@ class CommandServicer(ClusterServicer):
                 yield pb.Said(out=f"{format_name(kind, manifest.obj.metadata.name)} {action}\n", err=warnings.new())
 
     @stream_handler
-    async def Remove(self, request: pb.RemoveRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
+    async def Remove(self, request: pb.RemoveRequest, context: Call) -> AsyncGenerator[pb.Said]:
         """Delete objects, and keep the stream open until they are gone."""
         warnings = _Warnings()
         client = _client(self, context, warnings)
@@ -149,7 +149,7 @@ class _Warnings:
         return "".join(f"Warning: {text}\n" for text in self.all[start:])
 
 
-def _client(service: CommandServicer, context: Call, warnings: _Warnings, field_manager: str = "") -> "Client":
+def _client(service: CommandServicer, context: Call, warnings: _Warnings, field_manager: str = "") -> Client:
     """A client with the caller's permissions."""
     from knarr.control.client import Client
 
@@ -157,7 +157,7 @@ def _client(service: CommandServicer, context: Call, warnings: _Warnings, field_
 
 
 async def _read(
-    registry: Registry, client: "Client", request: pb.DocumentsRequest | pb.DescribeRequest, limit: int = OBJECTS_MAX
+    registry: Registry, client: Client, request: pb.DocumentsRequest | pb.DescribeRequest, limit: int = OBJECTS_MAX
 ) -> tuple[KindsAndObjects, bool]:
     """Fetch the requested objects. Return (kind, object) pairs, and whether a single object was requested by name.
 
@@ -197,7 +197,7 @@ def _text(objects: KindsAndObjects, form: str, with_owners: bool, is_single: boo
     return json_text(document, 4) + "\n" if form == "json" else json_text(document)
 
 
-def _parse_manifests(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, "Manifest"]]:
+def _parse_manifests(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, Manifest]]:
     """Parse the request's manifests and default their namespaces.
 
     Raises BadRequest for invalid or unsupported objects.
@@ -231,7 +231,7 @@ def _require_supported(kind: Kind | None) -> Kind:
     return kind
 
 
-async def _targets(registry: Registry, client: "Client", request: pb.RemoveRequest) -> list[tuple[Kind, str, str]]:
+async def _targets(registry: Registry, client: Client, request: pb.RemoveRequest) -> list[tuple[Kind, str, str]]:
     """Kind, namespace and name of the objects to delete. Raises an ApiError if something is wrong with the request."""
     has_selectors = bool(request.label_selector or request.field_selector or request.everything)
     if request.manifests:

@@ -20,7 +20,7 @@ SERVICE = "knarr.cluster.v1.Cluster"
 WRITES = frozenset(("Create", "Update", "Patch", "Delete", "DeleteCollection", "Bind", "Evict", "CreateToken"))
 
 Handler = Callable[[Any, Any, grpc.aio.ServicerContext], Awaitable[Any]]
-StreamHandler = Callable[[Any, Any, grpc.aio.ServicerContext], AsyncGenerator[Any, None]]
+StreamHandler = Callable[[Any, Any, grpc.aio.ServicerContext], AsyncGenerator[Any]]
 
 
 class _Servicer(Protocol):
@@ -53,9 +53,7 @@ def stream_handler(handler: StreamHandler) -> StreamHandler:
     """Like ``unary_handler``, for a handler that streams."""
 
     @functools.wraps(handler)
-    async def wrapper(
-        self: _Servicer, request: object, context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[object, None]:
+    async def wrapper(self: _Servicer, request: object, context: grpc.aio.ServicerContext) -> AsyncGenerator[object]:
         try:
             with _audit(self, context, handler.__name__):
                 work = handler(self, request, context)

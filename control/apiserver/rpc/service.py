@@ -7,7 +7,7 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 from socket import gethostname
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import grpc
 from google.protobuf.any_pb2 import Any as AnyMessage
@@ -77,8 +77,6 @@ EVENT_TYPES: dict[str, Any] = {
     name: pb.WatchEvent.Type.Value(name) for name in ("ADDED", "MODIFIED", "DELETED", "BOOKMARK")
 }
 
-_Start = TypeVar("_Start", bound=Message)
-
 
 class Cluster(CommandServicer):
     """Implements the service defined in protos/knarr/cluster.proto."""
@@ -117,18 +115,14 @@ class Cluster(CommandServicer):
         return await tables.tables(self._registry, self._caller(context), request)
 
     @stream_handler
-    async def WatchTables(
-        self, request: TablesRequest, context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[Table, None]:
+    async def WatchTables(self, request: TablesRequest, context: grpc.aio.ServicerContext) -> AsyncGenerator[Table]:
         """Stream the objects of a kind, and their changes, as tables."""
         async with aclosing(tables.watch_tables(self._registry, self._caller(context), request)) as updates:
             async for table in updates:
                 yield table
 
     @stream_handler
-    async def Watch(
-        self, request: pb.WatchRequest, context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[pb.WatchEvent, None]:
+    async def Watch(self, request: pb.WatchRequest, context: grpc.aio.ServicerContext) -> AsyncGenerator[pb.WatchEvent]:
         """Stream the changes of a kind until the timeout."""
         kind = self._kind(request.type)
         self._authorize(context, "watch", kind, request.namespace, fields=request.field_selector)
@@ -245,7 +239,7 @@ class Cluster(CommandServicer):
     @stream_handler
     async def Log(
         self, request: stream.LogRequest, context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[stream.LogChunk, None]:
+    ) -> AsyncGenerator[stream.LogChunk]:
         """Stream a container's log from its node."""
         target = request.target
         self._authorize(context, "get", PODS, target.namespace, target.pod, "log")
@@ -257,7 +251,7 @@ class Cluster(CommandServicer):
     @stream_handler
     async def Exec(
         self, request_iterator: AsyncIterator[stream.ExecRequest], context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[stream.StreamResponse, None]:
+    ) -> AsyncGenerator[stream.StreamResponse]:
         """Run a command in a container, on its node."""
         first = await _first(request_iterator, "start")
         target = first.start.target
@@ -272,7 +266,7 @@ class Cluster(CommandServicer):
     @stream_handler
     async def Attach(
         self, request_iterator: AsyncIterator[stream.AttachRequest], context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[stream.StreamResponse, None]:
+    ) -> AsyncGenerator[stream.StreamResponse]:
         """Attach to the main process of a container, on its node."""
         first = await _first(request_iterator, "start")
         target = first.start.target
@@ -286,7 +280,7 @@ class Cluster(CommandServicer):
     @stream_handler
     async def PortForward(
         self, request_iterator: AsyncIterator[stream.PortForwardRequest], context: grpc.aio.ServicerContext
-    ) -> AsyncGenerator[stream.PortForwardResponse, None]:
+    ) -> AsyncGenerator[stream.PortForwardResponse]:
         """Forward one TCP connection to a pod, through its node."""
         first = await _first(request_iterator, "start")
         user = self._authorize(context, "create", PODS, first.start.namespace, first.start.pod, "portforward")
@@ -522,7 +516,7 @@ def _resource(kind: Kind) -> pb.Resource:
     )
 
 
-async def _first(requests: AsyncIterator[_Start], member: str) -> _Start:
+async def _first[Start: Message](requests: AsyncIterator[Start], member: str) -> Start:
     """Return a stream's first message. Raises BadRequest unless its ``member`` field is set."""
     async for request in requests:
         if request.WhichOneof("message") == member:

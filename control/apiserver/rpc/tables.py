@@ -54,7 +54,7 @@ def _columns(kind: Kind, request: pb.TablesRequest, has_others: bool = False) ->
     )
 
 
-async def watch_tables(registry: Registry, user: User, request: pb.TablesRequest) -> AsyncGenerator[pb.Table, None]:
+async def watch_tables(registry: Registry, user: User, request: pb.TablesRequest) -> AsyncGenerator[pb.Table]:
     """Yield a table of the current objects, and then a one-row table for each change, indefinitely.
 
     Raises BadRequest if the request has more than one kind or name, and ApiError if a read fails.

@@ -64,7 +64,7 @@ class Change:
         """The object before the change, or None if it was created."""
         return self.old.obj if self.old else None
 
-    def with_objects(self, now: Any, before: Any) -> "Change":
+    def with_objects(self, now: Any, before: Any) -> Change:
         """The same change, with the objects converted to another API version."""
         new, old = self.new and replace(self.new, obj=now), self.old and replace(self.old, obj=before)
         return Change(self.key, self.revision, new, old)
@@ -336,7 +336,7 @@ class Cache:
         while self._next == since and not self.closed:
             await self._wake.wait()
 
-    def cursor(self, since: int, topic: str = "") -> "Cursor":
+    def cursor(self, since: int, topic: str = "") -> Cursor:
         """Return a cursor over the changes after revision ``since``. Raises Expired if that revision is too old.
 
         If a ``topic`` such as ``spec.nodeName=a`` is given, the cursor may skip changes that do not match it.

@@ -139,7 +139,7 @@ class Feed:
                 newer = await self._etcd.range(
                     ROOT, prefix_end(ROOT), limit=1, keys_only=True, min_mod_revision=self.revision + 1
                 )
-        except (etcd_errors.EtcdError, TimeoutError):
+        except etcd_errors.EtcdError, TimeoutError:
             return False  # it is the store that has stalled
         return bool(newer.kvs)
 

@@ -353,5 +353,5 @@ def _entries(value: bytes) -> Iterator[Entry]:
     try:
         for fields in json.loads(value):
             yield Entry(*fields)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         log.warning("a part of the journal cannot be read")

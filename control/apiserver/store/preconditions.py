@@ -55,7 +55,7 @@ class Basis:
     companions: tuple[Companion, ...] = ()
     ended: tuple[str, ...] = ()
 
-    def __or__(self, other: "Basis") -> "Basis":
+    def __or__(self, other: Basis) -> Basis:
         """Merge the preconditions and operations of two instances."""
         return Basis(
             {**self.tables, **other.tables},

@@ -51,7 +51,7 @@ class ObjectTooLarge(BadRequest):
 class Changed(Exception):
     """Raised when a key is not at the revision that a write expected. ``current`` is the stored object, or None."""
 
-    def __init__(self, current: "Stored | None") -> None:
+    def __init__(self, current: Stored | None) -> None:
         super().__init__("the object changed")
         self.current = current
 
@@ -139,7 +139,7 @@ def _from_json(kind: Kind, data: Any) -> Any:
     return obj
 
 
-def encode(kind: Kind, obj: "ApiObject") -> bytes:
+def encode(kind: Kind, obj: ApiObject) -> bytes:
     """Serialize an object for storage, leaving out its resourceVersion."""
     copy: Any = type(obj)()
     copy.CopyFrom(obj)
@@ -212,7 +212,7 @@ class Storage:
         """Return the store's "disk full" message, or an empty string if there is none."""
         return await self._etcd.disk_trouble(STATUS_S)
 
-    async def create(self, kind: Kind, key: str, obj: "ApiObject", lease: int = 0, basis: Basis = NOTHING) -> int:
+    async def create(self, kind: Kind, key: str, obj: ApiObject, lease: int = 0, basis: Basis = NOTHING) -> int:
         """Store a new object and return its revision. Raises KeyExists or Outdated."""
         name = key.encode()
         value = self._encryptor.seal(kind, key, await compute(encode, kind, obj))
@@ -227,7 +227,7 @@ class Storage:
         return revision
 
     async def replace(
-        self, kind: Kind, key: str, obj: "ApiObject", revision: int, lease: int = 0, basis: Basis = NOTHING
+        self, kind: Kind, key: str, obj: ApiObject, revision: int, lease: int = 0, basis: Basis = NOTHING
     ) -> int:
         """Overwrite ``key`` if it is still at ``revision``, and return the new revision. Raises Changed or Outdated."""
         name = key.encode()

@@ -34,7 +34,7 @@ class WebhookClient:
             await self._session.close()
 
     async def post(
-        self, hook: "MutatingWebhook | ValidatingWebhook", review: dict[str, JSON], is_mutating: bool
+        self, hook: MutatingWebhook | ValidatingWebhook, review: dict[str, JSON], is_mutating: bool
     ) -> dict[str, Any]:
         """Send an admission review to a webhook, and return its response. Raises OSError, ValueError, ApiError."""
         preferred = next((name for name in hook.admissionReviewVersions if name in ("v1", "v1beta1")), "")
@@ -44,7 +44,7 @@ class WebhookClient:
         return _read(data, review["uid"], version, is_mutating)
 
     async def send(
-        self, client: "WebhookClientConfig | apiextensions.WebhookClientConfig", timeout: int, document: dict[str, JSON]
+        self, client: WebhookClientConfig | apiextensions.WebhookClientConfig, timeout: int, document: dict[str, JSON]
     ) -> dict[str, Any]:
         """POST a JSON document to a webhook, and return the parsed response. Raises OSError, ValueError or ApiError."""
         import aiohttp
@@ -81,7 +81,7 @@ class WebhookClient:
             raise ValueError(f'Post "{display_url}": the response is not an object')
         return data
 
-    def _address(self, client: "WebhookClientConfig | apiextensions.WebhookClientConfig") -> tuple[str, str]:
+    def _address(self, client: WebhookClientConfig | apiextensions.WebhookClientConfig) -> tuple[str, str]:
         """Return a webhook's URL, and the Service's DNS name and port if it uses a Service. Raises ApiError."""
         if not client.HasField("service"):
             url = urlsplit(client.url)

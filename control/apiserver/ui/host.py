@@ -92,7 +92,7 @@ class Host:
         expected = proof_of(self._key, secret).encode()
         return bool(self._key) and hmac.compare_digest(expected, proof.encode(errors="replace"))
 
-    async def handle(self, path: str, has_engine_access: bool, since: str | None = None) -> "web.Response":
+    async def handle(self, path: str, has_engine_access: bool, since: str | None = None) -> web.Response:
         """Respond to a GET of a path below /ui/host/. Raises BadRequest, Forbidden, NotFound, Unavailable."""
         from aiohttp import web
 
@@ -114,7 +114,7 @@ class Host:
             items = sorted(await self._with_verdicts(containers), key=lambda item: item["name"])
         return web.json_response({"items": items})
 
-    async def follow_log(self, request: "web.Request", path: str, has_engine_access: bool) -> "web.StreamResponse":
+    async def follow_log(self, request: web.Request, path: str, has_engine_access: bool) -> web.StreamResponse:
         """Send a container's log over a WebSocket as it grows. Raises the same errors as ``handle``."""
         from aiohttp import WSCloseCode, web
 
@@ -193,7 +193,7 @@ class Host:
             return bytes(body), response.content_type
 
     @asynccontextmanager
-    async def _request(self, path: str, timeout_s: float | None) -> AsyncIterator["ClientResponse"]:
+    async def _request(self, path: str, timeout_s: float | None) -> AsyncIterator[ClientResponse]:
         """Send a GET to the engine, and yield the response. Raises NotFound, Unavailable."""
         import aiohttp
 
@@ -216,7 +216,7 @@ def _require_access(has_engine_access: bool) -> None:
         raise errors.Forbidden("containers are shown only if the user of 'ctl ui' may open the engine's socket")
 
 
-async def _send_log(response: "ClientResponse", browser: "web.WebSocketResponse") -> None:
+async def _send_log(response: ClientResponse, browser: web.WebSocketResponse) -> None:
     """Copy a Docker log stream to the browser, without its frame headers, until either side closes."""
     with suppress(asyncio.IncompleteReadError, ConnectionError):
         while response.content_type == MULTIPLEXED:

@@ -85,7 +85,7 @@ HEADERS = {
 class HttpApi(Protocol):
     """The interface of the HTTP API that the web UI serves. It is implemented by ``rest.gateway.Gateway``."""
 
-    def application(self, before: "Middleware | None" = None) -> "web.Application":
+    def application(self, before: Middleware | None = None) -> web.Application:
         """Create the aiohttp application. The optional middleware ``before`` runs ahead of the API's handler."""
 
 
@@ -156,13 +156,13 @@ class WebUI:
         if runner is not None:
             await runner.cleanup()
 
-    async def _start(self) -> "web.AppRunner":
+    async def _start(self) -> web.AppRunner:
         from aiohttp import web
 
         from knarr.rpc.malformed_http import reject_malformed
 
         @web.middleware
-        async def before(request: "web.Request", handler: "Handler") -> "web.StreamResponse":
+        async def before(request: web.Request, handler: Handler) -> web.StreamResponse:
             token = token_of(request)
             if request.path == SESSION or self._sessions.session_of(token) is None:
                 return await self._before(request, handler)
@@ -185,7 +185,7 @@ class WebUI:
                 raise errors.InternalError(f"the web UI cannot be served on {self._address}: {err}") from err
         return runner
 
-    async def _disconnect_at_end(self, request: "web.Request", token: str) -> None:
+    async def _disconnect_at_end(self, request: web.Request, token: str) -> None:
         """Close a request's connection when the user's session ends, so that no terminal, log or watch outlives it."""
         await self._sessions.wait_for_end(token)
         if request.transport is not None:
@@ -201,7 +201,7 @@ class WebUI:
             raise errors.Unauthorized("you are not signed in, or your session has expired: run 'ctl ui' again")
         return session
 
-    async def _before(self, request: "web.Request", handler: "Handler") -> "web.StreamResponse":
+    async def _before(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Handle requests for the UI's files and sessions, and pass API requests on to ``handler``."""
         from aiohttp import web
 
@@ -231,7 +231,7 @@ class WebUI:
             raise errors.Forbidden('the web UI is read-only: turn on "Allow changes"')
         return await handler(request)
 
-    async def _session(self, request: "web.Request") -> "web.StreamResponse":
+    async def _session(self, request: web.Request) -> web.StreamResponse:
         """Handle a sign-in (a POST with a secret or ticket) or a sign-out (a DELETE).
 
         Raises Unauthorized, Forbidden or MethodNotAllowed.
@@ -266,7 +266,7 @@ class WebUI:
         return web.json_response({**body, "engine": session.has_engine_access}, headers={"Cache-Control": "no-store"})
 
 
-def token_of(request: "web.Request") -> str:
+def token_of(request: web.Request) -> str:
     """Return the token in a request's Authorization header or, for a WebSocket, in its subprotocols."""
     scheme, _, token = request.headers.get("Authorization", "").strip().partition(" ")
     if scheme.lower() == "bearer" and token:
@@ -274,7 +274,7 @@ def token_of(request: "web.Request") -> str:
     return bearer.split(request.headers.get("Sec-WebSocket-Protocol", ""))[1] or ""
 
 
-def _owner(request: "web.Request") -> int | None:
+def _owner(request: web.Request) -> int | None:
     """Return the UID of the local Linux user who sent a request, or None if it is unknown."""
     if request.transport is None:
         return None
@@ -282,7 +282,7 @@ def _owner(request: "web.Request") -> int | None:
     return owner_of(client, server)
 
 
-def _file(name: str) -> "web.StreamResponse":
+def _file(name: str) -> web.StreamResponse:
     """Serve one of the web UI's files. Raises NotFound."""
     from aiohttp import web
 
@@ -297,7 +297,7 @@ def _file(name: str) -> "web.StreamResponse":
     )
 
 
-async def _add_security_headers(request: "web.Request", response: "web.StreamResponse") -> None:
+async def _add_security_headers(request: web.Request, response: web.StreamResponse) -> None:
     """Add security headers that forbid everything the UI does not need. API responses get these headers too."""
     response.headers.update(HEADERS)
     response.headers["Content-Security-Policy"] = POLICY.format(host=request.host)

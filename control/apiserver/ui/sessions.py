@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from knarr.control.apiserver.identity import User
 
@@ -29,8 +29,6 @@ CLOCK_CHECK_S = 5.0
 
 A single long timer would fire too late, because timers do not advance while the host is suspended.
 """
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -163,7 +161,7 @@ def _user(fields: dict[str, Any]) -> User:
     return replace(User(**fields), groups=tuple(fields["groups"]), asker=asker)
 
 
-def _add(table: dict[str, T], value: T) -> str:
+def _add[T](table: dict[str, T], value: T) -> str:
     """Store a value under the hash of a new secret, and return the secret. A full table evicts its oldest entry."""
     while len(table) >= SESSIONS_MAX:
         del table[next(iter(table))]

@@ -75,7 +75,7 @@ class AsyncTransport:
         """Sleep for ``time_s`` seconds."""
         await asyncio.sleep(time_s)
 
-    def stream(self, call: Call, timeout_s: float | None) -> "Body":
+    def stream(self, call: Call, timeout_s: float | None) -> Body:
         """Send a request and return its response as a stream."""
         return Body(self, call, timeout_s)
 
@@ -116,7 +116,7 @@ class AsyncTransport:
             return await self.send(call, timeout_s, is_first=False)
         return response
 
-    def ws_connect(self, target: str, **options: Any) -> "_Socket":
+    def ws_connect(self, target: str, **options: Any) -> _Socket:
         """Open a WebSocket, like aiohttp's ClientSession. The option ``metadata`` holds additional headers."""
         return _Socket(self, target, options)
 
@@ -195,7 +195,7 @@ class Body:
         self._timeout_s = timeout_s
         self._response: aiohttp.ClientResponse | None = None
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         """Send the request, and yield the response body in chunks. Raises ApiError."""
         self._response = response = await self._transport.send(self._call, self._timeout_s)
         try:

@@ -39,7 +39,7 @@ class BlockingTransport:
         """Sleep for ``time_s`` seconds."""
         time.sleep(time_s)  # noqa: ASYNC251 - there is no event loop
 
-    def stream(self, call: Call, timeout_s: float | None) -> "Body":
+    def stream(self, call: Call, timeout_s: float | None) -> Body:
         """Send a request and return its response as a stream."""
         return Body(self, call, timeout_s)
 
@@ -109,7 +109,7 @@ class Body:
         self._timeout_s = timeout_s
         self._connection: HTTPConnection | None = None
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         """Send the request, and yield the response body in chunks. Raises ApiError."""
         self._connection, response = self._transport.send(self._call, self._timeout_s)
         try:

@@ -69,7 +69,7 @@ BACKOFF = Backoff(0.1, 5.0)
 class HttpCluster:
     """Implements the methods of the cluster API's gRPC stub. All of them raise ApiError."""
 
-    def __init__(self, transport: "BlockingTransport | AsyncTransport") -> None:
+    def __init__(self, transport: BlockingTransport | AsyncTransport) -> None:
         self._transport = transport
         self._pause_s = 0.0
 
@@ -100,9 +100,7 @@ class HttpCluster:
         )
         return _list(await self._request(call, timeout), kind)
 
-    def Watch(
-        self, request: pb.WatchRequest, timeout: float | None = None, metadata: Metadata = ()
-    ) -> "ResponseStream":
+    def Watch(self, request: pb.WatchRequest, timeout: float | None = None, metadata: Metadata = ()) -> ResponseStream:
         """Stream changes."""
         kind = _kind(request.type)
         # With bookmarks but no version, Kubernetes sends existing objects in a way that not every etcd supports.
@@ -243,9 +241,7 @@ class HttpCluster:
 
     # -- streams -------------------------------------------------------------------------------------------------
 
-    def Log(
-        self, request: stream.LogRequest, timeout: float | None = None, metadata: Metadata = ()
-    ) -> "ResponseStream":
+    def Log(self, request: stream.LogRequest, timeout: float | None = None, metadata: Metadata = ()) -> ResponseStream:
         """Stream a container's log."""
         since = datetime.fromtimestamp(request.since_time_ns / 1e9, UTC).isoformat() if request.since_time_ns else ""
         query = _non_empty(
@@ -262,25 +258,25 @@ class HttpCluster:
         body = self._transport.stream(Call("GET", path, query, accept="*/*", metadata=metadata), timeout)
         return ResponseStream(body, _chunks(body))
 
-    def Exec(self, metadata: Metadata = ()) -> "streams.Call":
+    def Exec(self, metadata: Metadata = ()) -> streams.Call:
         """Run a command in a container."""
         from knarr.control.client.http.streams import open_command_stream
 
         return open_command_stream(self._async_transport(), "exec", metadata)
 
-    def Attach(self, metadata: Metadata = ()) -> "streams.Call":
+    def Attach(self, metadata: Metadata = ()) -> streams.Call:
         """Attach to the main process of a container."""
         from knarr.control.client.http.streams import open_command_stream
 
         return open_command_stream(self._async_transport(), "attach", metadata)
 
-    def PortForward(self, metadata: Metadata = ()) -> "streams.Call":
+    def PortForward(self, metadata: Metadata = ()) -> streams.Call:
         """Forward one TCP connection."""
         from knarr.control.client.http.streams import open_port_forward
 
         return open_port_forward(self._async_transport(), metadata)
 
-    def _async_transport(self) -> "AsyncTransport":
+    def _async_transport(self) -> AsyncTransport:
         if isinstance(self._transport, BlockingTransport):
             raise RuntimeError("exec, attach and port forwarding need an event loop: use a client that is not blocking")
         return self._transport
@@ -356,7 +352,7 @@ class HttpCluster:
 class ResponseStream:
     """A streaming response, like grpcio's: an async iterator that can be canceled."""
 
-    def __init__(self, body: "ResponseBody", messages: AsyncIterator[Any]) -> None:
+    def __init__(self, body: ResponseBody, messages: AsyncIterator[Any]) -> None:
         self._body = body
         self._messages = messages
 

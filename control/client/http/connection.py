@@ -41,7 +41,7 @@ class HttpConnection:
 
 def _create_transport(
     login: Login, blocking: bool, connect_s: float | None = None
-) -> "AsyncTransport | BlockingTransport":
+) -> AsyncTransport | BlockingTransport:
     if blocking:
         from knarr.control.client.http.blocking_transport import BlockingTransport
 

@@ -75,7 +75,7 @@ class Login:
     proxy: str = field(default="", repr=False)
     plugin_config: Mapping[str, Any] | None = field(default=None, repr=False)
     is_uncompressed: bool = False
-    provider: "OidcProvider | None" = None
+    provider: OidcProvider | None = None
     needs_tls: bool = False
 
 
@@ -117,7 +117,7 @@ def _validate(cluster: Mapping[str, Any], user: Mapping[str, Any]) -> None:
         raise ValueError("a client certificate needs client-key or client-key-data")
 
 
-def _provider_of(entry: Mapping[str, Any] | None) -> "OidcProvider | None":
+def _provider_of(entry: Mapping[str, Any] | None) -> OidcProvider | None:
     if not entry:
         return None
     if entry.get("name") != "oidc":
@@ -223,7 +223,7 @@ class _ServerNameContext(ClientContext):
         return super().wrap_bio(*args, **{**options, "server_hostname": self._name})
 
 
-def _id_token(provider: "OidcProvider") -> str:
+def _id_token(provider: OidcProvider) -> str:
     from knarr.control.client.http.oidc import RenewalError
 
     try:

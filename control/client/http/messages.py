@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 from knarr.control.api.codec import MAGIC, from_json
 from knarr.control.api.errors import ApiError, InternalError, Timeout, Unavailable
-from knarr.control.api.kind import MessageT
+from knarr.control.api.kind import MessageLike
 from knarr.control.api.status import from_status
 from knarr.protos.k8s.meta_v1_pb2 import Status
 from knarr.protos.k8s.runtime_pb2 import Unknown
@@ -61,7 +61,7 @@ class Reply:
         is_busy = self.status == 429 or self.status >= 500
         return int(self.retry_after) if is_busy and self.retry_after.isdigit() else None
 
-    def checked(self) -> "Reply":
+    def checked(self) -> Reply:
         """Return this reply, or raise the ApiError that it describes."""
         if self.status >= 400:
             raise self.error()
@@ -79,7 +79,7 @@ class Reply:
         text = status.message or self.body[:200].decode(errors="replace").strip() or f"HTTP status {self.status}"
         return kinds.get(self.status, InternalError)(text)
 
-    def message(self, cls: type[MessageT]) -> MessageT:
+    def message[MessageT: MessageLike](self, cls: type[MessageT]) -> MessageT:
         """Decode the response body as an instance of ``cls``. Raises ValueError if the body has another type."""
         if self.content_type.startswith(PROTOBUF):
             return cls.FromString(repair_text(cls, self.unknown().raw))

@@ -57,7 +57,7 @@ class OidcProvider:
             return {"id-token": str(response["id_token"]), "refresh-token": str(refresh_token)}
         except (OSError, HTTPException) as err:
             raise RenewalError(f"{issuer} did not renew the expired id-token ({err}): log in again") from None
-        except (ValueError, KeyError, TypeError, AttributeError):
+        except ValueError, KeyError, TypeError, AttributeError:
             raise RenewalError(f"{issuer} returned no id-token: log in again, with the scope openid") from None
 
     def _exchange(self, url: str, tls: ssl.SSLContext) -> dict[str, str]:
@@ -87,5 +87,5 @@ def _is_current(token: str) -> bool:
     """Return whether a token is present and not about to expire. An unreadable expiry time counts as valid."""
     try:
         return float(json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))["exp"]) > time.time() + RENEW_MARGIN_S
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return bool(token)

@@ -26,7 +26,7 @@ PODS = by_name("pods")
 QUEUE_MAX = 16
 """The maximum number of messages that are buffered for a slow reader."""
 
-Relay = Callable[[AsyncIterator[Any]], AsyncGenerator[Any, None]]
+Relay = Callable[[AsyncIterator[Any]], AsyncGenerator[Any]]
 
 
 class Call:
@@ -37,7 +37,7 @@ class Call:
         self._responses: asyncio.Queue[Any] = asyncio.Queue(QUEUE_MAX)
         self._task = in_background(self._run(relay))  # like a gRPC call, this one has no method that closes it
 
-    async def write(self, request: "Message") -> None:
+    async def write(self, request: Message) -> None:
         """Send a message, waiting while the peer is slow."""
         if not self._task.done():
             await self._requests.put(request)
@@ -86,10 +86,10 @@ class Call:
             yield await self._requests.get()
 
 
-def open_command_stream(transport: "AsyncTransport", subresource: str, metadata: Sequence[tuple[str, str]]) -> Call:
+def open_command_stream(transport: AsyncTransport, subresource: str, metadata: Sequence[tuple[str, str]]) -> Call:
     """Start an exec or attach call. The first request identifies the container."""
 
-    async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[pb.StreamResponse, None]:
+    async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[pb.StreamResponse]:
         start = (await anext(requests)).start
         query = [("container", start.target.container)] if start.target.container else []
         query += [("command", word) for word in getattr(start, "command", ())]
@@ -102,10 +102,10 @@ def open_command_stream(transport: "AsyncTransport", subresource: str, metadata:
     return Call(relay)
 
 
-def open_port_forward(transport: "AsyncTransport", metadata: Sequence[tuple[str, str]]) -> Call:
+def open_port_forward(transport: AsyncTransport, metadata: Sequence[tuple[str, str]]) -> Call:
     """Start forwarding one connection. The first request identifies the pod and the port."""
 
-    async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[pb.PortForwardResponse, None]:
+    async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[pb.PortForwardResponse]:
         start = (await anext(requests)).start
         path = object_path(PODS, start.namespace, start.pod, "portforward")
         async for response in port_forward(_WithHeaders(transport, metadata), f"{path}?ports={start.port}", requests):
@@ -117,10 +117,10 @@ def open_port_forward(transport: "AsyncTransport", metadata: Sequence[tuple[str,
 class _WithHeaders:
     """Opens WebSockets with additional headers."""
 
-    def __init__(self, transport: "AsyncTransport", metadata: Sequence[tuple[str, str]]) -> None:
+    def __init__(self, transport: AsyncTransport, metadata: Sequence[tuple[str, str]]) -> None:
         self._transport = transport
         self._metadata = metadata
 
-    def ws_connect(self, url: str, **options: Any) -> "AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]":
+    def ws_connect(self, url: str, **options: Any) -> AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]:
         """Open a WebSocket with the additional headers."""
         return self._transport.ws_connect(url, metadata=self._metadata, **options)

@@ -45,7 +45,7 @@ class Authority:
     key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
     @classmethod
-    def read(cls, certificate: Path, key: Path) -> "Authority":
+    def read(cls, certificate: Path, key: Path) -> Authority:
         """Load the CA's certificate and key from PEM files. Raises OSError or ValueError."""
         private_key = load_pem_private_key(key.read_bytes(), None)
         if not isinstance(private_key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
@@ -175,7 +175,7 @@ def decide(
         request = x509.load_pem_x509_csr(csr.spec.request)
         if not request.is_signature_valid:
             raise InvalidSignature
-    except (ValueError, InvalidSignature):
+    except ValueError, InvalidSignature:
         return Decision("Failed", "BadRequest", "the request is not signed by its own key")
     if any(condition.type == "Approved" for condition in csr.status.conditions):
         if csr.spec.signerName in (NODE, SERVING) and (problem := _node_subject_problem(request)):

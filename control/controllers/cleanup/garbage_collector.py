@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, MutableSequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from knarr.control.api import meta
 from knarr.control.api.custom.definitions import kinds_of
@@ -27,8 +27,6 @@ FOREGROUND = "foregroundDeletion"
 ORPHAN = "orphan"
 NOT_COLLECTED = ("Event", "Lease")
 """The kinds that the garbage collector skips, because their objects are numerous, short-lived and own nothing."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -300,7 +298,7 @@ class GarbageCollector(Controller):
             log.debug("object already gone", extra={"object": meta.describe(obj)})
 
 
-def _filter_in_place(entries: MutableSequence[T], predicate: Callable[[T], bool]) -> None:
+def _filter_in_place[T](entries: MutableSequence[T], predicate: Callable[[T], bool]) -> None:
     remaining = [entry for entry in entries if predicate(entry)]
     del entries[:]
     entries.extend(remaining)

@@ -134,7 +134,7 @@ class PodGCController(Controller):
                 grace_period_seconds=0,
                 uid=pod.metadata.uid,
             )
-        except (errors.NotFound, errors.Conflict):  # a pod's new version starts another sweep
+        except errors.NotFound, errors.Conflict:  # a pod's new version starts another sweep
             log.debug("pod is gone or has changed", extra={"pod": meta.key(pod)})
 
     async def _fail(self, garbage: Garbage) -> None:

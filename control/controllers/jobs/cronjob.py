@@ -102,7 +102,7 @@ class CronJobController(Controller):
         metadata = job.metadata
         try:
             await self.client.delete(batch.Job, metadata.name, namespace=metadata.namespace, uid=metadata.uid)
-        except (errors.NotFound, errors.Conflict):
+        except errors.NotFound, errors.Conflict:
             log.debug("job is gone", extra={"job": meta.key(job)})
         except errors.ApiError as err:
             self.recorder.warning(owner, "FailedDelete", f"Error deleting job {metadata.name}: {err.message}")

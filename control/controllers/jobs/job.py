@@ -148,5 +148,5 @@ async def remove_tracking_finalizer(client: Client, pod: core.Pod, version: str 
         patch["metadata"]["resourceVersion"] = version
     try:
         await client.patch(core.Pod, pod.metadata.name, patch, namespace=pod.metadata.namespace, patch_type="strategic")
-    except (errors.NotFound, errors.Conflict):
+    except errors.NotFound, errors.Conflict:
         log.debug("pod is gone", extra={"pod": meta.key(pod)})

@@ -41,7 +41,7 @@ class AddressClaims:
         except errors.AlreadyExists:
             if not await self._is_free(claim):
                 return False
-        except (errors.NotFound, errors.NotImplementedYet):
+        except errors.NotFound, errors.NotImplementedYet:
             log.debug("the API server has no IPAddress objects")  # Kubernetes before 1.33
         self._held[service.metadata.uid] = address
         return True
@@ -70,7 +70,7 @@ class AddressClaims:
                 return False
             await self._client.delete(IPAddress, name, uid=claim.metadata.uid)
             await self._client.create(desired)
-        except (errors.NotFound, errors.AlreadyExists, errors.Conflict):
+        except errors.NotFound, errors.AlreadyExists, errors.Conflict:
             return False  # another controller won the race
         return True
 

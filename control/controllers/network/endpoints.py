@@ -120,5 +120,5 @@ class EndpointsController(Controller):
         namespace, name = meta.split_key(key)
         try:
             await self.client.delete(core.Endpoints, name, namespace=namespace, uid=current.metadata.uid)
-        except (errors.NotFound, errors.Conflict):
+        except errors.NotFound, errors.Conflict:
             log.debug("endpoints already gone", extra={"endpoints": key})

@@ -286,5 +286,5 @@ class NodeController(Controller):
             await self.client.delete(
                 core.Pod, pod.metadata.name, namespace=pod.metadata.namespace, uid=pod.metadata.uid
             )
-        except (errors.NotFound, errors.Conflict):
+        except errors.NotFound, errors.Conflict:
             log.debug("pod already gone", extra={"pod": meta.key(pod)})

@@ -110,7 +110,7 @@ class PodOwner(Controller):
         name = pod.metadata.name
         try:
             await self.client.delete(core.Pod, name, namespace=pod.metadata.namespace, uid=uid)
-        except (errors.NotFound, errors.Conflict):
+        except errors.NotFound, errors.Conflict:
             self.expectations.deleted(key, uid)
         except errors.ApiError as err:
             self.expectations.deleted(key, uid)

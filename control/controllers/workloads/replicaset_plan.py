@@ -31,7 +31,7 @@ class Actions:
     claim: Claim
     create: int = 0
     delete: tuple[core.Pod, ...] = ()
-    counts: "Counts | None" = None
+    counts: Counts | None = None
     requeue_after_s: float | None = None
 
 

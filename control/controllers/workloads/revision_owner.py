@@ -50,7 +50,7 @@ class RevisionedOwner(PodOwner):
             name, namespace = revision.metadata.name, revision.metadata.namespace
             try:
                 await self.client.delete(apps.ControllerRevision, name, namespace, uid=revision.metadata.uid)
-            except (errors.NotFound, errors.Conflict):
+            except errors.NotFound, errors.Conflict:
                 log.debug("revision already gone", extra={"revision": meta.key(revision)})
 
     async def report(self, owner: Revisioned, status: apps.DaemonSetStatus | apps.StatefulSetStatus) -> None:

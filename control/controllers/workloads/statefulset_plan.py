@@ -106,7 +106,7 @@ def _before_conflict(missing: Sequence[int], occupied: set[int], start: int) -> 
 
 
 def _existing_claims(
-    members: "Members", stored: dict[str, core.PersistentVolumeClaim]
+    members: Members, stored: dict[str, core.PersistentVolumeClaim]
 ) -> Iterable[tuple[int, core.Pod, core.PersistentVolumeClaim]]:
     """Yield (ordinal, pod, claim) for each of the pods' claims that exists and is not being deleted."""
     for ordinal, pod in members.pods.items():
@@ -116,7 +116,7 @@ def _existing_claims(
                 yield ordinal, pod, existing
 
 
-def _conflicts(members: "Members", stored: dict[str, core.PersistentVolumeClaim]) -> Iterable[str]:
+def _conflicts(members: Members, stored: dict[str, core.PersistentVolumeClaim]) -> Iterable[str]:
     policy = members.owner.spec.persistentVolumeClaimRetentionPolicy
     if "Delete" in (policy.whenDeleted, policy.whenScaled):
         for _, pod, existing in _existing_claims(members, stored):
@@ -125,7 +125,7 @@ def _conflicts(members: "Members", stored: dict[str, core.PersistentVolumeClaim]
 
 
 def _claim_owner_updates(
-    members: "Members", stored: dict[str, core.PersistentVolumeClaim]
+    members: Members, stored: dict[str, core.PersistentVolumeClaim]
 ) -> Iterable[tuple[core.PersistentVolumeClaim, list[OwnerReference]]]:
     """Return the claims whose owner references must change to match the retention policy."""
     for ordinal, pod, existing in _existing_claims(members, stored):

@@ -16,7 +16,7 @@ START_ERROR = "StartError"
 OUT_OF_MEMORY = "OOMKilled"
 
 
-def judge_container(state: "ContainerState", restarts: int = 0, uptime_s: float = 0) -> Health:
+def judge_container(state: ContainerState, restarts: int = 0, uptime_s: float = 0) -> Health:
     """Return a container's health, given the ``State`` and ``RestartCount`` that the Docker Engine API reports."""
     status = state["Status"]
     if status == "running":
@@ -38,7 +38,7 @@ def judge_container(state: "ContainerState", restarts: int = 0, uptime_s: float 
     return Health(State.FAILING, CRASHED, message) if code else Health(State.COMPLETED)
 
 
-def _judge_running(state: "ContainerState", restarts: int, uptime_s: float) -> Health:
+def _judge_running(state: ContainerState, restarts: int, uptime_s: float) -> Health:
     if restarts > 1 and uptime_s < STABLE_S:
         return Health(State.FAILING, CRASH_LOOP, f"it has restarted {restarts} times")
     check = state.get("Health")

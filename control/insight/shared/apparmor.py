@@ -37,7 +37,7 @@ def confined_programs(subject: Subject) -> Iterator[Finding]:
             yield _explain(subject, program)
 
 
-def _explain(subject: Subject, program: "ConfinedProgram") -> Finding:
+def _explain(subject: Subject, program: ConfinedProgram) -> Finding:
     text = f"the host's AppArmor profile {program.profile} confines its program {program.path}, "
     text += "because the container has no profile of its own"
     where = subject.term("on its node", "on the host")

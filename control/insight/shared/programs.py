@@ -57,7 +57,7 @@ def why_not_started(subject: Subject, error: str) -> Finding | None:
     return files.directory_for_file(subject, files.matching([error], "(not|is) a directory"))
 
 
-def _program(subject: Subject) -> "Program | None":
+def _program(subject: Subject) -> Program | None:
     """Return details of the container's executable, or None if they are unavailable."""
     facts = subject.facts()
     return facts.program if facts is not None and facts.has_files else None
@@ -124,7 +124,7 @@ def _flag_as_program(subject: Subject, flag: str) -> Finding:
     return f"its command begins with the flag {command[0]}: {rule}", [step]
 
 
-def _missing_interpreter(subject: Subject, program: "Program") -> Finding:
+def _missing_interpreter(subject: Subject, program: Program) -> Finding:
     if program.missing_interpreter.endswith("\r"):
         step = _change_file(subject, program.path, CONVERT_TO_LF)
         return f"the script {program.path} has Windows line endings (CRLF), so its '#!' line names no program", [step]

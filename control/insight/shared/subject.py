@@ -44,7 +44,7 @@ class Subject(ABC):
         """The name of the container's workload or Compose service."""
 
     @abstractmethod
-    def facts(self) -> "InspectResponse | None":
+    def facts(self) -> InspectResponse | None:
         """Return the runtime's report on the container's files, or None if unavailable.
 
         This may require a request to the node.
@@ -71,7 +71,7 @@ class Subject(ABC):
         """Report another running pod or container that shares a volume with this container, if any."""
 
     @abstractmethod
-    def peers(self) -> Sequence["Subject"]:
+    def peers(self) -> Sequence[Subject]:
         """Return the other containers in the same Kubernetes namespace or Docker networks."""
 
     @abstractmethod
@@ -102,7 +102,7 @@ class Subject(ABC):
         """Suggest how to provide temporary storage at /tmp or /dev/shm."""
 
     @abstractmethod
-    def grant(self, file: "DeniedFile", mount: Mount) -> Step:
+    def grant(self, file: DeniedFile, mount: Mount) -> Step:
         """Suggest how to give the container's user access to a mounted file."""
 
     def configuration_files(self) -> Collection[str]:

@@ -41,7 +41,7 @@ def listing(names: Iterable[str]) -> str:
     return f"<pre>\n{''.join(links)}</pre>\n"
 
 
-async def chunks(file: BinaryIO) -> AsyncGenerator[bytes, None]:
+async def chunks(file: BinaryIO) -> AsyncGenerator[bytes]:
     """Yield a file's content in chunks, and then close the file."""
     with file:
         while data := await asyncio.to_thread(file.read, CHUNK_BYTES):

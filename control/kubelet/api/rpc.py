@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 from google.protobuf.message import Message
 
-from knarr.control.api.kind import MessageT
+from knarr.control.api.kind import MessageLike
 from knarr.control.api.security.nodecertificates import GROUP as NODES
 from knarr.control.kubelet.api import targets
 from knarr.control.kubelet.api.stats import Stats
@@ -103,7 +103,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
         context: grpc.aio.ServicerContext,
         rpc: str,
         request_of: Callable[[Any, str], cri.ExecRequest | cri.AttachRequest],
-    ) -> AsyncGenerator[pb.StreamResponse, None]:
+    ) -> AsyncGenerator[pb.StreamResponse]:
         """Relay input and output of the process that the runtime's ``rpc`` (Exec or Attach) opens."""
         await self._authorize(context)
         try:
@@ -119,7 +119,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
 
     async def _relay(
         self, rpc: str, request: cri.ExecRequest | cri.AttachRequest, inputs: AsyncIterator[Any]
-    ) -> AsyncGenerator[pb.StreamResponse, None]:
+    ) -> AsyncGenerator[pb.StreamResponse]:
         url = (await self.runtime.call(rpc, request)).url  # type: ignore[call-overload]  # the rpc varies
         # No heartbeat: the runtime does not see a ping behind input that the process has not read yet.
         async with aclosing(remote_command(self.http, url, inputs, request.stdin, heartbeat_s=None)) as messages:
@@ -219,7 +219,7 @@ def _organizations(context: grpc.aio.ServicerContext) -> list[str]:
     return [str(entry.value) for entry in subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)]
 
 
-async def _first(requests: AsyncIterator[MessageT]) -> MessageT:
+async def _first[MessageT: MessageLike](requests: AsyncIterator[MessageT]) -> MessageT:
     async for request in requests:
         return request
     raise TargetNotReady("the stream ended before its start message")

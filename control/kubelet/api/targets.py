@@ -91,7 +91,7 @@ def address(worker: PodWorker) -> str:
     return current.ips[0]
 
 
-def open_log(kubelet: Kubelet, request: pb.LogRequest, position: Position) -> AsyncGenerator[bytes, None]:
+def open_log(kubelet: Kubelet, request: pb.LogRequest, position: Position) -> AsyncGenerator[bytes]:
     """Return a stream of the requested part of a container's log.
 
     ``position`` is updated as the log is read. Raises TargetNotFound or TargetNotReady.
@@ -122,7 +122,7 @@ def component_log(kubelet: Kubelet, namespace: str, name: str) -> Path | None:
     return Path(record.log) if record else None
 
 
-async def _unless_missing(chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def _unless_missing(chunks: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     with suppress(FileNotFoundError):  # a container that failed to start has no log
         async with aclosing(chunks):
             async for data in chunks:
@@ -137,7 +137,7 @@ def _find_log(worker: PodWorker, name: str, previous: bool) -> tuple[Path, str]:
     name = _container_name(worker, name)
     try:
         container = instance(worker, name, previous)
-    except (TargetNotFound, TargetNotReady):
+    except TargetNotFound, TargetNotReady:
         if (leftover := _leftover_log(worker, name, previous)) is None:
             raise
         return leftover, ""

@@ -101,7 +101,7 @@ def _amount(setting: str, signal: str, text: str, positive: bool = False) -> Amo
     try:
         share = text.endswith("%")
         amount = Amount(Fraction(text[:-1].strip()) / 100 if share else quantity.parse(text), share)
-    except (ValueError, ZeroDivisionError):
+    except ValueError, ZeroDivisionError:
         raise SettingError(f"{setting}: {signal}: {text!r} is not a quantity (100Mi) or a percentage (10%)") from None
     if amount.value < 0 or (positive and not amount.value) or (share and amount.value > 1):
         raise SettingError(f"{setting}: {signal}: {text} must be {'at most 100%' if share else 'positive'}")

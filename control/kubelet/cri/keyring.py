@@ -55,7 +55,7 @@ def matches(scope: str, repository: str) -> bool:
         scope_port == port
         and len(patterns) == len(names)
         and path.startswith(scope_path)
-        and all(map(wildcards.matches, patterns, names))
+        and all(map(wildcards.matches, patterns, names, strict=False))
     )
 
 
@@ -72,14 +72,14 @@ def _entries(secret: core.Secret) -> Mapping[str, cri.AuthConfig]:
         else:
             entries = go_json.loads(secret.data.get(".dockercfg", b"{}"), _LOGINS)
         entries = {server: entry for server, entry in entries.items() if isinstance(entry, dict)}
-    except (ValueError, AttributeError, TypeError):
+    except ValueError, AttributeError, TypeError:
         log.warning("cannot parse pull secret", extra={"secret": secret.metadata.name})
         return {}
     logins = {}
     for server, entry in entries.items():
         try:
             logins[server] = _auth(server, entry)
-        except (ValueError, TypeError, AttributeError):
+        except ValueError, TypeError, AttributeError:
             log.warning("cannot parse a login in pull secret", extra={"secret": secret.metadata.name, "server": server})
     return logins
 

@@ -104,7 +104,7 @@ class Runtime:
         """Close the connection."""
         await self._channel.close()
 
-    async def _call(self, name: str, request: "Message", timeout_s: float | None = CALL_TIMEOUT_S) -> Any:
+    async def _call(self, name: str, request: Message, timeout_s: float | None = CALL_TIMEOUT_S) -> Any:
         """Call one of the runtime's RPCs by name. A timeout of None means no time limit."""
         stub: Any = next((stub for stub in (self._images, self._pods) if hasattr(stub, name)), self._runtime)
         try:
@@ -142,7 +142,7 @@ class Runtime:
         except grpc.aio.AioRpcError as err:
             raise _wrap_error("Keep", err) from err
 
-    async def prunes(self) -> AsyncGenerator[int, None]:
+    async def prunes(self) -> AsyncGenerator[int]:
         """Yield a sequence number each time the runtime is about to prune images.
 
         The caller responds with :meth:`keep_images`.
@@ -270,5 +270,5 @@ class Runtime:
             stream.cancel()
 
 
-def _present(items: "Iterable[Any]") -> list[Any]:
+def _present(items: Iterable[Any]) -> list[Any]:
     return [item for item in items if item is not None]

@@ -45,7 +45,7 @@ class Spans:
         self._ids = count(1)
 
     @contextmanager
-    def measured(self, name: str, request: "Message") -> Iterator[Sequence[tuple[str, str]]]:
+    def measured(self, name: str, request: Message) -> Iterator[Sequence[tuple[str, str]]]:
         """Time the runtime call in the ``with`` block, and yield its gRPC tracing metadata.
 
         Only calls that change something for a pod are recorded.

@@ -44,7 +44,7 @@ class Inputs:
     environment: Mapping[str, str | bytes]
     volumes: Mapping[str, str]
     image_ref: str
-    image_user: "str | int | None" = None
+    image_user: str | int | None = None
     mounts: Sequence[cri.Mount] = ()
     message_path: str = ""
     subpaths: Mapping[int, str] = field(default_factory=dict)
@@ -64,5 +64,5 @@ class Inputs:
     """Whether the runtime supports recursive read-only mounts. Other runtimes silently ignore such a request."""
     cycle: int = 0
     """How many times a RestartAllContainers rule has restarted the pod."""
-    pre_stop: "stop_plan.PreStop | None" = None
+    pre_stop: stop_plan.PreStop | None = None
     """The container's preStop hook, in the form that is passed to the runtime."""

@@ -38,7 +38,7 @@ def sandbox_security(pod: core.Pod, node: Node) -> cri.LinuxSandboxSecurityConte
 
 
 def container_security(
-    pod: core.Pod, spec: core.Container, image_user: "str | int | None", node: Node
+    pod: core.Pod, spec: core.Container, image_user: str | int | None, node: Node
 ) -> cri.LinuxContainerSecurityContext:
     """Build a container's CRI security context. Container settings override pod settings. Raises ConfigError."""
     own = spec.securityContext
@@ -69,7 +69,7 @@ def _run_as(
     security: cri.LinuxContainerSecurityContext,
     own: core.SecurityContext,
     shared: core.PodSecurityContext,
-    image_user: "str | int | None",
+    image_user: str | int | None,
 ) -> None:
     """Set the user and group to run as.
 

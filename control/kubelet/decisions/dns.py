@@ -27,7 +27,7 @@ class DNS:
     domain: str = "cluster.local"
     missing: str = ""
     """A warning that explains why pods cannot use the node's name servers, or "" if there is no problem."""
-    shared: "DNS | None" = None
+    shared: DNS | None = None
     """Separate resolver settings for hostNetwork pods, or None if all pods use the same settings."""
 
 

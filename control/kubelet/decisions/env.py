@@ -10,7 +10,6 @@ import math
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from knarr.control.api.checks.field_errors import go_quote
 from knarr.control.api.formats import quantity
@@ -21,7 +20,6 @@ from knarr.protos.k8s import core_v1_pb2 as core
 FIELD_KEY = re.compile(r"metadata\.(labels|annotations)\['(.+)'\]")
 
 
-T = TypeVar("T")
 TokenKey = tuple[str, int]
 """A service account token's audience and lifetime in seconds. "" and 0 select the API server's defaults."""
 
@@ -167,7 +165,7 @@ def _file_key(ref: core.FileKeySelector, sources: Sources) -> bytes | None:
     return value or None
 
 
-def _require(objects: Mapping[str, T | None], kind: str, name: str, optional: bool) -> T | None:
+def _require[T](objects: Mapping[str, T | None], kind: str, name: str, optional: bool) -> T | None:
     value = objects.get(name)
     if value is None and not optional:
         raise ConfigError(f'{kind} "{name}" not found')

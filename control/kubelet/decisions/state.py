@@ -213,7 +213,7 @@ def pod_runtime(uid: str, sandboxes: Iterable[Sandbox], containers: Iterable[Con
     )
 
 
-def with_sandbox_metadata(runtime: PodRuntime, labels: "dict[str, str]", annotations: "dict[str, str]") -> PodRuntime:
+def with_sandbox_metadata(runtime: PodRuntime, labels: dict[str, str], annotations: dict[str, str]) -> PodRuntime:
     """Return a copy of ``runtime`` with the pod's name, namespace and grace period, read from sandbox metadata."""
     return replace(
         runtime,

@@ -75,7 +75,7 @@ class Devices:
         self._ready[pod.metadata.uid] = by_claim
         return by_claim
 
-    async def _claim(self, pod: core.Pod, name: str) -> "ResourceClaim":
+    async def _claim(self, pod: core.Pod, name: str) -> ResourceClaim:
         from knarr.protos.k8s.resource_v1_pb2 import ResourceClaim
 
         try:
@@ -161,7 +161,7 @@ def _by_driver(claims: Mapping[str, Mapping[str, Any]]) -> dict[str, list[str]]:
     return by_driver
 
 
-def _message(claim: Mapping[str, str]) -> "dra.Claim":
+def _message(claim: Mapping[str, str]) -> dra.Claim:
     from knarr.protos.dra import dra_pb2 as dra
 
     return dra.Claim(namespace=claim["namespace"], uid=claim["uid"], name=claim["name"])

@@ -78,7 +78,7 @@ class UsageMeter:
             for top in cgroups.hierarchies():
                 try:
                     return int((top / parent.lstrip("/") / "pids.current").read_text())
-                except (OSError, ValueError):
+                except OSError, ValueError:
                     continue
         return 0
 

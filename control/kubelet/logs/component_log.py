@@ -17,7 +17,7 @@ KLOG_TIME = re.compile(rb"[IWEF](\d{4} \d\d:\d\d:\d\d\.\d{6}) ")
 LINES_PER_CHUNK = 500
 
 
-async def read_component_log(path: Path, query: Query, position: Position) -> AsyncGenerator[bytes, None]:
+async def read_component_log(path: Path, query: Query, position: Position) -> AsyncGenerator[bytes]:
     """Yield a component's log in chunks. With ``query.follow``, keep yielding new output. Raises OSError."""
     formatter = Formatter(since_ns=query.since_ns, timestamps=query.timestamps, bytes_left=query.limit_bytes or None)
     lines, offset = await asyncio.to_thread(_read_lines, path, 0)

@@ -48,7 +48,7 @@ def last_output(path: Path, lines: int, size: int) -> str:
 
 async def read_log(
     path: Path, query: Query, alive: Callable[[], bool], position: Position | None = None
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield a container's log in chunks. With ``query.follow``, keep yielding new output while ``alive()`` is true.
 
     ``position`` is updated before each chunk. Raises FileNotFoundError.

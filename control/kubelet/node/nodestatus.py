@@ -369,7 +369,7 @@ class NodeReporter:
         if due or not equal_ignoring_heartbeat(changed.status, current):
             try:
                 self.node = await self.client.update_status(changed)
-            except (errors.Conflict, errors.Forbidden):  # such as a changed taint, for which Kubernetes returns 403
+            except errors.Conflict, errors.Forbidden:  # such as a changed taint, for which Kubernetes returns 403
                 newest = await self.client.get(core.Node, self.identity.name)
                 self.node = await self.client.update_status(self._changed_node(newest, health, now))
             self._reported_at = now

@@ -42,7 +42,7 @@ async def run_hook(
         raise HookFailed(str(err)) from err
 
 
-def describe_pre_stop(spec: core.Container, ip: str) -> "PreStop | None":
+def describe_pre_stop(spec: core.Container, ip: str) -> PreStop | None:
     """Convert a container's preStop hook to the form that the runtime stores.
 
     Return None if there is no usable hook.

@@ -35,15 +35,15 @@ class Http:
         if self._session is not None:
             await self._session.close()
 
-    def get(self, url: str, **options: Any) -> "AbstractAsyncContextManager[aiohttp.ClientResponse]":
+    def get(self, url: str, **options: Any) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         """Send a GET request, with the options and exceptions of aiohttp's ``ClientSession.get``."""
         return self._get_session().get(url, **options)
 
-    def ws_connect(self, url: str, **options: Any) -> "AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]":
+    def ws_connect(self, url: str, **options: Any) -> AbstractAsyncContextManager[aiohttp.ClientWebSocketResponse]:
         """Open a WebSocket, with the options and exceptions of aiohttp's ``ClientSession.ws_connect``."""
         return self._get_session().ws_connect(url, **options)
 
-    def _get_session(self) -> "aiohttp.ClientSession":
+    def _get_session(self) -> aiohttp.ClientSession:
         import aiohttp
 
         from knarr.network.http_client import create_session

@@ -9,23 +9,20 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from knarr.concurrency.tasks import race
 from knarr.control.kubelet.probing.http import Http
 from knarr.linux import netns, resolver
 
-T = TypeVar("T")
 
-
-async def from_node(http: Http, host: str, request: Callable[[Http], Awaitable[T]]) -> T:
+async def from_node[T](http: Http, host: str, request: Callable[[Http], Awaitable[T]]) -> T:
     """Run ``request`` with an HTTP client, inside the node's network namespace if ``host`` is a local address."""
     if (host == "localhost" or resolver.is_local(host)) and http.host_netns:
         return await _run_in(http.host_netns, request)
     return await request(http)
 
 
-async def _run_in(path: Path, request: Callable[[Http], Awaitable[T]]) -> T:
+async def _run_in[T](path: Path, request: Callable[[Http], Awaitable[T]]) -> T:
     loop = asyncio.new_event_loop()
     cancelled = asyncio.Event()
 

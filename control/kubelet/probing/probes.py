@@ -50,7 +50,7 @@ class Streak:
     successes: int = 0
     failures: int = 0
 
-    def after(self, ok: bool, success_threshold: int, failure_threshold: int) -> "Streak":
+    def after(self, ok: bool, success_threshold: int, failure_threshold: int) -> Streak:
         """Return the updated state after one more probe result."""
         successes, failures = (self.successes + 1, 0) if ok else (0, self.failures + 1)
         result = self.result
@@ -162,7 +162,7 @@ class Prober:
 
     async def _repeat(
         self, spec: core.Container, container: Container, ip: str, kind: str, probe: core.Probe
-    ) -> AsyncGenerator[bool, None]:
+    ) -> AsyncGenerator[bool]:
         """Run a probe periodically after its initial delay, and yield whether each run succeeded.
 
         Unknown results are skipped.

@@ -17,5 +17,5 @@ def read_record(record: Path) -> Any:
     """Read a JSON file, or return {} if the file is missing or corrupt. Raises OSError."""
     try:
         return json.loads(record.read_text())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return {}

@@ -44,7 +44,7 @@ class Ignore:
         """The last result of :meth:`_applied_to`, because consecutive files usually share their directory."""
 
     @classmethod
-    def read(cls, content: bytes, name: object = DOCKERIGNORE) -> "Ignore":
+    def read(cls, content: bytes, name: object = DOCKERIGNORE) -> Ignore:
         """Parse a ``.dockerignore`` file. Raises BuildError, with ``name`` as the file name in the message."""
         try:
             return cls(decode_text(content).split("\n"))
@@ -52,7 +52,7 @@ class Ignore:
             raise BuildError(0, f"{name}: {err}") from None
 
     @classmethod
-    def from_flags(cls, patterns: Iterable[str]) -> "Ignore":
+    def from_flags(cls, patterns: Iterable[str]) -> Ignore:
         """Read the patterns of ``COPY --exclude``. Raises IgnoreError.
 
         Unlike in a file, ``#`` does not begin a comment, and a pattern that begins with ``/`` matches nothing.

@@ -3,8 +3,6 @@
 A handler is canceled when its client disconnects. Operations that must not be interrupted shield themselves.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

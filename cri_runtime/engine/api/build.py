@@ -3,7 +3,6 @@
 import asyncio
 import re
 from collections.abc import AsyncIterator
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -31,8 +30,6 @@ from knarr.formats.go_json import decode, loads
 from knarr.formats.redaction import redact
 from knarr.protos.knarr import images_pb2 as pb
 from knarr.storage import full_disk
-
-T = TypeVar("T")
 
 routes = web.RouteTableDef()
 
@@ -111,7 +108,7 @@ def _start_of(request: web.Request) -> pb.BuildStart:
     )
 
 
-def _json(request: web.Request, name: str, kind: type[T]) -> T | None:
+def _json[T](request: web.Request, name: str, kind: type[T]) -> T | None:
     try:
         return decode(loads(request.query.get(name) or "null"), kind, name)
     except ValueError as err:

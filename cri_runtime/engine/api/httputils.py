@@ -4,7 +4,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from aiohttp import web
 
@@ -16,8 +16,6 @@ from knarr.cri_runtime.engine.second_copies import missing_container_advice
 from knarr.formats.go_json import decode, discarded_fields, loads
 from knarr.rpc.request_keys import request_key
 from knarr.streams.transport import LosslessProtocol, send_nowait
-
-T = TypeVar("T")
 
 NEWEST, OLDEST = "1.56", "1.24"
 """The range of supported API versions. Newer clients negotiate down."""
@@ -96,7 +94,7 @@ def warnings_of(request: web.Request) -> list[str]:
     return [discard_warning(name) for name in dict.fromkeys(discarded_input(request))]
 
 
-async def body_of(request: web.Request, kind: type[T]) -> T:
+async def body_of[T](request: web.Request, kind: type[T]) -> T:
     """Decode the JSON request body as the type ``kind``. Raises BadRequest.
 
     An empty body counts as null. Unknown fields are recorded so that the client gets a warning.

@@ -25,7 +25,7 @@ Send = Callable[[JsonMessage], Awaitable[None]]
 """Sends a JSON line to the client."""
 
 
-def build(engine: Engine, start: pb.BuildStart, context: AsyncIterable[bytes]) -> AsyncGenerator[pb.Progress, None]:
+def build(engine: Engine, start: pb.BuildStart, context: AsyncIterable[bytes]) -> AsyncGenerator[pb.Progress]:
     """Build an image from a tar archive. The last progress message contains the image ID. Raises CallFailed."""
 
     async def requests() -> AsyncIterator[pb.BuildRequest]:
@@ -33,7 +33,7 @@ def build(engine: Engine, start: pb.BuildStart, context: AsyncIterable[bytes]) -
         async for chunk in context:
             yield pb.BuildRequest(context=chunk)
 
-    progress: AsyncGenerator[pb.Progress, None] = engine.images.Build(requests())
+    progress: AsyncGenerator[pb.Progress] = engine.images.Build(requests())
     return progress
 
 

@@ -24,7 +24,7 @@ async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | 
         if pid:
             try:
                 root = stack.enter_context(Held(os.open(f"/proc/{pid}/root", _DIRECTORY)))
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 pid = 0
         is_same = pid and (await runtime.status(cri_id))[1].pid == pid  # so the pid was not reused
         yield root if is_same else None

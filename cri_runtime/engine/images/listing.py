@@ -144,7 +144,7 @@ async def require_platform(engine: Engine, name: str, platform: str) -> None:
     try:
         requested = go_json.loads(platform, schemas.PLATFORM)
         parts = [str(requested["os"]), str(requested["architecture"])]
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         raise BadRequest(
             f"failed to parse platform: {platform} is not a JSON object with os and architecture"
         ) from None

@@ -144,7 +144,7 @@ def _parse_mount(spec: MountSpec) -> MountRequest:
 def _check_bind_source(source: str, context: str) -> None:
     try:
         Path(source).stat()
-    except (FileNotFoundError, NotADirectoryError, ValueError):
+    except FileNotFoundError, NotADirectoryError, ValueError:
         raise BadRequest(f"{context}bind source path does not exist: {source}") from None
     except OSError as err:
         raise BadRequest(f"{context}cannot access the bind source path {source}: {err.strerror}") from None

@@ -296,5 +296,5 @@ def parse_signal(text: str) -> int:
     """Convert a signal such as ``KILL``, ``SIGKILL`` or ``9`` to its number. Raises BadRequest."""
     try:
         return number_of(text)
-    except (InvalidConfig, ValueError):
+    except InvalidConfig, ValueError:
         raise BadRequest(f"invalid signal: {text}") from None

@@ -119,7 +119,7 @@ class Catalog:
                 raise Conflict(f"network with name {network.name} already exists")
             try:
                 await self._create_bridge(network)
-            except (EngineError, OSError):
+            except EngineError, OSError:
                 if self._path(network).exists():
                     remove_durably(self._path(network))
                     await self.bridges.remove(network.bridge, network.id)

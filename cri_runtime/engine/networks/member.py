@@ -108,7 +108,7 @@ class Member:
             raise ConnectionRefusedError
         return Hop(_HERE, (self.ips(self.gateway)[0], port.container_port))
 
-    async def serve_names(self, netns: Path, view: Callable[[], "View"]) -> None:
+    async def serve_names(self, netns: Path, view: Callable[[], View]) -> None:
         """Start the embedded DNS server. Raises OSError."""
         from knarr.cri_runtime.engine.networks import dns
 

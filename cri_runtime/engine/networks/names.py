@@ -109,7 +109,7 @@ class Names:
             return str(pools[0]["Gateway"])
         return source_address(ips[0] if ips else "127.0.0.1")
 
-    def view(self, client: Member) -> "View":
+    def view(self, client: Member) -> View:
         """Return what the embedded DNS server needs in order to answer the queries of ``client``."""
         from knarr.cri_runtime.engine.networks import dns
 

@@ -31,7 +31,7 @@ _KERNEL_DIRECTORIES = (("dev",), ("proc",), ("sys",))
 """The kernel file systems in the root of a running container. They are archived as empty directories."""
 
 
-def pack_path(root: int, path: str, name: str, swap: IdSwap = NO_SWAP) -> Generator[bytes, None, None]:
+def pack_path(root: int, path: str, name: str, swap: IdSwap = NO_SWAP) -> Generator[bytes]:
     """Yield a tar archive of ``path``. Raises OSError.
 
     If ``path`` is a symbolic link, the link is followed only if ``path`` ends in a slash. ``name`` is the name of the

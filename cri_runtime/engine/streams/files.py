@@ -148,7 +148,7 @@ class Files:
                     if os.fstatvfs(directory).f_flag & os.ST_RDONLY:
                         is_root = os.fstat(directory).st_dev == os.fstat(root).st_dev
                         raise BadRequest(f"{'container rootfs' if is_root else 'mounted volume'} is marked read-only")
-            except (NotADirectoryError, FileNotFoundError):
+            except NotADirectoryError, FileNotFoundError:
                 raise BadRequest("extraction point is not a directory") from None
             swap = await self._runtime.id_swap(container.cri_id)
             owner = swap(*await self._user_of(container)) if as_user and container.config["User"] else None
@@ -157,7 +157,7 @@ class Files:
             except BadArchive as err:
                 raise BadRequest(str(err)) from None
 
-    async def get(self, container: Container, root: int, path: str, name: str) -> AsyncGenerator[bytes, None]:
+    async def get(self, container: Container, root: int, path: str, name: str) -> AsyncGenerator[bytes]:
         """Yield a tar archive of ``path`` in chunks. ``root`` must stay open until the generator is closed."""
         swap = await self._runtime.id_swap(container.cri_id)
         if PRIVILEGES.is_confined:

@@ -63,7 +63,7 @@ class LogOptions:
 
 async def read_log(
     path: Path, options: LogOptions, ended: asyncio.Event | None = None
-) -> AsyncGenerator[list[tuple[int, bytes]], None]:
+) -> AsyncGenerator[list[tuple[int, bytes]]]:
     """Yield the entries of a log as (stream, bytes), in batches that may be empty.
 
     With ``ended``, follow the log until that event is set or the time ``options.until_ns`` is reached.

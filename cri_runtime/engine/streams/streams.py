@@ -121,14 +121,14 @@ class Streams:
 
     def log_of(
         self, container: Container, options: LogOptions, follow: bool
-    ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
+    ) -> AsyncGenerator[list[tuple[int, bytes]]]:
         """Stream a container's log in batches. With ``follow``, continue until the container exits."""
         if container.host["LogConfig"]["Type"] == "none":
             raise Unsupported("configured logging driver does not support reading")
         ended = self._console(container).ended if follow and container.is_running else None
         return read_log(container.log_path, options, ended)
 
-    async def stats_of(self, container: Container) -> AsyncGenerator[Stats, None]:
+    async def stats_of(self, container: Container) -> AsyncGenerator[Stats]:
         """Yield Docker's stats immediately and then every second, until the container is removed."""
         cgroups = detect()
         has_network = container.host["NetworkMode"] != "host"

@@ -79,7 +79,7 @@ class Credentials:
         self.inheritable = self.ambient = self.securebits = 0
         self.no_new_privs = False
 
-    def changed(self, **fields: object) -> "Credentials":
+    def changed(self, **fields: object) -> Credentials:
         """Return a copy in which the given fields are replaced."""
         copy = Credentials(0, 0)
         vars(copy).update(vars(self), **fields)
@@ -94,7 +94,7 @@ class Credentials:
         """Return whether ``gid`` is the thread's file system group ID or one of its supplementary groups."""
         return gid == self.gids[FILE_SYSTEM] or gid in self.groups
 
-    def for_access(self) -> "Credentials":
+    def for_access(self) -> Credentials:
         """Return the credentials that access(2) uses for its check, which are based on the real user and group IDs."""
         uid, gid = self.uids[REAL], self.gids[REAL]
         effective = self.effective if self.securebits & NO_SETUID_FIXUP else 0 if uid else self.permitted
@@ -104,7 +104,7 @@ class Credentials:
 
     # --- IDs
 
-    def set_uids(self, *requested: int) -> "Credentials":
+    def set_uids(self, *requested: int) -> Credentials:
         """Apply setuid(2), setreuid(2) or setresuid(2), depending on the number of arguments."""
         old = self.uids
         new = self.changed(uids=_set_ids(old, requested, bool(self.effective & SETUID)))
@@ -118,11 +118,11 @@ class Credentials:
             new.effective = 0 if new.uids[EFFECTIVE] else new.permitted
         return new
 
-    def set_gids(self, *requested: int) -> "Credentials":
+    def set_gids(self, *requested: int) -> Credentials:
         """Apply setgid(2), setregid(2) or setresgid(2), depending on the number of arguments."""
         return self.changed(gids=_set_ids(self.gids, requested, bool(self.effective & SETGID)))
 
-    def set_file_uid(self, uid: int) -> "Credentials":
+    def set_file_uid(self, uid: int) -> Credentials:
         """Apply setfsuid(2). Like that call, silently ignore a change that is not permitted."""
         if uid == UNCHANGED or not (uid in self.uids or self.effective & SETUID):
             return self
@@ -132,13 +132,13 @@ class Credentials:
             new.effective = self.effective & ~_FILE_CAPABILITIES if uid else regained
         return new
 
-    def set_file_gid(self, gid: int) -> "Credentials":
+    def set_file_gid(self, gid: int) -> Credentials:
         """Apply setfsgid(2). Like that call, silently ignore a change that is not permitted."""
         if gid == UNCHANGED or not (gid in self.gids or self.effective & SETGID):
             return self
         return self.changed(gids=(*self.gids[:3], gid))
 
-    def set_groups(self, groups: tuple[int, ...]) -> "Credentials":
+    def set_groups(self, groups: tuple[int, ...]) -> Credentials:
         """Apply setgroups(2)."""
         require(self.effective & SETGID)
         require(UNCHANGED not in groups, errno.EINVAL)
@@ -146,7 +146,7 @@ class Credentials:
 
     # --- capabilities
 
-    def set_capabilities(self, *sets: int) -> "Credentials":
+    def set_capabilities(self, *sets: int) -> Credentials:
         """Apply capset(2) with the effective, the permitted and the inheritable set."""
         effective, permitted, inheritable = (mask & ALL_CAPABILITIES for mask in sets)
         added = inheritable & ~self.inheritable
@@ -155,25 +155,25 @@ class Credentials:
         ambient = self.ambient & permitted & inheritable
         return self.changed(effective=effective, permitted=permitted, inheritable=inheritable, ambient=ambient)
 
-    def drop_from_bounding_set(self, number: int) -> "Credentials":
+    def drop_from_bounding_set(self, number: int) -> Credentials:
         """Apply the prctl(2) operation PR_CAPBSET_DROP, which removes a capability from the bounding set."""
         require(self.effective & SETPCAP)
         return self.changed(bounding=self.bounding & ~bit_of(number))
 
-    def raise_ambient(self, number: int) -> "Credentials":
+    def raise_ambient(self, number: int) -> Credentials:
         """Apply the prctl(2) operation PR_CAP_AMBIENT_RAISE, which adds a capability to the ambient set."""
         bit = bit_of(number)
         require(bit & self.permitted & self.inheritable and not self.securebits & NO_AMBIENT_RAISE)
         return self.changed(ambient=self.ambient | bit)
 
-    def set_securebits(self, bits: int) -> "Credentials":
+    def set_securebits(self, bits: int) -> Credentials:
         """Apply the prctl(2) operation PR_SET_SECUREBITS, which replaces the securebits flags."""
         locks = self.securebits & _ALL_LOCKS
         require(not (bits ^ self.securebits) & (locks | locks >> 1))
         require(self.effective & SETPCAP and not bits & ~(_ALL_BITS | _ALL_LOCKS))
         return self.changed(securebits=bits)
 
-    def keep_capabilities(self, value: int) -> "Credentials":
+    def keep_capabilities(self, value: int) -> Credentials:
         """Apply the prctl(2) operation PR_SET_KEEPCAPS, which sets or clears the flag KEEP_CAPS."""
         require(value <= 1, errno.EINVAL)
         require(not self.securebits & KEEP_CAPS << 1)
@@ -181,7 +181,7 @@ class Credentials:
 
     # --- programs
 
-    def execute(self, program: Program) -> tuple["Credentials", bool]:
+    def execute(self, program: Program) -> tuple[Credentials, bool]:
         """Apply execve(2). Return the new credentials and the value of AT_SECURE.
 
         AT_SECURE tells the new program not to trust its environment variables (see getauxval(3)).

@@ -59,7 +59,7 @@ class Protections:
 # --- using files
 
 
-def may_access(who: Credentials, file: "Inode", requested: int) -> bool:
+def may_access(who: Credentials, file: Inode, requested: int) -> bool:
     """Return whether a thread has all of the ``requested`` permissions, such as ``READ | WRITE``."""
     mode = file.mode
     if mode & requested * 0o111 == requested * 0o111:
@@ -76,23 +76,23 @@ def may_access(who: Credentials, file: "Inode", requested: int) -> bool:
     return file.mode >> shift & requested == requested
 
 
-def check_access(who: Credentials, file: "Inode", requested: int) -> None:
+def check_access(who: Credentials, file: Inode, requested: int) -> None:
     """Raise OSError with EACCES unless :func:`may_access` allows the access."""
     require(may_access(who, file, requested), errno.EACCES)
 
 
-def acts_as_owner(who: Credentials, file: "Inode") -> bool:
+def acts_as_owner(who: Credentials, file: Inode) -> bool:
     """Return whether a thread may do what only a file's owner may do, such as changing its mode."""
     return bool(who.effective & FOWNER) or file.owner[0] == who.uids[FILE_SYSTEM]
 
 
-def check_following(who: Credentials, directory: "Inode", link: "Inode", protections: Protections) -> None:
+def check_following(who: Credentials, directory: Inode, link: Inode, protections: Protections) -> None:
     """Check that a thread may follow a symbolic link at the end of a path."""
     if protections.symlinks and directory.mode & _SHARED_DIRECTORY == _SHARED_DIRECTORY:
         require(link.owner[0] in (who.uids[FILE_SYSTEM], directory.owner[0]), errno.EACCES)
 
 
-def check_reopening(who: Credentials, directory: "Inode", file: "Inode", protections: Protections) -> None:
+def check_reopening(who: Credentials, directory: Inode, file: Inode, protections: Protections) -> None:
     """Check that a thread may open an existing file with O_CREAT.
 
     Linux can forbid this in a sticky directory such as /tmp, where another user may have planted the file.
@@ -106,7 +106,7 @@ def check_reopening(who: Credentials, directory: "Inode", file: "Inode", protect
 # --- changing the entries of directories
 
 
-def new_file(who: Credentials, directory: "Inode", mode: int) -> tuple[Owner, int]:
+def new_file(who: Credentials, directory: Inode, mode: int) -> tuple[Owner, int]:
     """Check that a thread may create a file in ``directory``, and return the new file's owner and mode.
 
     The umask has not yet been applied to that mode.
@@ -120,14 +120,14 @@ def new_file(who: Credentials, directory: "Inode", mode: int) -> tuple[Owner, in
     return (who.uids[FILE_SYSTEM], gid), mode
 
 
-def check_removal(who: Credentials, directory: "Inode", file: "Inode") -> None:
+def check_removal(who: Credentials, directory: Inode, file: Inode) -> None:
     """Check that a thread may remove, rename or replace an entry of a directory."""
     check_access(who, directory, WRITE | EXECUTE)
     if directory.mode & stat.S_ISVTX:
         require(acts_as_owner(who, file) or directory.owner[0] == who.uids[FILE_SYSTEM])
 
 
-def check_linking(who: Credentials, file: "Inode", protections: Protections) -> None:
+def check_linking(who: Credentials, file: Inode, protections: Protections) -> None:
     """Check that a thread may create a hard link to a file."""
     if protections.hardlinks and not acts_as_owner(who, file):
         is_privileged = file.mode & stat.S_ISUID or file.mode & _SETGID_PROGRAM == _SETGID_PROGRAM
@@ -137,7 +137,7 @@ def check_linking(who: Credentials, file: "Inode", protections: Protections) -> 
 # --- changing attributes
 
 
-def new_mode(who: Credentials, file: "Inode", mode: int) -> int:
+def new_mode(who: Credentials, file: Inode, mode: int) -> int:
     """Check that a thread may call chmod(2) on a file, and return the file's new mode."""
     require(acts_as_owner(who, file))
     if mode & stat.S_ISGID and not _keeps_setgid(who, file.owner[1]):
@@ -145,7 +145,7 @@ def new_mode(who: Credentials, file: "Inode", mode: int) -> int:
     return stat.S_IMODE(mode)
 
 
-def new_owner(who: Credentials, file: "Inode", uid: int, gid: int) -> tuple[Owner, int]:
+def new_owner(who: Credentials, file: Inode, uid: int, gid: int) -> tuple[Owner, int]:
     """Check that a thread may call chown(2) on a file, and return the file's new owner and mode."""
     old_uid, old_gid = file.owner
     if not who.effective & CHOWN and (uid, gid) != (UNCHANGED, UNCHANGED):
@@ -167,7 +167,7 @@ def _keeps_setgid(who: Credentials, gid: int) -> bool:
     return bool(who.effective & FSETID) or who.is_in_group(gid)
 
 
-def check_new_times(who: Credentials, file: "Inode", is_now: bool) -> None:
+def check_new_times(who: Credentials, file: Inode, is_now: bool) -> None:
     """Check that a thread may set a file's access and modification times.
 
     ``is_now`` is true if the call sets both times to the current time.
@@ -177,7 +177,7 @@ def check_new_times(who: Credentials, file: "Inode", is_now: bool) -> None:
         check_access(who, file, WRITE)
 
 
-def check_xattr(who: Credentials, file: "Inode", name: bytes, requested: int) -> None:
+def check_xattr(who: Credentials, file: Inode, name: bytes, requested: int) -> None:
     """Check that a thread may access an extended attribute. ``requested`` is either READ or WRITE."""
     if name.startswith(b"user."):
         is_directory = stat.S_ISDIR(file.mode)

@@ -5,8 +5,6 @@ password, by POST with a refresh token (OAuth2). Azure's and Google's registries
 use variants of it.
 """
 
-from __future__ import annotations
-
 import base64
 import time
 from collections.abc import Sequence

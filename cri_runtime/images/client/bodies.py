@@ -4,8 +4,6 @@ Requests specify uncompressed bodies (``identity``), but some storage backends a
 declare that in ``Content-Encoding`` (RFC 9110, section 8.4).
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import AsyncIterable, AsyncIterator, Iterator
 from typing import TYPE_CHECKING

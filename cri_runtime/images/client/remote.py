@@ -3,8 +3,6 @@
 Source: OCI distribution-spec 1.1 (requests and the error body).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random
@@ -257,7 +255,7 @@ class Remote:
                         # Go's servers, nginx and others respond like this to plain HTTP on a TLS port.
                         if scheme == "http" and response.status == 400 and b"HTTPS" in await _read_error_body(response):
                             continue
-            except (TimeoutError, aiohttp.ClientError, OSError, ImageError):
+            except TimeoutError, aiohttp.ClientError, OSError, ImageError:
                 continue
             self._session.schemes[self.host] = scheme
             return
@@ -443,7 +441,7 @@ async def _read_error_body(response: aiohttp.ClientResponse) -> bytes:
             data += chunk
             if len(data) >= _ERROR_BODY_BYTES_MAX:
                 break
-    except (TimeoutError, aiohttp.ClientError, OSError, ImageError):
+    except TimeoutError, aiohttp.ClientError, OSError, ImageError:
         pass
     return data[:_ERROR_BODY_BYTES_MAX]
 

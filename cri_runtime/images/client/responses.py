@@ -76,7 +76,7 @@ def message(body: bytes, secrets: Iterable[str] = ()) -> str:
     """Return the message of a JSON error body as `` (message)``, or an empty string if there is no message."""
     try:
         text = redact(_error_text(json.loads(body)), secrets)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
     # The text is shown on terminals and in events: remove control characters, which could overwrite other output.
     plain = "".join(character if character.isprintable() else " " for character in text).strip(" :")
@@ -102,7 +102,7 @@ def retry_after_s(headers: Mapping[str, str], now_s: float) -> float | None:
     try:
         # float() returns infinity for a number with very many digits, so the result is capped.
         return min(float(text), INT64_MAX) if text.replace(".", "", 1).isdecimal() else _until(text, now_s)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return None
 
 

@@ -4,8 +4,6 @@ Registries redirect to signed URLs. The signature covers the exact text, and the
 is quoted differently. So URLs are sent as received, never parsed and rebuilt.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

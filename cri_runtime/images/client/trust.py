@@ -32,7 +32,7 @@ class Trust:
     insecure: bool = False
     """Do not check the host's certificate."""
 
-    def __add__(self, other: "Trust") -> "Trust":
+    def __add__(self, other: Trust) -> Trust:
         return Trust(
             self.authorities + other.authorities, self.clients + other.clients, self.insecure or other.insecure
         )

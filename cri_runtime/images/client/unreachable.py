@@ -1,7 +1,5 @@
 """Explain why a registry, or a server to which it refers its clients, cannot be reached, and suggest a remedy."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit

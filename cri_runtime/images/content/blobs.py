@@ -33,7 +33,7 @@ PARTIAL_BYTES_MAX = 10 << 30
 class BlobWriter:
     """Writes one blob. Use it as a context manager: leaving without :meth:`commit` discards the blob."""
 
-    def __init__(self, store: "BlobStore", path: Path, algorithm: str, is_resumable: bool = False) -> None:
+    def __init__(self, store: BlobStore, path: Path, algorithm: str, is_resumable: bool = False) -> None:
         """Open ``path`` for appending, and hash any content that it already has.
 
         If ``is_resumable`` is set, an interrupted write keeps the partial file, except after a content mismatch or a
@@ -51,7 +51,7 @@ class BlobWriter:
             self._hasher.update(chunk)
             self.size += len(chunk)
 
-    def __enter__(self) -> "BlobWriter":
+    def __enter__(self) -> BlobWriter:
         return self
 
     def __exit__(self, kind: object = None, error: BaseException | None = None, traceback: object = None) -> None:

@@ -25,7 +25,7 @@ class ImageDocuments:
     blobs: Mapping[Digest, bytes]
 
     @classmethod
-    def of(cls, config: ImageConfig, layers: Sequence[Descriptor]) -> "ImageDocuments":
+    def of(cls, config: ImageConfig, layers: Sequence[Descriptor]) -> ImageDocuments:
         """Serialize an image config, and create the manifest that refers to the config and the layers."""
         config_data = config.to_bytes()
         image_id = Digest.of(config_data)

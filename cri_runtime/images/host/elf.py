@@ -47,7 +47,7 @@ def read_elf(file: BinaryIO) -> Elf | None:
         return None
     try:
         return _Reader(file, bits=32 * ident[4], order="<" if ident[5] == 1 else ">").read()
-    except (struct.error, UnicodeDecodeError, OverflowError, OSError, ValueError):
+    except struct.error, UnicodeDecodeError, OverflowError, OSError, ValueError:
         return None
 
 

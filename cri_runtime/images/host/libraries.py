@@ -198,7 +198,7 @@ def _read_cache(path: Path) -> dict[str, list[str]]:
         if start >= 0:
             for name, target in _cache_entries(data[start:]):
                 paths.setdefault(name, []).append(target)
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return {}
     return paths
 

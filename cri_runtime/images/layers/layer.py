@@ -4,6 +4,7 @@ import zlib
 from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, BinaryIO
+lazy from compression import zstd
 
 from isal import isal_zlib
 
@@ -17,12 +18,12 @@ if TYPE_CHECKING:
 
 _GZIP_MAGIC = b"\x1f\x8b"
 _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
-_ZSTD_WINDOW_MAX = 1 << 27  # the default limit of the zstd program
+_ZSTD_WINDOW_BITS_MAX = 27  # the default limit of the zstd program
 AHEAD = 4
 """How many chunks are decompressed ahead of the reader."""
 
 
-def _thread() -> "ThreadPoolExecutor":
+def _thread() -> ThreadPoolExecutor:
     from concurrent.futures import ThreadPoolExecutor  # slow to import, and most worker processes do not need it
 
     return ThreadPoolExecutor(1, thread_name_prefix="layer")
@@ -107,12 +108,10 @@ def _gunzip(blob: BinaryIO) -> Iterator[bytes]:
 
 
 def _unzstd(blob: BinaryIO) -> Iterator[bytes]:
-    import zstandard  # imported only when needed: most layers are gzip
-
-    engine = zstandard.ZstdDecompressor(max_window_size=_ZSTD_WINDOW_MAX)
-    with engine.stream_reader(blob, read_across_frames=True, closefd=False) as stream:
+    limit: dict[int, int] = {zstd.DecompressionParameter.window_log_max: _ZSTD_WINDOW_BITS_MAX}
+    with zstd.ZstdFile(blob, options=limit) as stream:
         try:
             while chunk := stream.read(CHUNK_BYTES):
                 yield chunk
-        except zstandard.ZstdError as err:
+        except (zstd.ZstdError, EOFError) as err:
             raise UnsafeLayer(f"the layer's zstd stream is corrupt: {err}") from err

@@ -31,7 +31,7 @@ def check_depth(rel: Rel) -> None:
 
 
 @contextmanager
-def open_layers(paths: Iterable[Path]) -> Iterator["Stack"]:
+def open_layers(paths: Iterable[Path]) -> Iterator[Stack]:
     """Open the directories of unpacked layers, topmost first. Raises OSError."""
     with ExitStack() as opened:
         yield Stack([opened.enter_context(LayerTree(path)) for path in paths])
@@ -106,7 +106,7 @@ class Stack:
                         is_visible[name] = not is_whiteout(os.lstat(name, dir_fd=fd))
         return sorted(name for name in is_visible if is_visible[name])
 
-    def narrow(self, rel: Rel) -> "Stack":
+    def narrow(self, rel: Rel) -> Stack:
         """Return only the layers that contribute to the directory ``rel``. Lookups below it need no others."""
         trees = self._candidates((*rel, ""))
         return Stack([tree for tree in trees if (st := tree.lstat(rel)) and stat.S_ISDIR(st.st_mode)])

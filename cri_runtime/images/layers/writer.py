@@ -54,7 +54,7 @@ class LayerWriter:
         self._thread = ThreadPoolExecutor(1, "layer")
         self._batches: deque[Future[None]] = deque()
 
-    def __enter__(self) -> "LayerWriter":
+    def __enter__(self) -> LayerWriter:
         return self
 
     def __exit__(self, *exc: object) -> None:

@@ -15,7 +15,7 @@ class Digest(str):
 
     __slots__ = ()
 
-    def __new__(cls, text: str) -> "Digest":
+    def __new__(cls, text: str) -> Digest:
         """Validate ``text``."""
         match = _FORM.match(text)
         if match is None or len(match[2]) != _HEX_DIGITS[match[1]]:
@@ -32,12 +32,12 @@ class Digest(str):
         """The part after the colon."""
         return self.partition(":")[2]
 
-    def hasher(self) -> "Hasher":
+    def hasher(self) -> Hasher:
         """A fresh hasher of this digest's algorithm."""
         return Hasher(self.algorithm)
 
     @classmethod
-    def of(cls, data: bytes, algorithm: str = "sha256") -> "Digest":
+    def of(cls, data: bytes, algorithm: str = "sha256") -> Digest:
         """The digest of ``data``."""
         return cls(f"{algorithm}:{hashlib.new(algorithm, data).hexdigest()}")
 

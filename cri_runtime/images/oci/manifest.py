@@ -61,14 +61,14 @@ class Platform:
         """The variant in its usual spelling, such as "v8" for "8"."""
         return normalize_variant(self.architecture, self.variant)
 
-    def fits(self, target: "Platform") -> bool:
+    def fits(self, target: Platform) -> bool:
         """Return whether programs for this platform run on ``target``. An empty variant matches all variants."""
         return (self.os, self.architecture) == (target.os, target.architecture) and (
             not self.variant or self.normal_variant in compatible_variants(target.architecture, target.variant)
         )
 
     @classmethod
-    def parse(cls, text: str) -> "Platform":
+    def parse(cls, text: str) -> Platform:
         """Parse ``linux/arm64/v8``, or ``linux/aarch64`` as Docker does. Raises InvalidManifest."""
         parts = text.split("/")
         if not 2 <= len(parts) <= 3 or not all(parts):
@@ -78,7 +78,7 @@ class Platform:
         return cls(system, architecture, normalize_variant(architecture, "".join(variant)))
 
     @classmethod
-    def host(cls) -> "Platform":
+    def host(cls) -> Platform:
         """The platform of this host."""
         machine = host_platform.machine()
         return cls("linux", _MACHINES.get(machine, machine), "v6" if machine == "armv6l" else "")

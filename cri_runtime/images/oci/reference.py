@@ -55,11 +55,11 @@ class Reference:
         """The digest or tag for requests to a registry. The digest has precedence."""
         return self.digest or self.tag or DEFAULT_TAG
 
-    def with_default_tag(self) -> "Reference":
+    def with_default_tag(self) -> Reference:
         """Add the tag ``latest`` if there is neither a tag nor a digest."""
         return self if self.tag or self.digest else replace(self, tag=DEFAULT_TAG)
 
-    def by_digest(self, digest: Digest) -> "Reference":
+    def by_digest(self, digest: Digest) -> Reference:
         """Return a reference to ``digest`` in the same repository."""
         return Reference(self.domain, self.path, None, digest)
 

@@ -76,7 +76,7 @@ class Table:
         targets = {row.target.digest: row.image_id for row in self.names.values() if row.image_id in self.images}
         return {row.manifest.digest: image_id for image_id, row in self.images.items()} | targets
 
-    def lacks_part_of(self, other: "Table") -> bool:
+    def lacks_part_of(self, other: Table) -> bool:
         """Return whether this table has fewer names, images or artifacts than ``other``."""
         return any(mine < theirs for mine, theirs in zip(self._sizes(), other._sizes(), strict=True))
 
@@ -91,7 +91,7 @@ class Table:
         names: Mapping[str, Descriptor],
         referrers: Iterable[ArtifactRow] = (),
         tagged_ns: int = 0,
-    ) -> "Table":
+    ) -> Table:
         """Return a table with the image and its names added. Other images with these names lose them.
 
         ``referrers`` contains entries for the image's manifest or index, if they have a ``subject`` field.
@@ -106,13 +106,13 @@ class Table:
         images = {**self.images, image_id: ImageRow(current.manifest, tagged_ns=tagged_ns or current.tagged_ns)}
         return replace(self, images=images, names={**self.names, **moved, **rows}, artifacts=artifacts)
 
-    def with_artifact(self, row: ArtifactRow, names: Mapping[str, Descriptor]) -> "Table":
+    def with_artifact(self, row: ArtifactRow, names: Mapping[str, Descriptor]) -> Table:
         """Return a table with the artifact and its names added."""
         digest = row.manifest.digest
         rows = {name: NameRow(digest, target) for name, target in names.items()}
         return replace(self, artifacts={**self.artifacts, digest: row}, names={**self.names, **rows})
 
-    def without_artifacts(self, digests: set[Digest]) -> "Table":
+    def without_artifacts(self, digests: set[Digest]) -> Table:
         """Return a table without the given artifacts and their names."""
         names = {name: row for name, row in self.names.items() if row.image_id not in digests}
         remaining = {digest: row for digest, row in self.artifacts.items() if digest not in digests}
@@ -123,11 +123,11 @@ class Table:
         manifests = [row.manifest for row in self.artifacts.values() if row.subject == subject]
         return sorted(manifests, key=lambda descriptor: descriptor.digest)
 
-    def without_names(self, removed: set[str]) -> "Table":
+    def without_names(self, removed: set[str]) -> Table:
         """Return a table without the given names."""
         return replace(self, names={name: row for name, row in self.names.items() if name not in removed})
 
-    def without_image(self, image_id: Digest, keep_removed: bool) -> "Table":
+    def without_image(self, image_id: Digest, keep_removed: bool) -> Table:
         """Return a table without the image, its names and its artifact entries.
 
         If ``keep_removed`` is set, the image's row stays and is only marked as removed, so containers can keep using

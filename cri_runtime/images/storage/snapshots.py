@@ -234,7 +234,7 @@ class Snapshots:
                 return None
             digests = {name: Digest(body[name]) for name in ("chain_id", "diff_id")}
             return from_stored(Snapshot, {**body, **digests})
-        except (OSError, ValueError, KeyError, TypeError):  # missing, or torn by a power failure: unpack again
+        except OSError, ValueError, KeyError, TypeError:  # missing, or torn by a power failure: unpack again
             return None
 
     async def ensure(

@@ -72,7 +72,7 @@ class Workers:
         return self._users > 0
 
     @asynccontextmanager
-    async def one(self) -> AsyncIterator["_Worker"]:
+    async def one(self) -> AsyncIterator[_Worker]:
         """Reserve a worker process for the duration of the block. If the block raises, the process is killed."""
         worker = self._idle.pop() if self._idle else await _Worker.start()
         try:
@@ -92,7 +92,7 @@ class _Worker:
         self._writer = writer
 
     @classmethod
-    async def start(cls) -> "_Worker":
+    async def start(cls) -> _Worker:
         """Start a process. Raises OSError."""
         parent_socket, child_socket = socket.socketpair()
         with child_socket:

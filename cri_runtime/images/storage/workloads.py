@@ -81,7 +81,7 @@ class WorkloadImages:
             self._is_closed = True
             self._changed.notify_all()
 
-    async def prunes(self) -> AsyncGenerator[int, None]:
+    async def prunes(self) -> AsyncGenerator[int]:
         """Yield a sequence number whenever an image prune needs the kubelet to call :meth:`report`."""
         seen = self._requested
         self._kubelets += 1

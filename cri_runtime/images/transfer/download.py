@@ -5,8 +5,6 @@ continues for as long as the file grows, and fails after ``Remote.outage_s`` sec
 is not trusted: the digest of the complete blob is verified.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 

@@ -147,7 +147,7 @@ class Fetcher:
             server = Remote(self._session, self._registries.upstream(url), "", outage_s=OUTAGE_S)
             try:
                 return await download(self._store.blobs, server, url, blob, report)
-            except (RegistryError, ContentMismatch):
+            except RegistryError, ContentMismatch:
                 if number + 1 == len(blob.urls):
                     raise
 

@@ -10,7 +10,6 @@ if the registry does not respond.
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TypeVar
 
 from knarr.cri_runtime.images.client.hosts import Auth, Registries
 from knarr.cri_runtime.images.client.login import check_login
@@ -36,8 +35,6 @@ from knarr.cri_runtime.images.transfer.cached_pulls import CachedPulls, Resolved
 from knarr.cri_runtime.images.transfer.fetch import OUTAGE_S, Fetcher
 from knarr.cri_runtime.images.transfer.referrers import list_referrers
 from knarr.cri_runtime.images.transfer.resolve import Resolver
-
-_Result = TypeVar("_Result")
 
 
 class Puller:
@@ -219,9 +216,9 @@ class Puller:
         """The tags of a repository in its registry. Raises as :meth:`pull`."""
         return await self._first(normalize(name), auth, Remote.tags, ignore_progress)
 
-    async def _first(
-        self, reference: Reference, auth: Auth | None, work: Callable[[Remote], Awaitable[_Result]], report: Report
-    ) -> _Result:
+    async def _first[Result](
+        self, reference: Reference, auth: Auth | None, work: Callable[[Remote], Awaitable[Result]], report: Report
+    ) -> Result:
         """Run ``work`` with each mirror, then with the registry itself, until it succeeds with one of them."""
         import aiohttp
 

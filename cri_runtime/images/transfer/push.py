@@ -191,7 +191,7 @@ class Pusher:
         return max(sorted(repositories), key=lambda path: len(commonpath((path, reference.path))), default=None)
 
     @staticmethod
-    def _location(remote: Remote, response: "aiohttp.ClientResponse", default: str = "") -> str:
+    def _location(remote: Remote, response: aiohttp.ClientResponse, default: str = "") -> str:
         location = response.headers.get("Location", default)
         if not location:
             raise RegistryError(remote.host, f"registry {remote.host} did not return an upload location")

@@ -66,7 +66,7 @@ async def of_peer(peer: Member, images: Images, fallback: Tables) -> Needs | Non
     try:
         image = images.get(peer.image, removed=True)
         tables = read_tables(await images.lower_dirs(image.id))
-    except (ImageError, OSError):
+    except ImageError, OSError:
         if not name:
             return None
     else:
@@ -110,5 +110,5 @@ def _has_own_files(member: Member) -> bool:
         return True
     try:
         return any(id_sharing.needs_owner(Path(path), is_readonly, 0) for path, is_readonly in member.sources)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise InvalidConfig(f'config.annotations["{BIND_SOURCES}"]', "must be a JSON list of pairs") from None

@@ -85,7 +85,7 @@ def read(volume: Path) -> Record | None:
         changes = [Change(*change) for change in row.get("changes", ())]
     except NewerFormat as err:
         raise OSError(errno.ENOTSUP, str(err)) from None
-    except (FileNotFoundError, ValueError, KeyError, TypeError):
+    except FileNotFoundError, ValueError, KeyError, TypeError:
         return None
     if changes:
         _apply(volume, changes)

@@ -17,7 +17,7 @@ EARLY_BYTES_MAX = 1 << 20
 """How much the client may send before all streams are open."""
 
 
-async def accept_channels(link: SpdyLink, expected: set[int], version: int) -> "SpdyChannels | None":
+async def accept_channels(link: SpdyLink, expected: set[int], version: int) -> SpdyChannels | None:
     """Wait until the client has opened a SPDY stream for each expected channel. Return None if the client disconnects.
 
     Raises TimeoutError if the client is too slow, and SpdyError if it sends too much data beforehand.

@@ -63,7 +63,7 @@ def _may_be_running(server: str) -> bool:
         url = urlsplit(server)
         if url.hostname in ("127.0.0.1", "0.0.0.0", "localhost", "::1"):
             socket.create_connection((url.hostname, url.port or 443), CONNECT_S).close()
-    except (ConnectionRefusedError, ValueError):
+    except ConnectionRefusedError, ValueError:
         return False
     except OSError:
         return True

@@ -1,7 +1,5 @@
 """Formats the containers of a list response as the rows of ``docker ps``."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 from typing import TYPE_CHECKING, Any

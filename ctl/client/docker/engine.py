@@ -4,8 +4,6 @@ It does not use ``http.client``, which takes longer to load than most requests t
 its own, so threads and signal handlers may share a client.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

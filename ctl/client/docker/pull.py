@@ -56,7 +56,7 @@ def with_default_tag(image: str) -> str:
     return image if ":" in image.rpartition("/")[2] else f"{image}:latest"
 
 
-def _progress(message: "JsonMessage") -> SimpleNamespace:
+def _progress(message: JsonMessage) -> SimpleNamespace:
     """Convert a Docker API progress message to the runtime's ``Progress`` format."""
     status = message.get("status", "")
     detail = message.get("progressDetail")

@@ -46,7 +46,7 @@ def record_of(revision: Secret) -> Record:
     """Decode the Helm release record in a revision's Secret. Raises CtlError."""
     try:
         return dict(json.loads(gzip.decompress(b64decode(revision.data["release"]))))
-    except (ValueError, OSError, EOFError, zlib.error):
+    except ValueError, OSError, EOFError, zlib.error:
         target = f"secret/{revision.metadata.name} -n {revision.metadata.namespace}"
         fail(f"a revision of a Helm release is damaged: delete it with 'ctl delete {target}'")
 
@@ -66,7 +66,7 @@ class History:
     revisions: list[Secret]
 
     @classmethod
-    async def read(cls, client: Client, namespace: str, name: str) -> "History":
+    async def read(cls, client: Client, namespace: str, name: str) -> History:
         """Read the history of a release, which need not exist."""
         found = (await client.list(Secret, namespace, f"owner=helm,name={name}")).items
         # The server lists them by name, which puts revision 10 before revision 2.

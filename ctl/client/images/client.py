@@ -4,8 +4,6 @@ At run time these are the plain messages of :mod:`knarr.rpc.lite_protobuf`. The 
 which have the same interface.
 """
 
-from __future__ import annotations
-
 from knarr.protos.knarr import images_plain_pb2
 from knarr.rpc.blocking_client import Service
 from knarr.rpc.lite_protobuf import load_protos

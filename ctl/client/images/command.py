@@ -1,7 +1,5 @@
 """The decorator of image commands, which starts a runtime if necessary and converts its errors."""
 
-from __future__ import annotations
-
 from knarr.ctl.client.images.client import images_at
 from knarr.ctl.client.images.docker_contexts import warn_about_ignored_settings
 from knarr.ctl.lib.errors import RpcErrorTranslator

@@ -4,8 +4,6 @@ Source: docker's reference, "docker login" (``auths``, ``credHelpers``, ``credsS
 containers-auth.json(5) for podman's files, in which a login may be for a part of a registry.
 """
 
-from __future__ import annotations
-
 import os
 from types import SimpleNamespace
 
@@ -135,7 +133,7 @@ def read_config(path: str) -> dict[str, Any]:
     """Read a Docker or Podman config file, or return an empty dict if it is missing. Raises CtlError."""
     try:
         text = read_repeatably(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     except OSError as err:
         raise CtlError(f"cannot read {path}: {err.strerror}") from err

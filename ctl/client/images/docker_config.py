@@ -3,8 +3,6 @@
 Source: docker's reference, "docker" (configuration files) and "Use a proxy server with the Docker CLI".
 """
 
-from __future__ import annotations
-
 import os
 
 from knarr.ctl.client.images.credentials import (

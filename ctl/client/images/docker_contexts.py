@@ -28,7 +28,7 @@ def selects(name: str, engine_socket: str) -> bool:
     else:
         try:
             host = str(read_config(context_file(name))["Endpoints"]["docker"]["Host"])
-        except (CtlError, KeyError, TypeError):
+        except CtlError, KeyError, TypeError:
             return False
     scheme, _, path = host.partition("://")
     return scheme == "unix" and os.path.realpath(path) == os.path.realpath(engine_socket)

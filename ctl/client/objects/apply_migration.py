@@ -4,8 +4,6 @@ After the first server-side apply, the client-side manager still owns its fields
 has would stay forever. Its entry in ``managedFields`` is therefore merged into that of the applier.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api import meta

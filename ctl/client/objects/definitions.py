@@ -1,7 +1,5 @@
 """Orders the writes of manifests that contain both a CustomResourceDefinition and objects of its kind."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -57,7 +55,7 @@ class NewDefinitions:
         while time.monotonic() < deadline:
             try:
                 conditions = (await self._client.get(message, name)).status.conditions
-            except (errors.NotFound, errors.Forbidden):
+            except errors.NotFound, errors.Forbidden:
                 return
             statuses = {condition.type: condition.status for condition in conditions}
             if statuses.get("Established") == "True" or statuses.get("NamesAccepted") == "False":

@@ -54,5 +54,5 @@ async def wait_until_gone(client: Client, target: Target, uid: str, deadline: fl
                 async for event in events:
                     if event.type == "DELETED" and event.object.metadata.uid == uid:
                         return
-        except (errors.Expired, errors.NotFound):
+        except errors.Expired, errors.NotFound:
             continue

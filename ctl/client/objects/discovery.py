@@ -36,7 +36,7 @@ class KindDiscovery:
         self._looked_up.add(name)
         try:
             run_blocking(self._learn(name))
-        except (errors.Unavailable, NoCluster):
+        except errors.Unavailable, NoCluster:
             if not KNOWN.similar(name):
                 raise
 
@@ -53,14 +53,14 @@ class KindDiscovery:
                     self._context.go_over_http(login)
 
 
-async def discover_gateway_api(client: "Client") -> None:
+async def discover_gateway_api(client: Client) -> None:
     """Register the server's Gateway API kinds."""
     from knarr.control.api.gateway.names import GROUP
 
     await discover_kinds(client, lambda group: group == GROUP)
 
 
-async def discover_kinds(client: "Client", is_selected: "Callable[[str], bool]") -> None:
+async def discover_kinds(client: Client, is_selected: Callable[[str], bool]) -> None:
     """Register the custom kinds of the selected API groups using discovery data, which is much smaller than CRDs."""
     from knarr.control.api.custom.definitions import kinds_of
     from knarr.control.client.http.discovery import synthesize_definitions
@@ -72,7 +72,7 @@ async def discover_kinds(client: "Client", is_selected: "Callable[[str], bool]")
         KNOWN.define(definition.metadata.name, kinds_of(definition))
 
 
-async def _has_aggregated_apis(client: "Client") -> bool:
+async def _has_aggregated_apis(client: Client) -> bool:
     """Whether a cluster accessed over gRPC has aggregated API services, whose kinds only its HTTP API serves."""
     from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
 

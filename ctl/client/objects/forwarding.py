@@ -53,7 +53,7 @@ def _find_named_port(pod: core.Pod, name: str) -> int | None:
 
 
 async def splice(
-    call: "StreamCall[stream.PortForwardResponse]",
+    call: StreamCall[stream.PortForwardResponse],
     pod: core.Pod,
     port: int,
     reader: asyncio.StreamReader,
@@ -70,7 +70,7 @@ async def splice(
         call.cancel()
 
 
-async def _upload(call: "StreamCall[stream.PortForwardResponse]", reader: asyncio.StreamReader) -> None:
+async def _upload(call: StreamCall[stream.PortForwardResponse], reader: asyncio.StreamReader) -> None:
     with suppress(*CALL_ENDED):
         with suppress(OSError):  # if the client resets the connection, the pod must see its end too
             while data := await reader.read(CHUNK_BYTES):

@@ -3,8 +3,6 @@
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """Reads objects from manifests: files, directories, URLs and stdin. Error messages name the file and the field path."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -88,7 +88,7 @@ async def force_drain(client: Client, node: str) -> None:
     await drain_node(client, node, "", rules, Removal(client, None, disable_eviction=False))
 
 
-async def drain_node(client: Client, node: str, pod_selector: str, rules: Rules, removal: "Removal") -> None:
+async def drain_node(client: Client, node: str, pod_selector: str, rules: Rules, removal: Removal) -> None:
     """Drain one node. If a pod may not be removed, raise CtlError before removing any."""
     pods = await list_all(client, by_message(core.Pod()), "", pod_selector, f"spec.nodeName={node}")
     planned = plan(pods, rules)

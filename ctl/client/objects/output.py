@@ -81,7 +81,7 @@ def format_objects(output: Output, objects: Sequence[Any], as_list: bool, header
     return format_document(output, document, headers)
 
 
-def document_of(output: Output, obj: "ApiObject") -> dict[str, Any]:
+def document_of(output: Output, obj: ApiObject) -> dict[str, Any]:
     """Convert an object to JSON data. As in kubectl, YAML and JSON output omit managedFields by default."""
     from knarr.control.api.serialization.encode import to_json, without_managed_fields
 
@@ -108,7 +108,7 @@ def sort_key(path: str) -> Callable[[Any], tuple[int, Any]]:
     from knarr.control.api.formats import jsonpath
     from knarr.control.api.serialization.encode import to_json
 
-    def key(obj: "ApiObject") -> tuple[int, Any]:
+    def key(obj: ApiObject) -> tuple[int, Any]:
         try:
             values = jsonpath.find(path, to_json(obj))
         except jsonpath.JSONPathError:
@@ -125,7 +125,7 @@ def _rank(value: Any) -> tuple[int, Any]:
 
     try:
         return (1, quantity.parse(value))
-    except (quantity.QuantityError, TypeError):
+    except quantity.QuantityError, TypeError:
         return (2, jsonpath.show(value))
 
 
@@ -150,6 +150,6 @@ def dry_run_note(mode: str) -> str:
     return {"none": "", "client": " (dry run)", "server": " (server dry run)"}[mode]
 
 
-def is_namespaced(obj: "ApiObject") -> bool:
+def is_namespaced(obj: ApiObject) -> bool:
     """Whether objects of this kind are namespaced."""
     return by_message(obj).namespaced

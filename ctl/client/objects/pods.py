@@ -1,7 +1,5 @@
 """Finds the pod and the container that a user names (``x``, ``pod/x``, ``rc/kubia``, ``svc/web``)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any

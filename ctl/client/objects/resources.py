@@ -13,7 +13,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing.parser import FILES
 
 if TYPE_CHECKING:
-    from knarr.control.api.meta import ApiObject, ObjectT
+    from knarr.control.api.meta import ApiObject
 
 
 class MisspelledType(CtlError):
@@ -104,12 +104,12 @@ def one_object(arguments: Sequence[str], default: str | None = None) -> tuple[Ki
     return requests[0].kind, requests[0].names[0]
 
 
-def full_name(obj: "ApiObject") -> str:
+def full_name(obj: ApiObject) -> str:
     """The object's ``kind.group/name``, as kubectl prints it."""
     return format_name(by_message(obj), obj.metadata.name)
 
 
-def apply_namespace(obj: "ObjectT", namespace: str, explicit: bool) -> "ObjectT":
+def apply_namespace[ObjectT: ApiObject](obj: ObjectT, namespace: str, explicit: bool) -> ObjectT:
     """Set ``namespace`` on a namespaced object whose manifest specifies none.
 
     As with kubectl, the namespace of a cluster-scoped object is cleared. Raises CtlError if a namespaced object is in a

@@ -23,7 +23,7 @@ from knarr.protos.k8s.core_v1_pb2 import Node, Pod, Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 if TYPE_CHECKING:
-    from knarr.control.api.meta import ObjectT
+    from knarr.control.api.meta import ApiObject
     from knarr.protos.knarr.custom_pb2 import CustomObject
 
 NODES_PAGE = 20
@@ -139,7 +139,7 @@ class ClusterObject:
             and any(port.protocol in ("", "TCP") for port in other.spec.ports)
         ]
 
-    async def _route_targets(self, route: "CustomObject", nodes: list[str]) -> list[Target]:
+    async def _route_targets(self, route: CustomObject, nodes: list[str]) -> list[Target]:
         """Return a route's addresses on all its ready Gateways. If no Gateway is ready, raise the first error."""
         result = []
         failures = []
@@ -154,7 +154,7 @@ class ClusterObject:
             raise failures[0] if failures else NotReady("has no rules, or no Gateway in its parentRefs")
         return result
 
-    async def _parent_targets(self, route: "CustomObject", parent: gatewayapi.Parent, nodes: list[str]) -> list[Target]:
+    async def _parent_targets(self, route: CustomObject, parent: gatewayapi.Parent, nodes: list[str]) -> list[Target]:
         name = gatewayapi.name_from(route, parent.target)
         try:
             gateway = await self._get(by_name(names.GATEWAYS).message, parent.target.key)
@@ -168,13 +168,13 @@ class ClusterObject:
         return targets.route_targets(route, listeners)
 
     async def _listeners(
-        self, gateway: "CustomObject", listeners: list[gatewayapi.Listener], nodes: list[str]
+        self, gateway: CustomObject, listeners: list[gatewayapi.Listener], nodes: list[str]
     ) -> list[tuple[gatewayapi.Listener, Target]]:
         service = await self._find_service(gatewayapi.service_key(gateway))
         is_owned = service is not None and meta.is_controlled_by(service, gateway)
         return targets.listener_targets(gateway, listeners, service if is_owned else None, nodes)
 
-    async def _get(self, message: "type[ObjectT]", key: str) -> "ObjectT":
+    async def _get[ObjectT: ApiObject](self, message: type[ObjectT], key: str) -> ObjectT:
         namespace, name = meta.split_key(key)
         return await self._client.get(message, name, namespace=namespace)
 

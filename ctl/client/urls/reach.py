@@ -350,7 +350,7 @@ def is_local(host: str) -> bool:
     try:
         # The source of a local route is its destination.
         return source_address(host, ipv6=ipaddress.ip_address(host).version == 6) == host
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

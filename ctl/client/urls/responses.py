@@ -74,7 +74,7 @@ def request_status(url: str) -> int | NoStatus:
             # On a busy host, a port forwarder may need longer than GREETING_S to find that its backend is down.
             wait_s = min(3 * (time.monotonic() - started), RESPONSE_S)
             return NoStatus.REFUSED if _closes_unasked(address, port, wait_s) else NoStatus.CLOSED
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return NoStatus.NOT_HTTP
 
 

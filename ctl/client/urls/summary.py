@@ -47,7 +47,7 @@ async def _find_targets(client: Client, state_dir: Path, kind: Kind, namespace: 
     subject = ClusterObject(client, kind, f"{namespace}/{name}", LOCALHOST, state_dir=state_dir)
     try:
         return await subject.targets() if has_url(kind) else []
-    except (NotReady, CtlError, errors.ApiError):
+    except NotReady, CtlError, errors.ApiError:
         return []
 
 

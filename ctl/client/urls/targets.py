@@ -205,7 +205,7 @@ def _require_current(status: gatewayapi.Status, scope: str = "") -> None:
 
 
 def listener_targets(
-    gateway: "CustomObject", listeners: Sequence[gatewayapi.Listener], service: Service | None, nodes: Sequence[str]
+    gateway: CustomObject, listeners: Sequence[gatewayapi.Listener], service: Service | None, nodes: Sequence[str]
 ) -> list[tuple[gatewayapi.Listener, Target]]:
     """Return the programmed HTTP and HTTPS listeners with their addresses. Raises NotReady if there are none."""
     status = gatewayapi.own_status(gateway)
@@ -227,7 +227,7 @@ def listener_targets(
     ]
 
 
-def require_accepted(route: "CustomObject", parent: gatewayapi.Parent) -> None:
+def require_accepted(route: CustomObject, parent: gatewayapi.Parent) -> None:
     """Raise NotReady unless the parent has accepted the route's current spec."""
     name = gatewayapi.name_from(route, parent.target)
     _require_current(parent.status, f" for {name}")
@@ -235,7 +235,7 @@ def require_accepted(route: "CustomObject", parent: gatewayapi.Parent) -> None:
         raise NotReady(f"is not accepted by {name}: {parent.status.failure('Accepted') or 'no condition says so'}")
 
 
-def route_targets(route: "CustomObject", listeners: Iterable[tuple[gatewayapi.Listener, Target]]) -> list[Target]:
+def route_targets(route: CustomObject, listeners: Iterable[tuple[gatewayapi.Listener, Target]]) -> list[Target]:
     """Return a target for each combination of a route's listeners, host names and matches."""
     targets = []
     for listener, base in listeners:

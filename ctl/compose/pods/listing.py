@@ -39,6 +39,6 @@ def list_deployed(context: Context, cleanup: ExitStack) -> Listing | None:
         cleanup.callback(lambda: run_blocking(client.aclose()))
         kinds: tuple[Any, ...] = (Deployment, Job, PersistentVolumeClaim)
         pages = [run_blocking(client.list(kind, label_selector=PROJECT_LABEL)) for kind in kinds]
-    except (CtlError, errors.ApiError, OSError):
+    except CtlError, errors.ApiError, OSError:
         return None
     return Listing(client, [obj for page in pages for obj in page.items])

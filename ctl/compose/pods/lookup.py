@@ -3,8 +3,6 @@
 Every Compose command loads this module while any project is on pods, so the larger parts of ``ctl dev`` load lazily.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -90,7 +90,7 @@ def read_answers(directory: Path) -> Answers:
         if is_outdated(recorded, current):
             write_answers(directory, answers)
         return answers
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+    except OSError, ValueError, LookupError, TypeError, AttributeError:
         warn(f"the earlier answers in {path} cannot be read, and are not used: delete that file")
         return Answers()
 

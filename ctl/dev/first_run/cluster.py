@@ -23,7 +23,7 @@ def needs_start(context: Context) -> bool:
             return False
     except MovedCluster:
         return True
-    except (NoCluster, ExternalClusterError):
+    except NoCluster, ExternalClusterError:
         if context.config or context.context_name:
             return False
         return not os.path.exists(context.layout.config)  # noqa: PTH110 (Path may raise)

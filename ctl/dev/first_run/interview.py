@@ -200,7 +200,7 @@ class Interview:
                 return find_offers(link_references(application), choice, self.selection, directory)
             except UnansweredError:
                 raise
-            except (ChartError, HelmError):  # the chart may lack only the cluster
+            except ChartError, HelmError:  # the chart may lack only the cluster
                 return []
             except (CtlError, OSError) as err:
                 listed = [str(path) for path in read if choice.skaffold_file and is_manifest(path)]

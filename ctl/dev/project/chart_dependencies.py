@@ -50,5 +50,5 @@ def read_archive(path: Path) -> dict[str, bytes]:
         with gzip.open(path) as file:
             entries = read_tar(ChunkReader(chunks_of(cast(IO[bytes], file))))
             return {entry.name: b"".join(entry.content) for entry in entries if entry.type == FILE}
-    except (OSError, EOFError, zlib.error, BadArchive):
+    except OSError, EOFError, zlib.error, BadArchive:
         return {}

@@ -76,7 +76,7 @@ class Selection:
         """Whether a Helm flag (``--values``, ``--set`` or ``--release``) was given."""
         return bool(self.values or self.settings or self.release)
 
-    def with_flags(self, flags: Iterable[Flag]) -> "Selection":
+    def with_flags(self, flags: Iterable[Flag]) -> Selection:
         """Return a copy with ``flags`` added. Duplicates and unrelated flags are ignored."""
         field_of_flag = {"-f": "files", "-k": "files", **_FIELD_OF_FLAG}
         fields: dict[str, Any] = {name: list(getattr(self, name)) for name in field_of_flag.values()}

@@ -131,7 +131,7 @@ def ask_for_value(error: str, chart: str) -> EnterVariable | None:
     file, line_number, reason = failure.groups()
     try:
         line = read_text(Path(chart, file)).splitlines()[int(line_number) - 1]
-    except (CtlError, IndexError):
+    except CtlError, IndexError:
         return None
     match = _REQUIRED.search(line)
     if not match:

@@ -59,7 +59,7 @@ def own_annotations(client: Client, project: str, key: Key, api_version: str) ->
         kind = by_kind(api_version, key.kind)
         namespace = key.namespace if kind.namespaced else ""
         obj = run_blocking(client.get(kind.message, key.name, namespace=namespace))
-    except (errors.NotFound, UnknownKind):
+    except errors.NotFound, UnknownKind:
         return None
     if obj.metadata.labels.get(PROJECT) != project:
         return None

@@ -92,7 +92,7 @@ def read_identity(directory: Path) -> Identity:
     """Read a directory's inode metadata. All fields are empty if the directory cannot be opened."""
     try:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Identity()
     try:
         inode = os.fstat(descriptor).st_ino

@@ -1,7 +1,5 @@
 """Displays the progress of image pulls, pushes and builds, updating lines in place on a terminal."""
 
-from __future__ import annotations
-
 import sys
 
 from knarr.ctl.lib.messages import format_message

@@ -1,7 +1,5 @@
 """Shows on a terminal that a long step is still running: one line with a spinner and the elapsed time."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -90,7 +90,7 @@ def _target(pod: core.Pod, container: str) -> stream.ContainerRef:
 
 async def _run_session(
     client: Client,
-    call: "StreamCall[stream.StreamResponse]",
+    call: StreamCall[stream.StreamResponse],
     request: type[stream.ExecRequest] | type[stream.AttachRequest],
     first: stream.ExecRequest | stream.AttachRequest,
     stdin: bool,
@@ -109,7 +109,7 @@ async def _run_session(
 
 
 async def _until_exit(
-    call: "StreamCall[stream.StreamResponse]",
+    call: StreamCall[stream.StreamResponse],
     request: type[stream.ExecRequest] | type[stream.AttachRequest],
     stdin: bool,
     tty: bool,
@@ -140,7 +140,7 @@ def _exit_code(status: stream.Exit) -> int:
 
 
 async def _send_input(
-    call: "StreamCall[stream.StreamResponse]",
+    call: StreamCall[stream.StreamResponse],
     request: type[stream.ExecRequest] | type[stream.AttachRequest],
     stays: bool,
 ) -> None:
@@ -152,7 +152,7 @@ async def _send_input(
 
 
 async def _send_sizes(
-    call: "StreamCall[stream.StreamResponse]", request: type[stream.ExecRequest] | type[stream.AttachRequest]
+    call: StreamCall[stream.StreamResponse], request: type[stream.ExecRequest] | type[stream.AttachRequest]
 ) -> None:
     with suppress(*CALL_ENDED):
         async for size in window_sizes(STDOUT):

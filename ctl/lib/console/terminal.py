@@ -12,8 +12,6 @@ Everything here also works when the descriptor is not a terminal (a pipe, a file
 there are no sizes, and input is read until EOF.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

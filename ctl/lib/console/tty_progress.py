@@ -38,7 +38,7 @@ class LiveSteps:
         """The progress of long file operations by step. The key is empty for the context and base images."""
         self._drawn = 0
 
-    def show(self, progress: "Progress") -> None:
+    def show(self, progress: Progress) -> None:
         """Process one progress message."""
         step = self._steps.get(progress.id)
         self._work.pop("", None)

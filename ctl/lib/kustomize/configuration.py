@@ -46,7 +46,7 @@ class Configuration:
         for entry in document.get("nameReference") or ():
             self._add_references(selected_type(entry), parse_specs(entry.get("fieldSpecs")))
 
-    def inherit(self, base: "Configuration") -> None:
+    def inherit(self, base: Configuration) -> None:
         """Add the configuration of a base, which also applies to the kustomizations that use it."""
         for key, specs in base.fields.items():
             self.fields[key] = _most_specific(self.fields[key], specs)

@@ -32,7 +32,7 @@ class Directory:
         self._inclusions = Counter[Path]()
         self._sources = set() if sources is None else sources
 
-    def enter(self, name: str) -> "Directory":
+    def enter(self, name: str) -> Directory:
         """Open a base or component directory by its relative path. Raises KustomizeError for a cycle."""
         self._require_local(name)
         directory = Directory(self.path / name, (*self.above, self.path), self._sources)

@@ -49,7 +49,7 @@ class Type(NamedTuple):
     version: str = ""
     kind: str = ""
 
-    def fits(self, selector: "Type") -> bool:
+    def fits(self, selector: Type) -> bool:
         """Whether ``selector`` matches this type."""
         return (
             selector.kind in ("", self.kind)

@@ -15,7 +15,7 @@ class Spelled:
     """A YAML scalar together with its source text, such as ``1.10`` or ``0644``, which parsing would lose."""
 
     text: str
-    value: "Scalar"
+    value: Scalar
 
     def __repr__(self) -> str:
         return self.text
@@ -28,7 +28,7 @@ class FlowMapping(dict[str, Any]):
     """A mapping that is written in braces. Anywhere below it, kustomize prints a blank value as an empty string."""
 
 
-def spelled(text: str, value: "Scalar") -> object:
+def spelled(text: str, value: Scalar) -> object:
     """Wrap a scalar in ``Spelled`` if its source text differs from its canonical form."""
     if isinstance(value, str) or text == as_text(value):
         return value

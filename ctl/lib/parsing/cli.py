@@ -17,8 +17,6 @@ commands share, or that goes to ``**values``, is a decorator instead; help pages
 attributes are click's, but click is imported only for help: it takes longer to load than most commands run.
 """
 
-from __future__ import annotations
-
 import sys
 
 from knarr.ctl.lib.messages import format_message
@@ -28,10 +26,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
-    from typing import Any, TypeVar
+    from typing import Any
 
     Function = Callable[..., Any]
-    FunctionT = TypeVar("FunctionT", bound=Function)
     _AnyValue = Any
 else:
     _AnyValue = object
@@ -99,7 +96,7 @@ class Parameter(_AnyValue):  # type: ignore[misc]  # so that mypy accepts it as 
         self.name = (bare or long or names or [""])[0].partition("/")[0].lstrip("-").replace("-", "_").lower()
         """The name of the Python parameter that receives the value, by default derived from the first long option."""
 
-    def __call__(self, function: FunctionT) -> FunctionT:
+    def __call__[FunctionT: Function](self, function: FunctionT) -> FunctionT:
         """Prepend this parameter to the function's parameters."""
         function.__dict__["parameters"] = [self, *function.__dict__.get("parameters", ())]
         return function

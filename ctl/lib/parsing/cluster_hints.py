@@ -5,8 +5,6 @@ Only messages need it, so most commands import it only after their command line 
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from knarr.containers.kind import REAL_KIND
 
 TYPE_CHECKING = False

@@ -5,8 +5,6 @@ Only the error message for an unknown command, option or type needs it, so nothi
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The flags that several commands have in common, as decorators."""
 
-from __future__ import annotations
-
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 

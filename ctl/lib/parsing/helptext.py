@@ -1,7 +1,5 @@
 """Writes help pages, with click's formatter."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

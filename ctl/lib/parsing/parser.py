@@ -4,8 +4,6 @@ click does not know Go's forms of flags (``-o=json``, ``--wait=false``), and loa
 short command's time. Only help pages and password prompts load it.
 """
 
-from __future__ import annotations
-
 import os
 
 from knarr.ctl.lib.errors import CtlError

@@ -34,7 +34,7 @@ class LabelText(str):
 
     labels: Mapping[str, str]
 
-    def __new__(cls, labels: Mapping[str, str] | None) -> "LabelText":
+    def __new__(cls, labels: Mapping[str, str] | None) -> LabelText:
         text = super().__new__(cls, ",".join(sorted(f"{key}={value}" for key, value in (labels or {}).items())))
         text.labels = labels or {}
         return text

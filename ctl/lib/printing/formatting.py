@@ -1,7 +1,5 @@
 """Formats and prints tables, ages, sizes and JSON as crictl does."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterable, Mapping, Sequence

@@ -100,7 +100,7 @@ def _index(value: object, *keys: object) -> object:
 def _exists(value: object, *keys: object) -> bool:
     try:
         return _index(value, *keys) is not None
-    except (IndexError, TypeError):
+    except IndexError, TypeError:
         return False
 
 

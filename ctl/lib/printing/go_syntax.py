@@ -41,7 +41,7 @@ class Function(NamedTuple):
 class Lookup(NamedTuple):
     """A chain of field accesses that starts at the dot, a variable or a parenthesized pipeline."""
 
-    start: "str | Pipeline"
+    start: str | Pipeline
     fields: Sequence[str]
 
 
@@ -61,8 +61,8 @@ class Action(NamedTuple):
 
     keyword: str
     pipeline: Pipeline = Pipeline()
-    body: "Nodes" = ()
-    otherwise: "Nodes" = ()
+    body: Nodes = ()
+    otherwise: Nodes = ()
     name: str = ""
 
 

@@ -6,8 +6,6 @@ each block of lines has its own columns.
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from knarr.ctl.lib.sanitize import cell as one_line
 
 TYPE_CHECKING = False

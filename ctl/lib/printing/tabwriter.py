@@ -6,8 +6,6 @@ widest cell plus a gap; so blocks of lines align among themselves and not with t
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from knarr.ctl.lib.sanitize import printable
 
 TYPE_CHECKING = False

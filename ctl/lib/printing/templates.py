@@ -3,8 +3,6 @@
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from knarr.ctl.lib.errors import CtlError
 
 TYPE_CHECKING = False

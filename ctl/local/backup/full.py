@@ -177,11 +177,11 @@ def read_contents(directory: Path) -> Contents:
     """Read and validate a full backup's ``contents.json``. Raises LocalClusterError, OSError."""
     try:
         stored = json.loads((directory / CONTENTS).read_bytes())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise LocalClusterError(
             f"{directory} is not a backup, since it has no {CONTENTS}: 'ctl backup create --full' creates one"
         ) from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         stored = None
     match stored:
         case {"format": int(number)} if number > FORMAT:

@@ -58,7 +58,7 @@ def check_archive(file: Path) -> None:
                 return
     except FileNotFoundError:
         raise Damaged(f"{file.name} is missing") from None
-    except (tarfile.TarError, ValueError, OverflowError):
+    except tarfile.TarError, ValueError, OverflowError:
         pass
     raise Damaged(f"{file.name} is truncated or corrupt")
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from knarr.ctl.local.state.settings import Settings
 
 
-def examine(checks: Iterable[Check], layout: "Layout", settings: "Settings | None" = None) -> list[Result]:
+def examine(checks: Iterable[Check], layout: Layout, settings: Settings | None = None) -> list[Result]:
     """Run checks on this host, for the cluster in ``layout``. Every failure becomes a finding."""
     try:
         from knarr.ctl.local.doctor.facts import Facts
@@ -25,13 +25,13 @@ def examine(checks: Iterable[Check], layout: "Layout", settings: "Settings | Non
     return run_checks(checks, Facts(layout, settings))
 
 
-def find_obstacles(layout: "Layout") -> list[Result]:
+def find_obstacles(layout: Layout) -> list[Result]:
     """Return the reasons why this user cannot run pods in ``layout``. The list is empty if none is known."""
     results = examine((check for check in CHECKS if check.name in ESSENTIAL), layout)
     return list(filter(is_obstacle, results))
 
 
-def can_hold_containers(layout: "Layout") -> bool:
+def can_hold_containers(layout: Layout) -> bool:
     """Return whether ``ctl up`` accepts the file system of a state directory."""
     return not any(map(is_obstacle, examine((check for check in CHECKS if check.name == "disk-overlay"), layout)))
 
@@ -47,7 +47,7 @@ def _check(name: str, function: str, is_quick: bool = False) -> Check:
     """Create a check that lazily imports and runs ``function``, which is given as "module.name"."""
     module_name, _, function_name = function.partition(".")
 
-    def run(facts: "Facts") -> Iterable[Finding]:
+    def run(facts: Facts) -> Iterable[Finding]:
         try:
             module = import_module(f"{__package__}.{module_name}")
         except Exception as err:

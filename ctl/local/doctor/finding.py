@@ -46,7 +46,7 @@ class Check(NamedTuple):
     """A named check of the host. If ``is_quick`` is true, ``ctl up`` runs the check too."""
 
     name: str
-    run: Callable[["Facts"], Iterable[Finding]]
+    run: Callable[[Facts], Iterable[Finding]]
     is_quick: bool = False
 
 
@@ -82,12 +82,12 @@ def as_root(command: str) -> str:
     return f"as root, run: {command}"
 
 
-def run_checks(checks: Iterable[Check], facts: "Facts") -> list[Result]:
+def run_checks(checks: Iterable[Check], facts: Facts) -> list[Result]:
     """Run ``checks`` in order. If a check fails or its facts are unavailable, report that and continue."""
     return [Result(check.name, finding) for check in checks for finding in _run_check(check, facts)]
 
 
-def _run_check(check: Check, facts: "Facts") -> Sequence[Finding]:
+def _run_check(check: Check, facts: Facts) -> Sequence[Finding]:
     try:
         return list(check.run(facts))
     except LocalClusterError as err:  # the cluster's settings are unknown; the message has the remedy

@@ -58,7 +58,7 @@ class ControlPlanes:
         try:
             async with Client([server], self._layout.admin_tls(), TIMEOUT_S) as api:
                 await api.status()
-        except (errors.EtcdError, OSError):
+        except errors.EtcdError, OSError:
             return Report(plane)
         return Report(plane, plane.peerURLs[0])
 

@@ -1,7 +1,5 @@
 """Exports the objects of a cluster from an external etcd cluster, and imports them into one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING

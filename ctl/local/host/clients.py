@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from knarr.rpc.tls import TLS
 
 
-def client_of(cluster: LocalCluster, **options: Any) -> "Client":
+def client_of(cluster: LocalCluster, **options: Any) -> Client:
     """A client of the cluster's API with the permissions of this host's administrator."""
     from knarr.control.client import Client
 
@@ -28,7 +28,7 @@ def client_of(cluster: LocalCluster, **options: Any) -> "Client":
     return Client(settings.address("apiserver"), tls=cluster.layout.admin_tls(), more_servers=more, **options)
 
 
-def store_access(cluster: LocalCluster) -> "tuple[list[str], TLS | None]":
+def store_access(cluster: LocalCluster) -> tuple[list[str], TLS | None]:
     """The URLs of the running store, and the credentials that it accepts."""
     return (
         store_of(cluster.layout, cluster.settings)
@@ -37,7 +37,7 @@ def store_access(cluster: LocalCluster) -> "tuple[list[str], TLS | None]":
     )
 
 
-def store_tls(layout: Layout) -> "TLS":
+def store_tls(layout: Layout) -> TLS:
     """Return the client credentials for the local store."""
     return layout.tls(STORE_CLIENT)
 
@@ -65,7 +65,7 @@ async def other_nodes(cluster: LocalCluster, **options: Any) -> list[Any]:
     ]
 
 
-def kubelet_of(node: "Node") -> str:
+def kubelet_of(node: Node) -> str:
     """The address of a node's kubelet."""
     host = next((entry.address for entry in node.status.addresses if entry.type == "InternalIP"), "")
     return f"{f'[{host}]' if ':' in host else host}:{node.status.daemonEndpoints.kubeletEndpoint.Port}"

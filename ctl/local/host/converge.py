@@ -145,7 +145,7 @@ def stored_command_lines(layout: Layout) -> dict[str, Sequence[str]]:
     """Return each component's arguments, as this version of knarr builds them from the stored settings."""
     try:
         return {component.name: component.argv[1:] for component in components(LocalCluster.load(layout))}
-    except (LocalClusterError, OSError):  # no cluster was up, or its settings cannot be read
+    except LocalClusterError, OSError:  # no cluster was up, or its settings cannot be read
         return {}
 
 

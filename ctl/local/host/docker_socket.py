@@ -136,7 +136,7 @@ async def serve_socket(layout: Layout) -> None:
         try:
             try:
                 await join_unix(layout.engine_socket, reader, writer)
-            except (FileNotFoundError, ConnectionRefusedError):  # nothing was copied yet
+            except FileNotFoundError, ConnectionRefusedError:  # nothing was copied yet
                 async with starting:
                     await subprocesses.wait_for_exit(Child(systemd.action("runtime", layout)))
                 await join_unix(layout.engine_socket, reader, writer)

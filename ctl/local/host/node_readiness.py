@@ -22,7 +22,7 @@ RUNTIME_NOT_READY = "RuntimeReady=false"
 """The text that appears in a Node condition's message when the container runtime is not ready."""
 
 
-async def wait_for_node(client: "Client", cluster: LocalCluster, node: Node, since_s: int) -> None:
+async def wait_for_node(client: Client, cluster: LocalCluster, node: Node, since_s: int) -> None:
     """Return when ``node`` reports that it is Ready, with a heartbeat after ``since_s``.
 
     Raises LocalClusterError if the wait times out. The error is raised sooner if the node has a route conflict, if its
@@ -42,12 +42,12 @@ async def wait_for_node(client: "Client", cluster: LocalCluster, node: Node, sin
         raise LocalClusterError(f"node {node.name} is not Ready{reason}; the last lines of {log}:{tail}") from err
 
 
-async def _until_ready(client: "Client", node: Node, since_s: int) -> None:
+async def _until_ready(client: Client, node: Node, since_s: int) -> None:
     while not await _watch_until_ready(client, node, since_s):
         pass
 
 
-async def _watch_until_ready(client: "Client", node: Node, since_s: int) -> bool:
+async def _watch_until_ready(client: Client, node: Node, since_s: int) -> bool:
     """Watch the node until it is Ready. Returns False if the server closes the watch first."""
     from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -61,14 +61,14 @@ async def _watch_until_ready(client: "Client", node: Node, since_s: int) -> bool
     return False
 
 
-def _is_ready(node: "core.Node", since_s: int) -> bool:
+def _is_ready(node: core.Node, since_s: int) -> bool:
     return any(
         condition.type == "Ready" and condition.status == "True" and condition.lastHeartbeatTime.seconds >= since_s
         for condition in node.status.conditions
     )
 
 
-def _check_route(node: "core.Node", bridge: str) -> None:
+def _check_route(node: core.Node, bridge: str) -> None:
     """Raise LocalClusterError if the node's status reports a route conflict, and the conflict still exists."""
     for condition in node.status.conditions:
         if node.spec.podCIDR and node.spec.podCIDR in condition.message:
@@ -79,7 +79,7 @@ def _check_route(node: "core.Node", bridge: str) -> None:
                 raise LocalClusterError(f"node {node.metadata.name} is not Ready: {conflict}")
 
 
-def _check_runtime(node: "core.Node", since_s: int) -> None:
+def _check_runtime(node: core.Node, since_s: int) -> None:
     """Raise LocalClusterError if the runtime responds, and reports that it is not ready."""
     for condition in node.status.conditions:
         if RUNTIME_NOT_READY in condition.message and condition.lastHeartbeatTime.seconds >= since_s:

@@ -48,7 +48,7 @@ class NodeRuntime:
     stub: RuntimeServiceStub
     host_netns: Path | None
 
-    async def running_pods(self, report: Reporter) -> list["RunningPod"]:
+    async def running_pods(self, report: Reporter) -> list[RunningPod]:
         """Return the pods that have running containers. If the runtime fails, report that and return an empty list."""
         running = cri.ContainerFilter(state=cri.ContainerStateValue(state=cri.CONTAINER_RUNNING))
         try:
@@ -82,7 +82,7 @@ class RunningPod:
         """Stop all containers, with grace periods of at most ``timeout_s``. Failures and kills are reported."""
         await gather([self._stop(container, timeout_s, report) for container in self._containers])
 
-    async def wait(self, stopping: "asyncio.Future[Any]") -> None:
+    async def wait(self, stopping: asyncio.Future[Any]) -> None:
         """Wait until the pod's containers have exited, or the future ``stopping`` is done."""
         with suppress(grpc.aio.AioRpcError):  # it was removed when it exited
             for container in self._containers:
@@ -101,7 +101,7 @@ class RunningPod:
             self._exited[container.metadata.name].set()
 
     async def _execute(
-        self, container: cri.Container, plan: "stop_plan.StopPlan", timeout_s: float, warn: Reporter
+        self, container: cri.Container, plan: stop_plan.StopPlan, timeout_s: float, warn: Reporter
     ) -> str:
         """Stop a container. Returns the reason why it had to be killed, or an empty string."""
         grace_s = min(plan["grace_s"], timeout_s)
@@ -126,7 +126,7 @@ class RunningPod:
         remedy = "; 'ctl down --timeout' allows more" if grace_s < plan["grace_s"] else ", its grace period"
         return f"it did not exit within {grace_s:g} s{remedy}"
 
-    async def _run_hook(self, container: cri.Container, hook: "stop_plan.PreStop", grace_s: float) -> str:
+    async def _run_hook(self, container: cri.Container, hook: stop_plan.PreStop, grace_s: float) -> str:
         """Run a preStop hook. Returns an error message, or an empty string on success."""
         try:
             if "command" in hook:
@@ -143,7 +143,7 @@ class RunningPod:
             return str(err)
         return ""
 
-    def _send_request(self, hook: "stop_plan.PreStop", timeout_s: float) -> None:
+    def _send_request(self, hook: stop_plan.PreStop, timeout_s: float) -> None:
         with ExitStack() as stack:
             host = urlsplit(hook["url"]).hostname or ""
             if self._runtime.host_netns and (host == "localhost" or resolver.is_local(host)):
@@ -174,7 +174,7 @@ def _pid(response: cri.ContainerStatusResponse) -> int:
     return 0
 
 
-def in_daemon_thread(work: Callable[[], object]) -> "asyncio.Future[object]":
+def in_daemon_thread(work: Callable[[], object]) -> asyncio.Future[object]:
     """Run ``work`` in a daemon thread.
 
     Unlike with ``asyncio.to_thread``, the program can exit while the thread runs.

@@ -3,8 +3,6 @@
 A process is identified by its pid and its start time, because the kernel reuses pids.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time
@@ -200,7 +198,7 @@ def read_pid_file(path: Path) -> Process | None:
     """Return the process that a pid file identifies, or None if that process is no longer running."""
     try:
         process = from_stored(Process, json.loads(path.read_text()))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return None
     return process if process.alive() else None
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from knarr.concurrency.tasks import TaskSet
 from knarr.ctl.lib.parsing.cli import echo
@@ -14,12 +14,10 @@ from knarr.ctl.local.host.processes import Process, log_size, log_tail
 from knarr.ctl.local.state.lock import REMINDER_S
 from knarr.processes import liveness
 
-T = TypeVar("T")
-
 CHECK_INTERVAL_S = 2.0
 
 
-async def wait_adjusted_for_load(
+async def wait_adjusted_for_load[T](
     work: Coroutine[Any, Any, T], process: Callable[[], Process | None], deadline_s: float
 ) -> T:
     """Await ``work``, which depends on ``process``. Raises TimeoutError if it is not done after ``deadline_s``.

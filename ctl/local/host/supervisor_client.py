@@ -231,7 +231,7 @@ class _Supervised:
 
     component: Component
     process: processes.Process
-    connection: "_Connection"
+    connection: _Connection
 
     async def wait_for_exit_status(self) -> str:
         """Wait for the component to exit, and describe how it exited."""

@@ -261,5 +261,5 @@ def read_environment(layout: Layout) -> dict[str, str]:
     """Read the environment variables saved for boot, or return an empty dict if the file is missing or damaged."""
     try:
         return {str(name): str(value) for name, value in json.loads(layout.environment.read_text()).items()}
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return {}

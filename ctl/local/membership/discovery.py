@@ -90,7 +90,7 @@ def _check_clock(date: str) -> None:
     """Raise LocalClusterError if this host's clock differs too much from the server's ``Date`` header."""
     try:
         ahead = time.time() - parsedate_to_datetime(date).timestamp()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return
     if abs(ahead) > SKEW_S:
         word = "ahead of" if ahead > 0 else "behind"
@@ -173,5 +173,5 @@ def _cause_reasons(status: Mapping[str, Any]) -> list[str]:
     """Return the reasons in a Status's ``details.causes``, or an empty list if there are none."""
     try:
         return [cause["reason"] for cause in status["details"]["causes"]]
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         return []

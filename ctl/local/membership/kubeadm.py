@@ -114,7 +114,7 @@ def settings_of(local: Settings, server: str, published: KubeadmConfig) -> Setti
     )
 
 
-def serving_certificate(settings: Settings, key: "ec.EllipticCurvePrivateKey", published: KubeadmConfig) -> bytes:
+def serving_certificate(settings: Settings, key: ec.EllipticCurvePrivateKey, published: KubeadmConfig) -> bytes:
     """The kubelet's serving certificate, self-signed as with kubeadm.
 
     If an administrator approves the certificates of kubelets, it is backdated so that the kubelet renews it at once.
@@ -139,7 +139,7 @@ def certify_address(cluster: LocalCluster) -> None:
     write_private(tls.cert, served)
 
 
-def _self_signed(settings: Settings, key: "ec.EllipticCurvePrivateKey", approves: bool) -> bytes:
+def _self_signed(settings: Settings, key: ec.EllipticCurvePrivateKey, approves: bool) -> bytes:
     now = datetime.now(UTC)
     begin, end = (now - 9 * YEAR, now + YEAR) if approves else (now, now + 10 * YEAR)
     hosts = (settings.node_name, settings.node_ip, "localhost", "127.0.0.1")

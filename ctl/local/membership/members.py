@@ -48,7 +48,7 @@ DELETED = (
 IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-ip ADDRESS' here"
 
 
-def connect(cluster: LocalCluster) -> "Members | ControlPlanes":
+def connect(cluster: LocalCluster) -> Members | ControlPlanes:
     """Return a client that manages the store's members, or the list of control planes if etcd is external."""
     if cluster.settings.store:
         from knarr.ctl.local.external_etcd.control_planes import ControlPlanes
@@ -64,25 +64,25 @@ def own_members(cluster: LocalCluster) -> Members:
     return Members([*dict.fromkeys([cluster.settings.store_peer, *current, *initial])], cluster.layout.tls(PEER))
 
 
-def format_members(members: Iterable["Member"]) -> str:
+def format_members(members: Iterable[Member]) -> str:
     """The members as NAME=URL, comma-separated."""
     return ",".join(f"{member.name}={url}" for member in members for url in member.peerURLs)
 
 
-def is_own(member: "Member", settings: Settings) -> bool:
+def is_own(member: Member, settings: Settings) -> bool:
     """Return whether a store member is on this host. Addresses are compared, because names can be reused."""
     return any(f"https://{settings.at(host, 'store-peer')}" in member.peerURLs for host in settings.addresses)
 
 
-def api_servers(members: Iterable["Member"]) -> list[str]:
+def api_servers(members: Iterable[Member]) -> list[str]:
     """The addresses of all API servers."""
     return [api_server_of(url) for member in members for url in member.peerURLs if not member.isLearner]
 
 
-def list_known(cluster: LocalCluster) -> Sequence["Member"]:
+def list_known(cluster: LocalCluster) -> Sequence[Member]:
     """List the store's members. Raises LocalClusterError if no member responds."""
 
-    async def list_members() -> Sequence["Member"]:
+    async def list_members() -> Sequence[Member]:
         async with connect(cluster) as members:
             return await members.list()
 
@@ -189,7 +189,7 @@ def _api(cluster: LocalCluster) -> Client:
     )
 
 
-async def remove(members: "Members | ControlPlanes", name: str, url: str = "") -> bool:
+async def remove(members: Members | ControlPlanes, name: str, url: str = "") -> bool:
     """Remove the members with this name or peer URL, and return whether any matched. Raises EtcdError."""
     # A new member has no name yet, so it can be matched only by its URL.
     matches = [member for member in await members.list() if member.name == name or url in member.peerURLs]
@@ -217,7 +217,7 @@ async def reconcile_own_member(cluster: LocalCluster, report: Callable[[str], No
     return own.isLearner
 
 
-async def _wait_for_leader(members: Members, settings: Settings, progress: Callable[[str], None]) -> "Member":
+async def _wait_for_leader(members: Members, settings: Settings, progress: Callable[[str], None]) -> Member:
     """Wait until the store has a leader, and return this host's member. Raises LocalClusterError."""
     deadline = asyncio.get_running_loop().time() + LEADER_S
     has_reported = False

@@ -20,7 +20,7 @@ MANAGED_BY = "app.kubernetes.io/managed-by"
 MANAGER = "knarr"
 
 
-async def publish(client: "Client", settings: Settings) -> None:
+async def publish(client: Client, settings: Settings) -> None:
     """Publish the ``local-registry-hosting`` ConfigMap, or delete it if pushes are disabled. Raises ApiError.
 
     A ConfigMap that knarr did not create is left unchanged.

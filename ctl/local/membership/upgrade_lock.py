@@ -48,7 +48,7 @@ def upgrade_lock(cluster: LocalCluster, force: bool = False) -> Iterator[None]:
         lock.release()
 
 
-def holder(lease: "Lease", now: float) -> str:
+def holder(lease: Lease, now: float) -> str:
     """Return the name of the node that is being upgraded, or an empty string if the Lease has expired."""
     is_expired = abs(times.seconds_since(lease.spec.renewTime, now)) > lease.spec.leaseDurationSeconds
     return "" if is_expired else lease.spec.holderIdentity
@@ -69,7 +69,7 @@ class _Lock:
         while failures < TRIES:
             try:
                 return self._write(force)
-            except (errors.AlreadyExists, errors.Conflict, errors.NotFound):  # lost a race with another host
+            except errors.AlreadyExists, errors.Conflict, errors.NotFound:  # lost a race with another host
                 continue
             except errors.ApiError:
                 failures += 1

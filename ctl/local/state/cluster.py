@@ -15,6 +15,6 @@ class LocalCluster:
     settings: Settings
 
     @classmethod
-    def load(cls, layout: Layout) -> "LocalCluster":
+    def load(cls, layout: Layout) -> LocalCluster:
         """Read the stored settings of the cluster in ``layout``. Raises LocalClusterError."""
         return cls(layout, read_settings(layout))

@@ -225,7 +225,7 @@ def audit_policy_file(cluster: LocalCluster) -> Path:
     return cluster.layout.run / f"audit-policy-{zlib.crc32(cluster.settings.audit_policy.encode()):08x}.yaml"
 
 
-def _store_access(tls: "TLS") -> list[str]:
+def _store_access(tls: TLS) -> list[str]:
     return [f"--store-cafile={tls.ca}", f"--store-certfile={tls.cert}", f"--store-keyfile={tls.key}"]
 
 

@@ -259,13 +259,13 @@ class Layout:
         """The CRI socket as a URL."""
         return f"unix://{self.runtime_socket}"
 
-    def tls(self, name: str) -> "TLS":
+    def tls(self, name: str) -> TLS:
         """Certificate, key and CA of the component or user ``name``."""
         from knarr.rpc.serving import TLS
 
         ca = {PEER: STORE_CA, STORE_CLIENT: STORE_CA, ETCD: ETCD_CA}.get(name, "ca")
         return TLS(cert=self.pki / f"{name}.crt", key=self.pki / f"{name}.key", ca=self.pki / f"{ca}.crt")
 
-    def admin_tls(self) -> "TLS":
+    def admin_tls(self) -> TLS:
         """Certificate, key and CA of the admin."""
         return self.tls("admin")

@@ -143,7 +143,7 @@ def renew_users(directory: Path, is_revoked: Callable[[str, float], bool]) -> No
             cert = x509.load_pem_x509_certificate(path.read_bytes())
             ca = _require_ca(directory, "ca")
             cert.verify_directly_issued_by(ca.cert)
-        except (ValueError, TypeError, InvalidSignature):  # damaged, or from before 'ctl recover --new-keys'
+        except ValueError, TypeError, InvalidSignature:  # damaged, or from before 'ctl recover --new-keys'
             continue
         subject = {attribute.oid: str(attribute.value) for attribute in cert.subject}
         identity = Identity(path.stem, subject[NameOID.COMMON_NAME], subject.get(NameOID.ORGANIZATION_NAME, ""))
@@ -193,7 +193,7 @@ def has_key(file: Path) -> bool:
     """Whether ``file`` has a private key. Raises OSError if it exists but cannot be read."""
     try:
         serialization.load_pem_private_key(file.read_bytes(), None)
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return False
     return True
 
@@ -236,7 +236,7 @@ def _read_ca(directory: Path, name: str) -> Authority | None:
     try:
         cert = x509.load_pem_x509_certificate((directory / f"{name}.crt").read_bytes())
         key = serialization.load_pem_private_key((directory / f"{name}.key").read_bytes(), None)
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
     return Authority(cert, key) if isinstance(key, ec.EllipticCurvePrivateKey) else None
 
@@ -341,7 +341,7 @@ def _is_valid(directory: Path, identity: Identity, ca: Authority, now: datetime)
         pem = (directory / f"{identity.name}.key").read_bytes()
         key = serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
         cert.verify_directly_issued_by(ca.cert)
-    except (FileNotFoundError, ValueError, TypeError, InvalidSignature):
+    except FileNotFoundError, ValueError, TypeError, InvalidSignature:
         return False
     return (
         cert.public_key() == key.public_key()

@@ -265,7 +265,7 @@ def _check_registry_port_is_unique(layout: Layout, settings: Settings) -> None:
         other = Layout(directory)
         try:
             theirs = read_settings(other)
-        except (LocalClusterError, OSError):
+        except LocalClusterError, OSError:
             continue
         if theirs.borrowed_port != settings.borrowed_port:
             continue

@@ -495,7 +495,7 @@ def settings_for(receiver: str, values: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in values.items() if name in names}
 
 
-def store_of(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None]":
+def store_of(layout: Layout, settings: Settings) -> tuple[list[str], TLS | None]:
     """Return the store's client URLs, and the TLS credentials for connecting to it."""
     if not settings.store:
         return [f"https://{settings.store_client}"], layout.tls(STORE_CLIENT)

@@ -87,7 +87,7 @@ def _find_firefox(home: Path) -> Databases:
 def _read_profiles(root: Path) -> list[Path]:
     try:
         content = (root / "profiles.ini").read_bytes()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     return [root / os.fsdecode(path) for path in PROFILE_PATH.findall(content)]
 

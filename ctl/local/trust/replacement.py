@@ -25,7 +25,7 @@ LEGACY = "the local CA is from knarr 0.3: Go and rustls reject it, and Java does
 REMEDY = "run 'ctl trust' to replace it"
 
 
-def superseded_entries(ca: "LocalCA", entries: Sequence[Entry]) -> list[Entry]:
+def superseded_entries(ca: LocalCA, entries: Sequence[Entry]) -> list[Entry]:
     """Return the trust store entries for the old CA that ``ca`` replaces."""
     previous = fingerprint_of(ca.previous_pem)
     return [entry for entry in entries if entry.fingerprint == previous]
@@ -40,7 +40,7 @@ def may_activate(superseded: Sequence[Entry], accepted: Collection[Path], failed
     return bool(accepted) and not would_break
 
 
-def describe_outdated(ca: "LocalCA", entries: Sequence[Entry]) -> str:
+def describe_outdated(ca: LocalCA, entries: Sequence[Entry]) -> str:
     """Return a message if the CA from knarr 0.3 is still in use or still trusted, and otherwise an empty string."""
     if ca.is_legacy:
         return LEGACY

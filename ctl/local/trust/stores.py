@@ -184,7 +184,7 @@ def _remove_from_derived_stores(fingerprint: str) -> None:
 def _is_certificate(path: Path, fingerprint: str) -> bool:
     try:
         return path.is_file() and fingerprint_of(path.read_text().strip()) == fingerprint
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

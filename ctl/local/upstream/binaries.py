@@ -37,7 +37,7 @@ class Version(NamedTuple):
         return f"{self.major}.{self.minor}.{self.patch}"
 
     @classmethod
-    def parse(cls, text: str) -> "Version | None":
+    def parse(cls, text: str) -> Version | None:
         """Parse ``1.33.2``, with an optional ``v`` and suffix. Returns None for any other text."""
         match = re.fullmatch(r"v?(\d{1,4})\.(\d{1,4})\.(\d{1,4})([-+][\w.+$:%-]*)?", text, re.ASCII)
         return cls(int(match[1]), int(match[2]), int(match[3])) if match else None

@@ -205,7 +205,7 @@ def _fetch_word(url: str) -> str:
     return next(iter(start.decode("utf-8-sig", "replace").split()), "")
 
 
-def _fetch(url: str) -> Generator[tuple[bytes, int], None, None]:
+def _fetch(url: str) -> Generator[tuple[bytes, int]]:
     """Yield each chunk of a file with the file's size, which is 0 if unknown. Raises CtlError."""
     try:
         with open_url(url, TIMEOUT_S) as response:

@@ -1,7 +1,5 @@
 """Copies a Dockerfile's base images to this node if they were built on another node of the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from typing import IO, TYPE_CHECKING

@@ -61,8 +61,8 @@ if TYPE_CHECKING:
 @cli.Implied("--provenance", type=cli.choice("false"), help="Accepted for compatibility; images get no attestations.")
 @cli.Implied("--sbom", type=cli.choice("false"), help="Accepted for compatibility; images get no SBOM.")
 async def build(
-    images: "ImagesStub",
-    cluster: "Context",
+    images: ImagesStub,
+    cluster: Context,
     load: bool,
     rm: bool,
     provenance: str | None,
@@ -188,7 +188,7 @@ def _absolute_paths(variable: str) -> str:
 
 @image_command("from-host", short_help="Create an image from programs on this host.")
 async def from_host(
-    images: "ImagesStub",
+    images: ImagesStub,
     programs: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="PROGRAM..."),
     tag: str = cli.option("-t", "--tag", required=True, metavar="NAME[:TAG]", help="Name and tag of the image."),
     include: tuple[str, ...] = cli.option(

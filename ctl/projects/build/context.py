@@ -36,7 +36,7 @@ def read_ignore(context: Path, dockerfile: str | None) -> Ignore:
     for path in (dockerfile_path.with_name(dockerfile_path.name + DOCKERIGNORE), context / DOCKERIGNORE):
         try:
             return Ignore.read(read_file(path), path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except OSError as err:
             raise CtlError(f"{path}: {err}") from None

@@ -54,7 +54,7 @@ def read_inputs(dockerfile: Path, args: Mapping[str, str], target: str = "") -> 
             state = stages[stage.number] = replace(base, variables={**base.variables})
             for instruction in stage.instructions:
                 sources += _evaluate(instruction, state, {**build.global_args, **args}, parsed.escape)
-    except (BuildError, WordError, OSError):
+    except BuildError, WordError, OSError:
         return Inputs()
     # A Dockerfile that copies nothing may rely on the ONBUILD instructions of its base.
     return Inputs(tuple(dict.fromkeys(sources or ["."])), state.copies, state.workdir, tuple(build.images))

@@ -25,7 +25,7 @@ _NAME = "build-context"
 
 
 @asynccontextmanager
-async def named_contexts(images: "ImagesStub", sources: Mapping[str, str]) -> AsyncIterator[dict[str, str]]:
+async def named_contexts(images: ImagesStub, sources: Mapping[str, str]) -> AsyncIterator[dict[str, str]]:
     """Yield a dict that maps each ``--build-context`` name to an image. Raises CtlError.
 
     Contexts made of files become temporary images, which are removed on exit.
@@ -74,7 +74,7 @@ def _open(source: str, opened: ExitStack) -> Files:
     return iter(lambda: file.read(CHUNK_BYTES), b"")
 
 
-async def _image_of(images: "ImagesStub", files: Files, tag: str) -> str:
+async def _image_of(images: ImagesStub, files: Files, tag: str) -> str:
     """Build an image that contains only ``files``, and return its ID."""
     start = pb.BuildStart(dockerfile=b"FROM scratch\nCOPY . /\n", tags=[tag])
     result = ""

@@ -56,7 +56,7 @@ def parse_output(text: str) -> Output:
 
 @asynccontextmanager
 async def tags_for_build(
-    images: "ImagesStub", outputs: Sequence[Output], tags: tuple[str, ...], platforms: str
+    images: ImagesStub, outputs: Sequence[Output], tags: tuple[str, ...], platforms: str
 ) -> AsyncIterator[tuple[str, ...]]:
     """Yield the tags to build with, so that ``outputs`` can export all ``platforms``. Raises CtlError.
 
@@ -77,7 +77,7 @@ async def tags_for_build(
 
 
 async def write_output(
-    images: "ImagesStub", output: Output, image_id: str, tags: tuple[str, ...], unnamed: bool = False
+    images: ImagesStub, output: Output, image_id: str, tags: tuple[str, ...], unnamed: bool = False
 ) -> None:
     """Export a built image as requested by one ``--output`` option. Raises CtlError, OSError.
 

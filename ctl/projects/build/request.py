@@ -38,7 +38,7 @@ class Build:
     no_cache_stages: Sequence[str] = ()
     pull: bool = False
     shell_on_error: bool = False
-    outputs: Sequence["Output"] = ()
+    outputs: Sequence[Output] = ()
     iidfile: Path | None = None
     metadata_file: Path | None = None
     push: bool = False

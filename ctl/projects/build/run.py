@@ -34,12 +34,12 @@ STYLES = ("auto", "plain", "tty")
 _EPOCH_ARG = "SOURCE_DATE_EPOCH"
 
 
-def run_build(cluster: "Context", build: Build) -> None:
+def run_build(cluster: Context, build: Build) -> None:
     """Build an image, and copy it to the other local nodes. Raises CtlError, BuildError, OSError."""
     run_with_images(cluster, build_image, {"cluster": cluster, "build": build})
 
 
-async def build_image(images: "ImagesStub", cluster: "Context", build: Build) -> tuple[str, ...]:
+async def build_image(images: ImagesStub, cluster: Context, build: Build) -> tuple[str, ...]:
     """Build an image with the image service ``images``, and return its tags."""
     push = build.push or any(output.push for output in build.outputs)
     if push and not build.tags:
@@ -76,7 +76,7 @@ async def build_image(images: "ImagesStub", cluster: "Context", build: Build) ->
     return build.tags
 
 
-def to_start(build: Build) -> "BuildStart":
+def to_start(build: Build) -> BuildStart:
     """Return the gRPC message that starts a build. Docker's proxies and SOURCE_DATE_EPOCH are default build args."""
     epoch = os.environ.get(_EPOCH_ARG)
     return pb.BuildStart(
@@ -102,7 +102,7 @@ def _default_style() -> str:
     return style if style in STYLES else "auto"
 
 
-async def _images_to_pull(images: "ImagesStub", start: "BuildStart") -> list[str] | None:
+async def _images_to_pull(images: ImagesStub, start: BuildStart) -> list[str] | None:
     """Return the images that a build may pull, or None if the Dockerfile is inside the context archive.
 
     The list limits which credential helpers run, because they can be slow or ask for a passphrase.
@@ -132,7 +132,7 @@ def _named_dockerfile(name: str | None) -> Iterator[None]:
         raise CtlError(f"{name}{err.details.removeprefix(DOCKERFILE)}") from err
 
 
-async def _follow(images: "ImagesStub", start: "BuildStart", files: Files, steps: Any) -> str:
+async def _follow(images: ImagesStub, start: BuildStart, files: Files, steps: Any) -> str:
     """Run a build, display its progress, and return the image ID."""
     result = ""
     try:
@@ -147,7 +147,7 @@ async def _follow(images: "ImagesStub", start: "BuildStart", files: Files, steps
     return result
 
 
-async def _push(images: "ImagesStub", tag: str, quiet: bool) -> None:
+async def _push(images: ImagesStub, tag: str, quiet: bool) -> None:
     login = find_login(tag)
     display = Transfer(quiet=quiet)
     async for progress in images.Push(pb.PushRequest(image=tag, auth=pb.Auth(**vars(login)) if login else None)):
@@ -156,7 +156,7 @@ async def _push(images: "ImagesStub", tag: str, quiet: bool) -> None:
             cli.echo(f"{tag}: digest: {progress.result}")
 
 
-async def _metadata(images: "ImagesStub", reference: str, tags: tuple[str, ...]) -> str:
+async def _metadata(images: ImagesStub, reference: str, tags: tuple[str, ...]) -> str:
     """Return the JSON for ``--metadata-file``, in buildx's format but without provenance."""
     from knarr.cri_runtime.images.oci.reference import normalize
 

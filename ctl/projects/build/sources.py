@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2 import BuildStart
 
 
-def open_source(build: Build, start: "BuildStart", opened: ExitStack) -> Files:
+def open_source(build: Build, start: BuildStart, opened: ExitStack) -> Files:
     """Return the files of the build context, and store the Dockerfile in ``start``. Raises CtlError.
 
     The files can be read until ``opened`` is closed.
@@ -47,7 +47,7 @@ def open_source(build: Build, start: "BuildStart", opened: ExitStack) -> Files:
     return _from_directory(path, build, start)
 
 
-def _from_directory(path: Path, build: Build, start: "BuildStart") -> Files:
+def _from_directory(path: Path, build: Build, start: BuildStart) -> Files:
     dockerfile = build.dockerfile
     if not start.dockerfile:
         start.dockerfile = read_stdin() if dockerfile == "-" else read_dockerfile(path, dockerfile)
@@ -67,7 +67,7 @@ def _from_directory(path: Path, build: Build, start: "BuildStart") -> Files:
     return Directory(path, ignore, on_denied, own_rules.resolve() if own_rules.exists() else None)
 
 
-def _from_repository(path: Path, dockerfile: str | None, start: "BuildStart") -> Iterator[bytes]:
+def _from_repository(path: Path, dockerfile: str | None, start: BuildStart) -> Iterator[bytes]:
     """Return a cloned Git directory as a tar stream, without applying .dockerignore."""
     if dockerfile == "-":
         start.dockerfile = read_stdin()
@@ -78,7 +78,7 @@ def _from_repository(path: Path, dockerfile: str | None, start: "BuildStart") ->
     return tar_directory(path, Ignore())
 
 
-def _from_stream(file: IO[bytes], dockerfile: str | None, start: "BuildStart") -> Iterator[bytes]:
+def _from_stream(file: IO[bytes], dockerfile: str | None, start: BuildStart) -> Iterator[bytes]:
     head = file.read(HEAD_BYTES)
     if not is_archive(head):
         start.dockerfile = head + read_stream(file, "the Dockerfile")

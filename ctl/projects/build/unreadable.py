@@ -4,8 +4,6 @@ Many projects keep their database in a subdirectory of the context, which is the
 can build such projects, because BuildKit reads only the files that the Dockerfile uses.
 """
 
-from __future__ import annotations
-
 from os.path import realpath, relpath
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING
@@ -34,7 +32,7 @@ def require_unused(context: Path, start: BuildStart, name: str) -> None:
     sources |= {relpath(realpath(context / source), realpath(context)) for source in sources}
     for source in sources:
         # The comparison ends with the shorter path, because either path may contain the other.
-        if all(map(wildcards.matches, PurePath(source).parts, PurePath(name).parts)):
+        if all(map(wildcards.matches, PurePath(source).parts, PurePath(name).parts, strict=False)):
             raise BuildError(
                 0,
                 f"cannot read {context / name}, which the Dockerfile uses: Permission denied. "

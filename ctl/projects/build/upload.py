@@ -34,7 +34,7 @@ Files = Directory | Iterable[bytes]
 """The files of a build: a directory, or the chunks of a tar archive."""
 
 
-async def send_build(images: "ImagesStub", start: pb.BuildStart, files: Files) -> AsyncIterator[pb.Progress]:
+async def send_build(images: ImagesStub, start: pb.BuildStart, files: Files) -> AsyncIterator[pb.Progress]:
     """Run a build, and yield its progress. Raises BuildError, CallFailed."""
     if isinstance(files, Directory):
         stream = _build_directory(images, start, files)
@@ -51,7 +51,7 @@ def _archive_requests(start: pb.BuildStart, chunks: Iterable[bytes]) -> Iterator
 
 
 async def _build_directory(
-    images: "ImagesStub", start: pb.BuildStart, directory: Directory
+    images: ImagesStub, start: pb.BuildStart, directory: Directory
 ) -> AsyncIterator[pb.Progress]:
     start.directory = ascii((FORMAT, os.geteuid(), directory.path.resolve(), directory.ignore_file))
     has_listing = False

@@ -1,7 +1,5 @@
 """Builds the images of a project's services."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path

@@ -132,7 +132,7 @@ def _with_spellings(value: Any) -> Any:
 
 def _open(
     options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn, sources: set[Path] | None
-) -> tuple["_Reader", list[Path], list[tuple[Path, Any]]]:
+) -> tuple[_Reader, list[Path], list[tuple[Path, Any]]]:
     """Find and parse the project's files. Return (reader, file paths, YAML documents)."""
     env_files = options.env_files or [*filter(None, environment.get("COMPOSE_ENV_FILES", "").split(","))]
     start = _absolute(cwd, options.project_directory)
@@ -198,7 +198,7 @@ def first_file(directory: Path, names: Sequence[str], warn: Warn) -> Path | None
     return first
 
 
-def _project_name(explicit: str, documents: Sequence[tuple[Path, Any]], reader: "_Reader") -> str:
+def _project_name(explicit: str, documents: Sequence[tuple[Path, Any]], reader: _Reader) -> str:
     if explicit and not re.fullmatch(r"[a-z0-9][a-z0-9_-]*", explicit):
         fail(f'invalid project name "{explicit}": use lowercase letters and digits, and "-" or "_" after the first')
     name = reader.directory.name
@@ -215,7 +215,7 @@ def _project_name(explicit: str, documents: Sequence[tuple[Path, Any]], reader: 
     return derived
 
 
-def _read_environment(key: str, service: Data, reader: "_Reader") -> None:
+def _read_environment(key: str, service: Data, reader: _Reader) -> None:
     """Replace ``env_file`` and ``label_file`` with their content, and resolve variables that have no value."""
     variables = reader.variables
     inline = {
@@ -262,10 +262,10 @@ class _Reader:
     _bases: dict[Path, tuple[Data, list[KeyPath]]] = field(default_factory=dict)
     """Cache of the parsed files that ``extends`` refers to."""
 
-    def __deepcopy__(self, memo: object) -> "_Reader":
+    def __deepcopy__(self, memo: object) -> _Reader:
         return self  # services that refer to their reader are copied when they are merged
 
-    def with_env_files(self, directory: Path, files: Sequence[Path] = ()) -> "_Reader":
+    def with_env_files(self, directory: Path, files: Sequence[Path] = ()) -> _Reader:
         """Return a reader for ``directory`` with the variables from ``files`` added. The default file is ``.env``."""
         added: dict[str, str] = {}
         default = directory / ".env"

@@ -264,7 +264,7 @@ class Service(TypedDict, total=False):
     deploy: Deploy
     restart: str
     healthcheck: Healthcheck
-    pre_start: "list[PreStartHook]"
+    pre_start: list[PreStartHook]
     post_start: list[Hook]
     pre_stop: list[Hook]
     stop_signal: str

@@ -132,7 +132,7 @@ class Project:
             fail(f"{resource['name']} needs the variable {resource.get('environment')}: set it, or add it to .env")
         return os.fsencode(resource["content"] if "content" in resource else self.variables[resource["environment"]])
 
-    def choose(self, names: Collection[str], with_dependencies: bool = True) -> "Project":
+    def choose(self, names: Collection[str], with_dependencies: bool = True) -> Project:
         """Return a copy of the project with only ``names`` and, optionally, their dependencies selected.
 
         If ``names`` is empty, all active services are selected. Raises CtlError.
@@ -157,7 +157,7 @@ class Project:
                         selected.append(other)
         return self.with_services({name: service for name, service in all_services.items() if name in selected})
 
-    def with_services(self, services: dict[str, Service]) -> "Project":
+    def with_services(self, services: dict[str, Service]) -> Project:
         """Return a copy of the project in which only ``services`` are active. All other services become inactive."""
         inactive = {name: service for name, service in (self.services | self.inactive).items() if name not in services}
         return replace(self, model={**self.model, "services": services}, inactive=inactive)

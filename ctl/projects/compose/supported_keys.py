@@ -71,7 +71,7 @@ def keys_of_section(section: str) -> dict[str, bool]:
 
 
 def _find_unsupported(
-    value: "Any", shape: "Any", path: str, supported: Mapping[str, list[str]], groups: set[str]
+    value: Any, shape: Any, path: str, supported: Mapping[str, list[str]], groups: set[str]
 ) -> Iterator[str]:
     if path in supported:
         if supported[path] and str(value).lower() not in supported[path]:

@@ -1,7 +1,5 @@
 """Evaluates ``depends_on`` and ``--wait`` conditions for containers. This module is pure (it does no I/O)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from knarr.control.insight.health.containers import judge_container

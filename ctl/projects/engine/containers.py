@@ -1,7 +1,5 @@
 """Finds a Compose project's containers by their labels, and stops and removes them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -1,10 +1,8 @@
 """Decides which of a project's images to build, and pulls the others through the engine."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from knarr.ctl.client.docker.engine import Client
 from knarr.ctl.client.docker.errors import DaemonError, errors_about
@@ -19,10 +17,7 @@ if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
 
 
-T = TypeVar("T")
-
-
-def find(inspect: Callable[[str], T], name: str) -> T | None:
+def find[T](inspect: Callable[[str], T], name: str) -> T | None:
     """Return ``inspect(name)``, or None if the engine responds with 404."""
     try:
         return inspect(name)

@@ -1,7 +1,5 @@
 """Prints the logs of several containers as one stream, prefixing each line with its container's name."""
 
-from __future__ import annotations
-
 import queue
 import threading
 import time

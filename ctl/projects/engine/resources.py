@@ -105,7 +105,7 @@ def apply_change(
     report_detail(f"{kind.title()} {name} {'Recreated' if change.exists else 'Created'}")
 
 
-def find_drift(kind: str, desired: Data, existing: "Resource") -> Drift:
+def find_drift(kind: str, desired: Data, existing: Resource) -> Drift:
     """Compare an existing network or volume with the request that would create it."""
     marks = existing.get("Labels") or {}
     if any(marks.get(label) != desired["Labels"][label] for label in (labels.PROJECT, f"{labels.LABEL}.{kind}")):
@@ -117,7 +117,7 @@ def find_drift(kind: str, desired: Data, existing: "Resource") -> Drift:
     return Drift.CHANGED if has_changed else Drift.NONE
 
 
-def _needs_recreation(kind: str, desired: Data, existing: "Resource", may_delete: Callable[[str], bool]) -> bool:
+def _needs_recreation(kind: str, desired: Data, existing: Resource, may_delete: Callable[[str], bool]) -> bool:
     name = desired["Name"]
     drift = find_drift(kind, desired, existing)
     if drift is Drift.FOREIGN:
@@ -131,7 +131,7 @@ def _needs_recreation(kind: str, desired: Data, existing: "Resource", may_delete
     return drift is Drift.CHANGED
 
 
-def _lacks_setting(desired: Data, existing: "Resource") -> bool:
+def _lacks_setting(desired: Data, existing: Resource) -> bool:
     """Return whether an existing network or volume lacks any of the desired settings."""
     subnets = [
         {pool.get("Subnet") for pool in ipam.get("Config") or ()} - {None}

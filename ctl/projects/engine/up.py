@@ -1,7 +1,5 @@
 """Reconciles the engine's networks, volumes and containers with a project."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 import threading

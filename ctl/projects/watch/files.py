@@ -126,7 +126,7 @@ class Watcher:
                     paths |= poller.poll()
                 if paths:
                     self._notify(paths)
-        except (FileNotFoundError, PermissionError, RuntimeError):  # a directory is gone, or a name is not UTF-8
+        except FileNotFoundError, PermissionError, RuntimeError:  # a directory is gone, or a name is not UTF-8
             stop.set()
             self._notify({EVERYTHING})
         except OSError as err:

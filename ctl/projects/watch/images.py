@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from knarr.containers.image_names import familiar, split_name
 from knarr.containers.image_replication import CHUNK_BYTES, is_knarr_runtime, replicate_images
@@ -150,7 +150,7 @@ class Images:
             self._replaced = set(filter(self.find, self._replaced))
 
 
-def inspect_image(endpoint: str, name: str) -> "pb.InspectResponse | None":
+def inspect_image(endpoint: str, name: str) -> pb.InspectResponse | None:
     """Return an image's details, or None if it does not exist. Raises CtlError if the lookup fails."""
     try:
         response = _call(endpoint, lambda stub: stub.Inspect, pb.InspectRequest(image=name))
@@ -171,14 +171,12 @@ def _is_protected(owner: str) -> bool:
         return probe.connect_ex(_address(owner)) == 0
 
 
-Request = TypeVar("Request")
-T = TypeVar("T")
-
-
-def _call(endpoint: str, method: "Callable[[ImagesStub], Callable[[Request], Awaitable[T]]]", request: Request) -> T:
+def _call[T, Request](
+    endpoint: str, method: Callable[[ImagesStub], Callable[[Request], Awaitable[T]]], request: Request
+) -> T:
     with RpcErrorTranslator(endpoint), images_at(endpoint) as images:
         return run_blocking(_result(method(images)(request)))
 
 
-async def _result(call: Awaitable[T]) -> T:
+async def _result[T](call: Awaitable[T]) -> T:
     return await call

@@ -104,7 +104,7 @@ class Index:
         old = siblings.get(name, ())
         try:
             new, children = ((), None) if is_gone else self._read(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             new, children = (), None
         except OSError as err:  # the directory's files still exist, so a sync must not delete them
             if name in siblings:
@@ -150,7 +150,7 @@ def read_stamp(path: Path, has_stable_inode: bool) -> Stamp | None:
     """Return the current stamp of a path, or None if the path does not exist or cannot be synced. Raises OSError."""
     try:
         status = path.lstat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     if stat.S_ISDIR(status.st_mode):
         return Stamp(stat.S_IFDIR)

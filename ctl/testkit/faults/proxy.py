@@ -99,7 +99,7 @@ class FaultProxy:
             return _error_response(err)
         except (aiohttp.ClientConnectorError, Unreachable) as err:
             return _error_response(errors.Unavailable(f"the fault proxy cannot reach the API server: {err}"))
-        except (aiohttp.ClientError, OSError):  # either side has disconnected
+        except aiohttp.ClientError, OSError:  # either side has disconnected
             return _disconnect(request)
 
     async def _forward(self, request: web.BaseRequest, url: URL, headers: list[tuple[str, str]]) -> web.StreamResponse:

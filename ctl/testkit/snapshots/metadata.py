@@ -78,7 +78,7 @@ def read_metadata(directory: Path, containers: bool = True, kubernetes: str = ""
     remedy = f"create it {save_advice(directory, containers, kubernetes)}"
     try:
         stored = json.loads((directory / METADATA).read_bytes())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise CtlError(f"there is no snapshot in {directory}: {remedy}") from None
     except OSError as err:
         raise CtlError(f"cannot read the snapshot in {directory}: {err.strerror}") from err

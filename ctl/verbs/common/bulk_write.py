@@ -1,7 +1,5 @@
 """Runs a write for several objects, and prints the results."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Parses the patches that users write in JSON or YAML, and applies them locally."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from knarr.control.api.serialization.errors import DecodeError

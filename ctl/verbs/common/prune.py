@@ -43,13 +43,13 @@ class Deletion:
         """Map each flag's name to whether its value differs from the default."""
         return {f"--{name.replace('_', '-')}": value != getattr(Deletion, name) for name, value in vars(self).items()}
 
-    async def delete(self, client: Client, obj: "ApiObject", waits: bool = False) -> None:
+    async def delete(self, client: Client, obj: ApiObject, waits: bool = False) -> None:
         """Delete the object if it exists. With ``waits`` or ``--wait``, wait until it is gone, or raise CtlError."""
         deleted = await self.start(client, obj)
         if deleted is not None and (waits or self.wait):
             await self.wait_for(client, obj, deleted.metadata.uid)
 
-    async def start(self, client: Client, obj: "ApiObject") -> "ApiObject | None":
+    async def start(self, client: Client, obj: ApiObject) -> ApiObject | None:
         """Request the deletion of an object. Return its last version, or None if it does not exist."""
         name, namespace = obj.metadata.name, obj.metadata.namespace
         grace_s = None if self.grace_period < 0 else self.grace_period
@@ -58,7 +58,7 @@ class Deletion:
         except errors.NotFound:
             return None
 
-    async def wait_for(self, client: Client, obj: "ApiObject", uid: str) -> None:
+    async def wait_for(self, client: Client, obj: ApiObject, uid: str) -> None:
         """Wait until the deleted object with this name and ``uid`` is gone. Raises CtlError after ``--timeout``."""
         target = Target(by_message(obj), obj.metadata.name, obj.metadata.namespace)
         limit_s = parse_duration(self.timeout)

@@ -1,7 +1,5 @@
 """Describes the progress of a rollout with kubectl's messages. This module is pure (it does no I/O)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

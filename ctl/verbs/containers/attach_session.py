@@ -25,7 +25,7 @@ async def attach_or_print_log(
     meta = pod.metadata
     try:
         return await attach_to(client, pod, container, stdin, tty, stays)
-    except (errors.ApiError, CtlError):  # the error depends on which component noticed the exit
+    except errors.ApiError, CtlError:  # the error depends on which component noticed the exit
         try:
             async with asyncio.timeout(EXIT_STATUS_TIMEOUT_S):
                 await until(

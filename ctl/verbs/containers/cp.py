@@ -75,7 +75,7 @@ async def cp(
         for retries_left in range(max(retries, 0), -1, -1):
             try:
                 return await _download(files, remote.path, Path(target))
-            except (errors.ApiError, CtlError):
+            except errors.ApiError, CtlError:
                 if not retries_left:
                     raise
     else:

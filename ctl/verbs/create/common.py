@@ -1,7 +1,5 @@
 """Creates the objects that the subcommands of ``ctl create`` build."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from typing import Any

@@ -1,7 +1,6 @@
 """``ctl create role``, ``clusterrole`` and their bindings."""
 
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
 
 from knarr.control.api.kinds import UnknownKind, by_name
 from knarr.ctl.client.objects.generators import parse_pairs
@@ -125,10 +124,7 @@ SUBJECTS = (
 )
 
 
-Binding = TypeVar("Binding", rbac.RoleBinding, rbac.ClusterRoleBinding)
-
-
-def _bind(
+def _bind[Binding: (rbac.RoleBinding, rbac.ClusterRoleBinding)](
     binding: Binding, roles: dict[str, str], users: Sequence[str], groups: Sequence[str], accounts: Sequence[str]
 ) -> Binding:
     """Set a binding's role and subjects. ``roles`` maps role kinds to names, and exactly one name must be set."""

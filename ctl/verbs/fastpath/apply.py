@@ -1,7 +1,5 @@
 """The flags of ``ctl apply``, and a fast path in which the API server merges the manifests."""
 
-from __future__ import annotations
-
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import deletion, dry_run, filenames, output, validation
 from knarr.ctl.verbs.fastpath.client import fallback, server_of, uses_only

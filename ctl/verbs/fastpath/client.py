@@ -1,7 +1,5 @@
 """A minimal API server client for the fast paths. It imports neither google.protobuf nor the kinds."""
 
-from __future__ import annotations
-
 import os
 
 from knarr.ctl.lib.parsing import cli
@@ -148,7 +146,7 @@ def server_of(context: Context, file: str = "answers") -> Server | None:
     tables = __import__(name, fromlist=["MESSAGES"])
     try:
         return Server(access, context.namespace or access.namespace, load_protos(tables))
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return None
 
 

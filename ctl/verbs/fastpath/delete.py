@@ -1,7 +1,5 @@
 """``ctl delete``: its flags, and the fast path in which the server deletes objects. See ``ctl.verbs.modify.delete``."""
 
-from __future__ import annotations
-
 from knarr.ctl.client.fast_config import has_more_servers
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli

@@ -1,7 +1,5 @@
 """``ctl describe``: its flags, and the fast path (server-side rendering). See ``knarr.ctl.verbs.read.describe``."""
 
-from __future__ import annotations
-
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import all_namespaces, filenames, selectors
 from knarr.ctl.verbs.fastpath.client import fallback, server_of, split, to_targets, uses_only

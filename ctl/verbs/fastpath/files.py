@@ -1,7 +1,5 @@
 """Reads manifests for the server, which parses them."""
 
-from __future__ import annotations
-
 import os
 import sys
 
@@ -29,7 +27,7 @@ def manifests_of(files: Sequence[str]) -> list[str] | None:
     stdin = _peek_stdin() if "-" in files else b""
     try:
         texts = [decode_text(stdin if name == "-" else read_file(name, BYTES_MAX)) for name in files]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     total = sum(map(len, texts))
     return texts if total <= BYTES_MAX and not any(DEFINITION in text for text in texts) else None

@@ -1,7 +1,5 @@
 """``ctl get``: its flags, and the fast path in which the server renders the output. See ``ctl/verbs/read/get.py``."""
 
-from __future__ import annotations
-
 from knarr.ctl.client.fast_config import has_more_servers
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import FORMATS, all_namespaces, filenames, output, selectors

@@ -1,7 +1,5 @@
 """``ctl logs``: its flags, and the fast path for the log of one container. See ``knarr.ctl.verbs.containers.logs``."""
 
-from __future__ import annotations
-
 from knarr.ctl.client.fast_config import has_more_servers
 from knarr.ctl.lib.console.fd_output import write_all
 from knarr.ctl.lib.parsing import cli

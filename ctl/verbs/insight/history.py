@@ -99,7 +99,7 @@ async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
 
 async def _lab_events(
     context: Context, client: Client, words: Sequence[str], all_namespaces: bool
-) -> "Sequence[core.Event]":
+) -> Sequence[core.Event]:
     """The actions of 'ctl lab' on the named machine, or on all machines."""
     from knarr.control.client import errors
     from knarr.protos.k8s import core_v1_pb2 as core
@@ -118,7 +118,7 @@ async def _lab_events(
         return ()
 
 
-def merge_lab_events(versions: Iterable[pb.Version], events: "Iterable[core.Event]", limit: int) -> list[pb.Version]:
+def merge_lab_events(versions: Iterable[pb.Version], events: Iterable[core.Event], limit: int) -> list[pb.Version]:
     """Merge the versions with the actions of 'ctl lab', newest first."""
     actions = [
         pb.Version(

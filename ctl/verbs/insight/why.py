@@ -160,11 +160,11 @@ async def _resolve_target(context: Context, client: Client, words: Sequence[str]
     try:
         if not verb:  # 'db' or 'job' may be the name of both an object and a kind
             return reference(context, [full_name(await resolve_object(client, words[0], namespace, LOOKUP_KINDS))])
-    except (errors.NotFound, errors.Forbidden):
+    except errors.NotFound, errors.Forbidden:
         pass
     try:
         kind = parse_requests(words)[0].kind
-    except (CtlError, UnknownKind):
+    except CtlError, UnknownKind:
         if verb or missing_type_hint(words[0]):
             raise
         route = await _find_gateway_object(client, words[0], namespace)

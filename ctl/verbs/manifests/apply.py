@@ -1,7 +1,5 @@
 """``ctl apply``: creates or updates objects from a file, and keeps fields that the file does not mention."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any
@@ -89,7 +87,7 @@ async def apply(
                 result = await apply_one(
                     client, manifest, dry_run, overwrite=overwrite, warn=partial(cli.echo, err=True)
                 )
-            except (errors.Conflict, errors.Invalid):
+            except errors.Conflict, errors.Invalid:
                 if not force:
                     raise
                 result = await _recreate(client, manifest, rules), "configured"

@@ -1,7 +1,5 @@
 """``ctl diff``: shows what ``ctl apply`` would change, or what has changed between two points in time."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from difflib import unified_diff
 from typing import TYPE_CHECKING, Any

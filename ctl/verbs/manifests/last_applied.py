@@ -1,7 +1,5 @@
 """``ctl apply view-last-applied``, ``set-last-applied`` and ``edit-last-applied``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Unpack

@@ -1,7 +1,5 @@
 """``ctl replace``: replaces objects with those in a file."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any

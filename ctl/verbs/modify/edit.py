@@ -84,7 +84,7 @@ def save_on_failure(text: str) -> Iterator[None]:
     """If the block fails to store the object, save the user's text in a file and print its path."""
     try:
         yield
-    except (errors.ApiError, CtlError):
+    except errors.ApiError, CtlError:
         with tempfile.NamedTemporaryFile(
             "w", encoding="utf-8", prefix="ctl-edit-", suffix=".yaml", delete=False
         ) as file:

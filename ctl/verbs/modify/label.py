@@ -1,7 +1,5 @@
 """``ctl label`` and ``ctl annotate``, which share one implementation."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, MutableMapping, Sequence
 from typing import TYPE_CHECKING, Any, Unpack
 

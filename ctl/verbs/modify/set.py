@@ -1,7 +1,5 @@
 """``ctl set``: changes images, variables, resources and service accounts of workloads, and selectors of services."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any

@@ -328,7 +328,7 @@ def _show(
     sys.stdout.flush()
 
 
-def _show_document(obj: "ApiObject", options: Options, change: str) -> None:
+def _show_document(obj: ApiObject, options: Options, change: str) -> None:
     separator = "---\n" if options.output.form == "yaml" else ""
     if options.with_events:
         data = document_of(options.output, obj)

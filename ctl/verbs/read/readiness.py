@@ -194,7 +194,7 @@ async def _current_pods(client: Client, kind: str, obj: Any) -> list[Pod]:
     return [pod for pod in pods if not meta.is_deleting(pod) and any(meta.is_controlled_by(pod, o) for o in owners)]
 
 
-async def _check_service(client: Client, service: "Service") -> Verdict:
+async def _check_service(client: Client, service: Service) -> Verdict:
     """Check that all ready pods of a Service are among its endpoints. A Service without pods counts as ready."""
     if not service.spec.selector or service.spec.type == "ExternalName":
         return READY
@@ -209,7 +209,7 @@ async def _check_service(client: Client, service: "Service") -> Verdict:
     return READY
 
 
-async def _check_pending_claim(client: Client, claim: "PersistentVolumeClaim") -> Verdict:
+async def _check_pending_claim(client: Client, claim: PersistentVolumeClaim) -> Verdict:
     """Check an unbound claim. It is ready only if its binding mode is WaitForFirstConsumer and no pod uses it."""
     namespace = claim.metadata.namespace
     class_name = claim.spec.storageClassName

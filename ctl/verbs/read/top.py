@@ -9,7 +9,7 @@ from knarr.control.api import meta
 from knarr.control.api.errors import Forbidden, NotFound
 from knarr.control.api.formats.quantity import ceil_value, milli
 from knarr.control.client import Client
-from knarr.control.client.resource_usage import MetricsT, get_usage, list_usage
+from knarr.control.client.resource_usage import get_usage, list_usage
 from knarr.ctl.client.command import all_namespaces, cluster_command
 from knarr.ctl.client.context import Context
 from knarr.ctl.lib.errors import CtlError
@@ -46,7 +46,7 @@ no_headers = cli.option("--no-headers", is_flag=True, help="Do not print column 
 selector = cli.option("-l", "--selector", "labels", default="", metavar="LABELS", help="Label selector.")
 
 
-async def _list_metrics(call: Awaitable[list[MetricsT]]) -> list[MetricsT]:
+async def _list_metrics[MetricsT: (NodeMetrics, PodMetrics)](call: Awaitable[list[MetricsT]]) -> list[MetricsT]:
     """Await a request that lists metrics, and return its items. Raises CtlError if the cluster has no metrics API."""
     try:
         return await call
@@ -54,7 +54,7 @@ async def _list_metrics(call: Awaitable[list[MetricsT]]) -> list[MetricsT]:
         raise CtlError("Metrics API not available") from None
 
 
-async def _get_metrics(
+async def _get_metrics[MetricsT: (NodeMetrics, PodMetrics)](
     client: Client, metrics: type[MetricsT], subject: type[Any], name: str, namespace: str = ""
 ) -> MetricsT:
     """Fetch the metrics of a pod or node.

@@ -1,7 +1,5 @@
 """``ctl run``: runs an image with a ReplicationController, or as one pod."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

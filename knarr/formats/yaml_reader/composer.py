@@ -149,7 +149,7 @@ class _Composer:
     def _members(self, children: list[Node]) -> dict[str, Member]:
         members: dict[str, Member] = {}
         own: set[str] = set()
-        for member in map(Member, children[::2], children[1::2]):
+        for member in map(Member, children[::2], children[1::2], strict=False):
             key = member.key
             if key.text == _MERGE and not key.style:
                 self._merge(member, members, own)

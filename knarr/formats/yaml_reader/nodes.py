@@ -40,7 +40,7 @@ class Node:
     __slots__ = ("line", "style", "tag", "text", "value")
 
     def __init__(
-        self, value: "Scalar | list[Node] | dict[str, Member]", line: int, tag: str, style: str, text: str = ""
+        self, value: Scalar | list[Node] | dict[str, Member], line: int, tag: str, style: str, text: str = ""
     ) -> None:
         self.value = value
         self.line = line

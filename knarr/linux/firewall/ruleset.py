@@ -60,7 +60,7 @@ class Table:
     handle: int = 0
 
     @property
-    def key(self) -> "Key":
+    def key(self) -> Key:
         """The family and name, which identify the table."""
         return self.family, self.name
 

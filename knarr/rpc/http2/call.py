@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Collection, Coroutine, Iterable
 from types import MethodType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import grpc
 
@@ -41,10 +41,7 @@ class Aborted(Exception):
         self.text = text
 
 
-F = TypeVar("F", bound=Callable[..., Any])
-
-
-def fast_path(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callable[[F], F]:
+def fast_path[F: Callable[..., Any]](attempt: Callable[[Any, Any, bytes, UnaryCall], bool]) -> Callable[[F], F]:
     """Decorate a unary handler with a synchronous fast path that avoids creating a task.
 
     The server first calls ``attempt(servicer, request, encoded, call)``, where ``encoded`` is the raw request. If this
@@ -60,7 +57,7 @@ def fast_path(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callab
     return mark
 
 
-def keeps_requests(method: F) -> F:
+def keeps_requests[F: Callable[..., Any]](method: F) -> F:
     """Let a bidirectional streaming handler read already received requests after its call has ended.
 
     If the client cancels, the handler gets one more event loop iteration to pass the request iterator to another task.
@@ -69,7 +66,7 @@ def keeps_requests(method: F) -> F:
     return method
 
 
-def authenticated_once(method: F) -> F:
+def authenticated_once[F: Callable[..., Any]](method: F) -> F:
     """Mark a streaming handler as a session, such as exec, that may outlast the client's certificate.
 
     Do not use this for a stream whose messages are separate requests, because each of those must be authenticated.
@@ -337,7 +334,7 @@ class StreamCall(Call):
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
-    def __aiter__(self) -> "StreamCall":
+    def __aiter__(self) -> StreamCall:
         return self
 
     async def __anext__(self) -> Any:

@@ -126,7 +126,7 @@ class Channel:
         request_serializer: Callable[[Any], bytes],
         response_deserializer: Callable[[bytes], Any],
         **_: object,
-    ) -> Callable[..., "Stream"]:
+    ) -> Callable[..., Stream]:
         """Return a callable for a server-streaming RPC, used as ``async for response in method(request)``."""
 
         def call(request: object, **options: Any) -> Stream:
@@ -165,7 +165,7 @@ class Channel:
         request_serializer: Callable[[Any], bytes],
         response_deserializer: Callable[[bytes], Any],
         **_: object,
-    ) -> Callable[..., "Stream"]:
+    ) -> Callable[..., Stream]:
         """Return a callable that creates a bidirectional stream with ``read`` and ``write`` methods."""
 
         def call(**options: Any) -> Stream:
@@ -236,7 +236,7 @@ class Channel:
                     raise _error(grpc.StatusCode.UNAVAILABLE, f"{NOT_CONNECTED}; last error: {err}") from err
             await asyncio.sleep(RETRY_S)
 
-    def _on_connect_done(self, task: "asyncio.Task[ClientConnection]") -> None:
+    def _on_connect_done(self, task: asyncio.Task[ClientConnection]) -> None:
         self._connecting = None
 
     async def _connect(self) -> ClientConnection:

@@ -180,7 +180,7 @@ class Connection(asyncio.Protocol):
         deadline = self.loop.time() + CLOSE_TIMEOUT_S  # a client may never read the rest
         self._timer = self.loop.call_later(CLOSE_POLL_S, self._abort_when_delivered, sock, deadline)
 
-    def _abort_when_delivered(self, sock: "TransportSocket | None", deadline: float) -> None:
+    def _abort_when_delivered(self, sock: TransportSocket | None, deadline: float) -> None:
         """Abort the connection once all output is delivered or the deadline has passed.
 
         A normal TLS shutdown waits for the client's close_notify, which an idle grpcio client takes seconds to send.
@@ -234,11 +234,11 @@ def _buffered_bytes(transport: asyncio.Transport) -> int:
     return 0
 
 
-def _is_delivered(sock: "TransportSocket | None") -> bool:
+def _is_delivered(sock: TransportSocket | None) -> bool:
     """Whether the peer has acknowledged all data that was written to the socket."""
     try:
         return sock is not None and fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)) == bytes(4)
-    except (OSError, ValueError):  # it is closed
+    except OSError, ValueError:  # it is closed
         return True
 
 

@@ -5,8 +5,6 @@ handles connection-level frames, and applies flow control. It does not decode he
 clients and the ingress use it, and it avoids slow imports so that short commands start quickly.
 """
 
-from __future__ import annotations
-
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.frames import (
     FRAME_BYTES_MAX,

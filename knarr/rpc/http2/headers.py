@@ -6,7 +6,7 @@ until the table changes. Responses never use the dynamic table: their blocks are
 
 from base64 import b64encode
 from collections.abc import Callable, Iterable
-from typing import Generic, NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 import hpack
 
@@ -16,9 +16,6 @@ from knarr.rpc.http2.timeout_header import TIMEOUT_DIGITS_MAX, TIMEOUT_UNITS_NS
 _CACHED_BLOCKS_MAX = 64
 _CONNECTION_HEADERS = {b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"}
 _PSEUDO = {b":method", b":scheme", b":path", b":authority"}
-
-
-Parsed = TypeVar("Parsed")
 
 
 class Head(NamedTuple):
@@ -32,7 +29,7 @@ class Head(NamedTuple):
     """The HTTP status to respond with. It is 200 for a gRPC request, and an error status for anything else."""
 
 
-class BlockReader(Generic[Parsed]):
+class BlockReader[Parsed]:
     """Reads the header blocks of one connection, in order."""
 
     def __init__(self, interpret: Callable[[list[tuple[bytes, bytes]]], Parsed]) -> None:

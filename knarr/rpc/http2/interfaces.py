@@ -26,7 +26,7 @@ class ServerLike(Protocol):
     def handled(self) -> Mapping[str, list[int]]:
         """The number of ended calls, by method and status code."""
 
-    def find(self, head: Head) -> "grpc.RpcMethodHandler | None":
+    def find(self, head: Head) -> grpc.RpcMethodHandler | None:
         """Return the handler of a method, or None."""
 
     def note_closed(self, connection: Any) -> None:

@@ -19,9 +19,7 @@ class Broken(OSError):
     """The call was aborted: the connection was lost, or one side canceled the call."""
 
 
-async def open_stream(
-    url: str, path: str, tls: "TLS | None", silence_s: float, ping_timeout_s: float
-) -> "OutgoingStream":
+async def open_stream(url: str, path: str, tls: TLS | None, silence_s: float, ping_timeout_s: float) -> OutgoingStream:
     """Start a call of the method ``path`` at ``url``. The caller closes it.
 
     If the server is silent for ``silence_s``, it is pinged, and has ``ping_timeout_s`` to respond.

@@ -24,7 +24,7 @@ class Element(NamedTuple):
             raise ValueError(f"expected tag {tag:#x}, got {self.tag:#x}")
         return self.content
 
-    def children(self, tag: int = SEQUENCE) -> "list[Element]":
+    def children(self, tag: int = SEQUENCE) -> list[Element]:
         """The members of a constructed element."""
         return read_all(self.expect(tag))
 

@@ -87,5 +87,5 @@ class SpdyLink:
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 while await self.next_event() is not None:
                     pass
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             pass

@@ -84,7 +84,7 @@ class WebSocket:
         except ProtocolViolation as err:
             self.send_close(err.code)
             return None
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return None
 
     async def __aiter__(self) -> AsyncIterator[bytes]:

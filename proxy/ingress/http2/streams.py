@@ -1,7 +1,5 @@
 """The streams of an HTTP/2 connection, for both the client side and the backend side of the proxy."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol
 
 from knarr.rpc.http2 import core, frames

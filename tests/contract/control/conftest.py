@@ -91,7 +91,7 @@ def _wait_ready(url: str, workdir: Path, tls: ssl.SSLContext | None) -> None:
         try:
             with urllib.request.urlopen(f"{url}/readyz", timeout=5, context=tls):
                 return
-        except (urllib.error.URLError, ConnectionError, TimeoutError):
+        except urllib.error.URLError, ConnectionError, TimeoutError:
             if time.monotonic() > deadline:
                 pytest.fail((workdir / "apiserver.log").read_text())
             time.sleep(0.05)

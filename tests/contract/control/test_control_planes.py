@@ -83,7 +83,7 @@ async def create_services(server: str, others: list[str], numbers: range) -> lis
             service.spec.ports.add(port=80)
             try:
                 created.append(await client.create(service))
-            except (errors.Unavailable, errors.AlreadyExists):
+            except errors.Unavailable, errors.AlreadyExists:
                 continue  # the Service may or may not exist
     return created
 

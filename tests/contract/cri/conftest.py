@@ -379,7 +379,7 @@ def _describe(pid: int) -> str:
             line.split(":\t") for line in Path(f"/proc/{pid}/status").read_text().splitlines() if ":\t" in line
         )
         return f"{pid} {status['Name']} parent {status['PPid'].strip()} pids {status['NSpid']}"
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return f"{pid} is ending"
 
 

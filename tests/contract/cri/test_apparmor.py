@@ -43,7 +43,7 @@ def read_only() -> Iterator[str]:
     subprocess.run([PARSER, "--remove"], input=READ_ONLY.encode(), check=True, capture_output=True)
 
 
-def under(profile: "cri.SecurityProfile | None" = None, old: str = "", **security: Any) -> Change:
+def under(profile: cri.SecurityProfile | None = None, old: str = "", **security: Any) -> Change:
     def change(config: cri.ContainerConfig) -> None:
         context = config.linux.security_context
         context.MergeFrom(cri.LinuxContainerSecurityContext(apparmor_profile=old, **security))

@@ -207,7 +207,7 @@ def test_kill_at_random_times(own_runtime: Any) -> None:
     assert KILLS < 100 or set(killed) == set(VICTIMS)  # a run in which one kind never died proves nothing about it
 
 
-def _round(own_runtime: Any, dice: random.Random, killed: "collections.Counter[str]", kills: int) -> None:
+def _round(own_runtime: Any, dice: random.Random, killed: collections.Counter[str], kills: int) -> None:
     survivor = Survivor(own_runtime)
     loads = [Load(own_runtime, dice.randrange(10**9)) for _ in range(3)]
     for load in loads:

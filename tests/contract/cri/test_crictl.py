@@ -77,7 +77,7 @@ class Transcript:
                 code = report(failure)
         return subprocess.CompletedProcess(words, code if isinstance(code, int) else 0, out.getvalue(), err.getvalue())
 
-    def start(self, *words: str) -> "subprocess.Popen[str]":
+    def start(self, *words: str) -> subprocess.Popen[str]:
         """Start a command without waiting for it."""
         pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         process: subprocess.Popen[str] = subprocess.Popen([*self.command, *words], **pipes)

@@ -71,7 +71,7 @@ def test_ctl_prints_the_same_as_kubectl(kubectl, form, template, record_property
     expected = None if result.returncode else result.stdout.decode(errors="replace")
     try:
         actual = format_document(parse_output(f"{form}={template}"), list_of(PODS) if is_list else PODS[0])
-    except (CtlError, JSONPathError):
+    except CtlError, JSONPathError:
         actual = None
     comparison = cases.Comparison(form, template, actual, expected, result.stderr.decode(errors="replace"))
     record_property("comparison", comparison._asdict())

@@ -65,7 +65,7 @@ class Place:
     def is_cut_off(self, address: str, port: int = 80) -> bool:
         return not self.get(address, port, SILENCE_S)
 
-    def seen_by(self, other: "Place", address: str) -> str:
+    def seen_by(self, other: Place, address: str) -> str:
         """Return the source address of a connection to ``address``, which belongs to ``other``."""
         with other.entered():
             server = socket.create_server((address, 0), family=socket.AF_INET6 if ":" in address else socket.AF_INET)

@@ -127,7 +127,7 @@ def is_authenticated(plane: ControlPlane, chain: Chain, version: ssl.TLSVersion)
             connection.request("GET", "/api")
             with connection.getresponse() as response:
                 return response.status == 200
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False
 
 

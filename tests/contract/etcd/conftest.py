@@ -27,7 +27,7 @@ from support.programs import system_program
 from knarr.rpc.serving import TLS
 
 
-def wait_for_port(address: str, process: "Program | subprocess.Popen[bytes]") -> None:
+def wait_for_port(address: str, process: Program | subprocess.Popen[bytes]) -> None:
     """Wait until the server accepts calls. If it exits first, fail the test with its exit code.
 
     Each attempt uses a new connection: one shared with the test's other channels may have gone idle with the previous
@@ -57,7 +57,7 @@ class ServerProcess:
         self,
         command: Callable[[str, str], list[str]],
         log: Path,
-        launch: type[Program] | type["subprocess.Popen[bytes]"] = Program,
+        launch: type[Program] | type[subprocess.Popen[bytes]] = Program,
     ) -> None:
         self.address = f"127.0.0.1:{free_port()}"
         self.url = f"http://{self.address}"

@@ -24,7 +24,7 @@ def program(bug: str = "") -> list[str]:
 class Process:
     """A member that can be killed and restarted."""
 
-    def __init__(self, cluster: "Cluster", name: str, client: int, peer: int) -> None:
+    def __init__(self, cluster: Cluster, name: str, client: int, peer: int) -> None:
         self.name = name
         self.cluster = cluster
         self.directory = cluster.directory / name

@@ -116,7 +116,7 @@ async def forward_revocations(member: Member, kind: Kind, request: Any) -> Any:
                 return await member.propose(kind, request, CLUSTER)
         except LeaseNotFound:
             raise
-        except (EtcdError, TimeoutError):
+        except EtcdError, TimeoutError:
             await asyncio.sleep(0.1)
 
 

@@ -40,7 +40,7 @@ def ok(done: subprocess.CompletedProcess[str]) -> str:
 
 
 @contextmanager
-def running(any_etcdctl: str, address: str, *words: str) -> Iterator["subprocess.Popen[str]"]:
+def running(any_etcdctl: str, address: str, *words: str) -> Iterator[subprocess.Popen[str]]:
     command = [any_etcdctl, "--endpoints", address, *words]
     process = subprocess.Popen(command, env={"ETCDCTL_API": "3"}, stdout=subprocess.PIPE, text=True)
     try:

@@ -58,7 +58,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(image_gc, "INTERVAL_S", 0.2)
 
 
-async def _chunks(plane: Any, request: stream_pb2.LogRequest) -> AsyncGenerator[bytes, None]:
+async def _chunks(plane: Any, request: stream_pb2.LogRequest) -> AsyncGenerator[bytes]:
     async for chunk in plane.client.log(request):
         yield chunk.data
 

@@ -9,7 +9,6 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, chdir
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from support import preloaded
@@ -20,7 +19,6 @@ from knarr.ctl.lab import cluster as lab
 from knarr.installation.packages import PACKAGES
 from knarr.linux import compat
 
-T = TypeVar("T")
 IMAGE = "python:host"
 
 
@@ -47,7 +45,7 @@ class Cluster(lab.Cluster):
         self._node_ports = "all"
         return super().up()
 
-    def run(self, *words: str, stdin: str | None = None, timeout_s: float = 120) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: str, stdin: str | None = None, timeout_s: float = 120) -> subprocess.CompletedProcess[str]:
         """See ``knarr.ctl.lab.cluster``."""
         if not self.preloads:
             return super().run(*words, stdin=stdin, timeout_s=timeout_s)

@@ -152,10 +152,10 @@ def populated(cluster: Any) -> Iterator[Any]:
 
 
 @pytest.fixture
-def kubectl(populated: Any) -> Callable[..., "subprocess.CompletedProcess[str]"]:
+def kubectl(populated: Any) -> Callable[..., subprocess.CompletedProcess[str]]:
     environment = {**os.environ, "KUBECONFIG": str(populated.layout.kubeconfig)}
 
-    def run(*args: str) -> "subprocess.CompletedProcess[str]":
+    def run(*args: str) -> subprocess.CompletedProcess[str]:
         assert KUBECTL is not None
         return subprocess.run([KUBECTL, *args], env=environment, capture_output=True, text=True, timeout=60)
 

@@ -63,7 +63,7 @@ class Namespace:
         result = self.call(subprocess.run, command, check=True, capture_output=True, text=True)
         return str(result.stdout)
 
-    def connect_to(self, other: "Namespace", device: str, address: str) -> None:
+    def connect_to(self, other: Namespace, device: str, address: str) -> None:
         """Connect ``device`` by a veth pair to ``eth0`` of ``other``, which gets ``address`` and hosts no pods."""
         netns = f"/proc/{os.getpid()}/task/{other.call(threading.get_native_id)}/ns/net"
         self.run("ip", "link", "add", device, "up", "type", "veth", "peer", "name", "eth0", "netns", netns)

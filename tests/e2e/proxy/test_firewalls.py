@@ -38,7 +38,7 @@ async def try_request(client: Any, address: str, port: int) -> bytes:
     try:
         async with asyncio.timeout(0.5):
             return bytes(await client.ask(address, port))
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return b""
 
 

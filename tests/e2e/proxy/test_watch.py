@@ -166,7 +166,7 @@ async def test_dns_pods_replace_the_built_in_dns_while_they_exist(ns, pods, star
         try:
             async with asyncio.timeout(1):
                 return await ns.ask(vip, 53) == b"pod"
-        except (OSError, TimeoutError):  # the proxy's DNS server waits for a query
+        except OSError, TimeoutError:  # the proxy's DNS server waits for a query
             return False
 
     async def proxy_responds():

@@ -16,7 +16,7 @@ from knarr.protos.k8s.meta_v1_pb2 import PartialObjectMetadata
 from knarr.protos.knarr import cluster_pb2 as pb
 from knarr.rpc.blocking_client import CallFailed
 
-current_call: ContextVar["Call | None"] = ContextVar("call", default=None)
+current_call: ContextVar[Call | None] = ContextVar("call", default=None)
 """The call that an API server's task is handling."""
 ROLES = {"controllers": "controllers", "scheduler": "scheduler", "scenario": "user", "user": "user"}
 """The role of a process, by the first word of its name. All other processes are kubelets."""

@@ -42,7 +42,7 @@ class Request:
     def has_succeeded(self) -> bool:
         return self.has_result and self.status < 300
 
-    def overlaps(self, other: "Request") -> bool:
+    def overlaps(self, other: Request) -> bool:
         return other is not self and self.sent_at <= other.ended_at and other.sent_at <= self.ended_at
 
     def __str__(self) -> str:

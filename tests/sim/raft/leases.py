@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 class Clock:
     """A member's lease timers. A lease's ID includes its TTL: ``lease_<number>_<ttl>``."""
 
-    def __init__(self, member: "Member") -> None:
+    def __init__(self, member: Member) -> None:
         self._member = member
         self._deadlines = Deadlines()
         self._names: dict[int, str] = {}
@@ -72,7 +72,7 @@ class Clock:
 class Holders:
     """Clients that acquire and renew leases, and the expiry times that they were guaranteed."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._until: dict[str, float] = {}
         self._granted = 0
@@ -94,14 +94,14 @@ class Holders:
         else:
             member.later(0, self._ask, member, Operation(rng.choice(held), "renew", invoked=world.now))
 
-    def _grant(self, member: "Member", lease: str) -> None:
+    def _grant(self, member: Member, lease: str) -> None:
         try:
             member.node.propose([f"grant {lease} - ".encode()])
-        except (NoLeader, ProposalDropped):
+        except NoLeader, ProposalDropped:
             return
         member.pump()
 
-    def _ask(self, member: "Member", operation: Operation) -> None:
+    def _ask(self, member: Member, operation: Operation) -> None:
         operation.invoked = self._world.now if not self._world.plan.stall else operation.invoked
         member.read(operation)
 

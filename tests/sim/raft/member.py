@@ -31,7 +31,7 @@ class StateMachine:
     digest: int = 0
     """The digest of all entries applied so far."""
 
-    def copy(self) -> "StateMachine":
+    def copy(self) -> StateMachine:
         return replace(self, values=dict(self.values), leases=set(self.leases))
 
     def apply(self, entry: Entry) -> str | None:
@@ -61,7 +61,7 @@ class Read:
 class Member:
     """A process that can be killed, and its persistent disk."""
 
-    def __init__(self, world: "World", id: int, settings: dict[str, Any]) -> None:
+    def __init__(self, world: World, id: int, settings: dict[str, Any]) -> None:
         self.world = world
         self.id = id
         self.settings = settings

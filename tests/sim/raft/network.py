@@ -23,7 +23,7 @@ class Conditions:
 class Network:
     """Directed links between all members."""
 
-    def __init__(self, dice: random.Random, later: Callable[..., None], counts: "Counter[str]") -> None:
+    def __init__(self, dice: random.Random, later: Callable[..., None], counts: Counter[str]) -> None:
         self.conditions = Conditions()
         self._dice = dice
         self._later = later

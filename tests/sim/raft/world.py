@@ -66,7 +66,7 @@ class World:
         self._order += 1
         heapq.heappush(self._agenda, (self.now + delay, self._order, action, args))
 
-    def run(self) -> "World":
+    def run(self) -> World:
         """Run the simulation to completion. Raises Failure."""
         try:
             self.begin()
@@ -371,7 +371,7 @@ class World:
             ):
                 try:
                     leader.node.propose_conf_change(ConfChange.leave())
-                except (ConfChangeRefused, ProposalDropped):
+                except ConfChangeRefused, ProposalDropped:
                     pass
             try:
                 leader.node.propose([self._final.encode()])

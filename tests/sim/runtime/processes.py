@@ -19,16 +19,16 @@ FIRST_PID = 5_000_000
 class Observer(Hooks):
     """Lets invariants see what happens in a runtime. The inherited hooks report creations and removals."""
 
-    def spawned(self, process: "Process") -> None:
+    def spawned(self, process: Process) -> None:
         """Called when a container's program starts."""
 
-    def signaled(self, process: "Process", number: int) -> None:
+    def signaled(self, process: Process, number: int) -> None:
         """Called before a signal, which may be SIGKILL, reaches a living process."""
 
-    def exited(self, process: "Process") -> None:
+    def exited(self, process: Process) -> None:
         """Called when a process has exited, before the runtime learns of it."""
 
-    def executing(self, process: "Process", command: list[str]) -> list[str]:
+    def executing(self, process: Process, command: list[str]) -> list[str]:
         """Called for each exec in a container. Return the command to run, which lets a test decide the result."""
         return command
 
@@ -36,7 +36,7 @@ class Observer(Hooks):
 class Process:
     """The first process of a container. ``exit_code`` is None while it runs."""
 
-    def __init__(self, kernel: "Kernel", pid: int, record: ContainerRecord, program: Program, is_init: bool) -> None:
+    def __init__(self, kernel: Kernel, pid: int, record: ContainerRecord, program: Program, is_init: bool) -> None:
         self.pid = pid
         self.record = record
         self.config = record.message

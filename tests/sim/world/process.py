@@ -25,7 +25,7 @@ PRIVATE_GLOBALS = [(cancellation, "_protected_steps", set), (progress, "_open", 
 class Process:
     """Runs ``main``. An error from it fails the run, unless it is one of ``exits_with``."""
 
-    def __init__(self, world: "World", name: str, main: Main, exits_with: tuple[type[Exception], ...] = ()) -> None:
+    def __init__(self, world: World, name: str, main: Main, exits_with: tuple[type[Exception], ...] = ()) -> None:
         self.name = name
         self.is_alive = True
         self.stalled_until = 0.0
@@ -128,7 +128,7 @@ class Process:
 class Supervised:
     """Starts a process again whenever it has ended, as the cluster's supervisor does. ``process`` is the latest one."""
 
-    def __init__(self, world: "World", start: Callable[[], Process]) -> None:
+    def __init__(self, world: World, start: Callable[[], Process]) -> None:
         self._world = world
         self._start = start
         self.restarts = True

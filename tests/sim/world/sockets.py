@@ -73,7 +73,7 @@ class Listener(asyncio.AbstractServer):
 class Transport(asyncio.Transport):
     """One end of a connection."""
 
-    peer: "Transport"
+    peer: Transport
 
     def __init__(self, loop: Any, sockname: Address, peername: Address) -> None:
         super().__init__({"sockname": sockname, "peername": peername, "socket": _socket(sockname)})

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 class Job(Future[Any]):
     """A call in a thread. It takes effect after one delay, and its caller learns of that after another."""
 
-    def __init__(self, world: "World", function: Callable[[], Any], previous: "Job | None" = None) -> None:
+    def __init__(self, world: World, function: Callable[[], Any], previous: Job | None = None) -> None:
         super().__init__()
         self._world = world
         self._process = world.running
@@ -82,7 +82,7 @@ def _name_of(function: Any) -> str:
     return getattr(function, "__qualname__", "")
 
 
-def submit(world: "World", executor: ThreadPoolExecutor, function: Callable[[], Any]) -> Job:
+def submit(world: World, executor: ThreadPoolExecutor, function: Callable[[], Any]) -> Job:
     """Start a job. The jobs of an executor with a single thread keep their order."""
     if executor._max_workers > 1:
         return Job(world, function)

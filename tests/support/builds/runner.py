@@ -98,7 +98,7 @@ class Runner:
                     facts = directory_facts(output)
         return Outcome(result.stderr, facts)
 
-    def build(self, name: str, build: Build, *options: str) -> "subprocess.CompletedProcess[str]":
+    def build(self, name: str, build: Build, *options: str) -> subprocess.CompletedProcess[str]:
         """Run buildx on a context directory with the given name."""
         context = self._directory / name
         files.write(context, {**build.files, "Dockerfile": files.File(build.dockerfile.encode())})

@@ -42,7 +42,7 @@ class Api:
         request = method, path_of(target, namespace), json.dumps(body).encode(), headers
         try:
             return self._exchange(*request)
-        except (OSError, HTTPException):  # the server has closed an idle connection
+        except OSError, HTTPException:  # the server has closed an idle connection
             self.close()
             return self._exchange(*request)
 

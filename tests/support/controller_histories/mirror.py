@@ -56,7 +56,7 @@ class Mirror:
         return {key: value for key, value in self._cluster_info.items() if history in key}
 
     @contextmanager
-    def watching(self) -> Iterator["Mirror"]:
+    def watching(self) -> Iterator[Mirror]:
         with ExitStack() as stack:
             pool = stack.enter_context(ThreadPoolExecutor(len(WATCHED)))
             for plural in WATCHED:

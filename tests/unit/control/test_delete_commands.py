@@ -46,7 +46,7 @@ class Cluster:
         try:
             await asyncio.to_thread(run, words)
             outcome = []
-        except (CtlError, Failure, errors.ApiError):
+        except CtlError, Failure, errors.ApiError:
             outcome = ["failed:"]
         remaining = {obj.metadata.uid for obj in (await self.secrets()).values()}
         return " ".join(outcome + sorted(name for name, obj in before.items() if obj.metadata.uid not in remaining))

@@ -189,7 +189,7 @@ def backup_file(tmp_path: Path) -> Path:
     return tmp_path / "b.tar"
 
 
-def ctl(state_dir: Path, *words: str, prelude: str = "") -> "subprocess.CompletedProcess[str]":
+def ctl(state_dir: Path, *words: str, prelude: str = "") -> subprocess.CompletedProcess[str]:
     program = f"import os, sys\n{prelude}\nfrom knarr.ctl.main import main\nmain()"
     argv = [sys.executable, "-c", program, f"--state-dir={state_dir}", *words]
     return subprocess.run(argv, capture_output=True, text=True, check=False)

@@ -38,7 +38,7 @@ PROGRAMS = {
 def resolve(name):
     try:
         return pkgutil.resolve_name(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return None
 
 

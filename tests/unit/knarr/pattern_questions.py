@@ -59,5 +59,5 @@ def answer(rule: str, pattern: str, text: str) -> str:
     }
     try:
         return str(int(functions[rule](pattern, text)))
-    except (patterns.PatternError, IgnoreError):
+    except patterns.PatternError, IgnoreError:
         return "E"

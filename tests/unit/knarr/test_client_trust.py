@@ -107,7 +107,7 @@ def status_of(connection):
         with connection.getresponse() as response:
             assert response.will_close == (response.status == 401)
             return response.status
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         return None
 
 

@@ -81,7 +81,7 @@ async def close_clients() -> AsyncIterator[None]:
 class Client:
     """One raw connection."""
 
-    opened: ClassVar[list["Client"]] = []
+    opened: ClassVar[list[Client]] = []
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -89,7 +89,7 @@ class Client:
         self.opened.append(self)
 
     @classmethod
-    async def open(cls, server: Server, hello: bytes = frames.PREFACE + frames.settings_frame({})) -> "Client":
+    async def open(cls, server: Server, hello: bytes = frames.PREFACE + frames.settings_frame({})) -> Client:
         client = cls(*await asyncio.open_connection("127.0.0.1", server.port))  # type: ignore[attr-defined]
         client.writer.write(hello)
         return client

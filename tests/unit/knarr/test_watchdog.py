@@ -72,7 +72,7 @@ def no_other_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @contextmanager
-def component(log: Path, body: str) -> Iterator["subprocess.Popen[bytes]"]:
+def component(log: Path, body: str) -> Iterator[subprocess.Popen[bytes]]:
     argv = [sys.executable, "-c", COMPONENT.format(body=body)]
     with log.open("ab") as output, subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=output) as process:
         try:

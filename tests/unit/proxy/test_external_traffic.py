@@ -110,7 +110,7 @@ def test_the_health_check_response_is_that_of_kube_proxy() -> None:
 class Host:
     """A network namespace."""
 
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
+    def __init__(self, process: subprocess.Popen[str]) -> None:
         self.process = process
 
     def enter(self, *command: str) -> list[str]:
@@ -124,7 +124,7 @@ class Host:
 
 
 @contextmanager
-def running(*command: str) -> Iterator["subprocess.Popen[str]"]:
+def running(*command: str) -> Iterator[subprocess.Popen[str]]:
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None and process.stdout.readline()
         try:

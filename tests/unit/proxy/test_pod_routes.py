@@ -53,7 +53,7 @@ with socket.create_connection((sys.argv[2], 7), float(sys.argv[4]), (sys.argv[1]
 class Host:
     """A host: a network namespace with the address of a pod."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]", address: str, pod_cidr: str) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], address: str, pod_cidr: str) -> None:
         self.process = process
         self.machine = Machine(address, pod_cidr)
         self.key: Path | None = None
@@ -63,7 +63,7 @@ class Host:
         enter = ["nsenter", f"--net=/proc/{self.process.pid}/ns/net", *command]
         return subprocess.run(enter, check=True, capture_output=True, text=True).stdout
 
-    def match(self, *others: "Host") -> None:
+    def match(self, *others: Host) -> None:
         def work() -> None:
             with Path(f"/proc/{self.process.pid}/ns/net").open() as network:
                 setns(network.fileno(), CLONE_NEWNET)
@@ -81,11 +81,11 @@ class Host:
             self.machine, wireguard=f"{b64encode(key.public_key().public_bytes_raw()).decode()}:51820"
         )
 
-    def reaches(self, other: "Host") -> bool:
+    def reaches(self, other: Host) -> bool:
         """Whether a connection from this host's pod reaches the other's. Nothing listens there, so it is refused."""
         return self.run(sys.executable, "-c", CONNECT, self.pod, other.pod).strip() == "refused"
 
-    def pings(self, other: "Host") -> bool:
+    def pings(self, other: Host) -> bool:
         """Whether the other host's pod replies to pings, including packets that the tunnel must fragment."""
         ping = ["nsenter", f"--net=/proc/{self.process.pid}/ns/net", "busybox", "ping", "-c", "1", "-I", self.pod]
         return (
@@ -95,7 +95,7 @@ class Host:
             == 0
         )
 
-    def sends(self, other: "Host", size: int) -> bool:
+    def sends(self, other: Host, size: int) -> bool:
         """Whether ``size`` bytes arrive."""
         command = ["nsenter", f"--net=/proc/{other.process.pid}/ns/net", sys.executable, "-c", RECEIVE, other.pod]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as listener:

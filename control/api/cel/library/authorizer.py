@@ -28,7 +28,7 @@ class AuthorizationCheck:
     ``account`` is the namespace and name of a service account. Without one, the check applies to the request's user.
     """
 
-    authorize: Callable[["AuthorizationCheck", str], Decision]
+    authorize: Callable[[AuthorizationCheck, str], Decision]
     account: tuple[str, str] | None = None
     path: str = ""
     group: str = ""

@@ -113,7 +113,7 @@ def lookup(container: Any, key: Any) -> Optional:
     if isinstance(container, dict):
         try:
             return Optional(container[key])
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             return NONE
     if not isinstance(container, list):
         raise WrongTypes

@@ -72,7 +72,7 @@ def _zone(name: str) -> tzinfo:
         if offset := re.fullmatch(r"([+-]?)(\d\d?):(\d\d)", name):
             return timezone(timedelta(hours=int(offset[2]), minutes=int(offset[3])) * int(f"{offset[1]}1"))
         return UTC if name in ("", "UTC") else ZoneInfo(name[:TEXT_MAX])
-    except (KeyError, OSError, ValueError):
+    except KeyError, OSError, ValueError:
         raise ValueError(f"unknown time zone {name}") from None
 
 

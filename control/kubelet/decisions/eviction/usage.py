@@ -11,7 +11,7 @@ class Space:
     bytes: int = 0
     inodes: int = 0
 
-    def __add__(self, other: "Space") -> "Space":
+    def __add__(self, other: Space) -> Space:
         return Space(self.bytes + other.bytes, self.inodes + other.inodes)
 
 

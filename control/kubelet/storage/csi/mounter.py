@@ -259,7 +259,7 @@ class Mounter:
         while True:
             try:
                 attachment = await self._client.get(VolumeAttachment, name)
-            except (errors.NotFound, errors.Forbidden):  # the node authorizer denies access until the object exists
+            except errors.NotFound, errors.Forbidden:  # the node authorizer denies access until the object exists
                 attachment = VolumeAttachment()
             if attachment.status.attached:
                 return dict(attachment.status.attachmentMetadata)

@@ -5,8 +5,6 @@ returns when they are written. ``Control.Status`` streams the progress. The gate
 ``Return`` unblocks ``Control.Solve``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -104,7 +104,7 @@ class Exporters:
                     metadata["containerimage.digest"] = progress.result
         return metadata
 
-    async def _send(self, client: Session, number: int, title: str, chunks: AsyncGenerator[pb.Chunk, None]) -> None:
+    async def _send(self, client: Session, number: int, title: str, chunks: AsyncGenerator[pb.Chunk]) -> None:
         is_directory = self._exporters[number].type == "local"
         message = bk.Packet if is_directory else bk.Bytes
         options = {"buildkit_attachable_exporter_id": [str(number)]}

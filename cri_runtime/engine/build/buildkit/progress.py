@@ -52,7 +52,7 @@ class Feed:
                     self.next().warnings.add(vertex=step.vertex.digest, level=1, text=text.encode())
 
     @contextmanager
-    def step(self, name: str) -> Iterator["Step"]:
+    def step(self, name: str) -> Iterator[Step]:
         """Report a build step that starts when the ``with`` block is entered and ends when it exits."""
         step = Step(self, name)
         try:

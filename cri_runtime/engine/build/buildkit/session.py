@@ -1,12 +1,10 @@
 """A client's session: a connection on which the client is the gRPC server, and offers files, secrets and agents."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote_plus
 
 import grpc
@@ -31,8 +29,6 @@ _ABSENT = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
 
 _sessions: dict[str, asyncio.Future[Session]] = {}
 """A future for each open or awaited session, by session ID."""
-
-M = TypeVar("M", bound=Message)
 
 
 class Session(Channel):
@@ -115,7 +111,7 @@ class Session(Channel):
                 return False
             raise
 
-    async def _maybe_call(self, method: str, name: str, response_type: type[M]) -> M | None:
+    async def _maybe_call[M: Message](self, method: str, name: str, response_type: type[M]) -> M | None:
         if self._session_caller is None:
             return None
         try:

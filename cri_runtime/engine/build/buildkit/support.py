@@ -5,8 +5,6 @@ A name that ends with a colon stands for all names with that prefix.
 This module is pure (it does no I/O).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING
 

@@ -114,7 +114,7 @@ def _require_known(file: Path, kind: str, names: Sequence[str], known: Collectio
             fail(f"{relpath(file)} has no {kind} {name}: it has {available}")
 
 
-def _ways_to_avoid_errors(reader: "_Reader", file: Path, directory: Path) -> list[str]:
+def _ways_to_avoid_errors(reader: _Reader, file: Path, directory: Path) -> list[str]:
     options = []
     for name in reader.config.profiles:
         if reader.is_supported_with(name, file, directory):

@@ -239,7 +239,7 @@ class Resources:
                 with suppress(DaemonError):  # the current one is in use
                     self.client.delete(f"/volumes/{volume['Name']}")
 
-    def _volumes(self) -> list["Volume"]:
+    def _volumes(self) -> list[Volume]:
         owned = [item for item in self.client.list_volumes() if self.owns(item["Labels"])]
         return [item for item in owned if TRANSFER not in item["Labels"]]
 
@@ -269,7 +269,7 @@ class Resources:
         return f": to start apart from it, in another namespace, run:\n  {command}"
 
 
-def _report_kept(volume: "Volume", origin: Origin) -> None:
+def _report_kept(volume: Volume, origin: Origin) -> None:
     name = volume["Name"]
     if MOUNT in volume["Labels"]:
         name += f" ({volume['Labels'][MOUNT]})"

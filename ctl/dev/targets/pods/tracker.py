@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from knarr.concurrency.cancellation import keep_cancellation
 from knarr.concurrency.tasks import TaskSet
@@ -27,8 +27,6 @@ RETRY_S = 1.0
 KILL_S = 30
 """How long a pod may take to disappear after its grace period."""
 DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"
-
-T = TypeVar("T")
 
 
 class PodContainer(NamedTuple):
@@ -126,7 +124,7 @@ class Pods:
         """Stop watching the pods and printing their logs. The other methods keep working."""
         self._run(self._tasks.close())
 
-    def _run(self, work: Coroutine[object, object, T]) -> T:
+    def _run[T](self, work: Coroutine[object, object, T]) -> T:
         """Run a coroutine in the background thread, and return its result."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 

@@ -43,7 +43,7 @@ class Network(Program):
         return list(by_port.values())
 
     @cached_property
-    def service_conflicts(self) -> "list[Conflict] | None":
+    def service_conflicts(self) -> list[Conflict] | None:
         """The Service ports that the proxy cannot open, or None if the proxy is stopped or unresponsive."""
         from knarr.ctl.local.host import processes
         from knarr.ctl.local.host.port_conflicts import service_conflicts
@@ -52,7 +52,7 @@ class Network(Program):
         return service_conflicts(self.settings) if is_running else None
 
     @cached_property
-    def dead_redirects(self) -> "list[Conflict]":
+    def dead_redirects(self) -> list[Conflict]:
         """The host's ports that are still redirected to a killed process of the cluster."""
         from knarr.ctl.local.host.port_conflicts import dead_redirects
 
@@ -65,7 +65,7 @@ class Network(Program):
 
         return [name for name in PROGRAMS if shutil.which(name)]
 
-    def forwarding_conflict(self, port: dict[str, str]) -> "Conflict":
+    def forwarding_conflict(self, port: dict[str, str]) -> Conflict:
         """Explain why the port forwarder cannot open ``port``, an entry from its status report."""
         from knarr.ctl.local.host.port_conflicts import forwarding_conflict
 
@@ -110,7 +110,7 @@ class Network(Program):
         return {route.network: route.card for route in addresses.routes()}
 
     @cached_property
-    def all_routes(self) -> "list[tuple[Prefix, str]]":
+    def all_routes(self) -> list[tuple[Prefix, str]]:
         """Like ``routes``, but including IPv6, and the other routing tables, which many VPNs use."""
         from knarr.cri_runtime.network import host_routes
 
@@ -119,7 +119,7 @@ class Network(Program):
         return [(network, device) for network, device in routes if device != "lo" and not device.startswith("knarr")]
 
     @cached_property
-    def docker_networks(self) -> "list[DockerNetwork]":
+    def docker_networks(self) -> list[DockerNetwork]:
         """The Docker networks that users have created. They are read from disk, so that the engine need not start."""
         from knarr.cri_runtime.engine import stored
         from knarr.cri_runtime.engine.networks.definition import Network as DockerNetwork
@@ -134,7 +134,7 @@ class Network(Program):
         return networks
 
     @cached_property
-    def obstacles(self) -> "list[Obstacle]":
+    def obstacles(self) -> list[Obstacle]:
         """The firewall rules that would drop pod or Service traffic. Raises PermissionError without root."""
         from knarr.ctl.local.host import firewall
 

@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from socket import IPPROTO_TCP, IPPROTO_UDP
-from typing import TypeVar
 
 from knarr.cri_runtime.network.hostports import list_host_ports
 from knarr.cri_runtime.network.relay import Side
@@ -35,8 +34,6 @@ IN_USE = re.compile(rb"inuse (\d+)")
 BUSY_S, RELIST_S = 1.0, 2.7
 """How long to list sockets on every poll after a change, and how often to list them otherwise."""
 
-T = TypeVar("T")
-
 
 class NetworkNamespace(Side):
     """A network namespace. A thread lives in it and opens the sockets, which any thread can then use."""
@@ -47,7 +44,7 @@ class NetworkNamespace(Side):
         if enter:
             self.call(enter)
 
-    def call(self, function: Callable[..., T], *args: object) -> T:
+    def call[T](self, function: Callable[..., T], *args: object) -> T:
         """Run a short function in the namespace."""
         return self._thread.submit(function, *args).result() if self._thread else function(*args)
 

@@ -69,6 +69,6 @@ def can_join(member: int) -> bool:
     """Try to move this process into the systemd scope of the process ``member``, and return whether that worked."""
     try:
         join(member, os.getpid())
-    except (LocalClusterError, OSError):
+    except LocalClusterError, OSError:
         return False
     return True

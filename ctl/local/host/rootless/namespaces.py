@@ -278,7 +278,7 @@ def read_record(layout: Layout) -> Record:
     """Read the cluster's rootless.json. Returns an empty record if the file is missing or damaged."""
     try:
         record = from_stored(Record, json.loads(layout.rootless.read_text()))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return Record()
     if record.run != str(layout.run.absolute()) and read_location(layout).is_unstarted_copy:
         return replace(record, started_ticks=0, run="")  # the original's keeper must count as dead

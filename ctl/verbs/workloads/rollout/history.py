@@ -47,7 +47,7 @@ def template_in(revision: Any) -> Any:
     return template
 
 
-def annotations_with(revision: "Revision", deployment: "Workload") -> dict[str, str]:
+def annotations_with(revision: Revision, deployment: Workload) -> dict[str, str]:
     """Return the annotations that a Deployment should have after rolling back to the ReplicaSet ``revision``."""
     then = revision.metadata.annotations
     now = deployment.metadata.annotations
@@ -55,7 +55,7 @@ def annotations_with(revision: "Revision", deployment: "Workload") -> dict[str, 
     return preserved | {key: value for key, value in then.items() if key not in PRESERVED_ANNOTATIONS}
 
 
-async def _revisions(client: Client, obj: "Workload") -> "dict[int, Revision]":
+async def _revisions(client: Client, obj: Workload) -> dict[int, Revision]:
     """Return a workload's ReplicaSets or ControllerRevisions, keyed by revision number."""
     revision_kind = by_name("replicasets" if obj.DESCRIPTOR.name == "Deployment" else "controllerrevisions")
     candidates = await list_all(client, revision_kind, obj.metadata.namespace, selector_text(obj))
@@ -125,7 +125,7 @@ async def undo(
     await write_each(await find_workloads(context, client, words, TEMPLATED, **which), undo_one, output_format, dry_run)
 
 
-async def _undo(client: Client, kind: Kind, obj: "Workload", to_revision: int, dry_run: str) -> tuple[Any, str]:
+async def _undo(client: Client, kind: Kind, obj: Workload, to_revision: int, dry_run: str) -> tuple[Any, str]:
     """Roll a workload back, and return the workload and the message to print."""
     if getattr(obj.spec, "paused", False):
         raise CtlError(
@@ -146,7 +146,7 @@ async def _undo(client: Client, kind: Kind, obj: "Workload", to_revision: int, d
     return await client.patch(kind.message, name, patch, namespace, "json", dry_run=is_dry), "rolled back"
 
 
-def _target(kind: Kind, revisions: "Mapping[int, Revision]", number: int) -> "Revision":
+def _target(kind: Kind, revisions: Mapping[int, Revision], number: int) -> Revision:
     if number:
         if number not in revisions:
             raise CtlError(f"unable to find specified revision {number} in history")

@@ -55,7 +55,7 @@ async def restart(
     """Restart the pods of workloads with a rolling update. A TYPE without names selects all in the namespace."""
     now = time.time()
 
-    def patch_of(obj: "Workload") -> dict[str, Any]:
+    def patch_of(obj: Workload) -> dict[str, Any]:
         try:
             return restart_patch(obj.metadata.name, getattr(obj.spec, "paused", False), now)
         except Refusal as err:
@@ -77,7 +77,7 @@ async def pause(
 ) -> None:
     """Pause a rollout. Changes to the pod template take effect after 'ctl rollout resume'."""
 
-    def patch_of(obj: "apps.Deployment") -> dict[str, Any]:
+    def patch_of(obj: apps.Deployment) -> dict[str, Any]:
         if obj.spec.paused:
             raise CtlError(f'deployments.apps "{obj.metadata.name}" is already paused')
         return {"spec": {"paused": True}}
@@ -98,7 +98,7 @@ async def resume(
 ) -> None:
     """Resume a paused rollout."""
 
-    def patch_of(obj: "apps.Deployment") -> dict[str, Any]:
+    def patch_of(obj: apps.Deployment) -> dict[str, Any]:
         if not obj.spec.paused:
             raise CtlError(f'deployments.apps "{obj.metadata.name}" is not paused')
         return {"spec": {"paused": None}}

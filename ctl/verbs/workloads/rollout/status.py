@@ -57,7 +57,7 @@ def status(
             run_in_loop(context, partial(_wait, obj=obj, revision=revision, text=text, deadline=deadline))
 
 
-def progress_of_revision(obj: "Workload", revision: int) -> tuple[str, bool]:
+def progress_of_revision(obj: Workload, revision: int) -> tuple[str, bool]:
     """Return a rollout's status message, and whether the rollout is complete.
 
     Raises CtlError if a Deployment is not at ``revision``. As in kubectl, other workloads ignore the revision.
@@ -67,7 +67,7 @@ def progress_of_revision(obj: "Workload", revision: int) -> tuple[str, bool]:
     return progress(obj)
 
 
-async def _wait(client: Client, obj: "Workload", revision: int, text: str, deadline: float | None) -> None:
+async def _wait(client: Client, obj: Workload, revision: int, text: str, deadline: float | None) -> None:
     """Print a rollout's progress until it completes. Raises CtlError at the monotonic time ``deadline``."""
     import asyncio
 
@@ -78,7 +78,7 @@ async def _wait(client: Client, obj: "Workload", revision: int, text: str, deadl
         raise CtlError("timed out waiting for the condition") from None
 
 
-async def _follow(client: Client, obj: "Workload", revision: int, text: str) -> None:
+async def _follow(client: Client, obj: Workload, revision: int, text: str) -> None:
     """Print each new status message until the rollout completes. ``text`` is the last message printed."""
     version = obj.metadata.resourceVersion
     fields = f"metadata.name={obj.metadata.name}"

@@ -109,7 +109,7 @@ Outcome = tuple[list[int], dict[str, Any]]
 class Cluster:
     """Runs scenarios against one API server."""
 
-    def __init__(self, url: str, pem: Path, workdir: Path, kubectl: str, worker: "subprocess.Popen[str]") -> None:
+    def __init__(self, url: str, pem: Path, workdir: Path, kubectl: str, worker: subprocess.Popen[str]) -> None:
         tls = ssl.create_default_context(cafile=pem)
         tls.load_cert_chain(pem)
         self._address = url.removeprefix("https://")

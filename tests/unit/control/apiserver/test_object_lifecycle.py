@@ -76,7 +76,7 @@ def contains(actual: Any, expected: Any) -> bool:
     if isinstance(expected, dict):
         return all(contains(actual.get(name), value) for name, value in expected.items())
     if isinstance(expected, list):
-        return len(actual) == len(expected) and all(map(contains, actual, expected))
+        return len(actual) == len(expected) and all(map(contains, actual, expected, strict=False))
     return bool(actual == expected)
 
 

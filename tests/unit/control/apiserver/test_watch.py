@@ -183,7 +183,7 @@ async def test_a_watch_survives_a_store_restart(client: Client, store: Any) -> N
             try:
                 await client.create(config_map("b"))
                 break
-            except (errors.Unavailable, errors.Timeout):
+            except errors.Unavailable, errors.Timeout:
                 continue
             except errors.AlreadyExists:
                 break

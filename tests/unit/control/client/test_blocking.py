@@ -6,7 +6,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Coroutine
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -20,8 +20,6 @@ from knarr.protos.knarr.cluster_pb2_grpc import ClusterServicer, add_ClusterServ
 from knarr.rpc.blocking_client import CallFailed, Service, methods_of, run_blocking
 from knarr.rpc.lite_tls import Files
 from knarr.rpc.serving import TLS, new_server
-
-T = TypeVar("T")
 
 LARGE_BYTES = 5 << 20
 
@@ -75,7 +73,7 @@ def blocking(request: pytest.FixtureRequest) -> bool:
     return bool(request.param)
 
 
-def complete(blocking: bool, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
+def complete[T](blocking: bool, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
     """Await a client call. A blocking call runs in a thread, because the server shares this event loop."""
     return asyncio.to_thread(run_blocking, call) if blocking else call
 

@@ -95,7 +95,7 @@ async def test_informers_and_watches_miss_nothing(servers: list[Apiserver]) -> N
                 return
             except errors.AlreadyExists:
                 return
-            except (errors.Unavailable, errors.Timeout):
+            except errors.Unavailable, errors.Timeout:
                 await asyncio.sleep(0.05)
 
     # The timeout of a call exceeds that of the test, so the client itself must detect the silent server.

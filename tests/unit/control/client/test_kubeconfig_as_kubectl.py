@@ -250,7 +250,7 @@ def kubectl(arguments):
 def ctl(arguments):
     try:
         return run(arguments) or 0
-    except (KeyError, TypeError, AttributeError):
+    except KeyError, TypeError, AttributeError:
         raise
     except Exception as error:
         return report(error)

@@ -58,7 +58,7 @@ class World:
         ][:writes]:
             write()
 
-    def settle(self) -> "World":
+    def settle(self) -> World:
         """Reconcile until the state is stable."""
         before = None
         while before != (before := (self.job.SerializeToString(deterministic=True), str(self.pods))):

@@ -42,10 +42,10 @@ def path(cgroups: Cgroups) -> Iterator[str]:
     assert cgroups.remove(parent)
 
 
-_started: list["subprocess.Popen[str]"] = []
+_started: list[subprocess.Popen[str]] = []
 
 
-def python(cgroups: Cgroups, path: str, script: str) -> "subprocess.Popen[str]":
+def python(cgroups: Cgroups, path: str, script: str) -> subprocess.Popen[str]:
     """Start a Python program in the cgroup, with its output on a pipe."""
     procs = Path(cgroups.join(path).directory, "cgroup.procs")
     process = subprocess.Popen(
@@ -58,7 +58,7 @@ def python(cgroups: Cgroups, path: str, script: str) -> "subprocess.Popen[str]":
     return process
 
 
-def read_line(process: "subprocess.Popen[str]") -> str:
+def read_line(process: subprocess.Popen[str]) -> str:
     assert process.stdout
     return process.stdout.readline().strip()
 

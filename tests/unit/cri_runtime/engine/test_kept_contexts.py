@@ -47,7 +47,7 @@ class Client:
         self.sent = []
 
     @contextmanager
-    def stream(self, *_: object, **__: object) -> Iterator["Client"]:
+    def stream(self, *_: object, **__: object) -> Iterator[Client]:
         self._entries = next(self._states)
         self._packets = deque([*(bk.Packet(file=entry) for entry, _ in self._entries), bk.Packet()])
         yield self

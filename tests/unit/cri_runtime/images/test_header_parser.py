@@ -96,7 +96,7 @@ def test_corrupted_bytes_raise_or_parse_as_in_tarfile(data: st.DataObject) -> No
         corrupted[offset] = data.draw(st.integers(0, 255))
     try:
         parsed = read(bytes(corrupted))
-    except (ImageError, BadArchive):
+    except ImageError, BadArchive:
         return
     assert [(h.name, h.type, h.size) for h in parsed] == [(h.name, h.type, h.size) for h in reference(bytes(corrupted))]
 

@@ -2,10 +2,10 @@
 
 import gzip
 import io
+from compression import zstd
 from pathlib import Path
 
 import pytest
-import zstandard
 
 from knarr.cri_runtime.images.content.blobs import BlobStore
 from knarr.cri_runtime.images.errors import UnsafeLayer
@@ -25,8 +25,8 @@ DATA = bytes(range(256)) * 5000
         gzip.compress(DATA),
         gzip.compress(DATA[:1000]) + gzip.compress(DATA[1000:]),
         gzip.compress(DATA) + b"\0" * 512,
-        zstandard.ZstdCompressor().compress(DATA),
-        zstandard.ZstdCompressor().compress(DATA[:7]) + zstandard.ZstdCompressor().compress(DATA[7:]),
+        zstd.compress(DATA),
+        zstd.compress(DATA[:7]) + zstd.compress(DATA[7:]),
     ],
     ids=["plain", "gzip", "members", "padded", "zstd", "frames"],
 )

@@ -50,7 +50,7 @@ class Peer:
         with netns.opened(self.namespace.netns) as descriptor, netns.entered(descriptor):
             return socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
 
-    def reaches(self, other: "Peer", wait_s: float = 10) -> list[bool]:
+    def reaches(self, other: Peer, wait_s: float = 10) -> list[bool]:
         """Whether a datagram of each IP version arrives, and its response. Without one, whether it arrives at all."""
         results = []
         for address in other.addresses:
@@ -64,7 +64,7 @@ class Peer:
                 results.append(arrived)
         return results
 
-    def leaks_to(self, other: "Peer") -> list[bool]:
+    def leaks_to(self, other: Peer) -> list[bool]:
         return self.reaches(other, 0.05)
 
 

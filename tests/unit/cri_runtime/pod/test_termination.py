@@ -110,7 +110,7 @@ def running_pod(state: RuntimeState, supervisor: Supervisor) -> tuple[Sandbox, C
 
 @pytest.mark.parametrize("responds", [True, False])
 async def test_a_pod_stops_even_if_its_supervisor_does_not_stop_the_containers(
-    world: RuntimeState, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, responds: bool
+    world: RuntimeState, sleeper: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch, responds: bool
 ) -> None:
     monkeypatch.setattr(shim_client, "STOP_TIMEOUT_S", 0.01)
     monkeypatch.setattr(shim_client, "QUIT_TIMEOUT_S", 0.01)
@@ -128,7 +128,7 @@ async def test_a_pod_stops_even_if_its_supervisor_does_not_stop_the_containers(
     assert sleeper.wait(60) == -(signal.SIGTERM if responds else signal.SIGKILL)
 
 
-async def test_a_process_that_reuses_a_dead_supervisors_pid_is_not_killed(sleeper: "subprocess.Popen[bytes]") -> None:
+async def test_a_process_that_reuses_a_dead_supervisors_pid_is_not_killed(sleeper: subprocess.Popen[bytes]) -> None:
     local, peer = socket.socketpair()
     peer.close()
     connection = Connection(local, lambda event: None, lambda: None)
@@ -153,7 +153,7 @@ async def test_responses_to_an_earlier_daemons_requests_are_ignored() -> None:
 
 @pytest.mark.parametrize("same", [True, False])
 async def test_a_supervisor_that_does_not_respond_on_reconnect_is_killed(
-    tmp_path: Path, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, same: bool
+    tmp_path: Path, sleeper: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch, same: bool
 ) -> None:
     monkeypatch.setattr(shim_client, "RECONNECT_TIMEOUT_S", 0.01)
     state = tmp_path / (POD if same else "b" * 64)

@@ -86,7 +86,7 @@ def check_no_descriptor_leaks(spare: int, tty: bool) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (last + 1 + spare, hard))
     try:
         spawn.spawn_init(namespaces, {**SPEC, "tty": tty}, -1)
-    except (Failure, OSError):  # the active exception keeps the frames alive, and so anything that was not closed
+    except Failure, OSError:  # the active exception keeps the frames alive, and so anything that was not closed
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         assert len(list(Path("/proc/self/fd").iterdir())) == before
         return

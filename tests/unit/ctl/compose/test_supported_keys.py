@@ -108,7 +108,7 @@ def keys_without_effect(project, table, result_of):
             try:
                 if result_of(replace(project, model=model)) == expected:
                     unused.add(key)
-            except (KeyError, TypeError, CtlError):  # the key is required
+            except KeyError, TypeError, CtlError:  # the key is required
                 pass
     return unused
 

@@ -33,7 +33,7 @@ async def echo(request: web.Request) -> web.WebSocketResponse:
 
 
 @pytest.fixture
-async def server() -> AsyncIterator[tuple[str, "asyncio.Future[int]"]]:
+async def server() -> AsyncIterator[tuple[str, asyncio.Future[int]]]:
     """The address of a server, and a future for the close code of its connection."""
     app = web.Application()
     close_code = app[CLOSE_CODE] = asyncio.get_running_loop().create_future()
@@ -45,7 +45,7 @@ async def server() -> AsyncIterator[tuple[str, "asyncio.Future[int]"]]:
     await runner.cleanup()
 
 
-async def test_messages_of_every_size_go_both_ways(server: tuple[str, "asyncio.Future[int]"]) -> None:
+async def test_messages_of_every_size_go_both_ways(server: tuple[str, asyncio.Future[int]]) -> None:
     async with connect(f"{server[0]}/echo?a=b", ("first", "second")) as socket:
         assert socket.protocol == "second"
         for size in SIZES:
@@ -54,13 +54,13 @@ async def test_messages_of_every_size_go_both_ways(server: tuple[str, "asyncio.F
         assert tuple([len(message) async for message in socket]) == SIZES
 
 
-async def test_the_server_receives_a_normal_close(server: tuple[str, "asyncio.Future[int]"]) -> None:
+async def test_the_server_receives_a_normal_close(server: tuple[str, asyncio.Future[int]]) -> None:
     async with connect(f"{server[0]}/echo", ("second",)):
         pass
     assert await server[1] == 1000
 
 
-async def test_a_rejected_upgrade_reports_its_status(server: tuple[str, "asyncio.Future[int]"]) -> None:
+async def test_a_rejected_upgrade_reports_its_status(server: tuple[str, asyncio.Future[int]]) -> None:
     with pytest.raises(UpgradeRefused, match="404 Not Found"):
         async with connect(f"{server[0]}/nosuch", ("x",)):
             pass

@@ -45,7 +45,7 @@ class HostPort(NamedTuple):
         text = f"{self.address}:{self.number}".lstrip(":")
         return text if self.protocol == "TCP" else f"{text}/{self.protocol.lower()}"
 
-    def collides(self, other: "HostPort") -> bool:
+    def collides(self, other: HostPort) -> bool:
         """Return whether two host ports have the same protocol and number, and overlapping addresses."""
         if self.protocol != other.protocol or self.number != other.number:
             return False

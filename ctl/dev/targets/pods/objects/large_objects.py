@@ -62,7 +62,7 @@ def last_applied(live: Any) -> Document:
     text = live.metadata.annotations.get(LAST_APPLIED, "")
     try:
         return dict(json.loads(text))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return {}
 
 

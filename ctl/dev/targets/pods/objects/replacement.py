@@ -75,7 +75,7 @@ async def _make_way_for(objects: Objects, document: Document, last: Document | N
             if not await needs_replacement(objects, document, live, err):
                 return  # helm reports it
             require_no_data(live, err, objects.purge_command)
-        except (errors.Forbidden, errors.BadRequest, errors.InternalError):
+        except errors.Forbidden, errors.BadRequest, errors.InternalError:
             return  # the upgrade may fix its webhook
         report_progress(f"{key} replaced, because the change cannot be applied in place")
     await objects.delete(live)

@@ -51,7 +51,7 @@ def request_of(new, old=None, subresource="", user=ANN):
 def is_admitted(hook, request, *objects):
     try:
         hook(request, feed_of(*objects))
-    except (errors.Forbidden, errors.NotFound):
+    except errors.Forbidden, errors.NotFound:
         return False
     return True
 

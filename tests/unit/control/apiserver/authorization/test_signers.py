@@ -55,7 +55,7 @@ def is_admitted(user, new, old=None, subresource=""):
     request = Request(verb, by_message(new), metadata.namespace, metadata.name, user, new, old, subresource)
     try:
         admission.run_hooks(admission.CHECKING_HOOKS, plugins.IN_CLUSTER, request, CLUSTER)
-    except (Forbidden, Invalid):
+    except Forbidden, Invalid:
         return False
     return True
 
