@@ -176,8 +176,14 @@ def parameters_of(function: Function) -> list[Parameter]:
         function = function.__wrapped__
     code, defaults = function.__code__, function.__defaults__ or ()  # inspect takes too long to load
     names = code.co_varnames[code.co_argcount - len(defaults) : code.co_argcount]
+    try:
+        annotations = function.__annotations__
+    except NameError:  # one of the types is imported only for type checkers
+        from annotationlib import Format, get_annotations  # imported late, because it takes long to load
+
+        annotations = get_annotations(function, format=Format.STRING)
     declared = [
-        default.bind(name, function.__annotations__.get(name))
+        default.bind(name, annotations.get(name))
         for name, default in zip(names, defaults, strict=True)
         if isinstance(default, Parameter)
     ]
