@@ -2,7 +2,7 @@
 #
 #     docker build -t knarr .                      # or: ctl image build -t knarr .
 #     docker run -d --privileged --name knarr knarr
-ARG BASE=python:3.13-slim
+ARG BASE=python:3.15-slim
 FROM $BASE
 
 RUN command -v newuidmap && command -v setcap && command -v curl || { \

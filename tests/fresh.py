@@ -18,8 +18,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package
 
 from support import dockerd, stopping
-from support.cache_lock import cache_lock
-from versions.interpreters import Missing, bootstrap, command_in
+from versions.interpreters import Missing, command_in, debian_root
 
 from knarr.linux.privileges import ALL_IDS
 
@@ -122,11 +121,7 @@ def fresh_host(name: str) -> Iterator[list[str]]:
 
 def minimal_debian() -> Path:
     """Return the root directory of a minimal Debian, which is built once in ``.cache``. Raises Missing."""
-    root = PROJECT / ".cache" / "minimal"
-    with cache_lock(root):
-        if not root.exists():
-            bootstrap(root, "bookworm", "python3", "make", "git")
-    return root
+    return debian_root("minimal", "make", "git")
 
 
 @contextmanager

@@ -28,6 +28,9 @@ jobs:
         with:
           fetch-depth: 0 # some tests run earlier releases from the history
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - name: Install knarr
         run: make .venv/knarr
       - name: Load knarr's AppArmor profile, as a user of Ubuntu would
@@ -51,6 +54,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - name: Allow user namespaces
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - name: Pull and run images from public registries

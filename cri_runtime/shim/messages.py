@@ -111,7 +111,7 @@ class Reader:
 
     def fill(self) -> None:
         """Read from the socket once into the buffer. Raises EOFError, BlockingIOError or OSError."""
-        # Not socket.recv_fds: on 3.11 that drops the flags, and descriptors would survive an exec.
+        # Not socket.recv_fds, which drops the sender's credentials.
         data, ancillary, _, _ = self._sock.recvmsg(*self._sizes, socket.MSG_CMSG_CLOEXEC)
         for _, kind, packed in ancillary:
             if kind == socket.SCM_RIGHTS:

@@ -205,7 +205,7 @@ async def _forward_ui(machine: Machine, address: str) -> None:
     async with forward_port(machine, port) as server:
         cli.echo(address.replace(f":{port}/", f":{server.sockets[0].getsockname()[1]}/"))
         cli.inform("Open the link within a minute; it works only once. Press Ctrl-C to stop.")
-        await asyncio.Event().wait()  # since Python 3.12, serve_forever would wait for the browser after Ctrl-C
+        await asyncio.Event().wait()  # serve_forever would wait for the browser after Ctrl-C
 
 
 lab = cli.Group(

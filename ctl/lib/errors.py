@@ -126,9 +126,6 @@ def report(err: BaseException) -> int:
         return max(map(report, {str(error): error for error in err.exceptions}.values()))
     text = explain(err)
     if text is None:
-        # If a signal arrives while a class is being created, Python 3.11 wraps its exception in a RuntimeError.
-        if isinstance(err.__cause__, KeyboardInterrupt | SystemExit):
-            return report(err.__cause__)
         raise err
     _print_error(text)
     return (isinstance(err, CtlError) and err.code) or 1

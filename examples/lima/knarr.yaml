@@ -49,7 +49,16 @@ provision:
       exit 1
     fi
 
-    [[ -e $venv/installed ]] || python3 -m venv --clear "$venv"
+    if [[ ! -e $venv/installed || ! -e $venv/bin/python3.15 ]]; then
+      # Debian 13 has an older Python, so let uv download one.
+      if ! python=$(command -v python3.15); then
+        python3 -m venv --clear "$HOME/uv-venv"
+        "$HOME/uv-venv/bin/pip" install --disable-pip-version-check uv
+        "$HOME/uv-venv/bin/uv" python install 3.15
+        python=$("$HOME/uv-venv/bin/uv" python find 3.15)
+      fi
+      "$python" -m venv --clear "$venv"
+    fi
     # Without the flag, pip would skip a wheel that has the same version number as the installed one.
     "$venv/bin/pip" install --disable-pip-version-check --force-reinstall "$package"
     touch "$venv/installed"

@@ -7,7 +7,7 @@ like this instead::
         with closing(await asyncio.start_server(accept_into(connections, serve), host, port)):
             await asyncio.Event().wait()
 
-Do not use ``async with server`` or ``serve_forever`` there. From Python 3.12 on, both wait until all clients have
+Do not use ``async with server`` or ``serve_forever`` there. Both wait until all clients have
 disconnected, so the TaskSet would never get to close the connections.
 """
 

@@ -19,11 +19,7 @@ log = logging.getLogger(__name__)
 
 
 def expected_errors[E: BaseException](error: BaseException, *types: type[E]) -> list[E]:
-    """Flatten an exception or exception group into a list. Re-raise it unless every exception is one of ``types``.
-
-    Use this instead of ``except*`` in a handler that raises another exception. Before Python 3.11.4, ``except*`` wraps
-    that new exception in a group.
-    """
+    """Flatten an exception or exception group into a list. Re-raise it unless every exception is one of ``types``."""
     errors = leaves(error)
     expected = [leaf for leaf in errors if isinstance(leaf, types)]
     if len(expected) < len(errors):
@@ -147,8 +143,7 @@ class TaskGroup:
     """Owns tasks that fail together. It works like ``asyncio.TaskGroup``, with these differences:
 
     - Waiting for the canceled tasks has a deadline.
-    - If the owner is canceled while a task fails, the cancellation is raised, and the error is logged. Before Python
-      3.13, asyncio drops that cancellation, and a failure can also leave the owner's ``cancelling()`` count too high.
+    - If the owner is canceled while a task fails, the cancellation is raised, and the error is logged.
     - A task that is created after the group has begun to shut down is canceled, where asyncio raises RuntimeError.
       Timers and request handlers can do that, because no cancellation reaches them.
     """

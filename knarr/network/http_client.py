@@ -25,8 +25,7 @@ class _Connection(ResponseHandler):
 
     def set_response_params(self, **options: Any) -> None:
         options["max_line_size"] = options["max_field_size"] = RESPONSE_HEAD_BYTES_MAX
-        if "max_headers" in options:  # older versions of aiohttp accept more
-            options["max_headers"] = RESPONSE_HEADERS_MAX
+        options["max_headers"] = RESPONSE_HEADERS_MAX
         self._head_bytes = 0
         super().set_response_params(**options)
 

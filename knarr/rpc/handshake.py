@@ -34,13 +34,8 @@ def peer_chain(connection: Any, kind: Literal["unverified", "verified"] = "unver
     leaf = connection.getpeercert(binary_form=True)
     if not leaf:
         return []
-    method = f"get_{kind}_chain"
     try:
-        if hasattr(connection, method):  # it is public from Python 3.13 on
-            chain: list[bytes] = getattr(connection, method)()
-        else:
-            members = getattr(connection._sslobj, method)() or ()
-            chain = [ssl.PEM_cert_to_DER_cert(member.public_bytes()) for member in members]
+        chain: list[bytes] = getattr(connection, f"get_{kind}_chain")()
     except AttributeError, TypeError, ValueError:
         chain = []
     if not chain and connection.session_reused:  # a stored session may have only the leaf

@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 from support.rootless_host import PROJECT, Computer
+from versions.downloads import python_of
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(300), pytest.mark.needs("newuidmap", "busybox")]
 
-PYTHON = Path(f"/usr/bin/python{sysconfig.get_python_version()}")
-"""Debian's Python. It can load the packages of the one that runs the tests, which may come from pyenv."""
-LIBRARY = "libexpat.so.1"
-"""Debian's Python needs it, without versioned symbols. The names that replace it have the same length."""
+PYTHON = python_of("conda").resolve()
+"""conda-forge's Python. It can load the packages of the one that runs the tests, which may come from pyenv."""
+LIBRARY = "libutil.so.1"
+"""That Python needs it, without versioned symbols. The names that replace it have the same length."""
 
 
 @pytest.fixture
@@ -29,7 +30,7 @@ def environment_of(directory: Path, program: bytes) -> Path:
     """Create a virtual environment whose Python is a link to this program, and return that link."""
     for name in ("base/bin", "venv/bin", f"venv/lib/python{sysconfig.get_python_version()}/site-packages"):
         (directory / name).mkdir(parents=True)
-    (directory / "base/lib").symlink_to("/usr/lib")
+    (directory / "base/lib").symlink_to(PYTHON.parents[1] / "lib")
     (directory / "base/bin/python3").write_bytes(program)
     (directory / "base/bin/python3").chmod(0o755)
     (directory / "venv/bin/python").symlink_to(directory / "base/bin/python3")
@@ -39,11 +40,11 @@ def environment_of(directory: Path, program: bytes) -> Path:
     return directory / "venv/bin/python"
 
 
-@pytest.mark.parametrize("name", ["$ORIGIN/expat", "libother.so.1"])
+@pytest.mark.parametrize("name", ["$ORIGIN/util", "libelse.so.1"])
 def test_a_container_starts_on_a_python_with_a_library_of_its_own(host, name):
-    program = PYTHON.read_bytes() if PYTHON.exists() else b""
-    if LIBRARY.encode() not in program:
-        pytest.skip("needs Debian's Python")
+    if not PYTHON.exists():
+        pytest.skip("needs a conda Python")
+    program = PYTHON.read_bytes()
     python = environment_of(host.directory, program.replace(f"{LIBRARY}\0".encode(), f"{name}\0".encode(), 1))
     libraries = subprocess.run(["ldd", PYTHON], capture_output=True, text=True, check=True).stdout
     (host.directory / "base/bin" / Path(name).name).symlink_to(re.search(rf"{LIBRARY} => (\S+)", libraries)[1])

@@ -118,10 +118,10 @@ def test_the_wheel_has_the_data_files_of_every_package(wheel: Path) -> None:
 @pytest.mark.parametrize(
     ("python", "is_root"),
     [
-        ("standalone", False),
+        ("conda", False),
         pytest.param("conda", True, marks=pytest.mark.long),
         pytest.param("standalone", True, marks=pytest.mark.long),
-        pytest.param("conda", False, marks=pytest.mark.long),
+        pytest.param("standalone", False, marks=pytest.mark.long),
     ],
 )
 def test_the_quick_start_serves_its_app(tool, python: str, is_root: bool) -> None:

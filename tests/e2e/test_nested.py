@@ -66,9 +66,9 @@ class Host:
         self._mounts.append(f"--env=PATH={sys.prefix}/bin:/usr/local/bin:/usr/bin:/bin")
 
     def build_image(self) -> None:
-        root = debian_root("3.13", "trixie", "image", "python3-pip", "uidmap", "libcap2-bin", "curl")
+        root = debian_root("image", "python3-pip", "uidmap", "libcap2-bin", "curl")
         project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
-        download = [sys.executable, "-m", "pip", "download", "-q", "--python-version=3.13", "--only-binary=:all:"]
+        download = [sys.executable, "-m", "pip", "download", "-q", "--only-binary=:all:"]
         for needed in (project["project"]["dependencies"], project["build-system"]["requires"]):
             subprocess.run([*download, "-d", root / "wheels", *needed], check=True, env=isolation.with_proxies())
         (root / ".dockerignore").write_text("dev\nvar/cache\n")

@@ -25,7 +25,6 @@ from versions.interpreters import debian_root
 from knarr.ctl.local.host.processes import identify
 
 HERE = "here"
-DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
 ONLY_HERE = "does not apply: the test uses a program of this host"
 CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 10"
 STATE = ".local/share/knarr"
@@ -82,14 +81,11 @@ class User(Computer):
 class OnDebian(User):
     """A host with a Debian root file system, where the user has the source and the wheels of the dependencies."""
 
-    def __init__(self, suite: str, has_ids: bool) -> None:
+    def __init__(self, has_ids: bool) -> None:
         super().__init__(has_ids=has_ids)
-        extra_packages = (
-            ["python3-distutils"] if suite == "bookworm" else []
-        )  # debootstrap misses this dependency of venv
-        self._root = debian_root(DEBIANS[suite], suite, f"rootless-{suite}", "uidmap", "curl", *extra_packages)
+        self._root = debian_root("rootless", "uidmap", "curl")
         project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
-        download = [sys.executable, "-m", "pip", "download", "-q", f"--python-version={DEBIANS[suite]}"]
+        download = [sys.executable, "-m", "pip", "download", "-q"]
         for needed in (project["project"]["dependencies"], project["build-system"]["requires"]):
             argv = [*download, "--only-binary=:all:", "-d", self._root / "wheels", *needed]
             subprocess.run(argv, check=True, env=isolation.with_proxies())
@@ -129,7 +125,7 @@ def following_the_readme(user: User) -> Iterator[User]:
         assert not (user.home / STATE).exists()
 
 
-@pytest.fixture(scope="module", params=[HERE, *(pytest.param(name, marks=pytest.mark.long) for name in DEBIANS)])
+@pytest.fixture(scope="module", params=[HERE, pytest.param("debian", marks=pytest.mark.long)])
 def system(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -137,14 +133,14 @@ def system(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="module")
 def many(system: str) -> Iterator[User]:
     """A user with subordinate ids."""
-    with following_the_readme(User() if system == HERE else OnDebian(system, True)) as user:
+    with following_the_readme(User() if system == HERE else OnDebian(has_ids=True)) as user:
         yield user
 
 
 @pytest.fixture(scope="module")
 def one(system: str) -> Iterator[User]:
     """A user without subordinate IDs."""
-    with following_the_readme(User(has_ids=False) if system == HERE else OnDebian(system, False)) as user:
+    with following_the_readme(User(has_ids=False) if system == HERE else OnDebian(has_ids=False)) as user:
         yield user
 
 

@@ -1,12 +1,13 @@
 """The parts of the aarch64 guest: Debian for arm64, the wheels of knarr's dependencies, and a copy of this checkout.
 
 The host cannot run any of these programs. It therefore only unpacks the packages, and does the work of their
-installation scripts itself. The guest has the host's Debian release, so the host's Python can compile its modules.
+installation scripts itself. The guest has the host's version of Python, so the host can compile its modules.
 """
 
 import hashlib
 import shutil
 import sys
+import sysconfig
 import tomllib
 from pathlib import Path
 
@@ -16,10 +17,11 @@ from support.cache_lock import cache_lock
 from knarr.installation.packages import PACKAGES as SUBPACKAGES
 
 PROJECT = Path(__file__).parents[2]
-PYTHON = "/usr/bin/python3"
+PYTHON_PREFIX = "opt/python"
+"""Where the guest has conda-forge's Python, because that of Debian is too old."""
 PACKAGES = (
     *("linux-image-cloud-arm64", "kmod", "busybox-static", "base-files", "libc-bin", "util-linux", "dash", "bash"),
-    *("coreutils", "grep", "procps", "curl", "python3", "libstdc++6"),
+    *("coreutils", "grep", "procps", "curl", "libstdc++6"),
 )
 PLATFORMS = ("manylinux2014_aarch64", *(f"manylinux_2_{minor}_aarch64" for minor in range(17, 37)))
 """The tags of the wheels that run on Debian 12, which has glibc 2.36. pip does not infer older tags from newer ones."""
@@ -47,7 +49,7 @@ FILES = {
     "etc/nsswitch.conf": "passwd: files\ngroup: files\nhosts: files dns\n",
     "etc/hosts": "127.0.0.1 localhost\n127.0.1.1 guest\n",
     "etc/resolv.conf": "",
-    f"{VENV}/pyvenv.cfg": "home = /usr/bin\ninclude-system-site-packages = false\n",
+    f"{VENV}/pyvenv.cfg": f"home = /{PYTHON_PREFIX}/bin\ninclude-system-site-packages = false\n",
 }
 CTL = f"#!/{VENV}/bin/python\nimport sys\nfrom knarr.ctl.main import main\nsys.exit(main())\n"
 
@@ -57,8 +59,8 @@ def prepare_aarch64(root: Path) -> Parts:
 
     Raises NoGuest.
     """
-    check_machine(("qemu-system-aarch64", "depmod", PYTHON))
-    version = run(PYTHON, "-c", "import sysconfig; print(sysconfig.get_python_version())").strip()
+    check_machine(("qemu-system-aarch64", "depmod", "micromamba"))
+    version = sysconfig.get_python_version()
     site = f"{VENV}/lib/python{version}/site-packages"
     dependencies = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["dependencies"]
     recipe = repr((LAYOUT, PACKAGES, PLATFORMS, site, dependencies))
@@ -68,8 +70,10 @@ def prepare_aarch64(root: Path) -> Parts:
             shutil.rmtree(tree.parent, ignore_errors=True)
             unfinished = tree.with_name("new")
             _install_debian(unfinished, tree.with_name("apt"))
+            conda = ("--platform=linux-aarch64", "--channel=conda-forge", f"--prefix={unfinished / PYTHON_PREFIX}")
+            run("micromamba", "create", "-qy", "--always-copy", *conda, f"python={version}")
             _install_wheels(unfinished / site, version, dependencies)
-            _compile(unfinished, f"usr/lib/python{version}", site)
+            _compile(unfinished, f"{PYTHON_PREFIX}/lib/python{version}", site)
             unfinished.rename(tree)
     _install_knarr(root, site)
     for name, text in FILES.items():
@@ -116,14 +120,15 @@ def _install_knarr(root: Path, site: str) -> None:
     _write(root / site / "knarr.pth", f"/{source}\n")
     _write(root / VENV / "bin/ctl", CTL)
     (root / VENV / "bin/ctl").chmod(0o755)
-    (root / VENV / "bin/python").symlink_to(PYTHON)
+    (root / VENV / "bin/python").symlink_to(f"/{PYTHON_PREFIX}/bin/python3")
     (root / "usr/local/bin").mkdir(parents=True)
+    (root / "usr/local/bin/python3").symlink_to(f"/{PYTHON_PREFIX}/bin/python3")
     (root / "usr/local/bin/ctl").symlink_to(f"/{VENV}/bin/ctl")
 
 
 def _compile(root: Path, *directories: str) -> None:
     """Compile the modules on the host, where it takes seconds instead of minutes."""
-    run(PYTHON, "-I", "-m", "compileall", "-q", *directories, cwd=root)
+    run(sys.executable, "-I", "-m", "compileall", "-q", *directories, cwd=root)
 
 
 def _write(path: Path, text: str) -> None:

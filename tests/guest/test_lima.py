@@ -18,7 +18,7 @@ from guest.machine import NAT_GATEWAY
 from guest.parts import NoGuest
 from guest.wheels import prepare_wheels
 from support.waiting import until
-from versions.downloads import WHEELS
+from versions.downloads import CONDA_PREFIX, WHEELS
 
 SECONDS = 7200
 WAIT_S = 1800
@@ -66,10 +66,12 @@ def lima() -> Iterator[Lima]:
         home = Path(directory, "Users/dev")
         wheels = home / "my wheels"
         wheel = prepare_wheels(wheels, "pytest")
+        shutil.copytree(CONDA_PREFIX, python := wheels / "python", symlinks=True)  # the guest cannot download one
         create_project(home / "shop")
         give_to_user(home)
         with booted(parts, home, SECONDS) as lima:
             lima.write("/etc/pip.conf", f"[global]\nno-index = true\nfind-links = {wheels.as_uri()}\ncompile = false\n")
+            lima.root.types(f"cp -r '{python}' /opt/python && ln -s /opt/python/bin/python3.15 /usr/local/bin")
             lima.start({"source": str(wheel)})
             yield lima
 

@@ -11,7 +11,6 @@ from versions.__main__ import NO_SOURCE
 from versions.downloads import PROJECT, WHEELS
 
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet")
-GUEST_PYTHON = "/usr/bin/python3"
 
 
 def prepare_wheels(directory: Path, *others: str) -> Path:
@@ -31,7 +30,9 @@ def _add_bytecode(wheel: Path, target: Path) -> None:
     unpacked = wheel.with_suffix("")
     shutil.unpack_archive(wheel, unpacked, "zip")
     # pip does not keep the modification times, by which Python normally recognizes outdated bytecode.
-    subprocess.run([GUEST_PYTHON, "-m", "compileall", "-q", "--invalidation-mode=unchecked-hash", unpacked], check=True)
+    subprocess.run(
+        [sys.executable, "-m", "compileall", "-q", "--invalidation-mode=unchecked-hash", unpacked], check=True
+    )
     with zipfile.ZipFile(wheel) as source, zipfile.ZipFile(target, "w") as archive:
         for entry in source.infolist():
             archive.writestr(entry, source.read(entry), zipfile.ZIP_STORED)

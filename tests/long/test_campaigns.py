@@ -61,7 +61,7 @@ CAMPAIGNS = {
     "tests/contract/cri/test_soak.py",
     "soak-pods": f"python -m tests.soak.pods {size(10000, 5000)}",
     "soak-machines": f"python -m tests.soak --seed {SEED} --seconds {size(3600, 180)}",
-    "versions": f"KNARR_TEST_STRICT={size(0, 1)} python -m tests.versions {size('', '3.12 3.14 conda-3.15')}",
+    "versions": f"KNARR_TEST_STRICT={size(0, 1)} python -m tests.versions {size('', '3.15 conda-3.15')}",
     "host-container": f"python -m tests.fresh container {size('', '--sample')}",
     "host-runner": f"python -m tests.fresh runner {size('', '--sample')}",
     "host-no-userns": f"python -m tests.fresh no-userns {size('', '--sample')}",

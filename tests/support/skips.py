@@ -36,7 +36,6 @@ AVOIDABLE = {
     "needs containers": ".venv/bin/ctl doctor shows the fix; in Docker, use docker run --privileged --init -v /tmp",
     "needs root": "run this command as root",
     "a seccomp filter forbids": "run this command outside of a container",
-    "needs Debian's Python": "on Debian, run make clean, and pass PYTHON=/usr/bin/python3 to make",
     "needs the commit": "run them in a clone with the whole history",
 }
 """The same for reasons that CI must not have."""

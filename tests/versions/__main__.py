@@ -1,9 +1,9 @@
 """``python -m tests.versions``: check that an installed knarr runs with each supported Python and dependency version.
 
 Builds the wheel and installs it outside the checkout: for each Python with the newest dependencies, and also with the
-oldest dependencies for the oldest Python, the only one that all of them support. Then it imports every module, checks
+oldest dependencies for the oldest Python. Then it imports every module, checks
 that untrusted certificates are refused and, unless ``--quick`` is set, runs the demo. ``--quick`` tries only the oldest
-combination, and conda-forge's Python.
+combination.
 """
 
 import argparse
@@ -23,10 +23,8 @@ from support import skips
 from versions.interpreters import STANDALONE, Interpreter, Missing, find
 from versions.requirements import PROJECT, oldest
 
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
-PORTABLE = "conda-3.14"
-NEWEST = "conda-3.15"
-"""It needs a C compiler, because lmdb has no wheel for it."""
+PYTHONS = ("3.15",)
+PORTABLE = "conda-3.15"
 LOAD = """
 import importlib, pkgutil, sys, warnings
 warnings.simplefilter("error", SyntaxWarning)
@@ -52,9 +50,9 @@ def main() -> int:
     parser.add_argument(
         "--quick",
         action="store_true",
-        help="only the oldest Python and conda-forge's newest; load every module, but do not run the demo",
+        help="only the oldest Python and dependencies; load every module, but do not run the demo",
     )
-    parser.add_argument("versions", nargs="*", metavar="VERSION", help="such as 3.12 or conda-3.14; default all")
+    parser.add_argument("versions", nargs="*", metavar="VERSION", help="such as 3.15 or conda-3.15; default all")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="versions-", dir="/var/tmp") as directory:
         workdir = Path(directory)
@@ -64,9 +62,7 @@ def main() -> int:
         shutil.copytree(PROJECT / "tests/support", workdir / "support")  # a separate root does not have the checkout
         _run([sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(workdir), str(source)], workdir)
         rounds: list[tuple[str, Sequence[str]]] = []
-        for version in options.versions or (
-            (PYTHONS[0], PORTABLE) if options.quick else (*PYTHONS, PORTABLE, NEWEST, STANDALONE)
-        ):
+        for version in options.versions or (PYTHONS[:1] if options.quick else (*PYTHONS, PORTABLE, STANDALONE)):
             kinds = [[], oldest()] if version == PYTHONS[0] else [[]]
             rounds += [(version, constraints) for constraints in (kinds[-1:] if options.quick else kinds)]
         with ThreadPoolExecutor(2 if options.quick else 1) as threads:  # the demo needs the machine's default ports
@@ -100,8 +96,6 @@ def _try(workdir: Path, python: Interpreter, constraints: Sequence[str], quick: 
     without = [] if python.prefix else ["--without-pip"]
     _run([*python.prefix, python.path, "-m", "venv", *without, str(home)], workdir)
     install = ["install", "-q", "--no-compile", "--only-binary=:all:", "-c", str(constraints_file), wheel]
-    if python.version == NEWEST:
-        install.append("--no-binary=lmdb")
     _run([*python.prefix, *pip, *install], workdir)
     summary = _run([*python.prefix, str(home / "bin/python"), "-c", LOAD, *NOT_INSTALLED], workdir).strip()
     trust = [*python.prefix, "env", f"PYTHONPATH={workdir}", str(home / "bin/python"), "-m", "support.tls_peers"]

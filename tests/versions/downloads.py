@@ -17,11 +17,8 @@ OTHER_DISTRIBUTIONS = ("control", "proxy.py", "protobuf==4.25.8")
 
 
 def standalone_python() -> Path | None:
-    """A Python of python-build-standalone: the one that the Google Cloud SDK bundles, or one that uv has installed."""
-    candidates = sorted(Path.home().glob(".local/share/uv/python/cpython-3.1[1-9]*/bin/python3"))
-    if gcloud := shutil.which("gcloud"):
-        candidates.append(Path(gcloud).resolve().parents[1] / "platform/bundledpythonunix/bin/python3")
-    return next((path for path in reversed(candidates) if path.exists()), None)
+    """The newest Python of python-build-standalone that uv has installed, if knarr runs on it."""
+    return max(Path.home().glob(".local/share/uv/python/cpython-3.1[5-9]*/bin/python3"), default=None)
 
 
 def python_of(build: str) -> Path:

@@ -11,8 +11,8 @@ from pathlib import Path
 from support.cache_lock import cache_lock
 from versions.downloads import CONDA_PREFIX, standalone_python
 
-SUITE = "forky"
-"""The Debian release whose packages have the Pythons that this machine lacks."""
+SUITE, DEBIAN_PYTHON = "forky", "3.15"
+"""The Debian release whose packages have the Pythons that this machine lacks, and the version for its test hosts."""
 CONDA = "conda-"
 """The name prefix of a conda-forge Python, which is built for old systems and lacks some functions of ``os``."""
 STANDALONE = "standalone"
@@ -43,7 +43,7 @@ class Interpreter:
 
 
 def find(version: str, shared: Path) -> Interpreter:
-    """Find the Python ``version``, such as 3.12, conda-3.14 or standalone.
+    """Find the Python ``version``, such as 3.15, conda-3.15 or standalone.
 
     ``shared`` is also mounted in a separate root. Raises Missing.
     """
@@ -58,7 +58,7 @@ def find(version: str, shared: Path) -> Interpreter:
     for candidate in candidates:
         if candidate and _version(str(candidate)) == version:
             return Interpreter(version, str(candidate))
-    root = debian_root(version, SUITE, f"pythons/{version}")
+    root = debian_root(f"pythons/{version}", version=version)
     return Interpreter(version, f"/usr/bin/python{version}", command_in(root, shared))
 
 
@@ -87,12 +87,12 @@ def _version(path: str) -> str:
     return match[1] if match else ""
 
 
-def debian_root(version: str, suite: str, name: str, *more: str) -> Path:
+def debian_root(name: str, *more: str, version: str = DEBIAN_PYTHON) -> Path:
     """Return a Debian root with that Python and ``more`` packages, built once in ``.cache``. Raises Missing."""
     root = Path(__file__).parents[2] / ".cache" / name
     with cache_lock(root):
         if not (root / "usr/bin" / f"python{version}").exists():
-            bootstrap(root, suite, f"python{version}-venv", "iproute2", *more)
+            bootstrap(root, SUITE, f"python{version}-venv", "iproute2", *more)
             (root / "usr/bin/python3").unlink(missing_ok=True)
             (root / "usr/bin/python3").symlink_to(f"python{version}")
     return root

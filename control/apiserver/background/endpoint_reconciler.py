@@ -119,7 +119,7 @@ class EndpointReconciler:
         if self._is_leaving:
             return
         self._is_leaving = True
-        await shielded(self._withdraw())  # in a canceled task, Python 3.11.2 would turn the timeout into a cancellation
+        await shielded(self._withdraw())
 
     async def _withdraw(self) -> None:
         try:

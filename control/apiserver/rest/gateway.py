@@ -4,7 +4,7 @@ import logging
 import re
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 from aiohttp.http import SERVER_SOFTWARE
@@ -29,7 +29,6 @@ from knarr.control.apiserver.rest.websocket import token_of
 from knarr.control.apiserver.store.journal import trace_id, trace_of
 from knarr.raftstore.client import errors as etcd_errors
 from knarr.rpc.metrics_server import TEXT_FORMAT
-from knarr.rpc.request_keys import request_key
 from knarr.rpc.tls import TLS
 
 if TYPE_CHECKING:
@@ -38,13 +37,13 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 AUDIT_ID = re.compile("[ -~]{1,256}")
-RESPONSE_STARTED = request_key("begun")
+RESPONSE_STARTED = web.RequestKey[Any]("begun")
 """Key that marks requests whose response has started."""
 
-ENTRY = request_key("entry")
+ENTRY = web.RequestKey[Any]("entry")
 """The request key that stores the request's audit log entry."""
 
-SEAT = request_key("seat")
+SEAT = web.RequestKey[Any]("seat")
 """The request key that stores the flow control classification of a non-resource request."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

@@ -52,7 +52,6 @@ from knarr.protos.k8s import policy_v1_pb2 as policy
 from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
 from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 from knarr.protos.knarr import stream_pb2 as stream
-from knarr.rpc.request_keys import request_key
 
 READS = ("GET", "HEAD", "OPTIONS")
 NOT_SERVED = {("deletecollection", "Namespace")}
@@ -106,7 +105,7 @@ ROUTES: dict[tuple[str, str], tuple[str, str]] = {
     },
 }
 
-WARNINGS = request_key("warnings")
+WARNINGS = web.RequestKey[Any]("warnings")
 """The request key that stores the request's warnings, which are also included in error responses."""
 
 

@@ -2,8 +2,8 @@
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import suppress
 from socket import IPPROTO_TCP, SO_KEEPALIVE, SOL_SOCKET
 from typing import Any
 
@@ -21,23 +21,6 @@ CHECK_S = 60.0
 """How often the client certificate file is checked for changes, in seconds."""
 KEEPALIVE = portable.keepalive_options(idle_s=15, interval_s=5, probes=6)
 PROXY_ERRORS = (ProxyError, ProxyConnectionError, ProxyTimeoutError)
-
-
-@contextmanager
-def _unmask_proxy_errors() -> Iterator[None]:
-    """Recover a proxy error that is hidden by an AttributeError.
-
-    On early releases of Python 3.11, python-socks raises AttributeError while cleaning up a failed HTTPS proxy
-    connection.
-    """
-    try:
-        yield
-    except AttributeError as err:
-        if err.name != "_abort" or err.__context__ is None:
-            raise
-        if (task := asyncio.current_task()) is not None and task.cancelling():
-            raise asyncio.CancelledError from None
-        raise ProxyError(str(err.__context__) or "the proxy did not respond in time") from err.__context__
 
 
 class AsyncTransport:
@@ -92,14 +75,13 @@ class AsyncTransport:
             session = await self._get_session()
             written_at = self._written_at
             headers = await asyncio.to_thread(self._credentials.headers)
-            with _unmask_proxy_errors():
-                response = await session.request(
-                    call.method,
-                    self.server + call.target,
-                    data=call.body or None,
-                    headers=[*call.headers, *headers.items()],
-                    timeout=limit,
-                )
+            response = await session.request(
+                call.method,
+                self.server + call.target,
+                data=call.body or None,
+                headers=[*call.headers, *headers.items()],
+                timeout=limit,
+            )
         except (aiohttp.ClientError, OSError) as err:
             is_unsent = isinstance(err, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError)
             raise route_error(self.server, self._proxy, err, is_unsent) from err
@@ -127,9 +109,8 @@ class AsyncTransport:
         metadata: Sequence[tuple[str, str]] = options.pop("metadata", ())
         arguments = {**options, "ssl": True, "headers": [*metadata, *headers.items()]}
         try:
-            with _unmask_proxy_errors():
-                socket: aiohttp.ClientWebSocketResponse = await session.ws_connect(self.server + target, **arguments)
-                return socket
+            socket: aiohttp.ClientWebSocketResponse = await session.ws_connect(self.server + target, **arguments)
+            return socket
         except aiohttp.WSServerHandshakeError as err:
             kinds = {cls.code: cls for cls in reversed(ApiError.subclasses.values())}
             raise kinds.get(err.status, InternalError)(f"the stream was refused: {err.status} {err.message}") from err

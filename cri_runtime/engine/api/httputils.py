@@ -14,14 +14,13 @@ from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.second_copies import missing_container_advice
 from knarr.formats.go_json import decode, discarded_fields, loads
-from knarr.rpc.request_keys import request_key
 from knarr.streams.transport import LosslessProtocol, send_nowait
 
 NEWEST, OLDEST = "1.56", "1.24"
 """The range of supported API versions. Newer clients negotiate down."""
 ENGINE = web.AppKey("engine", Engine)
-DISCARDED = request_key("discarded")
-RESPONSE_STARTED = request_key("response_started")
+DISCARDED = web.RequestKey[Any]("discarded")
+RESPONSE_STARTED = web.RequestKey[Any]("response_started")
 RAW = "application/vnd.docker.raw-stream"
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 JSON_SEQUENCE = "application/json-seq"

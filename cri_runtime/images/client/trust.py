@@ -11,8 +11,6 @@ from knarr.formats.text import reason
 from knarr.rpc.tls import default_context
 from knarr.rpc.x509.system_cas import system_ca_paths
 
-_OP_LEGACY_SERVER_CONNECT = 0x4  # ssl has this name only from Python 3.12 on
-
 
 class RegistriesFileError(OSError):
     """The configuration of a registry cannot be used. The message names the file, table and key."""
@@ -81,7 +79,7 @@ def _context(trust: Trust, stamps: tuple[tuple[int, int, int], ...], is_registry
     """Create an SSL context. It is cached until its files change, because aiohttp pools connections by context."""
     context = default_context()
     if is_registry:  # Go does not require RFC 5746, and some company proxies lack it. The context never renegotiates.
-        context.options |= _OP_LEGACY_SERVER_CONNECT
+        context.options |= ssl.OP_LEGACY_SERVER_CONNECT
     if trust.insecure:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

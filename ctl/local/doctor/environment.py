@@ -6,19 +6,16 @@ from collections.abc import Iterator
 from knarr.ctl.local.doctor.facts import Facts
 from knarr.ctl.local.doctor.finding import Finding, error, note, ok
 
-TESTED = ((3, 11), (3, 14))
-"""The oldest and the newest Python that knarr is tested with."""
+NEWEST_TESTED = (3, 15)
+"""The newest Python that knarr is tested with. ``ctl`` refuses to start on one that is too old."""
 OWN_ENVIRONMENT = "install knarr in its own virtual environment, for example with 'pipx install'"
 
 
 def python(facts: Facts) -> Iterator[Finding]:
     """Check that the Python version is supported."""
     text = ".".join(map(str, facts.python))
-    oldest, newest = TESTED
-    if facts.python[:2] < oldest:
-        yield error(f"Python {text} is older than {oldest[0]}.{oldest[1]}", OWN_ENVIRONMENT)
-    elif facts.python[:2] > newest:
-        yield note(f"Python {text} is newer than the latest tested version, {newest[0]}.{newest[1]}")
+    if facts.python[:2] > NEWEST_TESTED:
+        yield note(f"Python {text} is newer than the latest tested version, {'.'.join(map(str, NEWEST_TESTED))}")
     else:
         yield ok(f"Python {text}")
 

@@ -13,17 +13,11 @@ import re
 
 from knarr.ctl.projects.compose.scalars import Warned
 
-_NEVER = "(?!)"
-"""A regular expression that never matches, used as the last alternative in possessive groups.
-
-This works around a bug in Python before 3.11.5. If a repetition of a possessive group failed partway, the characters
-that it had already consumed wrongly stayed in the match.
-"""
 _QUOTED = r"""'[^']*+'|"(?:\\.|[^\\"])*+\""""
 _SUBSTITUTION = r"\\?\$\((?:\\.|[^\\()])*+\)"
-_BACKTICKS = rf"""`(?:{_QUOTED}|\\.|[^\\`'"]|{_NEVER})*+`"""
+_BACKTICKS = rf"""`(?:{_QUOTED}|\\.|[^\\`'"])*+`"""
 _PART = re.compile(rf"""{_QUOTED}|{_SUBSTITUTION}|{_BACKTICKS}|\\.|[^ \t\r\n\\'"`();&|<>]""", re.DOTALL)
-_TOKEN = re.compile(rf"(?P<word>(?:{_PART.pattern}|{_NEVER})++)|(?P<operator>[;&|<>]+)|[^ \t\r\n]", re.DOTALL)
+_TOKEN = re.compile(rf"(?P<word>(?:{_PART.pattern})++)|(?P<operator>[;&|<>]+)|[^ \t\r\n]", re.DOTALL)
 _USE_SHELL = "to run it in a shell, write sh -c '...'"
 
 

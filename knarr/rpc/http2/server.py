@@ -128,7 +128,6 @@ class Server:
     async def _until_closed(self, timeout_s: float) -> None:
         if self.connections:
             self._all_closed.clear()
-            # Before Python 3.11.3, asyncio.timeout raises CancelledError in the cleanup of a canceled task.
             await race(self._all_closed.wait(), asyncio.sleep(timeout_s))
 
     def _bind(self, address: str, context: ssl.SSLContext | None) -> int:

@@ -404,7 +404,7 @@ def test_an_old_python_gets_a_clear_error() -> None:
     script = "import sys; sys.version_info = (3, 9, 1); import ctl"
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
     assert result.returncode == 1
-    assert result.stderr.startswith("error: knarr needs Python 3.11 or newer, this is 3.9")
+    assert result.stderr.startswith("error: knarr needs Python 3.15 or newer, this is 3.9")
 
 
 def test_the_runtime_endpoint_is_flag_then_variable_then_state_directory(

@@ -1,6 +1,5 @@
 """Tasks and threads stop cleanly, and groups of exceptions have the same form on every supported Python."""
 
-import ast
 import asyncio
 import re
 import threading
@@ -29,22 +28,6 @@ def test_a_programming_error_is_not_hidden_by_an_expected_one() -> None:
     with pytest.raises(ExceptionGroup) as raised:
         expected_errors(group, OSError)
     assert raised.value is group
-
-
-def test_no_handler_of_a_group_raises() -> None:
-    """Python before 3.11.4 wraps an exception that is raised in ``except*`` in a group, which callers do not catch."""
-    sources = {path: path.read_text() for package in PACKAGES for path in (TOP / package).rglob("*.py")}
-    raising = [
-        f"{path}:{node.lineno}"
-        for path, text in sources.items()
-        if "except*" in text
-        for statement in ast.walk(ast.parse(text))
-        if isinstance(statement, ast.TryStar)
-        for handler in statement.handlers
-        for node in ast.walk(handler)
-        if isinstance(node, ast.Raise)
-    ]
-    assert raising == []
 
 
 async def test_a_group_that_is_shutting_down_or_has_finished_starts_nothing() -> None:
