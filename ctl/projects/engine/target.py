@@ -30,6 +30,8 @@ class Containers:
     A container is replaced only if its settings or its image have changed, because that deletes the container's files.
     """
 
+    keeps_files = True
+
     def __init__(
         self,
         context: Context,

@@ -127,14 +127,18 @@ class Builder:
                 builds[name] = replace(builds[name], log="\n".join(lines), step=step, elapsed_s=elapsed_s)
         return builds
 
-    def reset(self, project: Project, builds_all: bool) -> None:
-        """Switch to a reloaded project. The results of builds that are still running will be discarded."""
+    def reset(self, project: Project, skipped: Collection[str]) -> None:
+        """Switch to a reloaded project, and queue the builds of its services, except for those in ``skipped``.
+
+        The results of builds that are still running will be discarded.
+        """
         self._project = project
         self._queued = {}
         self.failed = set()
-        names = with_bases(project, [name for name, service in project.services.items() if "build" in service])
+        built = {name for name, service in project.services.items() if "build" in service}
+        names = with_bases(project, built)
         self._finished = {name: item for name, item in self._finished.items() if name in names}
-        self.request(names if builds_all else ())
+        self.request(with_bases(project, built.difference(skipped)))
 
     def request(self, names: Collection[str]) -> None:
         """Queue builds for the named services, their failed base images, and all images built on top of them."""

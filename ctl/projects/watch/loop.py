@@ -72,6 +72,9 @@ class Target(Protocol):
     The methods may raise any error that ``knarr.ctl.lib.errors.explain`` can format for the user.
     """
 
+    keeps_files: bool
+    """Whether a container keeps its own files until it is replaced, so that a needless build would delete data."""
+
     def load(self, sources: set[Path]) -> Project:
         """Load the project, and add the files that define it to ``sources``, even if they are missing or invalid."""
 
@@ -119,6 +122,8 @@ class Loop:
         self._rules: list[Rule] = []
         self.mounted = MountedFiles(explains=bool(owner))
         self._needs_load = self._needs_rules = self._needs_full_deploy = False
+        self._builds_all = True
+        """Whether the next load must also build the services that have not changed."""
         self._unbuilt: set[str] = set()
         """The services whose images have not been built since the last load."""
         self._undeployed: set[str] = set()
@@ -138,7 +143,8 @@ class Loop:
     def rebuild(self, names: Collection[str] | None) -> None:
         """Rebuild the named services. If ``names`` is None, retry any failures, or else reload the project."""
         if names is None:
-            self._needs_load |= not (self.error or self.builder.failed)
+            if not (self.error or self.builder.failed):
+                self._needs_load = self._builds_all = True
             return self.builder.request(self.builder.failed)
         self.builder.request(self.builder.builds().keys() & {*names, *users_of(self._project, names)})
 
@@ -234,8 +240,10 @@ class Loop:
     def _load(self, is_running: bool = False) -> None:
         """Load the project, queue its builds, and start watching before they run so that no edit is missed."""
         try:
-            self._project = self._target.load(self._sources)
-            self.builder.reset(self._project, builds_all=not is_running)
+            project = self._target.load(self._sources)
+            skipped = project.services.keys() if is_running else self._find_unchanged(project)
+            self._project = project
+            self.builder.reset(project, skipped)
             self._unbuilt = users_of(self._project, self.builder.queued)
             self._undeployed = set() if is_running else {*self._project.services}
             self._update_rules()
@@ -249,10 +257,22 @@ class Loop:
             if rule.initial_sync and rule.target:
                 for change in self._watcher.files_of(rule):
                     self.overlays[rule.service].add(change)
-        self._needs_load = False
+        self._needs_load = self._builds_all = False
         self._needs_full_deploy = not is_running
         self._loaded_at = time.monotonic()
         self._sync_errors = {}
+
+    def _find_unchanged(self, project: Project) -> set[str]:
+        """Return the services of a reloaded project that have the same settings as before, and are up to date.
+
+        A build would add the synced files to their images. That would replace their containers, and repeat their tasks.
+        """
+        if self._builds_all or not self._target.keeps_files or project.name != self._project.name:
+            return set()
+        old, new = (item.services | item.inactive for item in (self._project, project))
+        same = {name for name in new if new[name] == old.get(name)} - self.builder.outdated - self._sync_errors.keys()
+        built = self.builder.builds().keys() & same
+        return {name for name in built if with_bases(project, [name]) | users_of(project, [name]) <= same}
 
     def _update_rules(self) -> None:
         self._rules = rules_of(self._project, warn)

@@ -58,6 +58,8 @@ from knarr.rpc.blocking_client import run_blocking
 class PodTarget:
     """The deployment target that runs a project as Kubernetes pods."""
 
+    keeps_files = False
+
     def __init__(self, context: Context, objects: Objects, request: Request, loop: Loop) -> None:
         self._context = context
         self._host_paths = HostPathNotes(context.layout.host_paths)

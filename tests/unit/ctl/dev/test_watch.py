@@ -155,6 +155,8 @@ def test_the_watcher_follows_new_and_replaced_directories(tmp_path):
 class Recorder:
     """A target and a builder. Each poll performs the next edit, and reports it to the loop."""
 
+    keeps_files = False
+
     def __init__(self, directory, edits):
         self.directory = directory
         self.edits = list(edits)
@@ -221,6 +223,23 @@ class Recorder:
 def test_the_loop(tmp_path, monkeypatch, first, edits, expected):
     write(tmp_path, {"compose.yaml": SYNC, "Dockerfile": "", "src/a": first})
     assert Recorder(tmp_path, edits).run(monkeypatch) == expected
+
+
+@pytest.mark.parametrize(
+    ("edit", "is_built"),
+    [
+        ({"compose.yaml": SYNC.replace("web:", "db: {image: db}, web:")}, False),
+        ({"compose.yaml": SYNC.replace("web:", "worker: {image: p-web}, web:")}, True),
+        ({"compose.yaml": SYNC.replace("build:", "user: me, build:")}, True),
+        ({".env": "A=1", "Dockerfile": "new"}, True),
+    ],
+    ids=["other-service", "new-user-of-the-image", "own-settings", "own-dockerfile"],
+)
+def test_a_reload_does_not_rebuild_a_container_that_has_only_been_synced(tmp_path, monkeypatch, edit, is_built):
+    write(tmp_path, {"compose.yaml": SYNC, "Dockerfile": "", "src/a": ""})
+    target = Recorder(tmp_path, [{"src/b": ""}, edit])
+    target.keeps_files = True
+    assert target.run(monkeypatch)[3:] == (["build", "deploy []"] if is_built else ["deploy ['/app/b']"])
 
 
 MOUNTED = "services: {web: {build: {args: {KIND: dev}}, volumes: ['.:/app']}}"
