@@ -431,10 +431,10 @@ def compose_keys() -> Iterator[str]:
     yield gaps_of(compose.CONVERT, "convert")
     yield paragraph("""
         `convert` fails instead if it would drop a setting that restricts access or protects data. These settings are
-        `volumes_from`, `pre_stop`, `runtime`, `userns_mode`, a shared `network_mode`, a cluster volume,
-        `bind.recursive`, the driver or driver options of a volume or network, and the mode, `noexec` and `nosuid` of a
-        tmpfs. A non-numeric `user` is also an error, and so is a seccomp, AppArmor or SELinux profile in
-        `security_opt`.
+        `volumes_from`, `pre_stop`, `runtime`, `umask`, `userns_mode`, a `stop_signal` other than SIGTERM or SIGKILL, a
+        shared `network_mode`, a cluster volume, `bind.recursive`, the driver or driver options of a volume or network,
+        and the mode, `noexec` and `nosuid` of a tmpfs. A non-numeric `user` is also an error, and so is a seccomp,
+        AppArmor or SELinux profile in `security_opt`.
     """)
 
 

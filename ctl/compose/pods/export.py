@@ -62,7 +62,7 @@ class Export(Conversion):
         reference = self._project.image_of(name)
         if not (image := self._find_image(reference)):
             self._unknown_images.add(reference)
-        unnamed = continuity.unnamed_volumes(service, workload, image)
+        unnamed = continuity.unnamed_volumes(service, workload, image, refilled=())
         if replicas_of(service) > 1:  # each replica has its own volume, so they cannot share a claim
             self.notes += [lost_data_note(name, path) for path in unnamed]
             unnamed = []

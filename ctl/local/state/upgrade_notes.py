@@ -52,6 +52,10 @@ def _has_single_id_images(layout: Layout) -> bool:
     return False
 
 
+def _uses_ptrace(layout: Layout) -> bool:
+    return layout.ptrace.exists()
+
+
 def _has_registry(layout: Layout) -> bool:
     return (layout.state_dir / "registry").is_dir()
 
@@ -215,6 +219,11 @@ NOTES = (
         "Only root and the docker group can pull from root's registry",
         _has_registry_of_root,
         "to let all users of this host pull again, run 'ctl down' and 'ctl up --share-registry'",
+    ),
+    Note(
+        "Without namespaces, containers no longer reach servers that listen only on the host's 127.0.0.1",
+        _uses_ptrace,
+        "let such a server listen on 0.0.0.0, and restart your running containers so that they get the new rules",
     ),
 )
 

@@ -1,6 +1,7 @@
 """Converts a Compose project to Kubernetes manifests, reading mounted files into ConfigMaps and Secrets."""
 
 import re
+import stat
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from copy import deepcopy
@@ -52,6 +53,13 @@ for source; do
   [ ! -d "$source" ] || [ -n "$(ls -A $volume)" ] || cp -a "$source/." $volume || exit
 done
 """
+_HOST_PATH_TYPES = {
+    stat.S_IFDIR: "Directory",
+    stat.S_IFREG: "File",
+    stat.S_IFSOCK: "Socket",
+    stat.S_IFCHR: "CharDevice",
+    stat.S_IFBLK: "BlockDevice",
+}
 _DNS_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
 _ANNOTATION_KEY = rf"({_DNS_NAME}/)?[a-z0-9]([-a-z0-9_.]{{0,61}}[a-z0-9])?"
 _VARIABLE = re.compile(r"[ -<>-~]+")
@@ -311,7 +319,7 @@ class Conversion:
                 mount(path.name, target, {"configMap": config_map}, subPath="content")
             else:
                 self._note_unless_local(f"{name}: {source} is mounted from the node that runs the pod")
-                mount(target, target, {"hostPath": {"path": source}}, readOnly=volume.get("read_only"))
+                mount(target, target, {"hostPath": _host_path(volume)}, readOnly=volume.get("read_only"))
         for target, _, text in (entry.partition(":") for entry in service.get("tmpfs", ())):
             size, is_readonly = self._tmpfs_options(name, target, text)
             mount(target, target, _memory_volume(size), readOnly=is_readonly)
@@ -427,6 +435,18 @@ def claim_spec() -> Document:
 def has_probe(service: Service) -> bool:
     """Whether the pods of a service get a readiness probe."""
     return bool(_probe(service.get("healthcheck", {})))
+
+
+def _host_path(mount: Mount) -> Document:
+    """Return the hostPath of a bind mount. It has a type only if the node must not create a missing path."""
+    source = mount["source"]
+    if mount.get("bind", {}).get("create_host_path", True):
+        return {"path": source}
+    try:
+        kind = stat.S_IFMT(Path(source).stat().st_mode)
+    except OSError:
+        kind = stat.S_IFDIR
+    return {"path": source, **_non_empty(type=_HOST_PATH_TYPES.get(kind))}
 
 
 def _volume_seeders(container: Document, volumes: list[Document]) -> list[Document]:

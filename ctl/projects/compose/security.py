@@ -30,6 +30,7 @@ _HARMLESS_NETWORK_OPTIONS = {"com.docker.network.driver.mtu", "com.docker.networ
 _ORDINARY = {
     "network_mode": ("", "none", "host", "bridge", "default"),
     "runtime": ("", "runc"),
+    "stop_signal": ("", "SIGTERM", "TERM", "15", "SIGKILL", "KILL", "9"),
     "userns_mode": ("", "host"),
 }
 """The values of these service keys that a pod can enforce, or that restrict nothing."""
@@ -52,7 +53,7 @@ def lost_protections(project: Project) -> list[str]:
 
 
 def _lost_by(service: Service) -> Iterator[str]:
-    yield from (key for key in ("volumes_from", "pre_stop") if service.get(key))
+    yield from (key for key in ("volumes_from", "pre_stop", "umask") if service.get(key))
     yield from (key for key, ordinary in _ORDINARY.items() if service.get(key, "") not in ordinary)
     for entry in service.get("tmpfs", ()):
         target, _, options = entry.partition(":")

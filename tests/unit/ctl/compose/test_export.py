@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,6 +10,7 @@ from knarr.control.api.pods.annotations import FILL_VOLUMES, NETWORK
 from knarr.control.kubelet.decisions.env import expand
 from knarr.ctl.compose.pods.export import Export
 from knarr.ctl.dev.targets.pods.compose import protections
+from knarr.ctl.dev.targets.pods.compose.volumes import ServiceVolumes
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.projects.compose.convert import validation_errors
 from knarr.ctl.projects.compose.local import LocalConversion
@@ -32,9 +34,9 @@ def claims_of(conversion, name):
 
 def test_the_anonymous_volumes_of_a_single_replica_get_claims(project):
     conversion = export(
-        project("services: {a: {image: a, volumes: [/data]}, b: {image: a, volumes: [/data], scale: 2}}")
+        project("services: {a: {image: a, volumes: [/data, /vendor]}, b: {image: a, volumes: [/data], scale: 2}}")
     )
-    assert (claims_of(conversion, "a"), claims_of(conversion, "b")) == ({"/data", "/declared"}, set())
+    assert (claims_of(conversion, "a"), claims_of(conversion, "b")) == ({"/data", "/vendor", "/declared"}, set())
     assert conversion.objects["Deployment", "a"]["spec"]["strategy"] == {"type": "Recreate"}
     assert "b: it has several replicas, so the data in /data is lost" in "".join(conversion.notes)
     assert not any(map(validation_errors, conversion.objects.values()))
@@ -83,10 +85,12 @@ def test_an_init_container_can_fill_the_empty_volumes_instead(project, tmp_path)
         ("network_mode: 'service:b'", "service a: network_mode"),
         ("runtime: runsc", "service a: runtime"),
         ("pre_stop: [{command: flush}]", "service a: pre_stop"),
+        ("stop_signal: SIGINT", "service a: stop_signal"),
+        ("umask: '0077'", "service a: umask"),
         ("tmpfs: ['/run:size=1m,noexec']", "noexec of the tmpfs /run"),
         ("volumes: [{type: tmpfs, target: /run, tmpfs: {mode: 0700}}]", "tmpfs.mode at /run"),
         ("volumes: [{type: bind, source: /, target: /h, bind: {recursive: disabled}}]", "bind.recursive at /h"),
-        ("networks: [small], runtime: runc, tmpfs: ['/run:mode=1777'], init: true", ""),
+        ("networks: [small], runtime: runc, stop_signal: SIGKILL, tmpfs: ['/run:mode=1777'], init: true", ""),
     ],
 )
 def test_a_protection_that_pods_lack_is_refused(project, settings, named):
@@ -104,6 +108,17 @@ def test_a_protection_that_pods_lack_is_refused(project, settings, named):
         export(loaded)
     with pytest.raises(CtlError, match=f"cannot enforce .*{named}\\."):
         protections.check(loaded, [{protections.TOLERATED: "[]"}])
+
+
+@pytest.mark.parametrize(
+    ("source", "creates", "expected"),
+    [("/missing", False, "Directory"), ("/etc/passwd", False, "File"), ("/missing", True, None)],
+)
+def test_a_path_that_must_exist_is_not_created(project, source, creates, expected):
+    mount = {"type": "bind", "source": source, "target": "/a", "bind": {"create_host_path": creates}}
+    conversion = LocalConversion(project(json.dumps({"services": {"a": {"image": "a", "volumes": [mount]}}})))
+    [volume] = conversion.objects["Deployment", "a"]["spec"]["template"]["spec"]["volumes"]
+    assert volume["hostPath"].get("type") == expected
 
 
 def test_a_project_on_pods_keeps_starting_with_the_settings_that_it_had(project):
@@ -134,3 +149,15 @@ def test_a_service_without_a_way_out_is_confined_and_publishes_nothing(project):
         ]
         assert not any("ports" in item["spec"]["containers"][0] for item in templates[:2])
         assert [name for _, name in conversion.objects if name.endswith("-published")] == ["both-published"]
+
+
+def test_a_pod_that_holds_its_data_itself_is_not_replaced_to_confine_it(project):
+    text = "services: {a: {image: a, restart: always, network_mode: none}}"
+    loaded = project(text)
+    objects = LocalConversion(loaded).objects
+    volumes = ServiceVolumes(SimpleNamespace(find=lambda name: IMAGE), keeps_id=False)
+    volumes.observe("a", {})  # as knarr 0.2 has deployed it
+    volumes.add_to([*objects.values()], loaded, {})
+    unconfined = LocalConversion(project(text.replace(", network_mode: none", ""))).objects
+    assert objects["Deployment", "a"] == unconfined["Deployment", "a"]
+    assert objects["NetworkPolicy", "a"]["spec"]["policyTypes"] == ["Ingress", "Egress"]

@@ -5,7 +5,7 @@ They would be lost with the pod, so each gets a PersistentVolumeClaim. This modu
 """
 
 import posixpath
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from hashlib import sha256
 
 from knarr.control.api.pods.annotations import FILL_VOLUMES, KEEP_ADDRESS
@@ -18,10 +18,13 @@ from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.watch.rules import is_below
 
 
-def unnamed_volumes(service: Service, workload: Document, image: Document) -> list[str]:
+def unnamed_volumes(
+    service: Service, workload: Document, image: Document, refilled: Collection[str] = DEPENDENCY_DIRECTORIES
+) -> list[str]:
     """Return the mount paths of the anonymous volumes whose data must be preserved.
 
-    ``image`` is the OCI configuration of the service's image.
+    ``image`` is the OCI configuration of the service's image. ``refilled`` holds the names of directories that get
+    the image's files again in each new pod, and are therefore left out.
     """
     mounts = _container(workload).get("volumeMounts", ())
     mounted = {mount["mountPath"] for mount in mounts}
@@ -31,7 +34,7 @@ def unnamed_volumes(service: Service, workload: Document, image: Document) -> li
     for mount in service.get("volumes", ()):
         if mount["type"] == "volume" and not mount.get("source"):
             paths.add(mount["target"])
-    return sorted(path for path in paths if posixpath.basename(path) not in DEPENDENCY_DIRECTORIES)
+    return sorted(path for path in paths if posixpath.basename(path) not in refilled)
 
 
 def add_claim(workload: Document, path: str) -> Document:

@@ -6,7 +6,7 @@ they change for another reason. Jobs from 0.2 are also left alone, so that they 
 
 from collections.abc import Mapping, Sequence
 
-from knarr.control.api.pods.annotations import FILL_VOLUMES, KEEP_ID_PEERS
+from knarr.control.api.pods.annotations import FILL_VOLUMES, KEEP_ID_PEERS, NETWORK
 from knarr.control.api.serialization.documents import Document
 from knarr.ctl.dev.project.documents import add_metadata, key_of, template_of
 from knarr.ctl.dev.targets.pods.compose import continuity
@@ -60,7 +60,9 @@ class ServiceVolumes:
                     self._images.pull(reference)
             claims = self._change(project, name, workload, image)
             documents[:0] = claims
-            if self._keeps_id and workload_name not in self._old_revisions:
+            if workload_name in self._old_revisions:
+                _leave_to_policy(workload)
+            elif self._keeps_id:
                 self._name_peers(project, name, workload, versions)
 
     def _name_peers(self, project: Project, name: str, workload: Document, versions: Mapping[str, Version]) -> None:
@@ -153,6 +155,13 @@ class ServiceVolumes:
                 f"{name}: as in Compose, the volume at {path} hides the files that a rebuild "
                 "copies there: to update them, add a sync rule or remove the volume"
             )
+
+
+def _leave_to_policy(workload: Document) -> None:
+    """Remove the annotation that confines a pod, because it would replace the pod. The NetworkPolicy still applies."""
+    metadata = workload["spec"]["template"]["metadata"]
+    if metadata.get("annotations", {}).pop(NETWORK, "") and not metadata["annotations"]:
+        del metadata["annotations"]
 
 
 def _current_image(project: Project, name: str, versions: Mapping[str, Version]) -> str:
