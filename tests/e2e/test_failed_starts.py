@@ -2,19 +2,16 @@
 
 import re
 import subprocess
+import sys
 import sysconfig
 from pathlib import Path
 
 import pytest
 from support.rootless_host import PROJECT, Computer
-from versions.downloads import python_of
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(300), pytest.mark.needs("newuidmap", "busybox")]
 
-PYTHON = python_of("conda").resolve()
-"""conda-forge's Python. It can load the packages of the one that runs the tests, which may come from pyenv."""
-LIBRARY = "libutil.so.1"
-"""That Python needs it, without versioned symbols. The names that replace it have the same length."""
+PYTHON = Path(sys.executable).resolve()
 
 
 @pytest.fixture
@@ -40,14 +37,12 @@ def environment_of(directory: Path, program: bytes) -> Path:
     return directory / "venv/bin/python"
 
 
-@pytest.mark.parametrize("name", ["$ORIGIN/util", "libelse.so.1"])
+@pytest.mark.needs("patchelf", "cc")
+@pytest.mark.parametrize("name", ["$ORIGIN/libown.so", "libown.so"])
 def test_a_container_starts_on_a_python_with_a_library_of_its_own(host, name):
-    if not PYTHON.exists():
-        pytest.skip("needs a conda Python")
-    program = PYTHON.read_bytes()
-    python = environment_of(host.directory, program.replace(f"{LIBRARY}\0".encode(), f"{name}\0".encode(), 1))
-    libraries = subprocess.run(["ldd", PYTHON], capture_output=True, text=True, check=True).stdout
-    (host.directory / "base/bin" / Path(name).name).symlink_to(re.search(rf"{LIBRARY} => (\S+)", libraries)[1])
+    python = environment_of(host.directory, PYTHON.read_bytes())
+    subprocess.run(["patchelf", "--add-needed", name, python.resolve()], check=True)
+    subprocess.run(["cc", "-shared", "-xc", "/dev/null", "-o", host.directory / "base/bin/libown.so"], check=True)
     variables = [] if "ORIGIN" in name else [f"LD_LIBRARY_PATH={host.directory}/base/bin"]
     host.run(*variables, str(python), "-m", "knarr.ctl", "up")
     host.ctl("image", "from-host", "busybox", "--tag=box:1")
