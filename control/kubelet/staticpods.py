@@ -96,9 +96,12 @@ class Mirror:
         if mirror is None:
             node = await self._client.get(core.Node, self.pod.spec.nodeName)
             mirror = await self._client.create(mirror_of(self.pod, node))
-        if self.is_reported and mirror.status != self.pod.status:
-            changed: core.Pod = meta.copy_of(mirror)
-            changed.status.CopyFrom(self.pod.status)
+        changed: core.Pod = meta.copy_of(mirror)
+        changed.status.CopyFrom(self.pod.status)
+        # The class is immutable, and can differ from the local one, because the API server derives pod-level limits.
+        if mirror.status.qosClass:
+            changed.status.qosClass = mirror.status.qosClass
+        if self.is_reported and mirror.status != changed.status:
             await self._client.update_status(changed)
 
 

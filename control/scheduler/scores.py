@@ -1,6 +1,6 @@
 """Scores rank the nodes that fit. Each score is 0 (worst) to 100 (best); the highest weighted sum wins.
 
-The formulas round as those of kube-scheduler 1.36 do, because a single point often decides.
+The formulas round as those of kube-scheduler 1.37 do, because a single point often decides.
 
 This module is pure (it does no I/O).
 """

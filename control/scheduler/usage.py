@@ -1,4 +1,4 @@
-"""Score a node's use of CPU and memory, like kube-scheduler 1.36. This module is pure (it does no I/O)."""
+"""Score a node's use of CPU and memory, like kube-scheduler 1.37. This module is pure (it does no I/O)."""
 
 from functools import lru_cache
 

@@ -138,7 +138,8 @@ def validate_selector(text: str, path: str, errors: FieldErrors) -> None:
 
 def _try_check(text: str, scope: Scope, path: str, errors: FieldErrors) -> CheckResult | None:
     if not text.strip():
-        errors.required(path, "expression is not specified")
+        field = "valueExpression" if path.endswith(".valueExpression") else "expression"
+        errors.required(path, f"{field} is not specified")
         return None
     try:
         return check(text, scope)

@@ -179,9 +179,10 @@ def claim_cells(claim: core.PersistentVolumeClaim, now_s: float) -> dict[str, st
     """Compute the table columns for a PersistentVolumeClaim."""
     bound = bool(claim.spec.volumeName)
     capacity = claim.status.capacity
+    size = quantity.canonical(capacity["storage"].string) if "storage" in capacity else "0"
     return {
         "STATUS": "Terminating" if claim.metadata.HasField("deletionTimestamp") else claim.status.phase,
-        "CAPACITY": quantity.canonical(capacity["storage"].string) if bound and "storage" in capacity else "",
+        "CAPACITY": size if bound else "",
         "ACCESS MODES": access_modes(claim.status.accessModes) if bound else "",
     }
 

@@ -1,6 +1,7 @@
 """Validation of nodes, namespaces, leases and events."""
 
 import re
+from collections.abc import Sequence
 
 from knarr.concurrency.cpu_budget import check_budget
 from knarr.control.api.checks import names
@@ -12,6 +13,12 @@ from knarr.control.api.validation.resources import validate_amount
 from knarr.control.api.versions.events import validate_reporter
 from knarr.protos.k8s import coordination_v1_pb2 as coordination
 from knarr.protos.k8s import core_v1_pb2 as core
+
+FEATURE_MAX = 253
+NOT_FEATURE = (
+    "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or "
+    "MyFeature/mySubFeature), and contain only alphanumeric characters and slashes"
+)
 
 
 def validate_node(node: core.Node, errors: FieldErrors) -> None:
@@ -35,10 +42,7 @@ def validate_node(node: core.Node, errors: FieldErrors) -> None:
         check_budget(index)
         if addresses.index(addresses[index]) < index:
             errors.duplicate(f"status.addresses[{index}]", go_json(address))
-    for index, feature in enumerate(node.status.declaredFeatures):
-        if not re.fullmatch("[A-Z][a-zA-Z0-9]*(/[a-zA-Z][a-zA-Z0-9]*)*", feature):
-            message = f'invalid feature name "{feature}": must start with an UpperCamelCase segment'
-            errors.invalid(f"status.declaredFeatures[{index}]", feature, message)
+    _validate_features(node.status.declaredFeatures, errors)
     ranges = [*node.spec.podCIDRs]
     if not ranges and node.spec.podCIDR:
         ranges = [node.spec.podCIDR]
@@ -46,6 +50,19 @@ def validate_node(node: core.Node, errors: FieldErrors) -> None:
         errors.invalid_for_each(f"spec.podCIDRs[{index}]", text, names.first_cidr(text))
     if len({":" in text for text in ranges}) < len(ranges):
         errors.invalid("spec.podCIDRs", ranges, "may specify no more than one CIDR for each IP family")
+
+
+def _validate_features(features: Sequence[str], errors: FieldErrors) -> None:
+    for index, feature in enumerate(features):
+        path = f"status.declaredFeatures[{index}]"
+        if len(feature) > FEATURE_MAX:
+            errors.invalid(path, feature, f'invalid feature name "{feature}": {names.too_long(FEATURE_MAX)}')
+        elif not re.fullmatch("[A-Z][a-zA-Z0-9]*(/[a-zA-Z][a-zA-Z0-9]*)*", feature):
+            errors.invalid(path, feature, f'invalid feature name "{feature}": {NOT_FEATURE}')
+        if index and feature == features[index - 1]:
+            errors.duplicate(path, feature)
+        elif index and feature < features[index - 1]:
+            errors.invalid(path, feature, "list must be sorted alphabetically")
 
 
 def validate_node_update(new: core.Node, old: core.Node, errors: FieldErrors) -> None:

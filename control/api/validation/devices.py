@@ -363,11 +363,15 @@ def _validate_qualified_attribute(name: str, path: str, errors: FieldErrors) -> 
 
 def _validate_attribute_name(name: str, path: str, errors: FieldErrors) -> None:
     domain, slash, identifier = name.rpartition("/")
-    if slash:
+    if domain:
         validate_driver(domain, path, errors)
+    elif slash:
+        errors.invalid(path, "", "the domain must not be empty")
     if len(identifier) > IDENTIFIER_MAX:
         errors.too_long(path, IDENTIFIER_MAX)
-    if not re.fullmatch(IDENTIFIER, identifier):
+    if slash and not identifier:
+        errors.invalid(path, "", "the name must not be empty")
+    elif not re.fullmatch(IDENTIFIER, identifier):
         errors.invalid(path, identifier, NOT_IDENTIFIER)
 
 

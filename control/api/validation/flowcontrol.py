@@ -14,7 +14,13 @@ PRECEDENCE_MAX = 10000
 QUEUES_MAX = 10_000_000
 HASH_BITS_MAX = 60
 VERBS = frozenset({"get", "list", "create", "update", "delete", "deletecollection", "patch", "watch", "proxy"})
-URL = re.compile(r"\*|(/[^/* ]+)*(/\*?|/[^/* ]+)")
+URL_ERRORS = {
+    r"^\Z": "must not be empty",
+    "^[^/]": "must start with slash",
+    " ": "must not contain white-space",
+    "//": "must not contain double slash",
+    r"[^/]\*|\*(?!\Z)": "wildcard can only do suffix matching",
+}
 EMPTY_LIST_ERRORS = {
     "verbs": "verbs must contain at least one value",
     "nonResourceURLs": "nonResourceURLs must contain at least one value",
@@ -32,7 +38,7 @@ def validate_flow_schema(schema: flowcontrol.FlowSchema, errors: FieldErrors) ->
     if spec.matchingPrecedence > PRECEDENCE_MAX:
         errors.invalid("spec.matchingPrecedence", spec.matchingPrecedence, f"must not be greater than {PRECEDENCE_MAX}")
     if spec.matchingPrecedence == 1 and schema.metadata.name != EXEMPT:
-        errors.invalid("spec.matchingPrecedence", 1, f"only the schema {EXEMPT!r} may have matchingPrecedence 1")
+        errors.invalid("spec.matchingPrecedence", 1, f"only the schema named {EXEMPT!r} may have matchingPrecedence 1")
     method = spec.distinguisherMethod
     if spec.HasField("distinguisherMethod") and method.type not in (types := enum_of(method, "type")):
         errors.not_supported("spec.distinguisherMethod.type", method, types)
@@ -75,12 +81,8 @@ def _validate_rule(rule: flowcontrol.PolicyRulesWithSubjects, path: str, errors:
         _validate_verbs(urls.verbs, f"{at}.verbs", errors)
         _validate_list(urls.nonResourceURLs, f"{at}.nonResourceURLs", errors)
         for number, url in enumerate(urls.nonResourceURLs):
-            if not URL.fullmatch(url):
-                errors.invalid(
-                    f"{at}.nonResourceURLs[{number}]",
-                    url,
-                    "must start with slash, and have no white-space, double slash or inner wildcard",
-                )
+            problems = [text for pattern, text in URL_ERRORS.items() if url != "*" and re.search(pattern, url)]
+            errors.invalid_for_each(f"{at}.nonResourceURLs[{number}]", url, problems[:1])
 
 
 def _validate_subject(subject: flowcontrol.Subject, path: str, errors: FieldErrors) -> None:

@@ -1,5 +1,6 @@
 """Validation of Jobs and CronJobs."""
 
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -323,14 +324,19 @@ def _validate_schedule(spec: batch.CronJobSpec, errors: FieldErrors) -> None:
         errors.required(path)
     else:
         try:
-            cron.parse(spec.schedule)
+            cron.parse(re.sub(r"^(CRON_)?TZ=\S+ ", "", spec.schedule))
         except cron.CronError as err:
             errors.invalid(path, spec.schedule, str(err))
         if "TZ" in spec.schedule:
             message = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead"
             errors.invalid(path, spec.schedule, message)
     errors.at_least("spec.startingDeadlineSeconds", spec.startingDeadlineSeconds, 0)
-    if spec.HasField("timeZone"):
+    if spec.HasField("timeZone") and not spec.timeZone:
+        errors.invalid("spec.timeZone", "", "timeZone must be nil or non-empty string")
+    elif spec.timeZone == "Local":
+        message = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones"
+        errors.invalid("spec.timeZone", spec.timeZone, message)
+    elif spec.timeZone:
         try:
             cron.zone_of(spec.timeZone)
         except cron.CronError as err:

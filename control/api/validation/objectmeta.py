@@ -141,15 +141,21 @@ def validate_requirement(
     """Validate one selector requirement. If ``any_values`` is true, its values need not be valid label values."""
     if term.operator not in operators:
         errors.invalid(f"{path}.operator", term.operator, "not a valid selector operator")
-    elif term.operator in ("In", "NotIn") and not term.values:
-        errors.required(f"{path}.values", "must be specified when `operator` is 'In' or 'NotIn'")
-    elif term.operator in ("Exists", "DoesNotExist") and term.values:
-        errors.forbidden(f"{path}.values", "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
     elif term.operator in ("Gt", "Lt") and len(term.values) != 1:
         errors.required(f"{path}.values", "must be specified single value when `operator` is 'Lt' or 'Gt'")
+    else:
+        validate_values(term.operator, term.values, f"{path}.values", errors)
     errors.invalid_for_each(f"{path}.key", term.key, names.qualified(term.key))
     for index, value in enumerate(() if any_values else term.values):
         errors.invalid_for_each(f"{path}.values[{index}]", value, names.label_value(value))
+
+
+def validate_values(operator: str, values: Sequence[str], path: str, errors: FieldErrors) -> None:
+    """Check that a selector requirement has values if its operator needs them, and none if it takes none."""
+    if operator in ("In", "NotIn") and not values:
+        errors.required(path, "must be specified when `operator` is 'In' or 'NotIn'")
+    elif operator in ("Exists", "DoesNotExist") and values:
+        errors.forbidden(path, "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
 
 
 def validate_domain_path(text: str, path: str, errors: FieldErrors) -> None:

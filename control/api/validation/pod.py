@@ -56,6 +56,8 @@ def validate_pod(pod: core.Pod, errors: FieldErrors) -> None:
                     at = f"spec.volumes[{index}].projected.sources[{number}].serviceAccountToken"
                     errors.forbidden(at, "must not be specified when serviceAccountName is not set")
     validate_images(spec, "spec", errors)
+    if spec.resourceClaims and MIRROR in pod.metadata.annotations:
+        errors.forbidden("[]", "static pods do not support resource claims")
 
 
 def validate_new_pod(pod: core.Pod, errors: FieldErrors) -> None:

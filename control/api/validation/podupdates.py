@@ -126,7 +126,9 @@ def _difference(new: core.PodSpec, old: core.PodSpec) -> str:
 
 
 def validate_ephemeral_update(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
-    """Forbid changing or removing a pod's existing ephemeral containers."""
+    """Forbid changing or removing a pod's existing ephemeral containers. A static pod can have none."""
+    if MIRROR in old.metadata.annotations:
+        errors.forbidden("[]", "static pods do not support ephemeral containers")
     path = "spec.ephemeralContainers"
     by_name = {container.ephemeralContainerCommon.name: container for container in new.spec.ephemeralContainers}
     for existing in old.spec.ephemeralContainers:

@@ -100,7 +100,8 @@ def _validate_policy(
 
 def _api_version_errors(text: str) -> list[str]:
     group, _, version = text.rpartition("/")
-    return names.joined(names.dns_subdomain(group) if group else []) + names.joined(names.dns_1035(version))
+    problems = names.joined(names.dns_1035(version)) if version else ["version must be specified"]
+    return names.joined(names.dns_subdomain(group) if group else []) + problems
 
 
 def _validate_match(match: admission.MatchResources, path: str, errors: FieldErrors) -> None:
@@ -157,4 +158,5 @@ def validate_validating_binding(binding: admission.ValidatingAdmissionPolicyBind
         if action in actions[:index]:
             errors.duplicate(f"spec.validationActions[{index}]", action)
     if {"Deny", "Warn"} <= set(actions):
-        errors.invalid("spec.validationActions", list(actions), "must not contain both Deny and Warn")
+        reason = "repeating the same validation failure information in the API response and headers serves no purpose"
+        errors.invalid("spec.validationActions", list(actions), f"must not contain both Deny and Warn ({reason})")

@@ -254,6 +254,10 @@ class Resources:
 
     async def _bind(self, request: web.Request, target: Target, user: User) -> web.Response:
         binding: core.Binding = (await read_body(request, target.kind, core.Binding)).obj
+        if binding.target.kind not in ("", "Node"):
+            message = f'Unsupported value: "{binding.target.kind}": supported values: "Node", "<empty>"'
+            cause = errors.Cause("FieldValueNotSupported", message, "target.kind")
+            raise errors.invalid(target.kind, target.name, [cause])
         bind_args = (target.namespace, target.name, binding.target.name, binding.metadata.uid)
         dry_run = is_dry_run(request.query, "CreateOptions")
         await pods.bind(self._registry, *bind_args, user, dry_run=dry_run, metadata=binding.metadata)

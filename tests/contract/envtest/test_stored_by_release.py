@@ -193,3 +193,50 @@ def test_objects_of_kubernetes_1_36_open_unchanged(assets: Path, tmp_path: Path)
                 code, labeled, _ = new.request("PATCH", path, {"metadata": {"labels": {"a": "b"}}}, MERGE)
                 assert code == 200, labeled
                 assert leaves(labeled) >= leaves(obj | {"metadata": labeled["metadata"]})
+
+
+ACCEPTED_BY_0_9 = yaml.safe_load("""
+/api/v1/namespaces/default/pods:  # a new pod would get pod-level limits, and be Guaranteed
+  spec:
+    resources: {requests: {cpu: "1", memory: 1Gi}}
+    containers: [{name: app, image: app, resources: {limits: {cpu: "1", memory: 1Gi}}}]
+/apis/resource.k8s.io/v1/resourceslices:  # an impossible range
+  spec:
+    driver: cpu.example
+    nodeName: a
+    pool: {name: a, resourceSliceCount: 1}
+    devices:
+    - name: core
+      allowMultipleAllocations: true
+      capacity: {cpu: {value: "4", requestPolicy: {validRange: {min: "9"}}}}
+/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations:  # a reserved name
+  metadata: {name: old.static.k8s.io}
+/api/v1/nodes:  # unsorted features
+  status: {declaredFeatures: [B, A]}
+""")
+
+
+def test_objects_of_0_9_open_unchanged_and_a_pod_keeps_its_qos_class(assets: Path, tmp_path: Path) -> None:
+    released, variables = assets_of(releases.BEFORE_DERIVED_LIMITS, tmp_path)
+    with ControlPlane(released, **variables) as old:
+        stored = {}
+        for collection, obj in ACCEPTED_BY_0_9.items():
+            created = old.call("POST", collection, {"metadata": {"name": "old"}} | obj)
+            stored[f"{collection}/{created['metadata']['name']}"] = created
+
+        with ControlPlane(assets, f"--etcd-servers={old.store}") as new:
+            for path, obj in stored.items():
+                assert new.call("GET", path) == obj
+                code, labeled, _ = new.request("PATCH", path, {"metadata": {"labels": {"a": "b"}}}, MERGE)
+                assert code == 200 and labeled | {"metadata": obj["metadata"]} == obj, labeled
+
+            pods = POD.removesuffix("/old")
+            assert new.call("POST", pods, ACCEPTED_BY_0_9[pods] | {"metadata": {"name": "new"}})["status"] == {
+                "phase": "Pending",
+                "qosClass": "Guaranteed",
+            }
+            larger = {"spec": {"resources": {"requests": {"cpu": "2"}}}}
+            code, resized, _ = new.request("PATCH", f"{POD}/resize", larger, MERGE)
+            assert code == 200, resized
+            assert resized["spec"]["resources"] == {"requests": {"cpu": "2", "memory": "1Gi"}}
+            assert resized["status"]["qosClass"] == "Burstable"

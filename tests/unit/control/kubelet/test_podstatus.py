@@ -1,9 +1,11 @@
 """Pod status, with the reasons and messages of the Kubernetes API."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
+from knarr.control.api.pods.annotations import NETWORK, NO_NETWORK
 from knarr.control.api.pods.waiting import start_failure
 from knarr.control.kubelet.decisions.plan import Failure, ProbeState, View
 from knarr.control.kubelet.decisions.podstatus import pod_status
@@ -24,6 +26,16 @@ def test_pod_without_anything_is_pending_and_creating(pod: Any, state: Any, now:
     assert condition(status, "PodReadyToStartContainers").status == "False"
     assert condition(status, "PodScheduled").status == "True"
     assert status.hostIP == "192.0.2.1"
+
+
+@pytest.mark.parametrize(("annotations", "expected"), [({}, "False"), ({NETWORK: NO_NETWORK}, "True")])
+def test_a_sandbox_needs_an_address_only_if_the_pod_has_a_network(
+    pod: Any, state: Any, sandbox: Any, now: float, annotations: dict[str, str], expected: str
+) -> None:
+    web = pod()
+    web.metadata.annotations.update(annotations)
+    status = pod_status(web, state(replace(sandbox(), ips=())), EMPTY_VIEW, now, "192.0.2.1")
+    assert condition(status, "PodReadyToStartContainers").status == expected
 
 
 def test_claim_statuses_written_by_a_controller_are_preserved(pod: Any, state: Any, now: float) -> None:

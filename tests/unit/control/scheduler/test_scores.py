@@ -1,4 +1,4 @@
-"""The scores of each plugin. The expected values follow from the formulas of kube-scheduler 1.36."""
+"""The scores of each plugin. The expected values follow from the formulas of kube-scheduler 1.37."""
 
 import pytest
 
