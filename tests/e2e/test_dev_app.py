@@ -29,6 +29,7 @@ FILES = {
     "Dockerfile": "FROM postgres-tools\nCOPY src /app\nWORKDIR /app\nENV PGHOST=db PGUSER=shop PGDATABASE=postgres\n",
     "db/Dockerfile": f"""FROM postgres-tools
 RUN echo shop:x:999:999::/:/bin/sh >> /etc/passwd
+RUN python3 -c "import os; os.mkdir('/data'); os.chown('/data', 999, 0)"
 USER 999
 ENV PGDATA=/data/pg
 CMD test -e $PGDATA || {{ {POSTGRES}/initdb --no-sync && echo host all all all trust >> $PGDATA/pg_hba.conf; }}; \\
