@@ -335,19 +335,26 @@ def _claim_resize(request: Request, feed: Feed) -> None:
 
 
 def _admin_access(request: Request, feed: Feed) -> None:
-    """Reject claims that request admin access to devices, unless the namespace is labeled to allow it."""
-    if request.kind.native not in ("ResourceClaim", "ResourceClaimTemplate") or request.verb != "create":
+    """Reject claims that request or are allocated admin access to devices, unless the namespace's label allows it."""
+    if request.kind.native not in ("ResourceClaim", "ResourceClaimTemplate") or request.verb == "delete":
         return
     obj: Any = request.obj
-    spec = obj.spec if request.kind.native == "ResourceClaim" else obj.spec.spec
-    if indexes := [index for index, wanted in enumerate(spec.devices.requests) if wanted.exactly.adminAccess]:
+    if request.verb == "create":
+        spec = obj.spec if request.kind.native == "ResourceClaim" else obj.spec.spec
+        path = "spec.devices.requests"
+        items = [wanted.exactly for wanted in spec.devices.requests]
+    elif request.subresource == "status" and not request.old.status.HasField("allocation"):
+        path = "status.allocation.devices.results"
+        items = obj.status.allocation.devices.results
+    else:
+        return
+    if fields := [f"{path}[{index}].adminAccess" for index, item in enumerate(items) if item.adminAccess]:
         namespace = _namespace(feed.cache(NAMESPACES), request.namespace)
         if namespace is None or namespace.metadata.labels.get(devices.ADMIN_ACCESS) != "true":
             reason = (
                 f"admin access to devices requires the `{devices.ADMIN_ACCESS}: true` label on the containing namespace"
             )
-            path = f"spec.devices.requests[{indexes[0]}].adminAccess"
-            raise invalid(request.kind, request.name, [Cause("FieldValueForbidden", f"Forbidden: {reason}", path)])
+            raise invalid(request.kind, request.name, [Cause("FieldValueForbidden", f"Forbidden: {reason}", fields[0])])
 
 
 def _no_escalation(request: Request, feed: Feed) -> None:

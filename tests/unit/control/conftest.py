@@ -194,6 +194,9 @@ class Authority:
         self._certificate = (
             self._builder(name, name, self._key.public_key())
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+            # Python's default TLS context requires these two extensions, and the key identifier in ``issue``.
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), critical=False)
+            .add_extension(x509.KeyUsage(*[False] * 5, True, *[False] * 3), critical=True)  # only keyCertSign
             .sign(self._key, hashes.SHA256())
         )
         self.ca = directory / "ca.crt"
@@ -224,6 +227,7 @@ class Authority:
         signed = (
             self._builder(subject, self._certificate.subject, key.public_key())
             .add_extension(names, critical=False)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
             .sign(self._key, hashes.SHA256())
         )
         stem = self._directory / user.replace(":", "-")

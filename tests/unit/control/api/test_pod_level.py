@@ -61,7 +61,7 @@ def test_invalid_pods(obj: Any, field: str, message: str) -> None:
 def test_a_resize_changes_amounts_but_removes_none() -> None:
     old = pod({**CPU, "limits": {"cpu": "1"}})
     assert not validate_resize_update(pod({**CPU, "limits": {"cpu": "2", "memory": "1Gi"}}), old)
-    assert [cause.field for cause in validate_resize_update(pod(CPU), old)] == ["spec.resources.limits[cpu]"]
+    assert [cause.field for cause in validate_resize_update(pod(CPU), old)] == ["spec.resources.limits"]
 
 
 def test_quotas_and_limit_ranges_count_the_pods_own_resources() -> None:

@@ -6,6 +6,7 @@ import pytest
 
 from knarr.control.api.codec import from_json, to_json
 from knarr.control.api.defaults import set_defaults
+from knarr.control.api.pods.pod_level import default_pod_level
 from knarr.control.api.pods.qos import assigned_qos_class, qos_class
 from knarr.control.api.pods.resources import pod_requests
 
@@ -20,6 +21,7 @@ def pod(pod_resources: dict[str, Any] | None, *containers: dict[str, Any]) -> An
     spec = {"containers": specs, **({} if pod_resources is None else {"resources": pod_resources})}
     obj = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": spec})
     set_defaults(obj)
+    default_pod_level(obj)
     return obj
 
 
@@ -29,7 +31,7 @@ def pod(pod_resources: dict[str, Any] | None, *containers: dict[str, Any]) -> An
         ({"limits": BOTH}, [], BOTH),
         ({"limits": BOTH}, [{"requests": {"cpu": "100m"}}, {"requests": {"cpu": "200m"}}], BOTH | {"cpu": "300m"}),
         ({"limits": {"cpu": "2"}}, [{"requests": {"memory": "64Mi"}}], {"cpu": "2", "memory": "64Mi"}),
-        ({"requests": {"cpu": "1"}}, [{"requests": {"memory": "64Mi"}}], {"cpu": "1"}),
+        ({"requests": {"cpu": "1"}}, [{"requests": {"memory": "64Mi"}}], {"cpu": "1", "memory": "64Mi"}),
         ({}, [{"requests": {"cpu": "1"}}], None),
     ],
 )
@@ -46,7 +48,8 @@ def test_pod_requests_default_to_container_requests_or_pod_limits(
         (None, [{"limits": BOTH}, {}], "Burstable"),
         ({"limits": BOTH}, [{}], "Guaranteed"),
         ({"limits": BOTH}, [{"requests": {"cpu": "100m"}}], "Burstable"),
-        ({"requests": {"cpu": "1"}}, [{"limits": BOTH}], "Burstable"),
+        ({"requests": {"cpu": "1"}}, [{"limits": BOTH}], "Guaranteed"),
+        ({"requests": {"cpu": "1"}}, [{"limits": BOTH}, {}], "Burstable"),
         ({}, [{"limits": BOTH}], "Guaranteed"),
         ({"requests": {}}, [{}], "BestEffort"),
     ],

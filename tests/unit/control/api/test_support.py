@@ -37,7 +37,9 @@ NO_USE = re.compile(
     r"|versions|selectable|references|podsecurity|schemas|openapi|warnings|podwarnings)|apiserver/diagnostics)\b"
 )
 """Code that reads fields without implementing them. It counts only for a table that names it."""
-SHARED_WITH_WHY = [ROOT / "control/api/networking" / name for name in ("precedence.py", "isolation.py")]
+SHARED_WITH_WHY = [
+    ROOT / "control/api/networking" / name for name in ("precedence.py", "isolation.py", "builtin_peers.py")
+]
 """The proxy runs this code, too."""
 
 

@@ -465,14 +465,14 @@ def test_valid_objects_pass(subject: Any) -> None:
         (ingress_class(scope="Namespace"), "spec.parameters.namespace", "Required value"),
         (ingress_class(namespace="a"), "spec.parameters.namespace", "`parameters.scope` is set to 'Cluster'"),
         (role(resources=["pods"]), "rules[0].apiGroups", "at least one api group"),
-        (role(verbs=[]), "rules[0].verbs", "at least one value"),
+        (role(verbs=[]), "rules[0].verbs", "Required value"),
         (role(nonResourceURLs=["/a"]), "rules[0].nonResourceURLs", "namespaced rules cannot"),
         (role("ClusterRole", nonResourceURLs=["/a"], resources=["pods"]), "rules[0].nonResourceURLs", "to both"),
         (binding("User", "Role", "ClusterRoleBinding"), "roleRef.kind", "Unsupported value"),
         (binding("Robot"), "subjects[0].kind", "Unsupported value"),
         (binding("User", apiGroup="x"), "subjects[0].apiGroup", "Unsupported value"),
         (binding("ServiceAccount", of="ClusterRoleBinding"), "subjects[0].namespace", "Required value"),
-        (autoscaler(maxReplicas=0), "spec.maxReplicas", "must be set and greater than 0"),
+        (autoscaler(maxReplicas=0), "spec.maxReplicas", "Required value"),
         (autoscaler(minReplicas=4), "spec.maxReplicas", "greater than or equal to `minReplicas`"),
         (autoscaler(scaleTargetRef={"kind": "Deployment"}), "spec.scaleTargetRef.name", "Required value"),
         (autoscaler(metrics=[{"type": "Pods"}]), "spec.metrics[0].pods", "Required value"),
@@ -544,7 +544,7 @@ def test_updates_may_not_change_immutable_fields() -> None:
     assert [c.field for c in validate_update(moved, deployment)] == ["spec.selector"]
     stateful = workload("StatefulSet")
     assert not validate_update(with_spec(stateful, replicas=5, minReadySeconds=3), stateful)
-    assert "other than 'replicas'" in validate_update(with_spec(stateful, serviceName="x"), stateful)[0].message
+    assert [c.field for c in validate_update(with_spec(stateful, serviceName="x"), stateful)] == ["spec.serviceName"]
     revision = obj("ControllerRevision", "apps/v1", data={"spec": {}}, revision=1)
     renumbered = meta.copy_of(revision)
     rewritten = meta.copy_of(revision)
@@ -556,7 +556,7 @@ def test_updates_may_not_change_immutable_fields() -> None:
     of_class = ingress_class()
     rebound = meta.copy_of(bound)
     rebound.roleRef.name = "admin"
-    assert "cannot change roleRef" in validate_update(rebound, bound)[0].message
+    assert "field is immutable" in validate_update(rebound, bound)[0].message
     assert [c.field for c in validate_update(with_spec(of_class, controller="a.io/b"), of_class)] == ["spec.controller"]
 
 

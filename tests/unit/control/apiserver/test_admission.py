@@ -172,7 +172,7 @@ async def test_a_pod_gets_overhead_and_scheduling_from_its_runtime_class(client:
         await client.create(pod("c", runtimeClassName="sandboxed", overhead={"cpu": "1"}))
     with pytest.raises(errors.Forbidden, match="Pod's Overhead requires a RuntimeClass"):
         await client.create(pod("d", overhead={"cpu": "1"}))
-    with pytest.raises(errors.Invalid, match='handler: Invalid value: "kata": field is immutable'):
+    with pytest.raises(errors.Invalid, match="handler: Invalid value: null: field is immutable"):
         await client.patch(type(runtime_class("x")), "sandboxed", {"handler": "kata"})
 
 

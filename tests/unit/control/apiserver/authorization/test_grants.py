@@ -285,10 +285,19 @@ def test_no_client_certificate_of_system_masters_can_be_requested(group, expecte
 
 def test_admin_access_to_devices_needs_the_label_of_the_namespace():
     devices = "spec: {devices: {requests: [{exactly: {adminAccess: true}}]}}"
-    for obj in (make("resourceclaims", "a/x", devices), make("resourceclaimtemplates", "a/x", f"spec: {{{devices}}}")):
-        for value in ("true", "false"):
-            namespace = make("namespaces", "a", labels={"resource.kubernetes.io/admin-access": value})
-            assert is_admitted(ALWAYS_CHECKED, request_of(obj), namespace) is (value == "true")
+    allocated = make("resourceclaims", "a/x", "status: {allocation: {devices: {results: [{adminAccess: true}]}}}")
+    labeled, other = (
+        make("namespaces", "a", labels={"resource.kubernetes.io/admin-access": value}) for value in ("true", "false")
+    )
+    for request in (
+        request_of(make("resourceclaims", "a/x", devices)),
+        request_of(make("resourceclaimtemplates", "a/x", f"spec: {{{devices}}}")),
+        request_of(allocated, make("resourceclaims", "a/x"), "status"),
+    ):
+        assert is_admitted(ALWAYS_CHECKED, request, labeled)
+        with pytest.raises(errors.Invalid, match=r"\[0\].adminAccess: Forbidden: admin access"):
+            ALWAYS_CHECKED(request, feed_of(other))
+    assert is_admitted(ALWAYS_CHECKED, request_of(allocated, allocated, "status"), other)
 
 
 def test_setting_an_owner_needs_the_permission_to_delete_the_object():

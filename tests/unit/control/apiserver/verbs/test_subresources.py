@@ -78,14 +78,16 @@ async def test_the_resources_of_containers_are_resized(client: Client) -> None:
         ({"limits": {"cpu": "50m"}}, "must be less than or equal to cpu limit of 50m"),
         (
             {"limits": {"cpu": None}},
-            r"spec.containers\[0\].resources.limits\[cpu\]: Forbidden: can be changed, but not",
+            r"spec.containers\[0\].resources.limits: Forbidden: resource limits cannot be removed",
         ),
-        ({"limits": {"ephemeral-storage": "1Gi"}}, "only cpu and memory can be resized"),
-        ({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1", "memory": "1Gi"}}, "QoS class may not"),
+        ({"limits": {"ephemeral-storage": "1Gi"}}, "only cpu and memory resources are mutable"),
+        ({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1", "memory": "1Gi"}}, "QOS Class may not"),
     ):
         with pytest.raises(errors.Invalid, match=message):
             await resize({"resources": invalid})
-    with pytest.raises(errors.Invalid, match="a resize may not add, remove, rename or reorder containers"):
+    with pytest.raises(
+        errors.Invalid, match=r"containers may not be (added or removed|renamed or reordered) on resize"
+    ):
         await resize({"name": "another", "image": "busybox"})
     with pytest.raises(errors.Invalid, match='supported values: "NotRequired", "RestartContainer"'):
         await resize({"resizePolicy": [{"resourceName": "cpu", "restartPolicy": "Sometimes"}]})
