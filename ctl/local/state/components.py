@@ -419,8 +419,8 @@ def registry(cluster: LocalCluster) -> Component:
         f"--listen={address}",
     ]
     argv.append(f"--borrowed-port={cluster.settings.borrowed_port}")  # 'ctl up' would not notice an omitted flag
-    argv += [f"--pushes={cluster.settings.pushes}", *mirror.flags(cluster)]
     argv.append(f"--pulls={'everybody' if cluster.settings.shared_registry else 'owner'}")
+    argv += [f"--pushes={cluster.settings.pushes}", *mirror.flags(cluster)]
     return Component("registry", argv, address, Probe.HTTP, [address])
 
 
