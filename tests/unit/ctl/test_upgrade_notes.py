@@ -52,7 +52,8 @@ def test_only_the_notes_that_apply_are_printed(tmp_path):
     text = printed_notes(state(tmp_path, "containers/a/log"))
     assert "published ports" in text and "port 5000" not in text
     assert "port 5000" in printed_notes(state(tmp_path, "registry/lock"))
-    assert "127.0.0.1" in printed_notes(state(tmp_path, ".scratch-ptrace"))
+    assert "Without namespaces" not in text
+    assert "Without namespaces" in printed_notes(state(tmp_path, ".scratch-ptrace"))
 
 
 def test_a_host_without_a_cluster_gets_the_notes_about_images(tmp_path):
