@@ -38,7 +38,7 @@ class LogWriter:
         """Create the writer. ``thread`` must be a dedicated single-thread executor."""
         self._wal = wal
         self._thread = thread
-        self._in_flight = 0
+        self._submitted: set[asyncio.Future[None]] = set()
         self._expected_s = 1.0 if is_synced else 0.0  # assume a slow disk at first
         self.is_only_member = False
         """Whether the cluster has only one member."""
@@ -62,7 +62,7 @@ class LogWriter:
     def _can_write_inline(self, entries: Sequence[Entry], log_start: Index | None) -> bool:
         bytes_max = SINGLE_MEMBER_BYTES if self.is_only_member else SMALL_BYTES
         return (
-            not self._in_flight
+            all(future.done() for future in self._submitted)
             and self._expected_s < FAST_DISK_S
             and log_start is None
             and (self.is_only_member or len(entries) <= SMALL_ENTRIES)
@@ -78,10 +78,7 @@ class LogWriter:
         self._expected_s += _WEIGHT * (counted_s - self._expected_s)
 
     def _submit(self, work: Callable[..., None], *args: object) -> asyncio.Future[None]:
-        self._in_flight += 1
         future = asyncio.get_running_loop().run_in_executor(self._thread, work, *args)
-        future.add_done_callback(self._note_done)
+        self._submitted.add(future)
+        future.add_done_callback(self._submitted.discard)
         return future
-
-    def _note_done(self, _: object) -> None:
-        self._in_flight -= 1

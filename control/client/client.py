@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from knarr.control.api.errors import MethodNotAllowed
 from knarr.control.api.kinds import KNOWN, define
@@ -24,10 +24,8 @@ from knarr.rpc.blocking_client import Service, methods_of
 from knarr.rpc.lite_tls import Files
 from knarr.rpc.targets import target_of
 from knarr.rpc.tls import TLS
-
-if TYPE_CHECKING:
-    from knarr.control.client.http.login import Login
-    from knarr.protos.knarr.cluster_pb2_grpc import ClusterStub
+lazy from knarr.control.client.http.login import Login
+lazy from knarr.protos.knarr.cluster_pb2_grpc import ClusterStub
 
 
 class Client(Objects, Subresources, Insight):

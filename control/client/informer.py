@@ -88,7 +88,7 @@ class Informer[T: ApiObject]:
         """Return the object with the key ``namespace/name`` (``name`` for cluster-scoped kinds), or None."""
         return self._store.get(key)
 
-    def list(self) -> list[T]:
+    def list(self) -> builtins.list[T]:
         """Return all cached objects, sorted by key."""
         return self._store.list()
 

@@ -1,13 +1,9 @@
 """The client methods for history, explanations and traces (protos/knarr/insight.proto)."""
 
-from typing import TYPE_CHECKING
-
 from knarr.control.api.errors import NotImplementedYet
 from knarr.control.client.calls import Calls
-
-if TYPE_CHECKING:
-    from knarr.protos.knarr import insight_pb2 as pb
-    from knarr.protos.knarr.cluster_pb2_grpc import ClusterStub
+lazy from knarr.protos.knarr import insight_pb2 as pb
+lazy from knarr.protos.knarr.cluster_pb2_grpc import ClusterStub
 
 SUBJECTS = {"Why": "this explanation", "Tree": "this tree", "Trace": "a trace"}
 

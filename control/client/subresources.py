@@ -1,7 +1,6 @@
 """The client methods for subresources, such as scale, binding, eviction, log and exec."""
 
 from collections.abc import AsyncGenerator
-from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
@@ -12,10 +11,8 @@ from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 from knarr.protos.knarr import cluster_pb2 as pb
 from knarr.protos.knarr.stream_pb2 import LogChunk, LogRequest, PortForwardResponse, StreamResponse
 from knarr.rpc.blocking_client import failure_of
-
-if TYPE_CHECKING:
-    from knarr.protos.calls_pb2 import StreamCall
-    from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
+lazy from knarr.protos.calls_pb2 import StreamCall
+lazy from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
 
 
 class Subresources(Calls):

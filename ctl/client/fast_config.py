@@ -101,6 +101,7 @@ class _ScannerOptions:
     """The default decoder settings that Python's C JSON scanner expects."""
 
     strict = True
+    array_hook = None
     object_hook = None
     object_pairs_hook = None
     parse_float = float

@@ -10,7 +10,7 @@ from knarr.containers.image_names import familiar
 from knarr.cri_runtime.build.context.ignore import Ignore
 from knarr.cri_runtime.build.context.packing import tar_directory
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.lib.console.progress import Transfer
 from knarr.ctl.lib.console.spinner import Upload, spinner
 from knarr.ctl.lib.errors import CtlError
@@ -19,12 +19,12 @@ from knarr.ctl.projects.build.output import write_layout, write_stream
 from knarr.trees.entry import CHUNK_BYTES
 
 if TYPE_CHECKING:
-    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
+    pass
 
 
 @image_command("save", short_help="Write images to an archive.")
 async def save(
-    images: ImagesStub,
+    images: Images,
     names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
     output: str | None = cli.option("-o", "--output", metavar="FILE", help="File to write to [stdout]."),
     form: str = cli.option(
@@ -50,7 +50,7 @@ async def save(
 
 @image_command("load", short_help="Read images from an archive.")
 async def load(
-    images: ImagesStub,
+    images: Images,
     source: str | None = cli.option(
         "-i", "--input", metavar="FILE|DIR", help="Archive or OCI layout directory to read [stdin]."
     ),
@@ -74,7 +74,7 @@ async def load(
     return [name for name in names if not name.startswith("sha256:")]
 
 
-async def _upload(images: ImagesStub, chunks: Iterable[pb.Chunk], quiet: bool) -> list[str]:
+async def _upload(images: Images, chunks: Iterable[pb.Chunk], quiet: bool) -> list[str]:
     """Load an archive, and return the names of its images. As in Docker, only a terminal shows the progress."""
     if quiet or not sys.stdout.isatty():
         return [*(await images.Load(chunks)).images]

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.containers.image_names import familiar
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import preference
 from knarr.ctl.image.group import filter_option
 from knarr.ctl.lib.parsing import cli
@@ -18,7 +18,6 @@ from knarr.formats.units import human_duration, human_size
 
 if TYPE_CHECKING:
     from knarr.protos.knarr.images_pb2 import HistoryEntry, Image
-    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 _NONE = "<none>"
 _CREATED_BY_CHARACTERS = 45
@@ -50,7 +49,7 @@ def short(digest: str, full: bool = False) -> str:
 @_format
 @_no_trunc
 async def ls(
-    images: ImagesStub,
+    images: Images,
     every: bool,
     filters: tuple[str, ...],
     form: str,
@@ -124,7 +123,7 @@ def format_time(created_s: int) -> str:
 
 @image_command("inspect", short_help="Display details of images, as JSON.")
 async def inspect(
-    images: ImagesStub,
+    images: Images,
     names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
     form: str = cli.option(
         "-f", "--format", default="", metavar="TEMPLATE", help="Output format: json, or a Go template."
@@ -136,7 +135,7 @@ async def inspect(
     cli.echo(format_documents(documents, form, "Image"), raw=True)
 
 
-async def _document(images: ImagesStub, response: pb.InspectResponse) -> dict[str, Any]:
+async def _document(images: Images, response: pb.InspectResponse) -> dict[str, Any]:
     if response.image.artifact_type:
         return _artifact_document(response)
     from knarr.cri_runtime.images.docker_format import document_of
@@ -168,7 +167,7 @@ def _artifact_document(response: pb.InspectResponse) -> dict[str, Any]:
 @_format
 @_no_trunc
 async def history(
-    images: ImagesStub,
+    images: Images,
     form: str,
     no_trunc: bool,
     name: str = cli.argument(metavar="IMAGE"),

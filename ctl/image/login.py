@@ -4,7 +4,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.credentials import Login, find_login, registry_scope
 from knarr.ctl.image.credential_store import remove_login, store_login
 from knarr.ctl.lib.console.text_files import read_stdin
@@ -12,12 +12,12 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
-    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
+    pass
 
 
 @image_command("login", short_help="Log in to a registry.")
 async def login(
-    images: ImagesStub,
+    images: Images,
     server: str = cli.argument(default="docker.io", metavar="[REGISTRY]"),
     username: str = cli.option(
         "-u", "--username", default="", metavar="NAME", help="User name; prompted for by default."

@@ -9,20 +9,20 @@ from knarr.containers.image_replication import CHUNK_BYTES
 from knarr.cri_runtime.build.context import remote
 from knarr.ctl.client.docker.changes import changes_option
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import PLATFORM
 from knarr.ctl.lib.console.spinner import Upload, spinner
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
-    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
+    pass
 
 
 @image_command("import", short_help="Create an image from a tar archive.")
 @changes_option
 async def import_(
-    images: ImagesStub,
+    images: Images,
     changes: tuple[str, ...],
     source: str = cli.argument(metavar="FILE|URL|-"),
     tag: str = cli.argument(default="", metavar="[NAME[:TAG]]"),

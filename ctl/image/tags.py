@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from knarr.containers.image_names import familiar
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import with_prune_filters
 from knarr.ctl.image.group import filter_option
 from knarr.ctl.lib.errors import RUNTIME_ERROR_KEY, Failure
@@ -13,14 +13,14 @@ from knarr.formats.units import human_size
 from knarr.rpc.blocking_client import CallFailed
 
 if TYPE_CHECKING:
-    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
+    pass
 
 _PRUNE_WARNING = "WARNING! This will remove all {}.\nAre you sure you want to continue?"
 
 
 @image_command("tag", short_help="Add a tag to an image.")
 async def tag(
-    images: ImagesStub, source: str = cli.argument(metavar="IMAGE"), target: str = cli.argument(metavar="NAME[:TAG]")
+    images: Images, source: str = cli.argument(metavar="IMAGE"), target: str = cli.argument(metavar="NAME[:TAG]")
 ) -> tuple[str, ...]:
     """Add a tag to an image."""
     await images.Tag(pb.TagRequest(source=source, target=target))
@@ -30,7 +30,7 @@ async def tag(
 @image_command("rm", short_help="Remove images.")
 @cli.Implied("--no-prune", is_flag=True, help="Accepted for compatibility; parent images are never removed.")
 async def rm(
-    images: ImagesStub,
+    images: Images,
     no_prune: bool,
     names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
     force: bool = cli.option("-f", "--force", help="Remove the image even if it has several tags or is in use."),
@@ -60,7 +60,7 @@ async def rm(
 @image_command("prune", short_help="Remove unused images.")
 @filter_option("--filter")
 async def prune(
-    images: ImagesStub,
+    images: Images,
     filters: tuple[str, ...],
     every: bool = cli.option("-a", "--all", help="Remove all unused images, not only dangling ones."),
     force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),

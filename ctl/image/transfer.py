@@ -2,7 +2,7 @@
 
 from knarr.containers.image_names import familiar, split_name
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.credentials import find_login
 from knarr.ctl.client.images.docker_config import PLATFORM
 from knarr.ctl.lib.console.progress import Transfer
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from typing import Any
 
     from knarr.protos.knarr.images_pb2 import Auth, Referrer
-    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 _credentials = cli.option(
     "--creds",
@@ -62,7 +61,7 @@ async def _follow(stream: AsyncIterable[pb.Progress], quiet: bool) -> str:
 @_credentials
 @_quiet
 async def pull(
-    images: ImagesStub,
+    images: Images,
     referrers: bool,
     creds: str,
     quiet: bool,
@@ -93,7 +92,7 @@ async def pull(
 @_credentials
 @_quiet
 async def push(
-    images: ImagesStub,
+    images: Images,
     referrers: bool,
     creds: str,
     quiet: bool,
@@ -112,7 +111,7 @@ async def push(
         cli.echo(f"{target or reference}" if quiet else f"{target or reference}: digest: {digest}")
 
 
-async def _list_tags(images: ImagesStub, name: str, target: str) -> list[str]:
+async def _list_tags(images: Images, name: str, target: str) -> list[str]:
     """Return all local tags in the repository ``name``. Raises CtlError if there are none."""
     if target or _repository(name) != familiar(name):
         fail("--all-tags takes the name of a repository, without a tag or TARGET")
@@ -124,7 +123,7 @@ async def _list_tags(images: ImagesStub, name: str, target: str) -> list[str]:
 @image_command("referrers", short_help="List signatures, SBOMs and other artifacts of an image.")
 @_credentials
 async def referrers(
-    images: ImagesStub,
+    images: Images,
     creds: str,
     name: str = cli.argument(metavar="IMAGE"),
     artifact_type: str = cli.option(

@@ -15,7 +15,7 @@ import tempfile
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from knarr.ctl.client.client_class import client_class
 from knarr.ctl.client.context import environment_for
@@ -31,11 +31,9 @@ from knarr.ctl.local.state.settings import NODE_PORT_CHOICES
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.local.upstream.download import resolve_programs
 from knarr.installation import installed, portable
-
-if TYPE_CHECKING:
-    from knarr.control.client import Client
-    from knarr.ctl.lab.lab import Lab
-    from knarr.ctl.lab.machine import Machine
+lazy from knarr.control.client import Client
+lazy from knarr.ctl.lab.lab import Lab
+lazy from knarr.ctl.lab.machine import Machine
 
 OFFSETS = PORT_OFFSETS[37:]
 """Port offsets to choose from, above the ports of the default cluster."""

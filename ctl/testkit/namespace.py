@@ -16,7 +16,7 @@ from copy import deepcopy
 from functools import cached_property, partial
 from itertools import groupby
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from knarr.containers.leniencies import PortabilityWarning
 from knarr.ctl.client.client_class import client_class
@@ -30,9 +30,7 @@ from knarr.ctl.testkit.programs import Program, Programs
 from knarr.ctl.testkit.pull_policy import apply_arguments
 from knarr.installation import installed
 from knarr.processes.child import Child
-
-if TYPE_CHECKING:
-    from knarr.control.client import Client
+lazy from knarr.control.client import Client
 
 Manifest = str | os.PathLike[str] | Mapping[str, Any]
 POLL_S = 0.1

@@ -7,12 +7,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy import ssl
 
-if TYPE_CHECKING:
-    import ssl
-
-    import grpc
+lazy import grpc
 
 
 @dataclass(frozen=True)

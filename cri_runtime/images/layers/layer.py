@@ -37,11 +37,11 @@ class LayerReader(ChunkReader):
 
     def __init__(self, blob: BinaryIO, ahead: int = AHEAD) -> None:
         """Read from ``blob``, prefetching up to ``ahead`` chunks in a thread. If ``ahead`` is 0, no thread is used."""
+        self._worker = _thread() if ahead else None  # first, because close() runs even if the constructor fails
         super().__init__(decompressed_chunks(blob))
         self._blob = blob
         self._hasher = Hasher()
         self._ahead = ahead
-        self._worker = _thread() if ahead else None
         self._prefetched: deque[Future[bytes]] = deque()
 
     def close(self) -> None:

@@ -12,8 +12,11 @@ if TYPE_CHECKING:
     from typing import Any
 
     from knarr.ctl.client.context import Context
+    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
-    Names = Sequence[str] | None
+type Images = ImagesStub
+"""The client that a command receives. The parser reads a command's annotations, and an alias imports nothing."""
+type Names = Sequence[str] | None
 
 
 def image_command(

@@ -169,16 +169,6 @@ def argument(*name: str, **attributes: object) -> Parameter:
     return Parameter("argument", name, attributes)
 
 
-def _annotations_of(function: Function) -> dict[str, object]:
-    """Return a function's annotations, with ``object`` for each type that is imported only for type checkers."""
-    try:
-        return function.__annotations__
-    except NameError:  # annotationlib handles this too, but it takes too long to load
-        annotate: Any = function.__annotate__
-        names = dict.fromkeys(annotate.__code__.co_names, object) | annotate.__builtins__ | annotate.__globals__
-        return dict(type(annotate)(annotate.__code__, names, closure=annotate.__closure__)(1))  # 1 is Format.VALUE
-
-
 def parameters_of(function: Function) -> list[Parameter]:
     """The parameters that a function declares: those in its signature, then those of its decorators."""
     decorators = function.__dict__.get("parameters", ())
@@ -186,9 +176,8 @@ def parameters_of(function: Function) -> list[Parameter]:
         function = function.__wrapped__
     code, defaults = function.__code__, function.__defaults__ or ()  # inspect takes too long to load
     names = code.co_varnames[code.co_argcount - len(defaults) : code.co_argcount]
-    annotations = _annotations_of(function)
     declared = [
-        default.bind(name, annotations.get(name))
+        default.bind(name, function.__annotations__.get(name))
         for name, default in zip(names, defaults, strict=True)
         if isinstance(default, Parameter)
     ]

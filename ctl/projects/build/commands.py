@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.ctl.client.docker.flags import parse_size
 from knarr.ctl.client.images.client import pb
-from knarr.ctl.client.images.command import image_command
+from knarr.ctl.client.images.command import Images, image_command
 from knarr.ctl.client.images.docker_config import PLATFORM
 from knarr.ctl.lib.console.progress import Steps
 from knarr.ctl.lib.errors import CtlError
@@ -19,7 +19,6 @@ from knarr.ctl.projects.build.run import STYLES, build_image, print_result
 
 if TYPE_CHECKING:
     from knarr.ctl.client.context import Context
-    from knarr.protos.knarr.images_pb2_grpc import ImagesStub
 
 
 @image_command("build", with_cluster=True, short_help="Build an image from a Dockerfile.")
@@ -61,7 +60,7 @@ if TYPE_CHECKING:
 @cli.Implied("--provenance", type=cli.choice("false"), help="Accepted for compatibility; images get no attestations.")
 @cli.Implied("--sbom", type=cli.choice("false"), help="Accepted for compatibility; images get no SBOM.")
 async def build(
-    images: ImagesStub,
+    images: Images,
     cluster: Context,
     load: bool,
     rm: bool,
@@ -188,7 +187,7 @@ def _absolute_paths(variable: str) -> str:
 
 @image_command("from-host", short_help="Create an image from programs on this host.")
 async def from_host(
-    images: ImagesStub,
+    images: Images,
     programs: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="PROGRAM..."),
     tag: str = cli.option("-t", "--tag", required=True, metavar="NAME[:TAG]", help="Name and tag of the image."),
     include: tuple[str, ...] = cli.option(

@@ -100,4 +100,4 @@ def test_a_push_imports_no_slow_modules() -> None:
         "pass"
     )
     external = {name for name in loaded if name.partition(".")[0] != "knarr"}
-    assert external <= {"__future__", "_socket", "_struct", "gc", "struct", "types"}
+    assert external <= {"_socket", "_struct", "_types", "gc", "struct", "types"}

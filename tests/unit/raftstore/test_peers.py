@@ -46,7 +46,7 @@ async def test_a_member_that_connects_is_dialed_back_without_backoff(
     async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
         running = tasks.create_task(link.run())
         await paused.wait()
-        with closing(await asyncio.start_server(lambda reader, writer: called.set(), "127.0.0.1", port)):
+        with closing(await asyncio.start_server(lambda _, writer: writer.close() or called.set(), "127.0.0.1", port)):
             await asyncio.sleep(0)  # let the failed attempt enter its backoff
             link.reconnect_now()
             await called.wait()

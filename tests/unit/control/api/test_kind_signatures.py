@@ -2,6 +2,7 @@
 
 import inspect
 import re
+from annotationlib import Format
 from dataclasses import fields, replace
 
 import pytest
@@ -47,7 +48,7 @@ def check(kind, field, function):
         return
     if inspect.iscoroutinefunction(function) != (field in AWAITED):
         yield "must be async if, and only if, it is awaited"
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     bind = signature.bind_partial if field == "description" else signature.bind  # related objects vary by kind
     try:
         arguments = bind(*ARGUMENTS[field].split()).arguments

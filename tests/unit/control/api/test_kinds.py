@@ -3,6 +3,7 @@
 import dataclasses
 import inspect
 import time
+from annotationlib import Format
 
 import pytest
 
@@ -37,7 +38,7 @@ def test_a_kind_defines_all_required_hooks(kind: Kind) -> None:
     assert not missing, f"{kind.resource} needs {', '.join(missing)}: see control/api/groups"
     for name, count in ARGUMENTS.items():
         if reference := getattr(kind, name):
-            inspect.signature(load(reference)).bind(*[None] * count)
+            inspect.signature(load(reference), annotation_format=Format.STRING).bind(*[None] * count)
     for name, value in load(kind.fields).items() if kind.fields else ():
         assert isinstance(value(kind.message()), str), f"the field {name} of {kind.resource}"
 
@@ -47,7 +48,7 @@ def test_an_empty_object_can_be_printed(kind: Kind) -> None:
     obj = kind.message()
     printer = printer_of(kind)
     assert len(printer.cells(obj, time.time())) == len(printer.names)
-    describer = inspect.signature(load(kind.description)).parameters
+    describer = inspect.signature(load(kind.description), annotation_format=Format.STRING).parameters
     assert list(describer)[-1] == "now_s"
 
 

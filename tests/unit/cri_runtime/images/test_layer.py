@@ -31,20 +31,20 @@ DATA = bytes(range(256)) * 5000
     ids=["plain", "gzip", "members", "padded", "zstd", "frames"],
 )
 def test_a_layer_reads_the_same_however_it_is_compressed(blob: bytes) -> None:
-    assert LayerReader(io.BytesIO(blob)).read() == DATA
-    assert LayerReader(io.BytesIO(blob)).diff_id() == Digest.of(DATA)
+    with LayerReader(io.BytesIO(blob)) as first, LayerReader(io.BytesIO(blob)) as second:
+        assert (first.read(), second.diff_id()) == (DATA, Digest.of(DATA))
 
 
 @pytest.mark.parametrize("cut", [10, 20, 200])
 def test_a_truncated_stream_is_refused(cut: int) -> None:
-    with pytest.raises(UnsafeLayer, match="is truncated"):
-        LayerReader(io.BytesIO(gzip.compress(DATA)[:-cut])).read()
+    with pytest.raises(UnsafeLayer, match="is truncated"), LayerReader(io.BytesIO(gzip.compress(DATA)[:-cut])) as layer:
+        layer.read()
 
 
 def test_a_decompression_bomb_is_read_in_bounded_chunks() -> None:
-    reader = LayerReader(io.BytesIO(gzip.compress(bytes(64 << 20))))
     buffer = bytearray(8 << 20)
-    assert 0 < reader.readinto(memoryview(buffer)) <= 1 << 20
+    with LayerReader(io.BytesIO(gzip.compress(bytes(64 << 20)))) as reader:
+        assert 0 < reader.readinto(memoryview(buffer)) <= 1 << 20
 
 
 def test_the_same_entries_give_the_same_layer(tmp_path: Path) -> None:
@@ -53,8 +53,8 @@ def test_the_same_entries_give_the_same_layer(tmp_path: Path) -> None:
         with LayerWriter(blobs) as writer:
             file = Entry("d/f", size=5, mtime_ns=77 * 10**9, content=[b"hello"])
             written = writer.commit(pack([Entry("d", DIRECTORY, 0o750, 1, 2), file]))
-        with blobs.open(written.descriptor.digest) as blob:
-            return written.descriptor.digest, written.diff_id, LayerReader(blob).read()
+        with blobs.open(written.descriptor.digest) as blob, LayerReader(blob) as layer:
+            return written.descriptor.digest, written.diff_id, layer.read()
 
     first, second = write(tmp_path / "a"), write(tmp_path / "b")
     assert first == second
