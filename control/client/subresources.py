@@ -1,6 +1,7 @@
 """The client methods for subresources, such as scale, binding, eviction, log and exec."""
 
 from collections.abc import AsyncGenerator
+from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
@@ -11,8 +12,13 @@ from knarr.protos.k8s.autoscaling_v1_pb2 import Scale
 from knarr.protos.knarr import cluster_pb2 as pb
 from knarr.protos.knarr.stream_pb2 import LogChunk, LogRequest, PortForwardResponse, StreamResponse
 from knarr.rpc.blocking_client import failure_of
-lazy from knarr.protos.calls_pb2 import StreamCall
 lazy from knarr.protos.k8s.authentication_v1_pb2 import TokenRequest
+
+if TYPE_CHECKING:
+    from knarr.protos.calls_pb2 import StreamCall
+
+type Call[Response] = StreamCall[Response]
+"""A streaming call. The class exists only for type checkers, and the alias lets programs inspect signatures anyway."""
 
 
 class Subresources(Calls):
@@ -61,15 +67,15 @@ class Subresources(Calls):
         async for chunk in self._stream(self._stub.Log(request, metadata=self._metadata)):
             yield chunk
 
-    def exec(self) -> StreamCall[StreamResponse]:
+    def exec(self) -> Call[StreamResponse]:
         """Open a bidirectional exec stream. It raises gRPC errors, which ``api_error`` converts to ApiError."""
         return self._stub.Exec(metadata=self._metadata)
 
-    def attach(self) -> StreamCall[StreamResponse]:
+    def attach(self) -> Call[StreamResponse]:
         """Open a bidirectional stream that sends AttachRequest and receives StreamResponse messages."""
         return self._stub.Attach(metadata=self._metadata)
 
-    def port_forward(self) -> StreamCall[PortForwardResponse]:
+    def port_forward(self) -> Call[PortForwardResponse]:
         """Open a bidirectional stream that forwards one TCP connection to a pod."""
         return self._stub.PortForward(metadata=self._metadata)
 

@@ -4,8 +4,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from jwt import PyJWS, PyJWTError
-from jwt.algorithms import HMACAlgorithm
+from jwt import Key, PyJWS, PyJWTError
 
 
 class Signer:
@@ -23,36 +22,25 @@ class Signer:
         self.key_id = key_id
 
 
-class _AnySecret(HMACAlgorithm):
-    """An HMAC algorithm that accepts any secret, as etcd does. PyJWT's own rejects secrets that look like key files."""
-
-    def prepare_key(self, key: Any) -> bytes:
-        secret: bytes = key
-        return secret
+_SIGNATURES = PyJWS()
 
 
-def _signatures() -> PyJWS:
-    jws = PyJWS()
-    for method, digest in (("HS256", _AnySecret.SHA256), ("HS384", _AnySecret.SHA384), ("HS512", _AnySecret.SHA512)):
-        jws.unregister_algorithm(method)
-        jws.register_algorithm(method, _AnySecret(digest))
-    return jws
-
-
-_SIGNATURES = _signatures()
+def _load(material: Any, method: str) -> Key:
+    # Like etcd, accept any secret. Key.load would reject one that looks like a key file.
+    return Key.from_secret(material, method) if method.startswith("HS") else Key.load(material, method)
 
 
 def encode(claims: Mapping[str, Any], signer: Signer) -> str:
     """Return a signed token with ``claims``. ``signer`` must have a private key."""
     payload = json.dumps(claims, separators=(",", ":")).encode()
     header = {"kid": signer.key_id} if signer.key_id else None
-    return _SIGNATURES.encode(payload, signer.private, signer.method, header)
+    return _SIGNATURES.encode(payload, _load(signer.private, signer.method), signer.method, header)
 
 
 def decode(token: str, signer: Signer, now: float) -> dict[str, Any] | None:
     """Verify a token and return its claims. Return None if it is invalid or has expired at ``now`` (Unix time)."""
     try:
-        claims = json.loads(_SIGNATURES.decode(token, signer.public, [signer.method]))
+        claims = json.loads(_SIGNATURES.decode(token, _load(signer.public, signer.method), [signer.method]))
         return claims if claims["exp"] > now else None
     except PyJWTError, ValueError, KeyError, TypeError, RecursionError:
         return None

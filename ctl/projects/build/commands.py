@@ -2,8 +2,9 @@
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from knarr.ctl.client.context import Context
 from knarr.ctl.client.docker.flags import parse_size
 from knarr.ctl.client.images.client import pb
 from knarr.ctl.client.images.command import Images, image_command
@@ -16,9 +17,6 @@ from knarr.ctl.projects.build.flags import parse_context, read_agent, read_build
 from knarr.ctl.projects.build.output import parse_output
 from knarr.ctl.projects.build.request import Build
 from knarr.ctl.projects.build.run import STYLES, build_image, print_result
-
-if TYPE_CHECKING:
-    from knarr.ctl.client.context import Context
 
 
 @image_command("build", with_cluster=True, short_help="Build an image from a Dockerfile.")
