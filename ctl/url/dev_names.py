@@ -12,6 +12,7 @@ from knarr.ctl.client.urls.lookup import POLL_S
 from knarr.ctl.client.urls.reach import Unreachable
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.local.state.layout import Layout
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.protos.k8s.core_v1_pb2 import Service
 
 
@@ -42,7 +43,10 @@ async def https_urls(context: Context, subject: str, every: bool, timeout_s: flo
     state_dir = local_state_dir(context)
     if state_dir is None:
         fail("--https needs a cluster of 'ctl up' on this host, since other hosts cannot use these URLs")
-    ports = HttpsPorts(Layout(state_dir))
+    layout = Layout(state_dir)
+    if layout.settings.exists() and not read_settings(layout).has_node:
+        fail("only a cluster with a node serves HTTPS names, and a node needs namespaces: leave out --https")
+    ports = HttpsPorts(layout)
     deadline = time.monotonic() + timeout_s
     async with context.client(blocking=True) as client:
         while True:

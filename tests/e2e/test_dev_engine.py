@@ -75,6 +75,23 @@ def test_compose_watch_corrects_only_the_synced_files(isolation: str) -> None:
         check_corrections(app, "ctl compose watch", "ctl compose")
 
 
+@pytest.mark.long
+def test_without_namespaces_a_service_has_only_its_plain_url() -> None:
+    with new_host(is_root=False) as other:
+        other.isolation = "ptrace"
+        other.prepare(test_dev.CREATE_TOOLS)
+        app = Directory(other, other.home / "app")
+        app.save("site/index.html", "one")
+        app.save("server.py", test_dev.SERVER)
+        app.save("Dockerfile", test_dev.DOCKERFILE)
+        save_services(app, web={"build": ".", "ports": ["8530:8000"]})
+        with app.running("ctl dev") as output:
+            output.expect("web is ready")
+            app.expect_page("$(ctl url service/web)", "one")
+            assert "leave out --https" in app.sh("! ctl url --https web")
+            assert app.sh("ctl get services -o name") == "service/kubernetes\n"
+
+
 @pytest.mark.parametrize("command", ["dev", pytest.param("compose watch", marks=pytest.mark.long)])
 def test_a_save_restarts_a_crashed_service_but_not_a_completed_one(app: Directory, dev: str, command: str) -> None:
     common = {"build": ".", "stop_grace_period": "0s", "volumes": ["data:/data"]}

@@ -42,6 +42,7 @@ from knarr.ctl.projects.watch.rules import RELOAD, Rule, reload_rules, rules_of
 from knarr.ctl.projects.watch.shared import note_bind_mounts
 
 POLL_S = 0.5
+QUICK_POLL_S = 0.1
 PRUNE_S = 60.0
 NAMES_SHOWN = 3
 GATHER_S = 5.0
@@ -108,6 +109,8 @@ class Loop:
         self.extension = Extension()
         self.error = ""
         """Why the project cannot be loaded or deployed."""
+        self.polls_quickly = False
+        """Whether the target expects a service to become ready at any moment."""
         self.on_prune: Callable[[], object] = lambda: None
         """Called when unused images should be removed."""
         self.on_edit: Callable[[], object] = lambda: None
@@ -230,7 +233,7 @@ class Loop:
         """Wait briefly for file events, and return their paths."""
         paths: set[Path] = set()
         with suppress(queue.Empty):
-            event = self._events.get(timeout=POLL_S)
+            event = self._events.get(timeout=QUICK_POLL_S if self.polls_quickly else POLL_S)
             while not isinstance(event, CtlError):
                 paths |= event
                 event = self._events.get_nowait()

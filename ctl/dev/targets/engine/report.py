@@ -9,6 +9,7 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import cached_property
 
 from knarr.containers.container_hosts import host_of
 from knarr.control.client import Client as ApiClient
@@ -39,6 +40,7 @@ from knarr.ctl.dev.targets.status import (
     exposed_ports,
     format_ports,
 )
+from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.projects.engine.containers import Container
 from knarr.ctl.projects.names import object_name
 from knarr.ctl.projects.progress import report_progress, warn
@@ -243,6 +245,11 @@ class Reporter:
                     warn(f"service {service.name} is not reachable from this shell: {err}")
         return urls
 
+    @cached_property
+    def _has_proxy(self) -> bool:
+        """Whether the cluster has a proxy that can serve HTTPS names. Without namespaces, it has none."""
+        return read_settings(self._context.layout).has_node
+
     def _name_container(self, service: EngineService) -> None:
         """Point the service's HTTPS hostnames at its first running container."""
         container = next((item for item in service.inspected if item.is_running), None)
@@ -252,7 +259,7 @@ class Reporter:
         schemes = [SchemePort(port, target.scheme, target.is_http) for port, target in targets.items()]
         other_labels = self._labels - {object_name(service.name)}
         ports = label_ports(service.name, schemes, other_labels)
-        if ports or service.name in self._aliases:
+        if (ports and self._has_proxy) or service.name in self._aliases:
             self._aliases[service.name] = self._https.expect_container(service.name, host_of(container.name), ports)
 
     def _announce_https(self, service: EngineService) -> None:

@@ -20,7 +20,7 @@ from knarr.ctl.dev.targets.engine.service import EngineService, Phase
 from knarr.ctl.dev.targets.logs import OLD_LINES, ServiceLogs
 from knarr.ctl.dev.targets.mounts import file_inode
 from knarr.ctl.dev.targets.start_order import GOALS, HEALTHY
-from knarr.ctl.dev.targets.status import ServiceStatus, State
+from knarr.ctl.dev.targets.status import STABLE_S, ServiceStatus, State
 from knarr.ctl.lib.errors import CtlError, explain, fail
 from knarr.ctl.projects.compose.build_order import full_name
 from knarr.ctl.projects.compose.model import Hook, Service
@@ -190,6 +190,8 @@ class Engine(Containers):
                 replicas = replicas_of(self.project.services[service.name])
                 is_outdated = service.name in delays
                 self._reporter.check(service, containers, replicas, is_outdated)
+        starting = [item for service in started if service.state is State.STARTING for item in service.inspected]
+        self._loop.polls_quickly = any(item.is_running and item.uptime_s < STABLE_S for item in starting)
         if self._deployed is self._plan:  # otherwise the new settings wait for their builds
             self._advance_all(overlays)
         idle = {service.name for service in started} - self._steps.keys()
