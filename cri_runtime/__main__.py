@@ -18,9 +18,10 @@ from knarr.cri_runtime import TEARDOWN_REQUEST
 from knarr.cri_runtime.daemon import Config, check_platform, serve
 from knarr.cri_runtime.network.bridge import CLUSTER_CIDRS
 from knarr.cri_runtime.pod.cdi import DIRECTORIES
+from knarr.cri_runtime.pod.isolation import use_ptrace
 from knarr.cri_runtime.teardown import teardown
 from knarr.formats.units import parse_size
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux import ptrace_mode
 from knarr.rpc.serving import add_flags, configure_logging, require_root, run
 from knarr.storage import full_disk
 
@@ -198,7 +199,10 @@ def main() -> None:
         flags.error("--host-netns needs --node-name, and a --node-ip in --pod-cidr other than its first address")
     if not args.host_netns and (args.node_ip or args.node_name):
         flags.error("--node-ip and --node-name need --host-netns")
-    if not PRIVILEGES.uses_ptrace:
+    if ptrace_mode.is_requested():
+        use_ptrace()
+        args.id_emulation = True  # the tracer always emulates users
+    else:
         require_root("knarr.cri_runtime")
     check_platform()
     configure_logging("cri_runtime", args.log_format, args.log_level)

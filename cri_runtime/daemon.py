@@ -25,10 +25,9 @@ from knarr.cri_runtime.build import context_cache
 from knarr.cri_runtime.build.cache_limit import DEFAULT_BYTES
 from knarr.cri_runtime.build.pod_runner import PodRunner
 from knarr.cri_runtime.cgroups import detect
-from knarr.cri_runtime.cgroups.detect import emulate_in
 from knarr.cri_runtime.cgroups.emulated import EmulatedCgroups
 from knarr.cri_runtime.engine import sockets
-from knarr.cri_runtime.network import BridgeNetwork, CNINetwork
+from knarr.cri_runtime.network import CNINetwork
 from knarr.cri_runtime.network.assigned_cidr import AssignedNetwork
 from knarr.cri_runtime.network.bridge import CLUSTER_CIDRS
 from knarr.cri_runtime.network.errors import NetworkError
@@ -38,6 +37,7 @@ from knarr.cri_runtime.pod.cdi import DIRECTORIES
 from knarr.cri_runtime.pod.containers import Containers
 from knarr.cri_runtime.pod.engine_activation import EngineActivator
 from knarr.cri_runtime.pod.execs import Execs
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.layer_usage import LayerUsage
 from knarr.cri_runtime.pod.records import Records
 from knarr.cri_runtime.pod.recovery import recover
@@ -46,7 +46,6 @@ from knarr.cri_runtime.pod.sandboxes import Sandboxes
 from knarr.cri_runtime.pod.shim_client import Zygote
 from knarr.cri_runtime.pod.state import RuntimeState
 from knarr.cri_runtime.pod.stats import Stats
-from knarr.cri_runtime.ptrace_isolation.loopback_network import PodNetwork
 from knarr.cri_runtime.service.images import IMAGE_SERVICES, add_image_services, open_images
 from knarr.cri_runtime.service.metrics import RuntimeMetrics
 from knarr.cri_runtime.service.pods import PodsService
@@ -125,7 +124,7 @@ async def serve(config: Config) -> None:
         make_room(config.root)
         prepare(config)
         stack.enter_context(lock_root(config.root))
-        emulates_ids = PRIVILEGES.uses_ptrace or (config.id_emulation and PRIVILEGES.has_one_id)
+        emulates_ids = config.id_emulation and PRIVILEGES.has_one_id
         # Only containers with emulated IDs need the launcher's AppArmor profile. It is avoided otherwise, because other
         # profiles may reject signals from a process that has a profile.
         zygote = Zygote(config.userns_launcher if emulates_ids else "")  # before gRPC starts threads
@@ -240,11 +239,8 @@ def make_network(config: Config) -> Network:
         return CNINetwork(config.cni_conf_dir, config.cni_bin_dir, config.state / "network")
 
     def bridge(pod_cidr: str) -> Network:
-        if PRIVILEGES.uses_ptrace:
-            return PodNetwork(config.state, pod_cidr)
         cluster = config.cluster_cidr.split(",")
-        host = config.host_network
-        return BridgeNetwork(config.bridge, pod_cidr, config.state / "network", cluster_cidrs=cluster, host=host)
+        return isolation().pod_network(config.state, pod_cidr, config.bridge, cluster, config.host_network)
 
     return bridge(config.pod_cidr) if config.pod_cidr else AssignedNetwork(config.root / "pod-cidr", bridge)
 
@@ -257,7 +253,7 @@ def prepare(config: Config) -> None:
             make_directory(directory, mode)
         except OSError as err:
             raise OSError(f"cannot create {directory}: {err.strerror}; choose a path that root can write to") from err
-    emulate_in(config.state)
+    isolation().locate_cgroups(config.state)
     make_top(config.root)
     make_directory(config.root / "containers", 0o700)
     make_top(config.root / "containers")

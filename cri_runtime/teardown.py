@@ -22,13 +22,13 @@ from knarr.cri_runtime.network.node import USER_BRIDGES, remove_user_bridge
 from knarr.cri_runtime.network.types import Network
 from knarr.cri_runtime.pod.containers import Containers
 from knarr.cri_runtime.pod.extensions import is_restartable
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.records import Records
 from knarr.cri_runtime.pod.recovery import recover
 from knarr.cri_runtime.pod.sandboxes import Sandboxes
 from knarr.cri_runtime.pod.shim_client import Zygote
 from knarr.cri_runtime.pod.state import RuntimeState
 from knarr.linux.netlink import NetlinkError
-from knarr.linux.privileges import may_isolate
 from knarr.linux.unmounting import mounts_below, unmount
 from knarr.storage.disk_reserve import make_room
 
@@ -56,7 +56,7 @@ class NoImages:
 async def teardown(config: Config) -> None:
     """Remove pods, mounts and network. Idempotent. Raises OSError if a daemon still uses ``config.root``."""
     make_room(config.root)  # a store that was waiting for space has used what "ctl down" released
-    if not may_isolate():  # the daemon has only served images
+    if not isolation().is_permitted():  # the daemon has only served images
         return
     prepare(config)
     with lock_root(config.root):

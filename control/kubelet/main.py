@@ -51,7 +51,8 @@ from knarr.control.kubelet.storage.csi.plugins import Plugins
 from knarr.control.kubelet.storage.provisioner import Provisioner
 from knarr.control.kubelet.storage.volumes import Volumes
 from knarr.installation.release import release
-from knarr.linux import bridges, owner_records, procfs, resolver
+from knarr.linux import bridges, procfs, resolver
+from knarr.linux.layer_formats import layer_format
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.knarr.node_pb2_grpc import add_NodeServicer_to_server
@@ -239,7 +240,7 @@ def prepare(root: Path) -> None:
         (root / name).mkdir(parents=True, exist_ok=True)
     (root / "pods").chmod(0o700)
     for volume in root.glob("claims/pvc-*/"):
-        owner_records.mark_volume(volume)
+        layer_format().mark_volume(volume)
 
 
 def _node_files(args: argparse.Namespace, root: Path) -> NodeFiles:

@@ -34,7 +34,7 @@ from knarr.cri_runtime.images.layers.writer import WrittenLayer
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Platform, chain_ids
 from knarr.cri_runtime.linux.binfmt import can_run
-from knarr.linux import resolver
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.linux.directories import remove_tree
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.tree import Rel, Tree, split
@@ -369,7 +369,7 @@ class ActionExecutor:
             last[:] = [*last[-_LAST_LINES + 1 :], line]
             step.report_status("output", line, is_stderr=is_stderr)
 
-        if action.network == "default" and (missing := resolver.read_for_pods().missing):
+        if action.network == "default" and (missing := isolation().resolv_conf().missing):
             step.report_status("warning", missing)
         try:
             # The command's directory is removed before the layer is synced, so what is left in it is never flushed.

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Literal
 
 from knarr.cri_runtime.build.mounts import MountSource
-from knarr.cri_runtime.pod.isolation import ISOLATION
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.shim.spec import Mount
-from knarr.linux import owner_records
 from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOSUID
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.mount import umount2
 
 MOUNTS = "mounts"
@@ -45,15 +45,15 @@ def _row(bound: MountSource, on_disk: Path, directory: Path) -> Mount:
     merged.mkdir()
     if bound.content is not None:
         # The state directory may be mounted noexec, so an executable file gets its own tmpfs.
-        ISOLATION.mount_tmpfs(str(merged), MS_NOSUID | MS_NODEV, {"mode": "700"})
+        isolation().mount_tmpfs(str(merged), MS_NOSUID | MS_NODEV, {"mode": "700"})
         return {**row, "source": str(_file(bound, merged / "file"))}
     if bound.tmpfs_bytes is None:
         writable = bound.kept or _private_directory(on_disk)
         (writable / "upper").mkdir(mode=0o755, exist_ok=True)
-        ISOLATION.mount_layers(row, [str(path) for path in bound.layers], writable, bound.inside)
+        isolation().mount_layers(row, [str(path) for path in bound.layers], writable, bound.inside)
     else:
         size = {"size": str(bound.tmpfs_bytes)} if bound.tmpfs_bytes else {}
-        ISOLATION.mount_tmpfs(str(merged), MS_NOSUID | MS_NODEV, {"mode": "1777", **size})
+        isolation().mount_tmpfs(str(merged), MS_NOSUID | MS_NODEV, {"mode": "1777", **size})
     return row
 
 
@@ -68,7 +68,7 @@ def _file(bound: MountSource, path: Path) -> Path:
     with open(fd, "wb") as file:  # noqa: PTH123 (a descriptor)
         file.write(bound.content or b"")
         os.fchmod(fd, bound.mode)
-    owner_records.chown(path, *bound.owner)
+    layer_format().chown(path, *bound.owner)
     return path
 
 

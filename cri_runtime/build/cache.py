@@ -24,8 +24,8 @@ from knarr.cri_runtime.images.errors import ImageError
 from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.oci.manifest import Descriptor, dump, parse_descriptor
-from knarr.linux import owner_records
 from knarr.linux.directories import disk_usage, remove_tree
+from knarr.linux.layer_formats import layer_format
 from knarr.storage.files import SHARED_TEMP_PREFIX, make_directory, replace_file, sync_directory
 from knarr.trees.bulk_sync import sync_tree
 
@@ -185,9 +185,9 @@ class CacheMounts:
         path = self._root / name
         if not path.exists():
             make_directory(path)
-            owner_records.chown(path, mount.uid, mount.gid)
+            layer_format().chown(path, mount.uid, mount.gid)
             path.chmod(mount.mode)
-        owner_records.mark_volume(path)
+        layer_format().mark_volume(path)
         os.utime(path)
         return path
 

@@ -16,7 +16,7 @@ from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.stack import LAYER_KEEPS, Stack, check_depth, hides_lower, open_layers
 from knarr.cri_runtime.images.layers.whiteouts import OPAQUE_MARKER, WHITEOUT_PREFIX
 from knarr.linux.id_swap import NO_SWAP, IdSwap
-from knarr.linux.layer_marks import has_opaque_mark, is_whiteout
+from knarr.linux.layer_formats import is_whiteout, layer_format
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.entry import DIRECTORY, Entry, PendingParents
 from knarr.trees.keep import is_portable_xattr
@@ -26,7 +26,6 @@ from knarr.trees.walk import walk
 
 RESERVED_NAME = '"/{}" is left out, because a name that starts with ".wh." would delete a file from the image'
 _LOST_ACLS = "an image cannot store ACLs, so later steps lack those that this command has set; use chown and chmod"
-_REDIRECT_XATTR = f"{PRIVILEGES.overlay_marks}redirect"
 MOUNT_POINTS: frozenset[Rel] = frozenset(
     {("dev",), ("proc",), ("sys",), ("etc", "hostname"), ("etc", "hosts"), ("etc", "resolv.conf")}
 )
@@ -92,7 +91,7 @@ class _Differ:
             yield from self._reader.read(rel[-1], name, st, parent)
             if stat.S_ISDIR(st.st_mode):
                 _check_directory(rel, path := path_at(parent, rel[-1]))
-                if has_opaque_mark(path):
+                if layer_format().has_opaque_mark(path):
                     yield Entry(f"{name}/{OPAQUE_MARKER}")
 
     def _keeps_xattr(self, name: str) -> bool:
@@ -128,7 +127,7 @@ class _Differ:
 def _check_directory(rel: Rel, path: str) -> None:
     check_depth(rel)
     with suppress(OSError):  # normally, there is no such attribute
-        if os.getxattr(path, _REDIRECT_XATTR):
+        if os.getxattr(path, f"{layer_format().overlay_marks}redirect"):
             raise UnsafeLayer(
                 f'"/{"/".join(rel)}" was renamed in a way that a layer cannot represent; copy and remove it instead'
             )

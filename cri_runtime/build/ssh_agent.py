@@ -12,8 +12,8 @@ from pathlib import Path
 
 from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskSet
-from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
+from knarr.linux.layer_formats import layer_format
 from knarr.streams.pump import join_unix
 
 NAME = "agent"
@@ -38,7 +38,7 @@ async def forward_agent(agent: Path, directory: Path, mode: int, owner: tuple[in
     finally:
         os.close(fd)
     try:
-        owner_records.chown(directory / NAME, *owner)
+        layer_format().chown(directory / NAME, *owner)
         (directory / NAME).chmod(mode)
         yield directory / NAME
     finally:

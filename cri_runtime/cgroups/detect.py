@@ -6,8 +6,8 @@ from knarr.cri_runtime.cgroups.base import CgroupError, Cgroups
 from knarr.cri_runtime.cgroups.emulated import EmulatedCgroups
 from knarr.cri_runtime.cgroups.v1 import V1
 from knarr.cri_runtime.cgroups.v2 import V2
+from knarr.cri_runtime.linux.container_pids import traced_pids
 from knarr.linux import procfs
-from knarr.linux.privileges import PRIVILEGES
 
 V1_CONTROLLERS = (
     *("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer"),
@@ -17,23 +17,20 @@ V1_CONTROLLERS = (
 TOP = Path("/sys/fs/cgroup")
 NO_CGROUPS = "knarr-no-cgroups"
 """The name of the tmpfs that a rootless cluster mounts on /sys/fs/cgroup if its user has no cgroup."""
-_emulated_top = TOP
+_emulated_top: Path | None = None
 
 
 def emulate_in(state: Path) -> None:
-    """Make this process use the emulated cgroups in the runtime's state directory, ``state``.
-
-    This setting matters only on a node without namespaces.
-    """
+    """Make this process emulate cgroups for traced containers, in the runtime's state directory ``state``."""
     global _emulated_top
     _emulated_top = state / "cgroups"
 
 
 def detect() -> Cgroups:
     """Return the cgroup implementation that matches the host's mounts. Raises CgroupError if no cgroups are mounted."""
-    if PRIVILEGES.uses_ptrace:
+    if _emulated_top:
         _emulated_top.mkdir(exist_ok=True)
-        return EmulatedCgroups(_emulated_top)
+        return EmulatedCgroups(_emulated_top, traced_pids)
     mounts = procfs.read("self", "mountinfo")
     if f" - tmpfs {NO_CGROUPS} " in mounts:
         return EmulatedCgroups(TOP)

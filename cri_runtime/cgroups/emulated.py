@@ -11,7 +11,7 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -22,7 +22,7 @@ from knarr.cri_runtime.cgroups import limit_files, oom
 from knarr.cri_runtime.cgroups.base import Join, Usage
 from knarr.cri_runtime.cgroups.files import ancestors, read, read_int, read_table, subdirectory_names
 from knarr.cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits
-from knarr.cri_runtime.linux.container_pids import pids_by_container, pids_of_container, signal_all
+from knarr.cri_runtime.linux.container_pids import pids_by_container, signal_all
 from knarr.linux import compat, procfs
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held
@@ -52,8 +52,9 @@ class EmulatedCgroups:
 
     version = "none"
 
-    def __init__(self, top: Path) -> None:
+    def __init__(self, top: Path, find: Callable[..., dict[str, list[int]]] = pids_by_container) -> None:
         self._top = top
+        self._find = find
         self._limited = {file.parent: _Watch() for file in top.rglob("memory.max") if read_int(file)}
         self._hierarchies = limit_files.hierarchies(procfs.cgroups("self"))
         self._changed = asyncio.Event()
@@ -146,9 +147,9 @@ class EmulatedCgroups:
             events = cgroup / "memory.events"
             replace_file(events, f"oom_kill {read_table(events).get('oom_kill', 0) + len(pids)}\n", durable=False)
             if read(cgroup / OOM_GROUP) == "1":
-                signal_all(cgroup.name, signal.SIGKILL)
+                signal_all(cgroup.name, signal.SIGKILL, self._find)
             else:
-                signal_found(pids, signal.SIGKILL, partial(pids_of_container, cgroup.name))
+                signal_found(pids, signal.SIGKILL, partial(self.pids, cgroup.name))
 
     def missing_ancestors(self, path: str) -> list[str]:
         return [above for above in ancestors(path) if not self._dir(above).exists()]
@@ -182,21 +183,21 @@ class EmulatedCgroups:
         return Join((), "", str(directory / "memory.events"), str(directory), self._hierarchies)
 
     def kill(self, path: str) -> None:
-        signal_all(self._dir(path).name, signal.SIGKILL)
+        signal_all(self._dir(path).name, signal.SIGKILL, self._find)
 
     def freeze(self, path: str, frozen: bool) -> None:
         # The file says "1" whenever a process may be stopped, even if the caller dies between the two steps.
         if not frozen:
-            signal_all(self._dir(path).name, signal.SIGCONT)
+            signal_all(self._dir(path).name, signal.SIGCONT, self._find)
         (self._dir(path) / "cgroup.freeze").write_text(str(int(frozen)))
         if frozen:
-            signal_all(self._dir(path).name, signal.SIGSTOP)
+            signal_all(self._dir(path).name, signal.SIGSTOP, self._find)
 
     def is_frozen(self, path: str) -> bool:
         return read(self._dir(path) / "cgroup.freeze") == "1"
 
     def pids(self, path: str) -> list[int]:
-        return pids_of_container(self._dir(path).name)
+        return self._find().get(self._dir(path).name, [])
 
     def remove(self, path: str) -> bool:
         directory = self._dir(path)
@@ -241,7 +242,7 @@ class EmulatedCgroups:
         return self._seen.get(container, [])
 
     def _scan(self) -> None:
-        self._seen = pids_by_container(self._foreign)
+        self._seen = self._find(self._foreign)
         self._seen_at = time.monotonic()
         self._killed.intersection_update(pid for pids in self._seen.values() for pid in pids)
 

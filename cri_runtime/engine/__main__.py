@@ -11,9 +11,13 @@ from pathlib import Path
 from knarr.cri_runtime.engine import arguments, own_socket
 from knarr.cri_runtime.engine.sockets import listen, tls_of
 from knarr.cri_runtime.pod.socket_activation import LISTEN_FDS
+from knarr.linux import ptrace_mode
 from knarr.processes.process import add_flags, configure_logging, run
 from knarr.storage import full_disk
 from knarr.storage.files import is_at
+lazy from knarr.cri_runtime.engine.networks.loopback import LoopbackNetworks
+lazy from knarr.cri_runtime.engine.networks.networks import Networks
+lazy from knarr.cri_runtime.pod.isolation import use_ptrace
 
 IDLE_S = 60.0
 
@@ -58,13 +62,17 @@ async def _serve(args: argparse.Namespace) -> None:
     await _lock(default_socket.with_suffix(".lock"))
     inherited = [socket.socket(fileno=int(fd)) for fd in os.environ.pop(LISTEN_FDS, "").split()]
     sockets = inherited or [listen(args.socket or default_socket)]
+    networks = Networks
+    if ptrace_mode.is_requested():
+        use_ptrace()
+        networks = LoopbackNetworks
     from knarr.cri_runtime.engine.service import serve  # the first client can connect while this loads
 
     gc.freeze()
     gc.enable()
     state_dir = args.state_dir.absolute()
     tls = tls_of(state_dir) if any(listener.family != socket.AF_UNIX for listener in sockets) else None
-    await serve(args.runtime, state_dir, arguments(args.runtime, state_dir), sockets, tls, args.idle)
+    await serve(args.runtime, state_dir, arguments(args.runtime, state_dir), sockets, tls, args.idle, networks)
 
 
 def main() -> None:

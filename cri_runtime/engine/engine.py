@@ -25,7 +25,9 @@ class Engine:
     of the API socket.
     """
 
-    def __init__(self, runtime: Runtime, state_dir: Path, program: tuple[str, ...], socket: Path) -> None:
+    def __init__(
+        self, runtime: Runtime, state_dir: Path, program: tuple[str, ...], socket: Path, networks: type[Networks]
+    ) -> None:
         self.runtime = runtime
         self.cri = runtime.cri
         self.images = runtime.images
@@ -38,7 +40,7 @@ class Engine:
         self.events = Events(state_dir / "events.jsonl")
         is_test_run = (state_dir / exit_records.DIRECTORY).is_dir()
         self.volumes = Volumes(state_dir / "volumes", table, self.events, self.tasks if is_test_run else None)
-        self.networks = Networks(runtime, state_dir, table, self.events, self.tasks)
+        self.networks = networks(runtime, state_dir, table, self.events, self.tasks)
         sharing = VolumeSharing(self.volumes, table)
         attempts = Attempts(runtime, self.volumes, sharing, self.networks, program, socket)
         self.containers = Containers(runtime, state_dir / "containers", table, attempts, self.events)

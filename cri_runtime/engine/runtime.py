@@ -11,9 +11,9 @@ from google.protobuf.message_factory import GetMessageClass
 
 from knarr.concurrency.tasks import TaskSet
 from knarr.containers import id_sharing
-from knarr.cri_runtime.cgroups.detect import emulate_in
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.pod.extensions import START_FAILURE
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.linux.id_swap import NO_SWAP, IdSwap
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
@@ -63,7 +63,7 @@ class Runtime:
         if (name := (await self.cri.Version(cri.VersionRequest())).runtime_name) != "knarr":
             raise OSError(f"Docker containers need more than CRI, and {self.endpoint} is {name}: use 'ctl cri' instead")
         self.config = json.loads((await self.cri.Status(cri.StatusRequest(verbose=True))).info["config"])
-        emulate_in(Path(self.config.get("state", "")))
+        isolation().locate_cgroups(Path(self.config.get("state", "")))
 
     async def aclose(self) -> None:
         """Cancel all calls and close the connection."""

@@ -18,6 +18,7 @@ from knarr.concurrency.connections import accept_into
 from knarr.concurrency.tasks import TaskSet
 from knarr.cri_runtime.engine.api.app import application, unavailable_application
 from knarr.cri_runtime.engine.engine import Engine
+from knarr.cri_runtime.engine.networks.networks import Networks
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.engine.stored import UnsupportedVersion
 from knarr.cri_runtime.engine.tls import Connection
@@ -36,6 +37,7 @@ async def serve(
     sockets: list[socket.socket],
     tls: ssl.SSLContext | None,
     idle_s: float,
+    networks: type[Networks] = Networks,
 ) -> None:
     """Serve on ``sockets``, of which the first is a Unix socket. TCP sockets use ``tls``. Raises OSError."""
     async with AsyncExitStack() as stack:
@@ -43,7 +45,7 @@ async def serve(
         stack.push_async_callback(runtime.aclose)
         try:
             await runtime.connect()
-            engine = Engine(runtime, state_dir, program, Path(sockets[0].getsockname()).absolute())
+            engine = Engine(runtime, state_dir, program, Path(sockets[0].getsockname()).absolute(), networks)
             stack.push_async_callback(engine.aclose)
             watching = engine.tasks.submit(engine.containers.watch())  # before recovery, so that no exit is missed
             await engine.recover()

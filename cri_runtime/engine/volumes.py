@@ -6,7 +6,6 @@ A volume exists once ``_data`` does, which is created last. Its removal begins w
 """
 
 import asyncio
-import errno
 import os
 import re
 import secrets
@@ -25,13 +24,13 @@ from knarr.cri_runtime.engine.filters import Filters
 from knarr.cri_runtime.engine.model.record import Container
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.images.locks import KeyedLocks
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.rootfs import settle_volume
 from knarr.formats.rfc3339 import format_time
 from knarr.linux import constants as linux
-from knarr.linux import owner_records
 from knarr.linux.directories import disk_usage, make_top, remove_tree
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.mount import mount
-from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.unmounting import unmount
 from knarr.storage.files import make_directory, replace_file, sync_directory
 
@@ -176,8 +175,8 @@ class Volumes:
             metadata = stored.encode({"labels": labels, "options": options})
             replace_file(directory / METADATA_FILE, metadata, 0o600)  # may contain a password
             make_directory(directory / DATA)
-            if PRIVILEGES.has_one_id and not options:
-                owner_records.record_owner(directory / DATA, owner_records.ROOT)
+            if not options:
+                layer_format().chown(directory / DATA)
             self._publish("create", name)
         return self.get(name)
 
@@ -189,7 +188,7 @@ class Volumes:
         volume = self.get(name) if self._exists(name) else self.create(name, {}, {})
         source = str(volume.data)
         if not volume.options:
-            owner_records.mark_volume(source)
+            layer_format().mark_volume(source)
         async with self._mounting(name):
             try:
                 if volume.flags & (linux.MS_BIND | linux.MS_RDONLY) == linux.MS_BIND:
@@ -290,8 +289,7 @@ def _mount(volume: Volume) -> None:
     """Mount a volume's file system, unless it is mounted. Blocks. Raises OSError."""
     if volume.data.is_mount() or os.statvfs(volume.data).f_flag & os.ST_RDONLY:  # a bind mount has the same device
         return
-    if PRIVILEGES.uses_ptrace:
-        raise OSError(errno.ENOTSUP, "this node isolates containers with ptrace, so it cannot mount file systems")
+    isolation().check_may_mount()
     words = [word for word in volume.options.get("o", "").split(",") if word not in _FLAGS]
     data = ",".join(f"addr={_address(word[5:])}" if word.startswith("addr=") else word for word in words)
     mount(volume.options["device"], str(volume.data), volume.options["type"], volume.flags, data)

@@ -20,6 +20,7 @@ from pathlib import Path
 
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH, RESOLVE_BENEATH, RESOLVE_NO_SYMLINKS
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.owner_records import Owner, fd_path
 from knarr.linux.paths import Held, openat2
 from knarr.linux.privileges import PRIVILEGES
@@ -109,7 +110,7 @@ class ImageOwners:
             if (fd := open_in_layer(layer, path)) is not None:
                 with Held(fd):
                     st = os.fstat(fd)
-                uid, gid, *_ = owners.get(path, PRIVILEGES.from_disk(st.st_uid, st.st_gid))
+                uid, gid, *_ = owners.get(path, layer_format().owner_from_disk(st.st_uid, st.st_gid))
                 return ImageFile((uid, gid), st)
         return None
 

@@ -31,18 +31,13 @@ from knarr.containers import single_id
 from knarr.cri_runtime.id_emulation.image_owners import ImageOwners, open_in_layer, record_owners
 from knarr.linux import owner_records
 from knarr.linux.constants import AT_EMPTY_PATH
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.libc import syscall
 from knarr.linux.owner_records import ROOT, Owner, fd_path
 from knarr.linux.paths import Held
-from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.walk import list_tree
 
 XATTR = "user.overlay.knarr.owner"
-ORIGIN_XATTR = f"{PRIVILEGES.overlay_marks}origin"
-"""The extended attribute that overlayfs sets on a file or directory when copying it to the writable layer.
-
-A file that has several hard links does not get this attribute.
-"""
 _HANDLE_BYTES_MAX = 128
 
 
@@ -52,7 +47,7 @@ def is_old(upper: Path) -> bool:
     This is the case if the layer was written on a node with a single ID, and the layer's root directory has no stored
     owner in the current format.
     """
-    had_one_id = PRIVILEGES.has_one_id or (upper.parent / single_id.MARKER).exists()
+    had_one_id = layer_format().emulates_owners or (upper.parent / single_id.MARKER).exists()
     return had_one_id and owner_records.recorded_owner(upper) is None
 
 
@@ -110,7 +105,8 @@ class _OldLayer:
 
     def derive_owner(self, path: str, fd: int, st: os.stat_result) -> Owner:
         before = self._image.topmost(path)
-        has_origin = ORIGIN_XATTR in os.listxattr(fd_path(fd))
+        # overlayfs sets this attribute when it copies a file to the writable layer, unless the file has hard links.
+        has_origin = f"{layer_format().overlay_marks}origin" in os.listxattr(fd_path(fd))
         if before and stat.S_IFMT(before.st.st_mode) == stat.S_IFMT(st.st_mode):
             # overlayfs sets no origin attribute when it copies a symbolic link, a pipe or a file with hard links.
             is_copy = before.st.st_mtime_ns == st.st_mtime_ns or (stat.S_ISREG(st.st_mode) and before.st.st_nlink > 1)

@@ -24,6 +24,7 @@ from knarr.cri_runtime.images.layers.layer import AHEAD, LayerReader
 from knarr.cri_runtime.images.layers.unpack import Limits, unpack
 from knarr.cri_runtime.images.progress import ReportingReader
 from knarr.cri_runtime.linux.process import prctl
+from knarr.linux import ptrace_mode
 from knarr.linux.constants import PR_SET_PDEATHSIG
 
 THREAD_BYTES_MIN = 32 << 20
@@ -40,6 +41,8 @@ def main() -> None:
         return
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C and stops this process
     os.umask(0)
+    if ptrace_mode.is_requested():
+        ptrace_mode.enter()
     with socket.socket(fileno=0) as channel, channel.makefile("r") as lines:
         for line in lines:
             _send(channel, _run_job(json.loads(line), channel, lines))

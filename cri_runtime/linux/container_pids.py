@@ -20,6 +20,10 @@ from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.signals import signal_every
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 TRACER_NAME = "knarr-tracer"
 """The process name of a container's tracer.
 
@@ -33,7 +37,7 @@ def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, 
     ``foreign`` is an optional cache of inaccessible processes. Pass the same set on every call to speed up polling.
     """
     if PRIVILEGES.uses_ptrace:
-        return _traced_pids()
+        return traced_pids()
     # The inode distinguishes processes that reuse a pid.
     processes = [(entry.name, entry.inode()) for entry in os.scandir("/proc") if entry.name.isdigit()]
     foreign = set() if foreign is None else foreign
@@ -58,7 +62,8 @@ def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, 
     return containers
 
 
-def _traced_pids() -> dict[str, list[int]]:
+def traced_pids(foreign: object = None) -> dict[str, list[int]]:
+    """Like :func:`pids_by_container`, but for a node without namespaces."""
     by_tracer: dict[int, list[int]] = {}
     for pid in procfs.pids():
         with suppress(OSError):  # the process has exited
@@ -122,11 +127,6 @@ def _mount_id(path: str) -> int:
         return procfs.mount_id(fd)
 
 
-def pids_of_container(container: str) -> list[int]:
-    """Return the pids that belong to a container now."""
-    return pids_by_container().get(container, [])
-
-
-def signal_all(container: str, number: int) -> None:
-    """Send a signal to all processes of a container, including processes that are forked in the meantime."""
-    signal_every(lambda: pids_of_container(container), number)
+def signal_all(container: str, number: int, find: Callable[[], dict[str, list[int]]]) -> None:
+    """Send a signal to all processes that ``find`` lists for a container, including those forked in the meantime."""
+    signal_every(lambda: find().get(container, []), number)

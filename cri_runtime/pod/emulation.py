@@ -4,10 +4,10 @@ from pathlib import Path
 
 from knarr.cri_runtime.id_emulation.image_owners import record_owners
 from knarr.cri_runtime.id_emulation.mounts import RECORDED, SHARED, VOLUME
-from knarr.cri_runtime.pod.isolation import ISOLATION
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.shim.spec import Mount, Spec
 from knarr.linux import owner_records
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.layer_formats import layer_format
 
 PEERS = "peers"
 """The name of a file that lets a server find the emulated user at the other end of a Unix socket.
@@ -24,13 +24,13 @@ def add_to(document: Spec, state: Path) -> None:
     """
     rows = document["mounts"]
     record_owners(map(Path, (*document["lower"], *(layer for row in rows for layer in _layers_of(row)))))
-    owner_records.chown(document["upper"], 0, 0)
+    layer_format().chown(document["upper"], 0, 0)
     pods = state / "pods"
     kinds = {"/": RECORDED, "/dev/shm": RECORDED if Path(document["shm"]).is_relative_to(pods) else SHARED}
     kinds |= {row["target"]: _kind_of(row, pods) for row in rows}
     document["emulation"] = {
-        "filter": ISOLATION.seccomp_filter().hex(),
-        "uses_ptrace": PRIVILEGES.uses_ptrace,
+        "filter": isolation().seccomp_filter().hex(),
+        "uses_ptrace": not layer_format().is_overlay,
         "mounts": kinds,
         "peers": str(state / PEERS),
     }

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from pathlib import Path
 
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.linux import resolver
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -27,7 +28,7 @@ def resolv_conf(dns: cri.DNSConfig) -> str:
 
 def node_resolv_conf(host_network: bool) -> str:
     """Return the node's DNS configuration, using servers that the pod can reach. Raises OSError."""
-    return resolver.read_for_host_network() if host_network else resolver.read_for_pods().text
+    return resolver.read_for_host_network() if host_network else isolation().resolv_conf().text
 
 
 def read(path: str) -> str:

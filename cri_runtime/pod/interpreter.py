@@ -13,7 +13,7 @@ from pathlib import Path
 
 from knarr.cri_runtime.images.host.elf import read_elf
 from knarr.cri_runtime.linux.elf import sealed_memfd
-from knarr.cri_runtime.pod.isolation import ISOLATION
+from knarr.cri_runtime.pod.isolation import isolation
 
 
 @functools.cache
@@ -36,4 +36,4 @@ def _sealed_executable() -> tuple[int, list[str]]:
 def command() -> tuple[str, list[str]]:
     """The executable and the arguments that start the shim. Raises OSError."""
     fd, first = _sealed_executable()
-    return f"/proc/{os.getpid()}/fd/{fd}", [*first, "-I", "-S", "-X", "utf8", str(ISOLATION.zygote)]
+    return f"/proc/{os.getpid()}/fd/{fd}", [*first, "-I", "-S", "-X", "utf8", str(isolation().zygote)]

@@ -1,26 +1,32 @@
 """Operations whose implementation depends on whether a node isolates containers with namespaces or with ptrace.
 
-The runtime daemon and the Docker engine call these operations through :data:`ISOLATION`. The code that runs in a pod's
-own processes is not here: see ``shim`` for namespaces, and ``ptrace_isolation`` for ptrace.
+The runtime daemon and the Docker engine call these operations through :func:`isolation`. The code that runs in a
+pod's own processes is not here: see ``shim`` for namespaces, and ``ptrace_isolation`` for ptrace.
 """
 
+import errno
 import os
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Protocol
 
+from knarr.cri_runtime.cgroups.detect import emulate_in
 from knarr.cri_runtime.id_emulation import filters as id_filters
 from knarr.cri_runtime.id_emulation.model.credentials import ALL_CAPABILITIES
 from knarr.cri_runtime.linux.process import bounding_set
+from knarr.cri_runtime.network import BridgeNetwork
+from knarr.cri_runtime.network.types import HostNetwork, Network
 from knarr.cri_runtime.pod.mounted_root import Bind, mount_root
 from knarr.cri_runtime.shim.spec import Mount
+from knarr.linux import ptrace_mode, resolver
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.directories import remove_tree
 from knarr.linux.mount import mount, umount2
 from knarr.linux.overlay import mount_overlay
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.privileges import may_isolate
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
+lazy from knarr.cri_runtime.ptrace_isolation import filters, loopback_network, staging, tmpfs
 
 _RUNTIME = Path(__file__).parent.parent
 
@@ -28,10 +34,27 @@ _RUNTIME = Path(__file__).parent.parent
 class Isolation(Protocol):
     """The interface of both isolation modes, namespaces and ptrace. The methods block, and raise OSError."""
 
+    name: str
+    """The name to show to users."""
     zygote: Path
     """The directory of the program that forks the pods' supervisors."""
     shows_running_root: bool
     """Whether a running container's files can be accessed through /proc/PID/root."""
+
+    def is_permitted(self) -> bool:
+        """Return whether this process has the privileges that it needs to run containers."""
+
+    def locate_cgroups(self, state: Path) -> None:
+        """Prepare ``cgroups.detect`` for a runtime whose state directory is ``state``."""
+
+    def pod_network(self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None) -> Network:
+        """Create the built-in network for pods, without setting it up."""
+
+    def resolv_conf(self) -> resolver.PodResolvConf:
+        """Return the current DNS configuration for containers that have their own network."""
+
+    def check_may_mount(self) -> None:
+        """Raise OSError if the node cannot mount the file system of a volume."""
 
     def capabilities(self) -> int:
         """Return the capabilities of a privileged container, as a bit mask."""
@@ -63,8 +86,22 @@ class Isolation(Protocol):
 
 
 class _Namespaces:
+    name = "namespaces"
     zygote = _RUNTIME / "shim"
     shows_running_root = True
+    is_permitted = staticmethod(may_isolate)
+
+    def locate_cgroups(self, state: Path) -> None:
+        pass
+
+    def pod_network(self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None) -> Network:
+        return BridgeNetwork(bridge, cidr, state / "network", cluster_cidrs=cluster, host=host)
+
+    def resolv_conf(self) -> resolver.PodResolvConf:
+        return resolver.read_for_pods()
+
+    def check_may_mount(self) -> None:
+        pass
 
     def capabilities(self) -> int:
         return bounding_set()
@@ -93,29 +130,38 @@ class _Namespaces:
 
 
 class _Ptrace:
-    """Isolation with ptrace. The methods import their modules on first use, because few nodes need them."""
-
+    name = "ptrace"
     zygote = _RUNTIME / "ptrace_isolation"
     shows_running_root = False
+    locate_cgroups = staticmethod(emulate_in)
+
+    def is_permitted(self) -> bool:
+        return True
+
+    def pod_network(self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None) -> Network:
+        return loopback_network.PodNetwork(state, cidr)
+
+    def resolv_conf(self) -> resolver.PodResolvConf:
+        def is_unreachable(server: str) -> bool:  # containers reach all of the node's 127.x.x.x except 127.0.0.1
+            return resolver.is_local(server) and (server == "127.0.0.1" or not server.startswith("127."))
+
+        return resolver.read_for_pods(is_unreachable=is_unreachable)
+
+    def check_may_mount(self) -> None:
+        raise OSError(errno.ENOTSUP, "this node isolates containers with ptrace, so it cannot mount file systems")
 
     def capabilities(self) -> int:
         return ALL_CAPABILITIES  # capabilities are emulated, so a container can have more of them than the node
 
     def seccomp_filter(self) -> bytes:
-        from knarr.cri_runtime.ptrace_isolation import filters
-
         return filters.program(os.uname().machine)
 
     def open_root(
         self, layout: ContainerLayout, binds: Sequence[Bind], path: str, has_contents: bool, writable: bool
     ) -> AbstractContextManager[int]:
-        from knarr.cri_runtime.ptrace_isolation.staging import stage
-
-        return stage(layout, binds, path, has_contents, writable)
+        return staging.stage(layout, binds, path, has_contents, writable)
 
     def mount_tmpfs(self, path: str, flags: int, options: dict[str, str]) -> None:
-        from knarr.cri_runtime.ptrace_isolation import tmpfs
-
         remove_tree(Path(path))
         Path(path).mkdir()
         tmpfs.mark(path, flags, options)
@@ -128,4 +174,16 @@ class _Ptrace:
         row.update({"source": str(writable / "upper"), "lower": [*layers], "sub_path": inside})
 
 
-ISOLATION: Isolation = _Ptrace() if PRIVILEGES.uses_ptrace else _Namespaces()
+_installed: Isolation = _Namespaces()
+
+
+def isolation() -> Isolation:
+    """Return the isolation of this process's node. Do not call this at import, before ``main`` has chosen it."""
+    return _installed
+
+
+def use_ptrace() -> None:
+    """Replace namespaces with ptrace, in all of this process. Only a program's ``main`` may do this."""
+    global _installed
+    ptrace_mode.enter()
+    _installed = _Ptrace()

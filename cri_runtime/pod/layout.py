@@ -11,9 +11,9 @@ from knarr.cri_runtime.pod.id_shifting import copy_atomically
 from knarr.cri_runtime.pod.keep_id.adoption import adopt_layer, is_adopted
 from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.shim.spec import Spec
-from knarr.linux import layer_marks, owner_records
+from knarr.linux import owner_records
 from knarr.linux.id_swap import IdSwap
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.layer_formats import layer_format
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 from knarr.storage.files import sync_directory
 
@@ -53,7 +53,7 @@ def move_layer(source: Path, target: Path) -> None:
     """
     if has_layer(source) and (spec := read_spec(source)):
         # Root's overlayfs marks replaced directories with trusted.* attributes, which need CAP_SYS_ADMIN to be read.
-        if PRIVILEGES.uses_ptrace and os.geteuid() == 0 and "emulation" not in spec:
+        if not layer_format().is_overlay and os.geteuid() == 0 and "emulation" not in spec:
             raise WrongState(
                 "the container was created with namespaces, and its files cannot be used without them: "
                 "remove the container, or run 'ctl doctor' to get namespaces back"
@@ -77,12 +77,12 @@ def _update_owners(home: Path, spec: Spec) -> None:
     lower = [*map(Path, spec["lower"])]
     user = spec["process"]["uid"], spec["process"]["gid"]
     used_ptrace = "emulation" in spec and spec["emulation"].get("uses_ptrace", False)
-    if used_ptrace != PRIVILEGES.uses_ptrace:
-        layer_marks.convert_marks(str(upper))
+    if used_ptrace == layer_format().is_overlay:  # the layer has another format
+        layer_format().convert_marks(str(upper))
     if not is_adopted(upper) and old_records.is_old(upper):
         old_records.convert(upper, lower, user)
-        owner_records.record_owner(upper, owner_records.ROOT)
-    if (used_ptrace or (home / single_id.MARKER).exists()) and not PRIVILEGES.has_one_id:
+        layer_format().record_owner(upper, owner_records.ROOT)
+    if (used_ptrace or (home / single_id.MARKER).exists()) and not layer_format().emulates_owners:
         adopt_layer(upper, user)
 
 

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.cri_runtime.pod.isolation import ISOLATION
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.linux import owner_records
 from knarr.linux.compat import open_directory
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.paths import Held, openat2
-from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 from knarr.storage.files import fsync
 from knarr.trees.bulk_sync import sync_tree
@@ -35,7 +35,7 @@ def fill_volumes(layout: ContainerLayout, volumes: Sequence[tuple[str, str]]) ->
     :func:`settle_volume` leaves each volume with either all of its files or none. Raises OSError.
     """
     for target, source in volumes:
-        with ISOLATION.open_root(layout, (), f"{target}/", has_contents=True, writable=False) as root:
+        with isolation().open_root(layout, (), f"{target}/", has_contents=True, writable=False) as root:
             try:
                 _copy_aside(root, target, Path(source))
             except Exception:
@@ -72,7 +72,7 @@ def _copy_aside(root: int, target: str, volume: Path) -> None:
         info = os.fstat(source)
         # The volume may be on a file system that refuses chown, such as NFS.
         copy_tree(Path(), copy, Keep(needs_owners=False, xattrs=is_portable_xattr, special_files=True), source)
-        if PRIVILEGES.has_one_id and owner_records.is_volume(volume):
+        if layer_format().emulates_owners and owner_records.is_volume(volume):
             _copy_records(source, copy)
             # The final "/." is needed if ``volume`` is a link in /proc.
             _copy_record(".", source, f"{volume}/.")
@@ -95,4 +95,4 @@ def _copy_records(source: int, copy: Path) -> None:
 
 def _copy_record(name: str, directory: int, target: str, target_directory: int | None = None) -> None:
     record = owner_records.record_of(name, directory) or owner_records.Record(owner_records.ROOT)
-    owner_records.record_owner(target, record.owner, target_directory, record.mode)
+    layer_format().record_owner(target, record.owner, target_directory, record.mode)

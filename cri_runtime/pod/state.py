@@ -20,7 +20,7 @@ from knarr.cri_runtime.pod.claims import Claims
 from knarr.cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, StartFailed, SupervisorExited, WrongState
 from knarr.cri_runtime.pod.events import Events
 from knarr.cri_runtime.pod.hooks import Hooks
-from knarr.cri_runtime.pod.isolation import ISOLATION
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
 from knarr.cri_runtime.pod.shim_client import Supervisor, Zygote
 from knarr.linux.directories import remove_tree
@@ -138,7 +138,7 @@ class RuntimeState:
     containers: dict[str, Container] = field(default_factory=dict)
     names: set[tuple[Any, ...]] = field(default_factory=set)
     """The sandbox and container names that are taken, including those still being created."""
-    available_capabilities: int = field(default_factory=ISOLATION.capabilities)
+    available_capabilities: int = field(default_factory=lambda: isolation().capabilities())
     emulates_ids: bool = False
     """Whether to emulate user and group IDs with seccomp, for rootless nodes that have no subordinate IDs."""
     keeps_id: bool = False

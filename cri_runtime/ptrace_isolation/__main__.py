@@ -13,6 +13,8 @@ else:  # in a source checkout, cri_runtime is next to the knarr package
 
 from knarr.cri_runtime.ptrace_isolation.pod import TracedSupervisor
 from knarr.cri_runtime.shim import zygote
+from knarr.linux import ptrace_mode
 
 if __name__ == "__main__":
+    ptrace_mode.enter()
     zygote.main(TracedSupervisor)

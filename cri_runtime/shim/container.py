@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 
 from knarr.cri_runtime.id_emulation.emulator import Emulator
 from knarr.cri_runtime.linux import apparmor
-from knarr.cri_runtime.linux.container_pids import signal_all
+from knarr.cri_runtime.linux.container_pids import pids_by_container, signal_all
 from knarr.cri_runtime.linux.process import write
 from knarr.cri_runtime.shim import hooks, init, status_file, userns
 from knarr.cri_runtime.shim.failures import Failure, complete_error
@@ -48,6 +48,9 @@ if TYPE_CHECKING:
 
 class Container:
     """One container, as managed by the pod's supervisor process. Call :meth:`prepare` and then :meth:`start`."""
+
+    find_pids = staticmethod(pids_by_container)
+    """Finds the processes of containers that have no cgroup."""
 
     def __init__(self, loop: Loop, directory: str, lease: Lease | None = None) -> None:
         """If ``lease`` is given, the container runs an idle placeholder while a host process serves in its place."""
@@ -185,7 +188,7 @@ class Container:
             if not cgroup["directory"]:
                 raise
         if not cgroup["directory"] and not cgroup["tasks"] and self.spec["pid"] != "container":
-            signal_all(self.spec["container"], signal.SIGKILL)  # no cgroup, and no process namespace that ends with it
+            signal_all(self.spec["container"], signal.SIGKILL, self.find_pids)  # no cgroup or namespace ends them
         try:
             _kill_all(cgroup, is_reused=self.has_successor)
         except OSError as err:
@@ -198,7 +201,7 @@ class Container:
         if cgroup["directory"]:
             write(f"{cgroup['directory']}/cgroup.freeze", "0")
         elif not cgroup["tasks"]:  # without cgroups, a pause stops the processes
-            signal_all(self.spec["container"], signal.SIGCONT)
+            signal_all(self.spec["container"], signal.SIGCONT, self.find_pids)
         if freezer := _v1_freezer(cgroup):
             write(f"{freezer}/freezer.state", "THAWED")
 

@@ -48,7 +48,7 @@ _UIDS_MAX = 2**31
 The limit keeps the encoded time before the year 2446, which is the latest date that ext4 can store.
 """
 _OPEN_MARK = b"+"
-_NO_OWNER = b"*"
+NO_OWNER = b"*"
 """A placeholder value for the attribute ``user.knarr.owner``. It marks an ownerless directory as a volume."""
 
 
@@ -182,26 +182,11 @@ def recorded_owner(path: str | os.PathLike[str], dir_fd: int | None = None) -> O
     return record.owner if record else None
 
 
-def record_owner(
-    path: str | os.PathLike[str], owner: Owner, dir_fd: int | None = None, mode: int | None = None
-) -> None:
-    """Store a file's owner, and also its mode if one is given. If ``path`` is a symbolic link, it is not followed."""
-    with Held(os.open(path, O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)) as fd:
-        _set_owner(fd_path(fd), os.fstat(fd), owner, mode)
-
-
-def _set_owner(file: str, st: os.stat_result, owner: Owner, mode: int | None = None) -> None:
-    if PRIVILEGES.uses_ptrace:
-        make_usable(file, st)
-    record = read(file, st)
-    write(file, st, owner, mode=record.mode if record and mode is None else mode)
-
-
 def is_volume(path: str | os.PathLike[str]) -> bool:
     """Return whether ``path`` is a volume that knarr has created, in which emulated owners may be stored.
 
-    Such a volume is recognized by its top directory, which has a stored owner or the mark from :func:`mark_volume`. A
-    bind mount of the user's own files has neither.
+    Such a volume is recognized by its top directory, which has a stored owner or :data:`NO_OWNER`. A bind
+    mount of the user's own files has neither.
     """
     with suppress(OSError):  # the file system may not support extended attributes
         if XATTR in os.listxattr(path):
@@ -209,27 +194,3 @@ def is_volume(path: str | os.PathLike[str]) -> bool:
     with suppress(OSError):
         return read(os.fspath(path), os.stat(path)) is not None
     return False
-
-
-def mark_volume(path: str | os.PathLike[str]) -> None:
-    """Mark a directory as a volume in which emulated owners may be stored, without giving the directory an owner.
-
-    This does nothing unless the node has a single user ID.
-    """
-    if PRIVILEGES.has_one_id:
-        with suppress(OSError):  # the volume already has the attribute, or its file system cannot store it
-            os.setxattr(path, XATTR, _NO_OWNER, os.XATTR_CREATE)
-
-
-def chown(path: str | os.PathLike[str], uid: int, gid: int) -> None:
-    """Set the owner that containers see for a file that knarr has created. Pass -1 to leave an ID unchanged.
-
-    On a node with a single ID, this writes the file's owner record. On other nodes, it changes the real owner, and uses
-    0 in place of an ID that the node's user namespace does not map. Raises OSError.
-    """
-    if not PRIVILEGES.has_one_id:
-        return os.chown(path, *PRIVILEGES.owner(uid, gid))
-    st = os.stat(path)
-    record = read(os.fspath(path), st)
-    old_uid, old_gid = record.owner if record else ROOT
-    return _set_owner(os.fspath(path), st, (old_uid if uid == -1 else uid, old_gid if gid == -1 else gid))

@@ -8,12 +8,10 @@ configuration here. The cluster DNS runs on the node itself, so it uses the node
 Source: resolv.conf(5), systemd-resolved.service(8), NetworkManager.conf(5) ``dns``.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
-
-from knarr.linux.privileges import PRIVILEGES
 
 NODE = Path("/etc/resolv.conf")
 UPSTREAM_FILES = (
@@ -86,29 +84,22 @@ def is_local(server: str) -> bool:
     return address.is_loopback or address.is_unspecified
 
 
-def _is_unreachable(server: str) -> bool:
-    """Return whether a name server listens on a local address of the node that pods cannot reach.
-
-    On a node that uses ptrace, pods can reach all of the node's 127.x.x.x addresses except 127.0.0.1.
-    """
-    return is_local(server) and not (PRIVILEGES.uses_ptrace and server.startswith("127.") and server != "127.0.0.1")
-
-
-def for_pods(node: str, behind: Iterable[str]) -> PodResolvConf:
+def for_pods(node: str, behind: Iterable[str], is_unreachable: Callable[[str], bool] = is_local) -> PodResolvConf:
     """Build the resolv.conf for pods that have their own network namespace.
 
     Args:
         node: the contents of the node's resolv.conf.
         behind: the upstream configurations of the node's local resolvers, in order of preference. They are used only if
         pods cannot reach any server in ``node``.
+        is_unreachable: tells whether pods cannot reach a server.
     """
     node = without_root_domain(node)
     node_servers = servers(node)
-    if any(not _is_unreachable(server) for server in node_servers):
-        return PodResolvConf(_without_local_servers(node))
+    if any(not is_unreachable(server) for server in node_servers):
+        return PodResolvConf(_without_servers(node, is_unreachable))
     for text in map(without_root_domain, behind):
-        if any(not _is_unreachable(server) for server in servers(text)):
-            return PodResolvConf(_without_local_servers(text) + _missing_lines(node, text))
+        if any(not is_unreachable(server) for server in servers(text)):
+            return PodResolvConf(_without_servers(text, is_unreachable) + _missing_lines(node, text))
     problem = (
         f"lists only {', '.join(node_servers)}, which containers cannot reach"
         if node_servers
@@ -117,12 +108,12 @@ def for_pods(node: str, behind: Iterable[str]) -> PodResolvConf:
     missing = (
         f"cannot resolve names: the node's resolv.conf {problem}; add a reachable server with 'nameserver ADDRESS'"
     )
-    return PodResolvConf(f"# {missing}\n{_without_local_servers(node)}", missing)
+    return PodResolvConf(f"# {missing}\n{_without_servers(node, is_unreachable)}", missing)
 
 
-def _without_local_servers(text: str) -> str:
+def _without_servers(text: str, is_unreachable: Callable[[str], bool]) -> str:
     lines = text.splitlines()
-    return "".join(f"{line}\n" for line in lines if not any(map(_is_unreachable, servers(line))))
+    return "".join(f"{line}\n" for line in lines if not any(map(is_unreachable, servers(line))))
 
 
 def _missing_lines(node: str, text: str) -> str:
@@ -147,6 +138,6 @@ def read_for_host_network(path: Path = NODE) -> str:
     return without_root_domain(read(path))
 
 
-def read_for_pods(path: Path = NODE) -> PodResolvConf:
+def read_for_pods(path: Path = NODE, is_unreachable: Callable[[str], bool] = is_local) -> PodResolvConf:
     """Return the current configuration for pods with their own network. Raises OSError."""
-    return for_pods(read(path), map(read, UPSTREAM_FILES))
+    return for_pods(read(path), map(read, UPSTREAM_FILES), is_unreachable)

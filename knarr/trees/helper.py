@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from subprocess import DEVNULL
 
+from knarr.linux import ptrace_mode
 from knarr.processes.child import Child
 from knarr.trees.entry import FILE, Entry
 from knarr.trees.keep import Keep
@@ -81,6 +82,8 @@ class Helper:
 
 def main() -> None:
     """Create files in the directory whose descriptor is the first argument, until the socket is closed."""
+    if ptrace_mode.is_requested():
+        ptrace_mode.enter()
     with Tree(Path(), int(sys.argv[1])) as tree, socket.socket(fileno=0) as channel, channel.makefile("rb") as batches:
         unpacker = Unpacker(tree, Keep(needs_owners=True))
         channel.sendall(bytes(_IN_FLIGHT_MAX))

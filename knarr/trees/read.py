@@ -10,6 +10,7 @@ from pathlib import Path
 from knarr.installation import portable
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.content import FileContent
 from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SPECIAL_TYPES, SYMLINK, Entry
@@ -20,7 +21,6 @@ from knarr.trees.walk import Enters, walk
 _TYPES = {stat.S_IFREG: FILE, stat.S_IFDIR: DIRECTORY, stat.S_IFLNK: SYMLINK}
 _SPECIAL_TYPES = {bits: kind for kind, bits in SPECIAL_TYPES.items()}
 _BLOCK_BYTES = 512
-_SHOWN_XATTRS = {owner_records.CAPABILITIES: "security.capability"}
 
 
 class Reader:
@@ -58,9 +58,8 @@ class Reader:
         kind = self._types.get(stat.S_IFMT(st.st_mode))
         if kind is None:
             return
-        entry = Entry(
-            name, kind, stat.S_IMODE(st.st_mode), *PRIVILEGES.from_disk(st.st_uid, st.st_gid), 0, st.st_mtime_ns
-        )
+        owner = layer_format().owner_from_disk(st.st_uid, st.st_gid)
+        entry = Entry(name, kind, stat.S_IMODE(st.st_mode), *owner, 0, st.st_mtime_ns)
         fd = -1
         try:
             if kind == FILE:
@@ -113,7 +112,7 @@ class Reader:
         st = _regular_status(fd)
         if st.st_ino != listed.st_ino:  # an editor has replaced the file since it was listed
             entry.mode = stat.S_IMODE(st.st_mode)
-            entry.uid, entry.gid = PRIVILEGES.from_disk(st.st_uid, st.st_gid)
+            entry.uid, entry.gid = layer_format().owner_from_disk(st.st_uid, st.st_gid)
             entry.mtime_ns = st.st_mtime_ns
         if self._keep.xattrs:
             # A hard link needs them too. Other engines set its owner again, which clears the file's capabilities.
@@ -144,10 +143,11 @@ def read_xattrs(file: int | str, selects: XattrFilter) -> dict[str, bytes]:
     """Return the selected extended attributes of an open file or a path. A symbolic link is not followed."""
     if not portable.LINUX:
         return {}
+    capabilities = layer_format().capability_xattr
     is_open = isinstance(file, int)  # Python refuses follow_symlinks=False for a descriptor
     try:
         names = os.listxattr(file, follow_symlinks=is_open)
-        shown = sorted((_SHOWN_XATTRS.get(name, name), name) for name in names)
+        shown = sorted(("security.capability" if name == capabilities else name, name) for name in names)
         return {key: os.getxattr(file, name, follow_symlinks=is_open) for key, name in shown if selects(key)}
     except OSError as err:
         if err.errno == errno.ENOTSUP:

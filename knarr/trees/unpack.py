@@ -17,7 +17,7 @@ from knarr.installation import portable
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.layer_formats import layer_format
 from knarr.trees.content import write_content
 from knarr.trees.directory_times import DirectoryTimes
 from knarr.trees.entry import DIRECTORY, FILE, HARD_LINK, SPECIAL_TYPES, SYMLINK, BadArchive, Entry, Owner
@@ -268,11 +268,11 @@ class Unpacker:
     def _set_attributes(self, file: int | str, entry: Entry) -> None:
         """Set a file's attributes, starting with the owner because chown(2) clears setuid bits and capabilities."""
         present = os.stat(file)  # noqa: PTH116 (usually a descriptor)
-        if (entry.uid, entry.gid) != PRIVILEGES.from_disk(present.st_uid, present.st_gid):
+        if (entry.uid, entry.gid) != layer_format().owner_from_disk(present.st_uid, present.st_gid):
             self._set_owner(partial(os.chown, file), entry, present)
         for name, value in entry.xattrs.items() if portable.LINUX else ():
             try:
-                os.setxattr(file, owner_records.CAPABILITIES if is_capability(name) else name, value)
+                os.setxattr(file, layer_format().capability_xattr if is_capability(name) else name, value)
             except OSError as err:
                 if err.errno not in self._ignored_xattr_errors:
                     raise
@@ -282,18 +282,15 @@ class Unpacker:
     def _set_owner(self, chown: Callable[[int, int], None], entry: Entry, present: os.stat_result) -> None:
         check_owner(entry.name, entry.uid, entry.gid)
         try:
-            if not PRIVILEGES.uses_ptrace:
-                chown(entry.uid, entry.gid)
-            elif entry.uid or entry.gid:  # refuse, because the node might be unable to use a file of another owner
-                raise OSError(errno.EPERM, "this node has a single user")
+            layer_format().owner_to_disk(chown, entry.uid, entry.gid)
         except OSError as err:
             if self._keep.needs_owners or err.errno not in _UNSUPPORTED:
                 raise
             self.lost_owners.add((entry.uid, entry.gid))
-            entry.give_to(*PRIVILEGES.from_disk(present.st_uid, present.st_gid))
+            entry.give_to(*layer_format().owner_from_disk(present.st_uid, present.st_gid))
 
 
 def _restore_record(entry: Entry, parent: int, name: str) -> None:
     """Restore the emulated owner of a file that cannot have extended attributes."""
     if record := owner_records.parse(entry.xattrs.get(owner_records.XATTR, b"")):
-        owner_records.record_owner(name, record.owner, parent)
+        layer_format().record_owner(name, record.owner, parent)

@@ -18,7 +18,7 @@ from support.rootless_host import ADDRESS, FAR, Computer
 from support.waiting import until
 
 from knarr.cri_runtime.ptrace_isolation import addresses
-from knarr.linux.privileges import PTRACE_VARIABLE
+from knarr.linux.ptrace_mode import PTRACE_VARIABLE
 
 pytestmark = [
     pytest.mark.root,

@@ -11,6 +11,7 @@ from knarr.cri_runtime.engine.engine import Engine
 from knarr.cri_runtime.engine.model import settings
 from knarr.cri_runtime.engine.model.docker_types import Config
 from knarr.cri_runtime.engine.model.record import Attempt, Container, Mount, State
+from knarr.cri_runtime.engine.networks.networks import Networks
 from knarr.cri_runtime.engine.runtime import Process
 from knarr.cri_runtime.engine.volumes import ANONYMOUS
 from knarr.formats.go_json import conform, decode
@@ -73,6 +74,6 @@ async def serve_node(tmp_path):
     runtime.status.return_value = cri.ContainerStatus(state=cri.CONTAINER_EXITED), Process()
     runtime.cri.ContainerStats.return_value = cri.ContainerStatsResponse()
     runtime.images.Inspect.return_value = pb.InspectResponse()
-    engine = Engine(runtime, tmp_path, (), tmp_path / "docker.sock")
+    engine = Engine(runtime, tmp_path, (), tmp_path / "docker.sock", Networks)
     async with aclosing(engine), TestClient(TestServer(app.application(engine))) as http:
         yield Node(engine, http)

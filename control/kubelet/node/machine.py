@@ -11,7 +11,7 @@ from knarr.control.api.formats import quantity
 from knarr.control.kubelet.decisions.hugepages import read_hugepages
 from knarr.linux import procfs
 from knarr.linux.architecture import architecture
-from knarr.linux.privileges import read_privileges
+from knarr.linux.privileges import PRIVILEGES
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,6 @@ class Machine:
 def read_machine(storage: Path) -> Machine:
     """Read the host's properties. ``storage`` is a directory on the file system that holds the pods' files."""
     disk = os.statvfs(storage)
-    privileges = read_privileges()
     return Machine(
         cpus=len(os.sched_getaffinity(0)),
         memory_bytes=procfs.meminfo()["MemTotal"],
@@ -51,7 +50,7 @@ def read_machine(storage: Path) -> Machine:
         architecture=architecture(),
         hugepages=read_hugepages(),
         swap_bytes=procfs.meminfo().get("SwapTotal", 0),
-        in_user_namespace=privileges.is_confined and not privileges.uses_ptrace,
+        in_user_namespace=PRIVILEGES.is_confined,
     )
 
 

@@ -14,8 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.control.kubelet.storage.projection import File
-from knarr.linux import owner_records
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.layer_formats import layer_format
 
 DATA = "..data"
 
@@ -48,9 +47,7 @@ class Ownership:
 
     def apply(self, path: Path, mode: int, user: int = -1) -> None:
         """Set the owner and the mode of a file."""
-        # A node with a single user ID emulates file ownership, so chown is needed there even for files that root owns.
-        if self.ids(user) != (-1, -1) or PRIVILEGES.has_one_id:
-            owner_records.chown(path, *self.ids(user))
+        layer_format().chown(path, *self.ids(user))
         path.chmod(mode)
 
 

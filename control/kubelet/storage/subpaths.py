@@ -15,8 +15,8 @@ from knarr.control.kubelet.decisions.env import ConfigError
 from knarr.control.kubelet.storage.mounts import bind
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH, RESOLVE_BENEATH, RESOLVE_NO_MAGICLINKS
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.paths import openat2
-from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.unmounting import unmount
 
 
@@ -87,8 +87,8 @@ def _open_or_create(top: int, parts: list[str], mode: int) -> int:
             fd = os.open(parts[-1], os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=parent)
             try:
                 os.fchmod(fd, mode)  # regardless of the umask, with fsGroup's setgid bit
-                if PRIVILEGES.has_one_id and (above := owner_records.recorded_owner(".", parent)):
-                    owner_records.record_owner(".", (0, above[1] if mode & stat.S_ISGID else 0), fd)
+                if layer_format().emulates_owners and (above := owner_records.recorded_owner(".", parent)):
+                    layer_format().record_owner(".", (0, above[1] if mode & stat.S_ISGID else 0), fd)
             finally:
                 os.close(fd)
     finally:

@@ -24,6 +24,7 @@ from knarr.cri_runtime.engine.model import views
 from knarr.cri_runtime.engine.model.response_types import JsonObject
 from knarr.cri_runtime.engine.model.settings import LOG_DRIVERS
 from knarr.cri_runtime.images.oci.manifest import Platform
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.formats.rfc3339 import docker_time
 from knarr.installation.release import release
 from knarr.linux import forwarding, procfs
@@ -88,7 +89,7 @@ async def _info(request: web.Request) -> web.Response:
             "ContainersStopped": states.total() - running - states["paused"],
             "Images": len(images),
             "Driver": "overlayfs",
-            "DriverStatus": [["Isolation", "ptrace" if PRIVILEGES.uses_ptrace else "namespaces"]],
+            "DriverStatus": [["Isolation", isolation().name]],
             "DockerRootDir": str(engine.state_dir),
             "Plugins": {"Volume": ["local"], "Network": ["bridge", "host", "null"], "Log": LOG_DRIVERS},
             "LoggingDriver": LOG_DRIVERS[0],
@@ -103,7 +104,7 @@ async def _info(request: web.Request) -> web.Response:
                 "name=seccomp,profile=builtin",
                 *(["name=rootless"] if PRIVILEGES.is_confined else []),
                 *([single_id.SECURITY_OPTION] if PRIVILEGES.has_one_id else []),
-                *(["name=ptrace"] if PRIVILEGES.uses_ptrace else []),
+                *(["name=ptrace"] if isolation().name == "ptrace" else []),
             ],
             "CDISpecDirs": [path for path in engine.runtime.config.get("cdi_spec_dirs", "").split(",") if path],
             "Debug": False,

@@ -29,7 +29,7 @@ from knarr.cri_runtime.images.locks import KeyedLocks
 from knarr.cri_runtime.pod import extensions
 from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume
 from knarr.cri_runtime.pod.users import read_from_layers
-from knarr.linux import owner_records
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.paths import Held, open_plain
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.rpc.blocking_client import CallFailed
@@ -190,7 +190,7 @@ class Attempts:
                 source = tmpfs.tmpfs_path(container, index)
                 source.mkdir(parents=True, exist_ok=True)
                 # Mark the directory as a volume now, because the runtime checks this before the tmpfs is mounted.
-                owner_records.mark_volume(source)
+                layer_format().mark_volume(source)
             else:
                 source = _ensure_bind_source(entry)
             mounts.append(replace(entry, source=str(source)))

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 
 from knarr.cri_runtime.engine.runtime import Runtime
-from knarr.cri_runtime.pod.isolation import ISOLATION
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
 
@@ -20,7 +20,7 @@ async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | 
     """
     with ExitStack() as stack:
         root = None
-        pid = (await runtime.status(cri_id))[1].pid if ISOLATION.shows_running_root else 0
+        pid = (await runtime.status(cri_id))[1].pid if isolation().shows_running_root else 0
         if pid:
             try:
                 root = stack.enter_context(Held(os.open(f"/proc/{pid}/root", _DIRECTORY)))

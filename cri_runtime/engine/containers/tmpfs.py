@@ -13,15 +13,14 @@ from knarr.cri_runtime.engine.errors import EngineError
 from knarr.cri_runtime.engine.model import keep_id
 from knarr.cri_runtime.engine.model.mounts import with_shm
 from knarr.cri_runtime.engine.model.record import Container
-from knarr.cri_runtime.pod.isolation import ISOLATION
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.users import open_in_layers
 from knarr.linux import constants as linux
-from knarr.linux import owner_records
 from knarr.linux.directories import remove_tree
 from knarr.linux.id_swap import IdSwap
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.mount import umount2
 from knarr.linux.paths import Held
-from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.knarr import pods_pb2
 
 DEFAULT_FLAGS = linux.MS_NOEXEC | linux.MS_NOSUID | linux.MS_NODEV
@@ -85,20 +84,20 @@ def mounted(container: Container, layout: pods_pb2.ContainerLayout) -> Iterator[
                 options = [f"mode={_covered_mode(entry.target, layout):o}", *entry.options.split(",")]
                 values = keep_id.tmpfs_options(options, swap)
                 owner = values["uid"], values["gid"]
-                is_recorded = PRIVILEGES.has_one_id and all(map(str.isdecimal, owner))
+                is_recorded = layer_format().emulates_owners and all(map(str.isdecimal, owner))
                 if is_recorded:
                     values["uid"] = values["gid"] = "0"
                 path = str(tmpfs_path(container, index))
                 try:
-                    ISOLATION.mount_tmpfs(path, tmpfs_flags(options), values)
+                    isolation().mount_tmpfs(path, tmpfs_flags(options), values)
                 except OSError as err:
                     raise EngineError(
                         f'cannot mount a tmpfs on {entry.target} with the options "{entry.options}": '
                         f"{os.strerror(err.errno or 0)}: check their values, and that this node has the uid and gid"
                     ) from err
-                stack.callback(ISOLATION.unmount, path)
+                stack.callback(isolation().unmount, path)
                 if is_recorded:
-                    owner_records.chown(path, *map(int, owner))
+                    layer_format().chown(path, *map(int, owner))
         yield
 
 

@@ -22,6 +22,7 @@ from knarr.cri_runtime.network import host_routes
 from knarr.cri_runtime.network.bridge import POOLS, BridgeNetwork, repair_forever
 from knarr.cri_runtime.network.node import USER_BRIDGES, remove_user_bridge
 from knarr.cri_runtime.network.types import Attachment, PortMapping
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.linux import forwarding, locks, resolver
 
 
@@ -99,7 +100,7 @@ class Bridges:
         used += [route.destination for route in routes if route.is_connected]
         # Only automatic subnets avoid routes and name servers.
         avoided = [*used, *outside, *(route.destination for route in routes)]
-        servers = (try_parse(ip_address, server) for server in resolver.servers(resolver.read_for_pods().text))
+        servers = (try_parse(ip_address, server) for server in resolver.servers(isolation().resolv_conf().text))
         avoided += map(ip_network, filter(None, servers))
         pools: dict[int, Pool] = {ip_network(pool["Subnet"]).version: pool for pool in network.pools}
         for version in versions:

@@ -23,6 +23,7 @@ from knarr.cri_runtime.engine.networks import dns, endpoints, ports
 from knarr.cri_runtime.engine.networks.bridges import Bridge, Bridges
 from knarr.cri_runtime.engine.networks.definition import HOST, ICC, MASQUERADE, Network
 from knarr.cri_runtime.engine.networks.member import Member
+from knarr.cri_runtime.engine.networks.networks import Networks
 from knarr.cri_runtime.linux.links import Prefix
 from knarr.cri_runtime.network.hostports import HostPort
 from knarr.cri_runtime.network.relay import Hop, Side
@@ -277,3 +278,11 @@ class RelayedPorts(ports.Reservations):
 
     def _open_ipv4(self, owner: str, port: Port, sockets: ExitStack) -> int:
         return self._relay(owner, port, sockets, port.host_ip or ports.ANYWHERE)
+
+
+class LoopbackNetworks(Networks):
+    """The networks of a node without namespaces."""
+
+    _bridges_type = LoopbackBridges
+    _member_type = LoopbackMember
+    _reservations_type = RelayedPorts

@@ -21,6 +21,7 @@ from knarr.cri_runtime.engine.networks.definition import (
 from knarr.cri_runtime.engine.networks.member import Member
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.pod.files import LOCALHOST
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.formats.go_json import zero_value
 from knarr.linux import host_access, resolver
 from knarr.linux.addresses import source_address
@@ -95,7 +96,7 @@ class Names:
             defined = {name.lower() for names, _ in extra for name in names.split()}
             extra += [(name, host_address(name)) for name in host_access.HOST_NAMES if name not in defined]
         base = (resolver.read(Path("/etc/hosts")) if is_host else "") or LOCALHOST
-        node = resolver.read_for_host_network() if is_host else resolver.read_for_pods().text
+        node = resolver.read_for_host_network() if is_host else isolation().resolv_conf().text
         texts = files.hosts(container, base, ips, extra), files.resolv_conf(container.host, node, bool(member.dns))
         return dict(zip(files.NAMES, texts, strict=True))
 

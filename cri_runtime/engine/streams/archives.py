@@ -13,6 +13,7 @@ from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.linux import owner_records, procfs
 from knarr.linux.constants import O_PATH
 from knarr.linux.id_swap import NO_SWAP, IdSwap
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.owner_records import fd_path
 from knarr.linux.paths import Held, openat2
 from knarr.linux.privileges import PRIVILEGES
@@ -73,7 +74,7 @@ def unpack_archive(
         depths = range(len(rel) if entry.type == SYMLINK else len(rel) + 1)
         written.update("/" + "/".join(rel[:depth]) for depth in depths)
         # Skip the archive's entry ".", because it must not change the owner of the destination directory.
-        if PRIVILEGES.has_one_id and len(rel) > len(split(directory)):
+        if layer_format().emulates_owners and len(rel) > len(split(directory)):
             requested[rel] = (owner, entry.mode & ~_SET_IDS) if owner else ((entry.uid, entry.gid), entry.mode)
         return entry
 
@@ -113,7 +114,7 @@ def _record(root: int, requested: dict[Rel, tuple[Owner, int]]) -> None:
                 # Restore the setuid and setgid bits, which were cleared when the file's owner was changed.
                 if stat.S_ISREG(os.fstat(fd).st_mode) and mode & _SET_IDS:
                     Path(fd_path(fd)).chmod(mode)
-                owner_records.record_owner(rel[-1], owner, parent)
+                layer_format().record_owner(rel[-1], owner, parent)
 
 
 def _decompressed(archive: BinaryIO) -> Iterator[bytes]:

@@ -25,7 +25,7 @@ from knarr.cri_runtime.engine.streams.archives import pack_path, remove_paths, u
 from knarr.cri_runtime.engine.volumes import Volumes
 from knarr.cri_runtime.id_emulation.old_records import prepare_export
 from knarr.cri_runtime.images.layers.changes import changes_in
-from knarr.cri_runtime.pod.isolation import ISOLATION
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.mounted_root import Bind
 from knarr.formats.rfc3339 import docker_time
 from knarr.linux.constants import O_PATH
@@ -99,10 +99,10 @@ class Files:
         binds = await self._mount_volumes(container, stack)
         is_readonly = container.host["ReadonlyRootfs"]
         # With ptrace, the caller writes to a copy of the files. Read-only mounts must therefore be checked here.
-        if is_writing and not ISOLATION.shows_running_root:
+        if is_writing and not isolation().shows_running_root:
             _require_writable(path, is_readonly, binds)
-        writable = is_writing and not (is_readonly and ISOLATION.shows_running_root)
-        return await _open_tree(stack, ISOLATION.open_root(layout, binds, path, has_contents, writable))
+        writable = is_writing and not (is_readonly and isolation().shows_running_root)
+        return await _open_tree(stack, isolation().open_root(layout, binds, path, has_contents, writable))
 
     async def _mount_volumes(self, container: Container, stack: AsyncExitStack) -> list[Bind]:
         """Mount the container's volumes until ``stack`` closes, and return them along with its bind mounts."""
@@ -122,7 +122,7 @@ class Files:
         for path in (*files, *directories):
             if "\0" in path or path != clean_path(path) or posixpath.basename(path) in ("", "."):
                 raise BadRequest(f"cannot remove {json.dumps(path)}: the path must be absolute and normalized")
-        if ISOLATION.shows_running_root:
+        if isolation().shows_running_root:
             async with self.root_of(container, "/", durable=True) as root:
                 await in_thread(remove_paths, root, files, directories)
             return
@@ -178,7 +178,7 @@ class Files:
         async with AsyncExitStack() as stack:
             async with container.lock:
                 layout = await self._runtime.layout(container.cri_id)
-                root = await _open_tree(stack, ISOLATION.open_root(layout, (), "/", True, False))
+                root = await _open_tree(stack, isolation().open_root(layout, (), "/", True, False))
             yield root
 
     async def changes(self, container: Container) -> list[Change]:

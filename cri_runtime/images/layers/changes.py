@@ -6,7 +6,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from knarr.cri_runtime.images.layers.stack import Stack, hides_lower, open_layers
-from knarr.linux.layer_marks import is_whiteout
+from knarr.linux.layer_formats import is_whiteout
 from knarr.trees.tree import Rel, Tree
 from knarr.trees.walk import walk
 

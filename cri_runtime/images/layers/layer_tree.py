@@ -7,8 +7,7 @@ from functools import cached_property
 from pathlib import Path
 
 from knarr.cri_runtime.id_emulation.image_owners import SUFFIX, Owners, read_owners
-from knarr.linux.owner_records import record_of
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.layer_formats import layer_format
 from knarr.storage.files import replace_file
 from knarr.trees.tree import Rel, Tree
 
@@ -34,25 +33,19 @@ class LayerTree(Tree):
 
     def lstat_in(self, parent: int, rel: Rel) -> os.stat_result:
         st = super().lstat_in(parent, rel)
-        if not self.owners or (recorded := self.owners.get("/".join(rel))) is None:
-            if not PRIVILEGES.uses_ptrace:
-                return st
-            recorded = [*PRIVILEGES.from_disk(st.st_uid, st.st_gid), stat.S_IMODE(st.st_mode)]
-        return _changed(st, *recorded)
+        if self.owners and (recorded := self.owners.get("/".join(rel))):
+            return _changed(st, *recorded)
+        owner = layer_format().owner_from_disk(st.st_uid, st.st_gid)
+        return st if owner == (st.st_uid, st.st_gid) else _changed(st, *owner, stat.S_IMODE(st.st_mode))
 
 
 class RecordedTree(Tree):
-    """An unpacked build context that reports the original mode of each file.
-
-    A node without namespaces makes read-only files writable on disk, and stores their original mode in an extended
-    attribute.
-    """
+    """An unpacked build context that reports the original mode of each file, even if it has another on disk."""
 
     def lstat_in(self, parent: int, rel: Rel) -> os.stat_result:
         st = super().lstat_in(parent, rel)
-        if PRIVILEGES.uses_ptrace and not st.st_mode & 0o077 and (record := record_of(rel[-1], parent)):
-            return _changed(st, st.st_uid, st.st_gid, stat.S_IMODE(record.mode_of(st.st_mode)))
-        return st
+        mode = layer_format().mode_from_disk(rel[-1], parent, st)
+        return st if mode == st.st_mode else _changed(st, st.st_uid, st.st_gid, stat.S_IMODE(mode))
 
 
 def _changed(st: os.stat_result, uid: int, gid: int, mode: int) -> os.stat_result:

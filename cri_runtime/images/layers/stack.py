@@ -11,7 +11,7 @@ from typing import NamedTuple
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer_tree import LayerTree
 from knarr.linux.compat import open_directory
-from knarr.linux.layer_marks import has_opaque_mark, is_whiteout
+from knarr.linux.layer_formats import is_whiteout, layer_format
 from knarr.trees.entry import BadArchive, Entry
 from knarr.trees.keep import Keep, is_portable_xattr
 from knarr.trees.read import Reader, read_xattrs
@@ -144,7 +144,7 @@ def hides_lower(tree: Tree, rel: Rel) -> bool:
             inner = open_directory(name, fd)
             os.close(fd)
             fd = inner
-            if has_opaque_mark(fd):
+            if layer_format().has_opaque_mark(fd):
                 return True
     except OSError as err:
         if err.errno not in NOT_THERE:

@@ -17,13 +17,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.cri_runtime.id_emulation.image_owners import Owners
-from knarr.cri_runtime.id_emulation.old_records import ORIGIN_XATTR
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.layer_tree import write_owners
 from knarr.cri_runtime.images.layers.stack import LAYER_KEEPS, Stack, StackEntry, check_depth, open_layers
 from knarr.cri_runtime.images.layers.whiteouts import WHITEOUT_PREFIX, Whiteouts, make_opaque
 from knarr.linux import owner_records
-from knarr.linux.layer_marks import is_whiteout
+from knarr.linux.layer_formats import is_whiteout, layer_format
 from knarr.linux.privileges import PRIVILEGES
 from knarr.trees.chunks import ChunkReader
 from knarr.trees.entry import CHUNK_BYTES, DEVICE_TYPES, DIRECTORY, FILE, BadArchive, Entry
@@ -35,8 +34,6 @@ from knarr.trees.validation import check_owner
 
 Below = Sequence[Path] | Callable[[], Sequence[Path]]
 """The lower layers' directories (topmost first), or a function that waits for them and then returns them."""
-_BOOKKEEPING_XATTRS = frozenset((ORIGIN_XATTR, owner_records.XATTR))
-"""The attributes of a writable layer's file that are simply removed when the file is moved to an image."""
 
 
 @dataclass(frozen=True)
@@ -135,9 +132,8 @@ def _within_limits(layer: ChunkReader | Iterable[Entry], limits: Limits) -> Iter
 
 
 def _mode_on_disk(entry: Entry) -> int:
-    if not PRIVILEGES.uses_ptrace or entry.type not in (FILE, DIRECTORY, tarfile.LNKTYPE):
-        return entry.mode
-    return stat.S_IMODE(owner_records.usable_mode(entry.mode | (stat.S_IFDIR if entry.type == DIRECTORY else 0)))
+    has_record = entry.type in (FILE, DIRECTORY, tarfile.LNKTYPE)
+    return layer_format().mode_on_disk(entry.mode, entry.type == DIRECTORY) if has_record else entry.mode
 
 
 class _LayerUnpacker(ParallelUnpacker):
@@ -196,7 +192,7 @@ class _LayerUnpacker(ParallelUnpacker):
         if owner != (entry.uid, entry.gid) or mode != entry.mode:
             self.owners["/".join(rel)] = [entry.uid, entry.gid, entry.mode]
             entry.mode = mode
-            if PRIVILEGES.has_one_id:  # all users are the same, so a setuid bit grants nothing, and RUN should see it
+            if layer_format().emulates_owners:  # a setuid bit then grants nothing, and RUN should see it
                 entry.uid, entry.gid = owner
             else:
                 entry.give_to(*owner)
@@ -235,7 +231,7 @@ class _LayerUnpacker(ParallelUnpacker):
         try:
             # The layer omits some extended attributes, such as ACLs and those of overlayfs.
             xattrs = os.listxattr(path_at(source, name), follow_symlinks=False)
-            if not _BOOKKEEPING_XATTRS.issuperset(xattrs):
+            if {*xattrs} - {f"{layer_format().overlay_marks}origin", owner_records.XATTR}:  # these can be removed
                 return False
             if xattrs and os.lstat(name, dir_fd=source).st_nlink > 1:  # its other names still need them
                 return False
@@ -271,7 +267,8 @@ class _LayerUnpacker(ParallelUnpacker):
         else:
             above = os.fstat(self._tree.cached_fd(rel[:-1]))
             gid = above.st_gid if above.st_mode & stat.S_ISGID else os.getegid()
-            super()._add(Entry("/".join(rel), DIRECTORY, 0o755, *PRIVILEGES.from_disk(os.geteuid(), gid)), rel)
+            owner = layer_format().owner_from_disk(os.geteuid(), gid)
+            super()._add(Entry("/".join(rel), DIRECTORY, 0o755, *owner), rel)
         if self._implied_ns:
             self._times.keep(rel, self._implied_ns)
 

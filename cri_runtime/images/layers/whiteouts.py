@@ -11,7 +11,7 @@ from functools import cache
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.stack import Stack, hides_lower
-from knarr.linux.layer_marks import make_whiteout, mark_opaque
+from knarr.linux.layer_formats import layer_format
 from knarr.trees.tree import Rel, Tree
 
 WHITEOUT_PREFIX = ".wh."
@@ -67,7 +67,7 @@ class Whiteouts:
             return
         present = self._tree.lstat(rel)
         if present is None:
-            make_whiteout(rel[-1], self._tree.cached_fd(rel[:-1]))
+            layer_format().make_whiteout(rel[-1], self._tree.cached_fd(rel[:-1]))
             self.inodes += 1
         elif stat.S_ISDIR(present.st_mode):
             make_opaque(self._tree, rel)
@@ -75,4 +75,4 @@ class Whiteouts:
 
 def make_opaque(tree: Tree, rel: Rel) -> None:
     """Let a directory hide the contents of the same directory in the layers below."""
-    mark_opaque(tree.cached_fd(rel))
+    layer_format().mark_opaque(tree.cached_fd(rel))

@@ -51,7 +51,7 @@ from knarr.cri_runtime.images.oci.digest import Digest
 from knarr.cri_runtime.images.progress import Progress, Report, ReportingReader, SharedProgress, ignore_progress
 from knarr.cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
 from knarr.linux.directories import remove_tree
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.layer_formats import layer_format
 from knarr.storage.files import is_at, make_directory, replace_file, sync_directory
 from knarr.storage.stored_records import from_stored
 from knarr.trees.bulk_sync import sync_counted_tree, sync_tree
@@ -88,9 +88,9 @@ class Snapshot:
     @property
     def has_wrong_owners(self) -> bool:
         """Whether the layer lost its file owners, and unpacking it again would now set or record them."""
-        if self.uses_ptrace != PRIVILEGES.uses_ptrace:
+        if self.uses_ptrace == layer_format().is_overlay:  # the layer has another format
             return True
-        return self.lacks_owners and not (PRIVILEGES.has_one_id and self.records_owners)
+        return self.lacks_owners and not (layer_format().emulates_owners and self.records_owners)
 
 
 StartCallback = Callable[[], None]
@@ -155,7 +155,7 @@ class Snapshots:
             snapshot = self._load(path) if is_locked else None
             if snapshot is None or snapshot.chain_id != chain_id or not (snapshot.is_synced and snapshot.matches_go):
                 return False
-            if snapshot.lacks_owners == PRIVILEGES.has_one_id and not snapshot.has_wrong_owners:
+            if snapshot.lacks_owners == layer_format().emulates_owners and not snapshot.has_wrong_owners:
                 self._borrowed_locks.push(stack.pop_all())
                 self._borrowed[chain_id] = path
                 self._known[chain_id] = snapshot
@@ -358,10 +358,10 @@ class Snapshots:
             usage.inodes,
             True,
             size_on_disk,
-            PRIVILEGES.has_one_id,
+            layer_format().emulates_owners,
             records_owners=True,
             matches_go=True,
-            uses_ptrace=PRIVILEGES.uses_ptrace,
+            uses_ptrace=not layer_format().is_overlay,
         )
         target = self.path(chain_id)
         sync_counted_tree(scratch, usage.inodes, usage.size_bytes)

@@ -17,7 +17,7 @@ from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.backup.checksums import Damaged
 from knarr.ctl.local.host.rootless import isolation
 from knarr.ctl.local.state.layout import Layout
-from knarr.linux import owner_records
+from knarr.linux import owner_records, ptrace_mode
 from knarr.storage.files import make_directory
 from knarr.trees.entry import BadArchive, Owner
 from knarr.trees.keep import Keep, is_portable_xattr
@@ -102,6 +102,8 @@ def _unpack(directory: Path, file: Path) -> list[Owner]:
 if __name__ == "__main__":
     from knarr.ctl.local.host.rootless.namespaces import inside
 
+    if ptrace_mode.is_requested():
+        ptrace_mode.enter()
     try:
         requested = {Path(directory): Path(file) for directory, file in json.load(sys.stdin).items()}
         with inside(Layout(Path(sys.argv[2])), "copying volumes"):

@@ -19,7 +19,7 @@ from knarr.ctl.local.state.reservations import offsets
 from knarr.ctl.local.state.settings import PORTS
 from knarr.linux import compat, procfs
 from knarr.linux.port_holder import WILDCARDS, process_of, servers
-from knarr.linux.privileges import PTRACE_VARIABLE
+from knarr.linux.ptrace_mode import PTRACE_VARIABLE
 
 TEARDOWN_DEADLINE_S = 60.0
 TCP = socket.IPPROTO_TCP

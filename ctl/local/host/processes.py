@@ -114,7 +114,7 @@ def environment() -> dict[str, str]:
     Proxy settings and PYTHONPATH are kept.
     """
     # This import is deferred so that commands that only read a pid file do not pay for it.
-    from knarr.linux.privileges import PTRACE_VARIABLE
+    from knarr.linux.ptrace_mode import PTRACE_VARIABLE
 
     kept = {key: value for key, value in os.environ.items() if key == PTRACE_VARIABLE or not key.startswith("KNARR_")}
     return kept | ENVIRONMENT

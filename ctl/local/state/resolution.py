@@ -21,8 +21,9 @@ from knarr.ctl.local.state.ranges import NETWORKS, find_overlap
 from knarr.ctl.local.state.reservations import is_reserved, offsets, reserving_clusters
 from knarr.ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NODES_MAX, PORTS, Settings
 from knarr.ctl.local.state.settings_file import read_settings
+from knarr.linux import ptrace_mode
 from knarr.linux.port_holder import servers
-from knarr.linux.privileges import NO_CONTAINERS, PTRACE_VARIABLE, may_isolate
+from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 
 
 def resolve_settings(layout: Layout, **requested: Any) -> Settings:
@@ -56,7 +57,7 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
         settings = replace(settings, tokens=True)
     has_running_node = is_stored and settings.has_node and layout.run.exists()
     if os.geteuid() == 0 and not has_running_node:  # root in an unprivileged container cannot run pods
-        settings = replace(settings, has_node=may_isolate() and not os.environ.get(PTRACE_VARIABLE))
+        settings = replace(settings, has_node=may_isolate() and not ptrace_mode.is_requested())
 
     check(settings)
     if settings.borrowed_port:

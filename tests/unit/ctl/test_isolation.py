@@ -14,7 +14,7 @@ from knarr.ctl.local.host.rootless.isolation import SETTING, Need, uses_ptrace
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux import compat, procfs
-from knarr.linux.privileges import PTRACE_VARIABLE
+from knarr.linux.ptrace_mode import PTRACE_VARIABLE
 
 REFUSAL = ("create namespaces", "Operation not permitted")
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from knarr.linux import owner_records
-from knarr.linux.owner_records import record_owner, recorded_owner
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux import layer_formats, owner_records
+from knarr.linux.layer_formats import layer_format
+from knarr.linux.owner_records import recorded_owner
 from knarr.trees.copy import copy_tree
 from knarr.trees.keep import Keep, is_any_xattr, is_portable_xattr
 
@@ -21,7 +21,7 @@ def one_id(tmp_path, monkeypatch):
         os.setxattr(tmp_path, "user.supported", b"")
     except OSError:
         pytest.skip("needs ext4 or XFS")
-    monkeypatch.setattr(PRIVILEGES, "has_one_id", True)
+    monkeypatch.setattr(layer_formats, "_installed", layer_formats.RecordedOwners())
 
 
 @pytest.mark.parametrize("owner", [(0, 0), (5, 6), (0, 65534), (1_000_660_000, 2**31)])
@@ -30,7 +30,7 @@ def test_a_record_follows_a_rename_and_leaves_the_modification_time(tmp_path, ki
     KINDS[kind](path := tmp_path / "old")
     modified = path.lstat().st_mtime_ns
     assert recorded_owner(path) is None
-    record_owner(path, owner)
+    layer_format().record_owner(path, owner)
     path = path.rename(tmp_path / "new")
     assert (recorded_owner(path), path.lstat().st_mtime_ns) == (owner, modified)
 
@@ -38,7 +38,7 @@ def test_a_record_follows_a_rename_and_leaves_the_modification_time(tmp_path, ki
 def test_a_link_keeps_its_record_when_it_is_used_and_its_target_gets_none(tmp_path):
     (target := tmp_path / "target").touch()
     (link := tmp_path / "link").symlink_to(target)
-    record_owner(link, (5, 6))
+    layer_format().record_owner(link, (5, 6))
     link.read_text()
     assert (link.readlink(), recorded_owner(link), recorded_owner(target)) == (target, (5, 6), None)
 
@@ -46,7 +46,7 @@ def test_a_link_keeps_its_record_when_it_is_used_and_its_target_gets_none(tmp_pa
 def test_an_owner_that_does_not_fit_into_a_time_is_refused(tmp_path):
     os.mkfifo(pipe := tmp_path / "pipe")
     with pytest.raises(OSError, match="cannot belong to") as failure:
-        record_owner(pipe, (2**31, 0))
+        layer_format().record_owner(pipe, (2**31, 0))
     assert failure.value.errno == errno.EOVERFLOW and recorded_owner(pipe) is None
 
 
@@ -54,7 +54,7 @@ def test_an_owner_that_does_not_fit_into_a_time_is_refused(tmp_path):
 def test_chown_changes_only_the_given_ids_and_a_record_can_be_removed(tmp_path, kind):
     KINDS[kind](path := tmp_path / "file")
     for ids, expected in (((-1, 6), (0, 6)), ((5, -1), (5, 6))):
-        owner_records.chown(path, *ids)
+        layer_format().chown(path, *ids)
         assert recorded_owner(path) == expected
     owner_records.remove(str(path), path.stat())
     assert recorded_owner(path) is None
@@ -67,10 +67,10 @@ def test_a_damaged_record_names_no_owner(text):
 
 def test_marking_a_volume_neither_gives_it_an_owner_nor_replaces_one(tmp_path):
     assert not owner_records.is_volume(tmp_path)
-    owner_records.mark_volume(tmp_path)
+    layer_format().mark_volume(tmp_path)
     assert owner_records.is_volume(tmp_path) and recorded_owner(tmp_path) is None
-    record_owner(tmp_path, (5, 6))
-    owner_records.mark_volume(tmp_path)
+    layer_format().record_owner(tmp_path, (5, 6))
+    layer_format().mark_volume(tmp_path)
     assert recorded_owner(tmp_path) == (5, 6)
 
 
@@ -80,7 +80,7 @@ def test_only_an_exact_copy_has_the_records(tmp_path, xattrs, owner):
     for name, create in KINDS.items():
         create(source / name)
     for name in (".", *KINDS):
-        record_owner(source / name, (5, 6))
+        layer_format().record_owner(source / name, (5, 6))
     copy_tree(source, tmp_path / "copy", Keep(xattrs=xattrs, special_files=True))
     assert {recorded_owner(tmp_path / "copy" / name) for name in (".", *KINDS)} == {owner}
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from knarr.control.kubelet.storage.csi.requests import VolumeSpec
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
+from knarr.linux.layer_formats import layer_format
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver
 
@@ -44,7 +45,7 @@ def set_volume_ownership(top: Path, group: int, only_if_needed: bool = False) ->
     for _, _, files, dir_fd in os.fwalk(top, topdown=False):
         for name in files:
             _set_file_ownership(name, dir_fd, group)
-        owner_records.chown(owner_records.fd_path(dir_fd), -1, group)
+        layer_format().chown(owner_records.fd_path(dir_fd), -1, group)
         os.fchmod(dir_fd, stat.S_IMODE(os.fstat(dir_fd).st_mode) | DIR_MODE)
 
 
@@ -55,7 +56,7 @@ def _set_file_ownership(name: str, dir_fd: int, group: int) -> None:
     try:
         mode = os.fstat(file).st_mode
         if not stat.S_ISLNK(mode):  # the ownership of a link does not matter
-            owner_records.chown(owner_records.fd_path(file), -1, group)
+            layer_format().chown(owner_records.fd_path(file), -1, group)
             Path(f"/proc/self/fd/{file}").chmod(stat.S_IMODE(mode) | FILE_MODE)
     finally:
         os.close(file)

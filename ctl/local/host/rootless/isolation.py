@@ -18,7 +18,8 @@ from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.own_disk import is_on_overlayfs
 from knarr.linux import compat
-from knarr.linux.privileges import PTRACE_VARIABLE, may_isolate
+from knarr.linux.privileges import may_isolate
+from knarr.linux.ptrace_mode import PTRACE_VARIABLE, is_requested
 from knarr.storage.files import replace_file
 
 SETTING = "KNARR_ISOLATION"
@@ -46,7 +47,7 @@ def requested() -> str:
 
 def is_active() -> bool:
     """Return whether ptrace isolation is active, according to ``PTRACE_VARIABLE`` in this process's environment."""
-    return bool(os.environ.get(PTRACE_VARIABLE))
+    return is_requested()
 
 
 def uses_ptrace(layout: Layout, need: Need) -> bool:

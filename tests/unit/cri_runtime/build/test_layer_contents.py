@@ -23,6 +23,7 @@ from knarr.cri_runtime.build.runner import RunResult
 from knarr.cri_runtime.id_emulation.image_owners import record_owners
 from knarr.cri_runtime.images.content.blobs import BlobWriter
 from knarr.cri_runtime.images.storage.store import ImageStore
+from knarr.linux import layer_formats
 from knarr.linux.privileges import PRIVILEGES
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
@@ -96,6 +97,7 @@ def top_layer(store, image):
 def keep_one_id(monkeypatch):
     for name, value in {"uids": 1, "gids": 1, "is_confined": True, "has_one_id": True}.items():
         monkeypatch.setattr(PRIVILEGES, name, value)
+    monkeypatch.setattr(layer_formats, "_installed", layer_formats.RecordedOwners())
 
 
 def warnings(result):

@@ -7,7 +7,6 @@ from contextlib import ExitStack
 import pytest
 
 from knarr.cri_runtime.cgroups import Limits, emulated, oom
-from knarr.cri_runtime.linux import container_pids
 
 MIB = 1 << 20
 
@@ -48,9 +47,7 @@ def test_one_check_kills_as_many_as_it_takes_or_the_whole_container(tmp_path, mo
         argvs = ([sys.executable, "-c", program, str(size_mib)] for size_mib in sizes_mib)
         processes = [stack.enter_context(subprocess.Popen(argv, **pipes)) for argv in argvs]
         assert all(process.stdout.readline() for process in processes)
-        for module in (emulated, container_pids):
-            monkeypatch.setattr(module, "pids_by_container", lambda *_: {"c": [process.pid for process in processes]})
-        cgroups = emulated.EmulatedCgroups(tmp_path)
+        cgroups = emulated.EmulatedCgroups(tmp_path, lambda *_: {"c": [process.pid for process in processes]})
         cgroups.create("/c", Limits(memory_bytes=30 * MIB, unified=unified))
         cgroups._check_due_limits()
     assert [process.returncode == -9 for process in processes] == killed
@@ -72,10 +69,8 @@ def test_a_small_process_is_spared_if_the_large_one_shrinks_or_exits_during_a_ch
     with ExitStack() as stack:
         processes = [stack.enter_context(subprocess.Popen([sys.executable, "-c", text], **pipes)) for text in programs]
         assert all(process.stdout.readline() for process in processes)
-        for module in (emulated, container_pids):
-            monkeypatch.setattr(module, "pids_by_container", lambda *_: {"c": [process.pid for process in processes]})
         monkeypatch.setattr(oom, "rank_victims", rank_after_the_change)
-        cgroups = emulated.EmulatedCgroups(tmp_path)
+        cgroups = emulated.EmulatedCgroups(tmp_path, lambda *_: {"c": [process.pid for process in processes]})
         cgroups.create("/c", Limits(memory_bytes=30 * MIB))
         cgroups._check_due_limits()
     assert [process.returncode for process in processes] == [0, 0]
@@ -85,8 +80,8 @@ def test_a_victim_that_no_longer_belongs_to_the_container_is_spared(tmp_path, mo
     program = "import sys; print(flush=True); sys.stdin.read()"
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout.readline()
-        monkeypatch.setattr(emulated, "pids_by_container", lambda *_: {"c": [process.pid]})
-        cgroups = emulated.EmulatedCgroups(tmp_path)
+        scans = iter([{"c": [process.pid]}])  # only the first scan finds the process in the container
+        cgroups = emulated.EmulatedCgroups(tmp_path, lambda *_: next(scans, {}))
         cgroups.create("/c", Limits(memory_bytes=1))
         cgroups._check_due_limits()
     assert (tmp_path / "c" / "memory.events").exists()

@@ -11,15 +11,15 @@ from knarr.cri_runtime.id_emulation.mounts import RECORDED, SHARED, VOLUME
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.pod import emulation, spec
 from knarr.cri_runtime.pod.users import User
-from knarr.linux import owner_records
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux import layer_formats
+from knarr.linux.layer_formats import layer_format
 from knarr.protos.cri import runtime_pb2 as cri
 
 
 @pytest.fixture
 def document(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """The spec of a container that has the user's own seccomp profile."""
-    monkeypatch.setattr(PRIVILEGES, "has_one_id", True)
+    monkeypatch.setattr(layer_formats, "_installed", layer_formats.RecordedOwners())
     (tmp_path / "profile.json").write_text('{"defaultAction": "SCMP_ACT_ERRNO"}')
     (tmp_path / "upper").mkdir()
     profile = cri.SecurityProfile(profile_type=cri.SecurityProfile.Localhost, localhost_ref=f"{tmp_path}/profile.json")
@@ -44,7 +44,7 @@ def test_only_a_volume_of_knarr_gets_records(document, tmp_path: Path) -> None:
     sources = {"/volume": tmp_path / "volume", "/own": tmp_path / "own", "/hosts": tmp_path / "pods/p"}
     for source in sources.values():
         source.mkdir(parents=True)
-    owner_records.mark_volume(sources["/volume"])
+    layer_format().mark_volume(sources["/volume"])
     document["mounts"] = [{"source": str(source), "target": target} for target, source in sources.items()]
     emulation.add_to(document, tmp_path)
     assert [document["emulation"]["mounts"][target] for target in sources] == [VOLUME, SHARED, RECORDED]

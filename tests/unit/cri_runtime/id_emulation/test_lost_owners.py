@@ -12,6 +12,7 @@ from knarr.cri_runtime.id_emulation.lost_owners import Ids
 from knarr.cri_runtime.pod.keep_id import adoption, volume_owners
 from knarr.cri_runtime.pod.keep_id.volume_owners import Record
 from knarr.linux import owner_records
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.owner_records import ROOT
 
 APP = (1000, 2000)
@@ -99,7 +100,7 @@ def test_an_interrupted_adoption_of_a_volume_is_completed(data: Path, completed:
 @pytest.mark.parametrize("completed", range(2))
 def test_an_interrupted_adoption_of_a_layer_is_completed(data: Path, completed: int) -> None:
     for name in ("db", "db/table"):
-        owner_records.record_owner(data / name, DATABASE)
+        layer_format().record_owner(data / name, DATABASE)
     with pytest.MonkeyPatch.context() as patch, pytest.raises(OSError, match="cannot change the owner"):
         interrupt_chown(patch, completed)
         adoption.adopt_layer(data, ROOT)
@@ -110,7 +111,7 @@ def test_an_interrupted_adoption_of_a_layer_is_completed(data: Path, completed: 
 @pytest.mark.root
 def test_the_records_of_a_volume_become_its_owners_and_the_other_files_go_to_its_user(data: Path) -> None:
     for name, owner in {".": ROOT, "db/table": DATABASE, "link": (7, 8)}.items():
-        owner_records.record_owner(data / name, owner)
+        layer_format().record_owner(data / name, owner)
     (data / "db/table").chmod(0o4755)
     assert adopt(data, APP, "/db") == ""
     assert owners(data) == [ROOT, APP, DATABASE, (7, 8)] and (data / "db/table").stat().st_mode & 0o4000

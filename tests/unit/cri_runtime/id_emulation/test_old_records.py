@@ -8,7 +8,7 @@ import pytest
 
 from knarr.cri_runtime.id_emulation import image_owners, old_records
 from knarr.cri_runtime.pod.layout import move_layer
-from knarr.linux import owner_records
+from knarr.linux import layer_formats, owner_records
 from knarr.linux.owner_records import ROOT, recorded_owner
 from knarr.linux.paths import Held
 from knarr.linux.privileges import PRIVILEGES
@@ -23,7 +23,7 @@ def upper(tmp_path, monkeypatch):
         os.setxattr(tmp_path, "user.supported", b"")
     except OSError:
         pytest.skip("needs ext4 or XFS")
-    monkeypatch.setattr(PRIVILEGES, "has_one_id", True)
+    monkeypatch.setattr(layer_formats, "_installed", layer_formats.RecordedOwners())
     monkeypatch.setattr(PRIVILEGES, "is_confined", True)
     for name in ("image", "old/upper", "old/owners", "new/work"):
         (tmp_path / name).mkdir(parents=True)

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from knarr.cri_runtime.images.layers.stack import Stack
-from knarr.linux.layer_marks import OPAQUE_XATTR
+from knarr.linux.layer_formats import layer_format
 from knarr.trees.entry import BadArchive
 from knarr.trees.tree import Tree, resolve, split
 
@@ -55,7 +55,7 @@ def test_a_stack_reads_as_overlayfs_merges(tmp_path: Path) -> None:
     (mid / "d").mkdir(parents=True)
     os.mknod(mid / "d/one", 0o020000, os.makedev(0, 0))
     (mid / "opaque").mkdir()
-    os.setxattr(mid / "opaque", OPAQUE_XATTR, b"y")
+    os.setxattr(mid / "opaque", layer_format().opaque_xattr, b"y")
     (mid / "opaque/new").write_text("x")
     (top / "d").mkdir(parents=True)
     (top / "d/three").write_text("3")

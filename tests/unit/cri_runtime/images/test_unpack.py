@@ -13,7 +13,7 @@ import pytest
 
 from knarr.cri_runtime.images.errors import UnsafeLayer
 from knarr.cri_runtime.images.layers.unpack import Limits
-from knarr.linux.layer_marks import OPAQUE_XATTR
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.privileges import PRIVILEGES
 
 pytestmark = pytest.mark.root
@@ -117,7 +117,7 @@ def test_overlay_attributes_of_an_image_are_dropped(tar: Make, e: Make, unpacked
 def test_a_base_layer_has_no_whiteouts(tar: Make, e: Make, unpacked: Make) -> None:
     root, _ = unpacked(tar(e(".wh.gone", b""), e("d"), e("d/.wh..wh..opq", b"")))
     assert sorted(p.name for p in root.iterdir()) == ["d"]
-    assert OPAQUE_XATTR not in os.listxattr(root / "d")
+    assert layer_format().opaque_xattr not in os.listxattr(root / "d")
 
 
 def test_whiteouts_hide_entries_of_lower_layers(tar: Make, e: Make, unpacked: Make) -> None:
@@ -135,8 +135,8 @@ def test_whiteouts_hide_entries_of_lower_layers(tar: Make, e: Make, unpacked: Ma
         [low],
     )
     assert is_whiteout(top / "gone")
-    assert os.getxattr(top / "dir", OPAQUE_XATTR) == b"y"
-    assert os.getxattr(top / "again", OPAQUE_XATTR) == b"y"
+    assert os.getxattr(top / "dir", layer_format().opaque_xattr) == b"y"
+    assert os.getxattr(top / "again", layer_format().opaque_xattr) == b"y"
     assert not (top / ".wh..wh.plnk").exists()
 
 
@@ -145,7 +145,7 @@ def test_a_whiteout_does_not_affect_its_own_layer(tar: Make, e: Make, unpacked: 
     low, _ = unpacked(tar(e("f", b"old"), e("d"), e("d/old", b"")))
     top, _ = unpacked(tar(e("f", b"new"), e(".wh.f", b""), e("d"), e("d/new", b""), e(".wh.d", b"")), [low])
     assert (top / "f").read_bytes() == b"new"
-    assert os.getxattr(top / "d", OPAQUE_XATTR) == b"y"
+    assert os.getxattr(top / "d", layer_format().opaque_xattr) == b"y"
     assert (top / "d/new").exists()
 
 
@@ -153,7 +153,7 @@ def test_an_opaque_root_hides_every_name(tar: Make, e: Make, unpacked: Make) -> 
     low, _ = unpacked(tar(e("a", b"x"), e("b")))
     top, _ = unpacked(tar(e(".wh..wh..opq", b""), e("b"), e("b/kept", b"")), [low])
     assert is_whiteout(top / "a")
-    assert os.getxattr(top / "b", OPAQUE_XATTR) == b"y"
+    assert os.getxattr(top / "b", layer_format().opaque_xattr) == b"y"
 
 
 def test_entries_follow_links_of_lower_layers(tar: Make, e: Make, unpacked: Make) -> None:
@@ -275,7 +275,7 @@ def test_a_whiteout_in_a_replaced_directory_is_ignored(tar: Make, e: Make, unpac
         [low],
     )
     assert (top / "d").read_bytes() == b"a file"
-    assert [*outside.iterdir()] == [] and OPAQUE_XATTR not in os.listxattr(outside)
+    assert [*outside.iterdir()] == [] and layer_format().opaque_xattr not in os.listxattr(outside)
 
 
 def test_a_link_that_an_opaque_directory_hides_is_not_followed(tar: Make, e: Make, unpacked: Make) -> None:

@@ -52,7 +52,7 @@ def namespace(process, kind):
     return read_namespace(process, kind)
 
 procfs.namespace = namespace
-container_pids.signal_all("c", signal.SIGKILL)
+container_pids.signal_all("c", signal.SIGKILL, container_pids.pids_by_container)
 assert not waiting
 bystander.communicate()
 assert (container.wait(), entering.wait(), bystander.returncode) == (-9, -9, 0), bystander.returncode
