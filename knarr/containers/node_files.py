@@ -8,7 +8,6 @@ This keeps the host tidy, but it does not confine pods, because they can reach t
 runtime socket.
 """
 
-import errno
 import os
 import shutil
 from collections.abc import Sequence
@@ -17,6 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 from urllib.parse import quote, unquote
+
+from knarr.linux.symlinks import walk_path
 
 TREE = "node"
 """The name of the node's root directory. It is inside the kubelet's directory, which only root may enter."""
@@ -35,7 +36,6 @@ DIRECTORIES = (
 TEMPORARY_DIRECTORIES = ("tmp", "var/tmp")
 COPIED_FILES = ("etc/localtime", "etc/os-release", "etc/resolv.conf", "etc/ssl/certs/ca-certificates.crt")
 """The host files that are copied to each node, because pods commonly mount them and expect them to exist."""
-LINKS_MAX = 40
 MOUNT_SYNTAX = "HOST_PATH:NODE_PATH[:ro][:rslave]"
 
 
@@ -112,24 +112,7 @@ class NodeFiles:
         path = PurePosixPath(path)
         if path.is_relative_to(self.kubelet):
             path = KUBELET / path.relative_to(self.kubelet)
-        resolved = ROOT
-        remaining = list(path.parts[1:])
-        links = 0
-        while remaining:
-            name = remaining.pop(0)
-            step = resolved.parent if name == ".." else resolved / name
-            target = self._link_target(step)
-            if target is None:
-                resolved = step
-                continue
-            links += 1
-            if links > LINKS_MAX:
-                raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), str(path))
-            if target.is_absolute():
-                resolved = ROOT
-                target = PurePosixPath(*target.parts[1:])
-            remaining = [*target.parts, *remaining]
-        return self.translate(resolved)
+        return self.translate(walk_path(str(path), ROOT, lambda: ROOT, self._step))
 
     def translate(self, node_path: PurePosixPath) -> Location:
         """Map a node path that contains no symbolic links to its host location, without accessing the disk."""
@@ -149,11 +132,15 @@ class NodeFiles:
         own = NodeMount(top.host_path, PurePosixPath(), top.is_read_only, top.is_slave)
         return [own, *(mount._replace(node_path=mount.node_path.relative_to(top.node_path)) for mount in below)]
 
-    def _link_target(self, node_path: PurePosixPath) -> PurePosixPath | None:
+    def _step(self, directory: PurePosixPath, name: str, is_last: bool) -> PurePosixPath | str:
+        """Return the node path of ``name`` in ``directory``, or its target if it is a symbolic link."""
+        if name in (".", ".."):
+            return directory if name == "." else directory.parent
+        node_path = directory / name
         if any(mount.node_path == node_path for mount in self.mounts):  # the host resolves the source of a mount
-            return None
+            return node_path
         host_path = self.translate(node_path).host_path
-        return PurePosixPath(host_path.readlink()) if host_path.is_symlink() else None
+        return str(host_path.readlink()) if host_path.is_symlink() else node_path
 
     def create(self, node_name: str) -> None:
         """Create the tree of a new node, and the mount points that are missing. Raises OSError."""

@@ -10,8 +10,7 @@ import os
 import stat
 
 from knarr.linux.constants import AT_FDCWD, O_PATH, RESOLVE_BENEATH, RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
-
-_LINKS_MAX = 40
+from knarr.linux.symlinks import walk_path
 
 
 def open_path(dirfd: int, path: str, flags: int, mode: int, resolve: int) -> int:
@@ -27,29 +26,33 @@ def open_path(dirfd: int, path: str, flags: int, mode: int, resolve: int) -> int
     start = "/" if path.startswith("/") and not is_confined else "."
     directories = [os.open(start, O_PATH, dir_fd=None if dirfd == AT_FDCWD else dirfd)]
     follows_last = not (flags & os.O_NOFOLLOW or (flags & os.O_CREAT and flags & os.O_EXCL))
-    pending = _reversed_names(path)
-    links = 0
+
+    def root() -> int:
+        if resolve & RESOLVE_BENEATH:
+            raise _error(errno.EXDEV, path)
+        while len(directories) > 1:
+            os.close(directories.pop())
+        return directories[0]
+
+    def step(directory: int, name: str, is_last: bool) -> int | str:
+        if name == ".." and is_confined:
+            if len(directories) > 1:
+                os.close(directories.pop())
+            elif resolve & RESOLVE_BENEATH:
+                raise _error(errno.EXDEV, path)
+            name = "."
+        elif (follows_last or not is_last) and _is_link(name, directory):
+            if resolve & RESOLVE_NO_SYMLINKS:
+                raise _error(errno.ELOOP, path)
+            return _spell_out_slash(os.readlink(name, dir_fd=directory))
+        # With O_DIRECTORY, gVisor would follow a link despite O_NOFOLLOW, so "name/." is opened instead of "name".
+        if name != "." and (not is_last or flags & os.O_DIRECTORY):
+            directories.append(os.open(name, O_PATH | os.O_NOFOLLOW | os.O_DIRECTORY, dir_fd=directory))
+            name = "."
+        return os.open(name, flags | os.O_NOFOLLOW, mode, dir_fd=directories[-1]) if is_last else directories[-1]
+
     try:
-        while True:
-            name = pending.pop()
-            if name == "/" or (name == ".." and is_confined):
-                if resolve & RESOLVE_BENEATH and (name == "/" or len(directories) == 1):
-                    raise _error(errno.EXDEV, path)
-                for _ in directories[1:] if name == "/" else directories[1:][-1:]:
-                    os.close(directories.pop())
-                name = "."
-            elif (pending or follows_last) and _is_link(name, directories[-1]):
-                if resolve & RESOLVE_NO_SYMLINKS or (links := links + 1) > _LINKS_MAX:
-                    raise _error(errno.ELOOP, path)
-                pending += _reversed_names(os.readlink(name, dir_fd=directories[-1]))
-                continue
-            if not pending and name != "." and flags & os.O_DIRECTORY:
-                # Open "name/." instead, because with O_DIRECTORY, gVisor would follow a link despite O_NOFOLLOW.
-                pending.append(".")
-            if not pending:
-                return os.open(name, flags | os.O_NOFOLLOW, mode, dir_fd=directories[-1])
-            if name != ".":
-                directories.append(os.open(name, O_PATH | os.O_NOFOLLOW | os.O_DIRECTORY, dir_fd=directories[-1]))
+        return walk_path(_spell_out_slash(path), root() if path.startswith("/") else directories[0], root, step)
     except OSError as err:
         raise _error(err.errno or errno.EIO, path) from None
     finally:
@@ -57,10 +60,9 @@ def open_path(dirfd: int, path: str, flags: int, mode: int, resolve: int) -> int
             os.close(fd)
 
 
-def _reversed_names(path: str) -> list[str]:
-    """Return the components of a path in reverse order. A leading slash becomes "/", and a trailing one becomes "."."""
-    first, *others = path.split("/")
-    return [*(name or "." for name in reversed(others)), first or "/"]
+def _spell_out_slash(path: str) -> str:
+    """Append "." to a trailing slash, so that the name before it must be a directory."""
+    return f"{path}." if path.endswith("/") else path
 
 
 def _is_link(name: str, directory: int) -> bool:

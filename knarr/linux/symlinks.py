@@ -11,10 +11,14 @@ LINKS_MAX = 40
 """How many symbolic links one path may cross. The kernel has the same limit."""
 
 
+class TooManyLinks(OSError):
+    """The ELOOP error for a path that crosses more than ``LINKS_MAX`` symbolic links."""
+
+
 def walk_path[Text: (str, bytes), Node](
     path: Text, start: Node, root: Callable[[], Node], step: Callable[[Node, Text, bool], Node | Text]
 ) -> Node:
-    """Walk along ``path`` from ``start``, and return the file that it leads to. Raises OSError with ELOOP.
+    """Walk along ``path`` from ``start``, and return the file that it leads to. Raises TooManyLinks.
 
     ``step(directory, name, is_last)`` looks up one component, which may be "." or "..". It returns either the file, or
     the target of a link that must be followed. An absolute target continues at ``root()``.
@@ -26,10 +30,10 @@ def walk_path[Text: (str, bytes), Node](
     while names:
         found = step(node, names.pop(), not names)
         if not isinstance(found, type(path)):
-            node = found
+            node = found  # type: ignore[assignment]  # mypy does not narrow by type(path)
             continue
         if (links := links + 1) > LINKS_MAX:
-            raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
+            raise TooManyLinks(errno.ELOOP, os.strerror(errno.ELOOP), path)
         names += [name for name in reversed(found.split(slash)) if name] or [dot]
         if found.startswith(slash):
             node = root()

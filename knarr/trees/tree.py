@@ -15,12 +15,11 @@ from knarr.installation import portable
 from knarr.linux import owner_records
 from knarr.linux.compat import open_directory
 from knarr.linux.constants import O_PATH
+from knarr.linux.symlinks import LINKS_MAX, TooManyLinks, walk_path
 from knarr.trees.entry import BadArchive
 
 Rel = tuple[str, ...]
 
-SYMLINKS_MAX = 40
-"""How many symbolic links one path may cross. The kernel has the same limit."""
 OPEN_FILE = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _CACHED_FDS_MAX = 32
 NOT_THERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
@@ -38,26 +37,19 @@ def resolve(path: Rel, readlink: Callable[[Rel], str | None], follow_last: bool 
     ``readlink`` returns a link's target, or None if the path is not a link. The last component is only followed if
     ``follow_last`` is set. Raises BadArchive if there are too many links.
     """
-    resolved: list[str] = []
-    todo = list(reversed(path))
-    links = 0
-    while todo:
-        name = todo.pop()
-        if name == "..":
-            del resolved[-1:]
-            continue
-        candidate = (*resolved, name)
-        target = readlink(candidate) if todo or follow_last else None
-        if target is None:
-            resolved.append(name)
-            continue
-        links += 1
-        if links > SYMLINKS_MAX:
-            raise BadArchive(f'"{"/".join(path)}" crosses more than {SYMLINKS_MAX} symbolic links')
-        if target.startswith("/"):
-            resolved.clear()
-        todo.extend(reversed(split(target)))
-    return tuple(resolved)
+
+    def step(directory: Rel, name: str, is_last: bool) -> Rel | str:
+        if name in (".", ".."):
+            return directory if name == "." else directory[:-1]
+        rel = (*directory, name)
+        target = readlink(rel) if follow_last or not is_last else None
+        return rel if target is None else target
+
+    text = "/".join(path)
+    try:
+        return walk_path(text, (), tuple, step)
+    except TooManyLinks:
+        raise BadArchive(f'"{text}" crosses more than {LINKS_MAX} symbolic links') from None
 
 
 def _enter(parent: int, name: str) -> int:

@@ -11,10 +11,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.cri_runtime.images.errors import HostProgramError
+from knarr.linux.symlinks import TooManyLinks, walk_path
 from knarr.trees.entry import DIRECTORY, SYMLINK, Entry
 from knarr.trees.keep import Keep
 from knarr.trees.read import Reader
-from knarr.trees.tree import SYMLINKS_MAX, Rel, Tree, split
+from knarr.trees.tree import Rel, Tree, split
 from knarr.trees.walk import walk
 
 
@@ -67,26 +68,23 @@ class Layout:
 
         Returns the real path. Raises HostProgramError if it does not exist or is neither a file nor a directory.
         """
-        resolved = ""
-        todo = list(reversed(split(path)))
-        links = 0
-        while todo:
-            name = todo.pop()
+
+        def step(directory: Rel, name: str, is_last: bool) -> Rel | str:
+            if name == ".":
+                return directory
             if name == "..":
-                self._copy(resolved, path)  # the kernel enters the directory before it leaves it
-                resolved = resolved.rpartition("/")[0]
-                continue
-            current = f"{resolved}/{name}"
-            target = _readlink(current)
-            if target is None:
-                resolved = current
-                continue
-            links += 1
-            if links > SYMLINKS_MAX:
-                raise HostProgramError(f"{path}: too many symbolic links")
-            self.put(current, Link(target))
-            resolved = "" if target.startswith("/") else resolved
-            todo.extend(reversed(split(target)))
+                self._copy(_absolute(directory), path)  # the kernel enters the directory before it leaves it
+                return directory[:-1]
+            rel = (*directory, name)
+            if (target := _readlink(_absolute(rel))) is None:
+                return rel
+            self.put(_absolute(rel), Link(target))
+            return target
+
+        try:
+            resolved = _absolute(walk_path(path, (), tuple, step))
+        except TooManyLinks:
+            raise HostProgramError(f"{path}: too many symbolic links") from None
         self._copy(resolved, path)
         return resolved
 
@@ -148,7 +146,12 @@ def newest_time(layout: Layout) -> int:
 def _parents(path: str) -> Iterator[str]:
     parts = split(path)
     for depth in range(1, len(parts)):
-        yield "/" + "/".join(parts[:depth])
+        yield _absolute(parts[:depth])
+
+
+def _absolute(rel: Rel) -> str:
+    """Return the absolute path of ``rel``. The root's path is an empty string."""
+    return "/".join(("", *rel))
 
 
 def _readlink(path: str) -> str | None:
