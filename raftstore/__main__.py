@@ -214,7 +214,7 @@ def _tls(prefix: str, cert: Path | None, key: Path | None, ca: Path | None, ca_n
 def _bool(text: str) -> bool:
     if text.lower() in ("1", "t", "true"):
         return True
-    if text.lower() in ("0", "f", "false", "", "n", "no", "off"):  # earlier releases accepted the last four too
+    if text.lower() in ("0", "f", "false"):
         return False
     raise argparse.ArgumentTypeError(f'invalid boolean value "{text}": use true or false')
 

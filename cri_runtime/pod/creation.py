@@ -15,7 +15,7 @@ from knarr.cri_runtime.cgroups.base import CgroupError
 from knarr.cri_runtime.cgroups.removal import remove_cgroup
 from knarr.cri_runtime.id_emulation.image_owners import record_owners
 from knarr.cri_runtime.pod import cdi, emulation, lifecycle, signals, spec
-from knarr.cri_runtime.pod.errors import InvalidConfig, NameTaken, WrongState
+from knarr.cri_runtime.pod.errors import InvalidConfig, NameTaken
 from knarr.cri_runtime.pod.events import Kind
 from knarr.cri_runtime.pod.extensions import (
     DEFERRED_ROOTFS,
@@ -52,9 +52,6 @@ async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri
     """
     sandbox = runtime.sandbox(sandbox_name)
     lifecycle.require_ready(sandbox.record)
-    if runtime.emulates_ids and sandbox.supervisor and not sandbox.supervisor.emulates_users:
-        sandbox.supervisor.terminate()
-        raise WrongState("the pod is stopped and started again, because knarr 0.8 has created it")
     device_hooks = cdi.inject(config, runtime.cdi_directories)
     validate_container(config)
     validate_user_namespace_of(config, sandbox.record.message)

@@ -20,6 +20,7 @@ from knarr.cri_runtime.pod import lifecycle
 from knarr.cri_runtime.pod.containers import Containers
 from knarr.cri_runtime.pod.errors import PodError
 from knarr.cri_runtime.pod.extensions import KUBELET_LABEL, is_restartable
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.records import ContainerRecord, SandboxRecord
 from knarr.cri_runtime.pod.sandboxes import Sandboxes
 from knarr.cri_runtime.pod.shim_client import Supervisor
@@ -27,7 +28,6 @@ from knarr.cri_runtime.pod.spec_file import read_spec
 from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox, container_name, sandbox_name
 from knarr.cri_runtime.shim.status_file import read as read_report
 from knarr.linux.directories import remove_tree
-from knarr.linux.privileges import may_isolate
 
 log = logging.getLogger(__name__)
 
@@ -49,10 +49,7 @@ async def recover(runtime: RuntimeState, sandboxes: Sandboxes, containers: Conta
     runtime.ancestors.sweep()
     live = {s.record.id for s in runtime.sandboxes.values() if s.record.ready}
     await runtime.network.reconcile(live)
-    if runtime.tasks is not None and may_isolate():  # a teardown has no tasks
-        for sandbox_id in live:  # an earlier release may have started it
-            with _log_errors(sandbox_id):
-                await sandboxes.protect(runtime.sandboxes[sandbox_id].record)
+    if runtime.tasks is not None and isolation().is_permitted():  # a teardown has no tasks
         runtime.tasks.create_task(runtime.network.keep(), name="packet filters")
 
 

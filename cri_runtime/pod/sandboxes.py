@@ -133,7 +133,7 @@ class Sandboxes:
             await self._start_supervisor(sandbox, hostname)
         if _has_own_address(record) and (not record.ips or config.port_mappings):  # pre-created without mappings
             await self._attach(sandbox)
-        await self.protect(sandbox.record)
+        await self._protect(sandbox.record)
         shared = self._runtime.sandbox_state(record.id) / SHARED
         _write_files(shared, sandbox.record, config, hostname, host)
         if joined:
@@ -164,7 +164,7 @@ class Sandboxes:
                 sandbox.record = replace(sandbox.record, ips=())
             elif not before.ips:
                 await self._attach(sandbox)
-                await self.protect(sandbox.record)
+                await self._protect(sandbox.record)
             if sandbox.record != before:
                 await self._runtime.records.save(sandbox.record)
             if is_attached:
@@ -195,7 +195,7 @@ class Sandboxes:
             raise
         sandbox.record = replace(sandbox.record, ips=tuple(network.ips))
 
-    async def protect(self, record: SandboxRecord) -> None:
+    async def _protect(self, record: SandboxRecord) -> None:
         """Block other hosts from reaching a Docker container's unpublished ports.
 
         Kubernetes pods are not affected. Raises NetworkError.

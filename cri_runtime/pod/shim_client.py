@@ -15,13 +15,13 @@ from typing import IO, Any
 from knarr.cri_runtime.linux.sockets import bind_unix, connect_unix
 from knarr.cri_runtime.pod import interpreter
 from knarr.cri_runtime.pod.errors import ShimFailed, SupervisorExited
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.shim import messages
 from knarr.cri_runtime.shim.pod_setup import name_of
 from knarr.cri_runtime.shim.supervisor import SOCKET, SPARE
 from knarr.installation.portable import has_peer_closed
 from knarr.linux import compat, procfs
-from knarr.linux.paths import Held
-from knarr.linux.privileges import NO_CONTAINERS, PRIVILEGES, PTRACE_VARIABLE, may_isolate
+from knarr.linux.privileges import NO_CONTAINERS, PRIVILEGES, PTRACE_VARIABLE
 from knarr.processes.child import Child
 from knarr.processes.subprocesses import describe_failure, memory_file, wait_readable
 
@@ -164,7 +164,7 @@ class Zygote:
 
     def start(self) -> None:
         """Start the fork server, unless it would not be allowed to create namespaces. Raises OSError."""
-        if not may_isolate():
+        if not isolation().is_permitted():
             return
         self._socket, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with child_end:
@@ -195,7 +195,7 @@ class Zygote:
 
     def supervisor(self, kind: Kind) -> socket.socket:
         """Fork a new supervisor process, and return a socket connected to it. The caller closes it. Raises OSError."""
-        if self._socket is None and not may_isolate():
+        if self._socket is None and not isolation().is_permitted():
             raise PermissionError(NO_CONTAINERS)
         daemon_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
         with child_end:
@@ -233,8 +233,6 @@ class Supervisor:
         self.connection = connection
         self.pid = pid
         self._state = state
-        self.emulates_users = True
-        """False for a supervisor of knarr 0.8, which cannot run this release's containers with a single ID."""
 
     @staticmethod
     async def start(
@@ -282,7 +280,6 @@ class Supervisor:
             await _kill_hung(state)
             return None
         supervisor.pid = int(ok["pid"])
-        supervisor.emulates_users = ok.get("emulates_users", False)
         return supervisor, ok["containers"]
 
     async def request(self, op: str, fds: Sequence[int] = (), **fields: object) -> Response:
@@ -296,12 +293,6 @@ class Supervisor:
                 await self.request("stop")
         except (ShimFailed, TimeoutError) as err:
             log.warning("supervisor did not stop its containers", extra={"pid": self.pid, "cause": str(err)})
-
-    def terminate(self) -> None:
-        """Tell the supervisor to stop its containers gracefully and then exit. This method does not wait."""
-        with suppress(ProcessLookupError), Held(compat.pidfd_open(self.pid)) as pidfd:
-            if _is_supervisor(self.pid, self._state):
-                compat.pidfd_send_signal(pidfd, signal.SIGTERM)
 
     async def quit(self) -> None:
         """Ask the supervisor to exit, kill it if necessary, and wait until it is gone."""

@@ -408,7 +408,7 @@ class Supervisor:
 
     def _do_state(self, request: Message, fds: list[int]) -> Result:
         containers = {name: c.status for name, c in self._containers.items() if c.status["state"] != "starting"}
-        return {"pid": os.getpid(), "containers": containers, "emulates_users": True}, ()
+        return {"pid": os.getpid(), "containers": containers}, ()
 
     def _do_namespaces(self, request: Message, fds: list[int]) -> Result:
         return {}, (os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC),)

@@ -141,7 +141,7 @@ async def _receive(requests: AsyncIterator[pb.SnapshotRequest], path: Path, size
         await in_thread(os.fsync, file.fileno())
     if path.stat().st_size != size:
         raise OSError(f"received {path.stat().st_size} of {size} bytes")
-    if sent and sent != digest.digest():
+    if sent != digest.digest():
         raise OSError("it is damaged: its checksum is wrong")
 
 

@@ -50,6 +50,8 @@ with knarr.TemporaryCluster(snapshot="snapshot") as cluster:
     run(knarr.Namespace(cluster, "default"), look)
 """
 RUN = ("container", "run", "--network=none", "--pull=never")
+IDLE = ("-d", "--name=running", "--stop-timeout=0", "db:1", "sleep", "999")
+OWNERS = ("stat", "-c%u", "/db", "/db/settings", "/etc/group")
 
 
 @contextmanager
@@ -96,7 +98,7 @@ def run_pod(host: Computer, name: str, command: list[str], user: int, claim: dic
     return ctl("logs", name)
 
 
-@pytest.mark.parametrize("commit", ["", releases.PREVIOUS], ids=["current", "previous"])
+@pytest.mark.parametrize("commit", ["", releases.BEFORE_ENFORCED_MODES], ids=["current", "0.8"])
 def test_volumes_containers_and_images_stay_usable(commit: str) -> None:
     with single_id_host() as host:
         release = str(releases.unpack(commit, host.home / "release")) if commit else ""
@@ -123,7 +125,7 @@ def test_volumes_containers_and_images_stay_usable(commit: str) -> None:
         assert append_in_pod(host, "after") == "row\n" * 2
         if commit:  # only a volume without records needs a guess
             until(lambda: "now belong to 999:0" in host.ctl("describe", "pod/after"))
-        owners = ("db:1", "stat", "-c%u", "/db", "/db/settings", "/etc/group")
+        owners = ("db:1", *OWNERS)
         assert host.ctl(*RUN, "--rm", *owners).split() == ["999", "999", "7"]
         host.ctl(*build)
         result = host.run("ctl", *RUN, "--rm", "--volume=filled:/db", *owners)
@@ -165,42 +167,56 @@ def test_the_snapshot_of_a_test_cluster_has_the_owners_in_its_volumes() -> None:
     assert output.splitlines() == ["3:4 777", *FILLED]
 
 
-def test_what_the_previous_release_has_stored_and_started_stays_usable() -> None:
+def test_what_release_0_8_has_stored_stays_usable() -> None:
     """Its user 999 could write to the files of root, and its volumes have no records."""
     with single_id_host() as host:
-        old = partial(ctl_of, release := str(releases.unpack(releases.PREVIOUS, host.home / "release")), host)
+        release = str(releases.unpack(releases.BEFORE_ENFORCED_MODES, host.home / "release"))
+        old = partial(ctl_of, release, host)
         old("up")
         old(*TOOLS)
         old("image", "build", "--tag=db:1", str(host.home / "project"))
         append = ("sh", "-ec", APPEND, "sh", "/data/table", "/db/log", "/etc/log")
         old(*RUN, "--name=stopped", "--user=999:999", "--volume=own:/data", "db:1", *append)
-        idle = ("-d", "--name=running", "--stop-timeout=0", "db:1", "sleep", "999")
-        old(*RUN, *idle)
+        old(*RUN, *IDLE)
         old("container", "exec", "running", "sh", "-ec", GIVE_AWAY)
         assert append_in_pod(host, "before", release) == "row\n"
+
+        host.ctl("down")
+        assert "modes" in host.run("sh", "-c", "ctl up 2>&1").stdout
+        assert host.ctl(*RUN, "--rm", "db:1", *OWNERS).split() == ["999", "999", "7"]
+        assert host.ctl("container", "start", "--attach", "stopped") == "row\n" * 6
+        assert append_in_pod(host, "after") == "row\n" * 2
+        host.ctl("container", "commit", "running", "committed")
+        assert host.ctl(*RUN, "--rm", "committed", "sh", "-ec", GIVE_AWAY).split() == GIVEN
+        host.ctl("container", "start", "running")
+        assert host.ctl("container", "exec", "running", "sh", "-ec", GIVE_AWAY).split() == GIVEN
+
+
+@pytest.mark.long
+def test_what_the_previous_release_has_started_keeps_running() -> None:
+    with single_id_host() as host:
+        old = partial(ctl_of, str(releases.unpack(releases.PREVIOUS, host.home / "release")), host)
+        old("up")
+        old(*TOOLS)
+        old("image", "build", "--tag=db:1", str(host.home / "project"))
+        old(*RUN, *IDLE)
+        old("container", "exec", "running", "sh", "-ec", GIVE_AWAY)
         loop = ["sh", "-c", "trap exit TERM; while ! [ -e /tmp/quit ]; do sleep 0.2; done"]
         containers = [{"name": name, "image": "db:1", "command": loop} for name in ("a", "b")]
-        spec = {"containers": containers, "securityContext": {"runAsUser": 999}}
-        pair = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pair"}, "spec": spec}
+        pair = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pair"}, "spec": {"containers": containers}}
         old("create", "-f", "-", input=json.dumps(pair))
         old("wait", "pod/pair", "--for=condition=Ready", "--timeout=120s")
 
-        assert "modes" in host.run("sh", "-c", "ctl upgrade 2>&1").stdout
-        owners = ("stat", "-c%u", "/db", "/db/settings", "/etc/group")
-        assert host.ctl(*RUN, "--rm", "db:1", *owners).split() == ["999", "999", "7"]
-        assert host.ctl("container", "start", "--attach", "stopped") == "row\n" * 6
-        assert append_in_pod(host, "after") == "row\n" * 2
+        host.ctl("upgrade")
         assert host.ctl("container", "exec", "running", "sh", "-ec", GIVE_AWAY).split() == GIVEN
         host.ctl("container", "commit", "running", "committed")
         assert host.ctl(*RUN, "--rm", "committed", "sh", "-ec", GIVE_AWAY).split() == GIVEN
-        host.ctl("container", "restart", "running")
-        assert host.ctl("container", "exec", "running", "sh", "-ec", GIVE_AWAY).split() == GIVEN
 
         def restarts() -> list[str]:
             path = "{range .status.containerStatuses[?(@.ready==true)]}{.restartCount} {end}"
             return host.ctl("get", "pod/pair", "-o", f"jsonpath={path}").split()
 
         assert restarts() == ["0", "0"]
-        host.run("ctl", "exec", "pair", "-c", "a", "--", "sh", "-c", ": >/tmp/quit", check=False)
-        until(lambda: len(counts := restarts()) == 2 and "0" not in counts, timeout_s=120)
-        assert host.ctl("exec", "pair", "-c", "b", "--", *owners).split() == ["999", "999", "7"]
+        host.run("ctl", "exec", "pair", "-c", "a", "--", "sh", "-c", "mkdir -p /tmp; : >/tmp/quit", check=False)
+        until(lambda: restarts() == ["1", "0"], timeout_s=120)
+        assert host.ctl("exec", "pair", "-c", "a", "--", *OWNERS).split() == ["999", "999", "7"]

@@ -18,9 +18,9 @@ WITH_SNAPSHOTS = "ed8828ca"
 WITH_KIND = "c2e0cbe7"
 BEFORE_MOVES = "d82ec96e"
 BEFORE_RECORDED_OWNERS = "104700a96"
-WITH_KUBERNETES_1_36 = "3d4c7cbc0"
+BEFORE_ENFORCED_MODES = WITH_KUBERNETES_1_36 = "3d4c7cbc0"
 BEFORE_DERIVED_LIMITS = "06f9722f0"
-PREVIOUS = "3d4c7cbc0"
+PREVIOUS = "06f9722f0"
 """The only release that may run beside this one. Of the others, only the stored data must open."""
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
 

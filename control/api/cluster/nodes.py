@@ -11,12 +11,6 @@ RELEASE = "knarr.dev/release"
 """The node annotation with the knarr version that the host runs."""
 TUNNEL = "knarr.dev/wireguard"
 """The node annotation with the host's WireGuard public key and port, as ``KEY:PORT``, if traffic is encrypted."""
-RESTRICTED = "knarr.dev/restricted"
-"""The annotation that marks a node as needing only the node authorizer's permissions.
-
-A node may not remove this annotation. If it did, an API server that still runs knarr 0.8 would grant the node wider
-permissions.
-"""
 LEFT = "knarr.dev/left"
 """The annotation that marks a node whose host has left the cluster.
 

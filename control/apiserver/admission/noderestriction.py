@@ -81,8 +81,6 @@ def _node(node: str, request: Request, feed: Feed) -> Iterator[str]:
     has_returned = request.old is None and revocations.has_returned(request.user.valid_from_s, time.time())
     if has_returned or revocations.RETURNED in old.metadata.annotations:
         new.metadata.annotations[revocations.RETURNED] = "true"
-    if nodes.RESTRICTED in old.metadata.annotations:
-        new.metadata.annotations[nodes.RESTRICTED] = "true"
 
 
 def is_reserved(label: str) -> bool:

@@ -21,7 +21,6 @@ from knarr.control.api.cluster.nodes import (
     MACHINE,
     POLICY_OBSTACLE,
     RELEASE,
-    RESTRICTED,
     ROOTLESS,
     TUNNEL,
     VERSION_SUFFIX,
@@ -406,7 +405,6 @@ class NodeReporter:
         node.spec.taints.extend(self.identity.taints)
         annotations = {MACHINE: self.identity.machine_ip, RELEASE: self.identity.release, TUNNEL: self.identity.tunnel}
         node.metadata.annotations.update({name: text for name, text in annotations.items() if text})
-        node.metadata.annotations[RESTRICTED] = "true"
         node.metadata.annotations[CONTROLLER_ATTACHES] = "true"
         _set_pod_cidr(node, self.identity.pod_cidr)
         now = self.now()

@@ -40,10 +40,10 @@ from knarr.cri_runtime.engine.networks.names import Names
 from knarr.cri_runtime.engine.retries import Retries
 from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.network.relay import Hop
-from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
+from knarr.cri_runtime.pod.isolation import isolation
+from knarr.cri_runtime.shim.supervisor import NETNS
 from knarr.formats.go_json import decode
 from knarr.linux import resolver
-from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.storage.files import overwrite_file
 
@@ -56,20 +56,23 @@ class Networks:
     Callers must hold the lock of any container that they pass. Methods raise EngineError, CallFailed, OSError.
     """
 
+    _bridges_type: type[Bridges] = Bridges
+    _member_type: type[Member] = Member
+    _reservations_type: type[ports.Reservations] = ports.Reservations
+
     def __init__(
         self, runtime: Runtime, state_dir: Path, table: dict[str, Container], events: Events, tasks: TaskSet
     ) -> None:
         self._runtime = runtime
         self._table = table
-        bridges, self._member_type, reservations = _implementation()
-        self.catalog = Catalog(runtime, state_dir / "networks", events, tasks, bridges)
+        self.catalog = Catalog(runtime, state_dir / "networks", events, tasks, self._bridges_type)
         self._members: dict[str, Member] = {}  # by the id of the container
         self._held: list[Network] = []
         """Networks that count as in use until a container's change is saved, as a failure would undo the change."""
         self._names = Names(runtime, self.catalog, table, self._members)
         self.members = self._names.members
         self.host_gateway = self._names.host_gateway
-        self._reserved = reservations(self._hop_to)
+        self._reserved = self._reservations_type(self._hop_to)
         self._retries = Retries(self._restore, tasks)
         # CNI plugins cannot change a sandbox's network, so its ports are set when it is created.
         self._uses_cni = bool(runtime.config["cni_conf_dir"])
@@ -96,7 +99,7 @@ class Networks:
         if requested and (mode := host["NetworkMode"]) in (HOST, NONE):
             return [f"Published ports are discarded when using {mode} network mode"]
         warnings = ports.shift_warnings(requested, self._reserved.lowest_port()) if requested else []
-        if [*container.endpoints] == [BRIDGE] and not host["Dns"] and (missing := resolver.read_for_pods().missing):
+        if [*container.endpoints] == [BRIDGE] and not host["Dns"] and (missing := isolation().resolv_conf().missing):
             warnings.append(f"{missing}, or use --dns")
         return warnings
 
@@ -254,7 +257,7 @@ class Networks:
             await member.serve_names(member.netns, partial(self._names.view, member))
             await member.add_iptables_rules(member.netns)
         for name, text in self._names.render_files(member).items():
-            files.update(_file(member, name), member.files.get(name), text)
+            files.update(container.directory / name, member.files.get(name), text)
             member.files[name] = text
 
     async def _choose_ports(self, container: Container, gateway: Network | None) -> None:
@@ -401,15 +404,6 @@ class Networks:
         return endpoints.network_settings(settings, exposed, container.state.ports, str(member.netns or ""))
 
 
-def _implementation() -> tuple[type[Bridges], type[Member], type[ports.Reservations]]:
-    """Return the networking classes for this node, which depend on whether it uses namespaces or ptrace."""
-    if not PRIVILEGES.uses_ptrace:
-        return Bridges, Member, ports.Reservations
-    from knarr.cri_runtime.engine.networks import loopback  # imported late, because it imports the DNS server
-
-    return loopback.LoopbackBridges, loopback.LoopbackMember, loopback.RelayedPorts
-
-
 def _etc_mounts(container: Container) -> dict[str, str]:
     return {
         f"/etc/{name}": str(path)
@@ -418,19 +412,12 @@ def _etc_mounts(container: Container) -> dict[str, str]:
     }
 
 
-def _file(member: Member, name: str) -> Path:
-    """Return the host path of a container's hosts or resolv.conf file."""
-    path = member.container.directory / name
-    # A container that an older version started uses the runtime's files.
-    return path if path.exists() or not member.netns else member.netns.parent / SHARED / name
-
-
 def _had_dns(member: Member) -> bool:
     """Return whether the container was using the embedded DNS server before the engine restarted."""
     # Checking resolv.conf is not enough, because kind nodes replace the address in that file.
     if any(map(endpoints.has_dns, member.networks)):
         return True
-    return files.DNS_ADDRESS in resolver.servers(resolver.read(_file(member, "resolv.conf")))
+    return files.DNS_ADDRESS in resolver.servers(resolver.read(member.container.directory / "resolv.conf"))
 
 
 @contextmanager

@@ -195,8 +195,6 @@ def render(context: Context, response: pb.WhyResponse, width: int, with_namespac
         text = problem.summary.removeprefix(f"{problem.object.kind} {problem.object.name} ")
         log = f" From the log: {problem.error_line}" if problem.error_line not in text else ""
         yield f"{name:{max(map(len, names))}}   {text}{log}"
-    if response.last_line not in response.summary and not response.log_lines:  # from an older API server
-        yield from _lines(pb.Reason(text=f"The last line of its log: {response.last_line}"), 0, width)
     for reason in response.reasons:
         yield from _lines(reason, 0, width)
     if response.log_lines:

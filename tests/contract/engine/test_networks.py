@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -329,7 +328,6 @@ def test_a_neighbor_reaches_no_unpublished_port_of_the_default_network(node: Any
     try:
         assert all(map(world.is_cut_off, addresses))
         node.stop()
-        shutil.rmtree(node.base / "run/network/private")  # as if an earlier release had started them
         node.start()
         assert all(map(world.is_cut_off, addresses))
     finally:

@@ -125,7 +125,12 @@ def test_the_previous_release_is_upgraded_while_it_runs_and_comes_back_from_a_ba
         releases.WITH_ENGINE,
         *(
             pytest.param(commit, marks=pytest.mark.long)
-            for commit in (releases.WITH_SNAPSHOTS, releases.WITH_KIND, releases.BEFORE_RECORDED_OWNERS)
+            for commit in (
+                releases.WITH_SNAPSHOTS,
+                releases.WITH_KIND,
+                releases.BEFORE_RECORDED_OWNERS,
+                releases.BEFORE_ENFORCED_MODES,
+            )
         ),
     ],
 )
@@ -225,7 +230,10 @@ def test_a_project_is_built_at_each_stage_of_an_upgrade(host, previous, tmp_path
 
 @pytest.mark.long
 @pytest.mark.skipif(not BUILDX.exists(), reason="needs docker buildx")
-@pytest.mark.parametrize("commit", [releases.BEFORE_MOVES, releases.BEFORE_RECORDED_OWNERS, releases.PREVIOUS])
+@pytest.mark.parametrize(
+    "commit",
+    [releases.BEFORE_MOVES, releases.BEFORE_RECORDED_OWNERS, releases.BEFORE_ENFORCED_MODES, releases.PREVIOUS],
+)
 def test_compose_pods_host_paths_and_kept_contexts_survive_an_upgrade(rootless, commit):
     old = releases.unpack(commit, rootless.home / "release")
     project = rootless.home / "project"

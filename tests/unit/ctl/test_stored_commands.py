@@ -72,7 +72,7 @@ def test_envtest_scripts_get_the_prefix_if_they_run_this_python(tmp_path, monkey
 @pytest.mark.parametrize(
     "module",
     [
-        "knarr.ctl.local.service",
+        "knarr.ctl.admin.service",
         "knarr.ctl.local.host.restart_events",
         "knarr.ctl.outside",
         "knarr.ctl.container.aftercare",

@@ -129,9 +129,9 @@ async def test_a_snapshot_that_was_corrupted_in_transit_is_refused(tmp_path: Pat
 
     data = pb.SnapshotRequest(data=b"data")
     other = pb.SnapshotRequest(digest=bytes(32))
-    await _receive(sent(data), tmp_path / "from an older member", 4)
-    with pytest.raises(OSError, match="checksum"):
-        await _receive(sent(data, other), tmp_path / "damaged", 4)
+    for parts in ([data], [data, other]):
+        with pytest.raises(OSError, match="checksum"):
+            await _receive(sent(*parts), tmp_path / "damaged", 4)
 
 
 async def test_a_member_that_disconnects_while_the_database_is_copied_gets_no_snapshot(

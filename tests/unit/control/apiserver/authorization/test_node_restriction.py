@@ -80,8 +80,8 @@ def test_the_labels_of_kubernetes_are_reserved_except_for_those_of_the_kubelet()
     assert [*filter(is_reserved, reserved + free)] == reserved
 
 
-@pytest.mark.parametrize("annotation", ["knarr.dev/restricted", "knarr.dev/returned"])
-def test_a_node_cannot_remove_the_annotations_that_restrict_it(annotation):
+def test_a_node_cannot_remove_the_annotation_that_restricts_it():
+    annotation = "knarr.dev/returned"
     status = "status: {nodeInfo: {kubeletVersion: v1.36.0-knarr}}"
     new = make("nodes", "n1", status)
     assert may_write(new, make("nodes", "n1", status, annotations={annotation: "true"}))
