@@ -109,5 +109,7 @@ def _resources(checkout: Checkout) -> Iterator[Row]:
 
 def _gates(checkout: Checkout) -> Iterator[Row]:
     for gate in yaml.safe_load((checkout.root / GATES).read_bytes()):
-        latest = gate["versionedSpecs"][-1]
+        # By default, a server stays compatible with the previous release, and skips entries that need the current one.
+        specs = [spec for spec in gate["versionedSpecs"] if spec.get("minCompatibilityVersion") != checkout.release]
+        latest = specs[-1]
         yield "gate", "on" if latest["default"] else "off", gate["name"], latest["preRelease"]

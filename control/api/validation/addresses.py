@@ -41,7 +41,8 @@ def validate_range(range_: ServiceCIDR, errors: FieldErrors) -> None:
         errors.invalid_for_each(f"spec.cidrs[{index}]", text, problems)
         families += [] if problems else [ipaddress.ip_network(text).version]
     if len(families) != len(set(families)):
-        errors.invalid("spec.cidrs", [*cidrs], "may specify no more than one IP for each IP family, i.e 192.168.0.0/24")
+        message = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64"
+        errors.invalid("spec.cidrs", [*cidrs], message)
 
 
 def _not_canonical(text: str) -> list[str]:
@@ -51,4 +52,8 @@ def _not_canonical(text: str) -> list[str]:
 
 def validate_range_update(new: ServiceCIDR, old: ServiceCIDR, errors: FieldErrors) -> None:
     """Forbid changes to ``spec.cidrs``, because Services use addresses from these ranges."""
-    errors.immutable("spec.cidrs", [*new.spec.cidrs] or NULL, [*old.spec.cidrs])
+    if len(new.spec.cidrs) != len(old.spec.cidrs):
+        errors.immutable("spec.cidrs", [*new.spec.cidrs] or NULL, [*old.spec.cidrs])
+        return
+    for index, (after, before) in enumerate(zip(new.spec.cidrs, old.spec.cidrs, strict=True)):
+        errors.immutable(f"spec.cidrs[{index}]", after, before)

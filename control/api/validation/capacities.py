@@ -5,6 +5,7 @@ Source: validateRequestPolicy in Kubernetes' pkg/apis/resource/validation.
 
 from fractions import Fraction
 from itertools import pairwise
+from math import ceil
 
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.formats import quantity
@@ -38,7 +39,7 @@ def _validate_values(capacity: resource.DeviceCapacity, path: str, errors: Field
             errors.invalid(f"{path}[{index}]", option.string, "values must be sorted in ascending order")
     for index, option in enumerate(policy.validValues):
         _at_most(option, capacity.value, f"{path}[{index}]", "option is larger than capacity value", errors)
-    errors.unique(path, (option.string for option in policy.validValues))
+    errors.unique(path, (str(ceil(_value(option))) for option in policy.validValues))
     if _value(policy.default) not in map(_value, policy.validValues):
         errors.invalid(path, policy.default.string, "default value is not valid according to the requestPolicy")
 
@@ -56,16 +57,16 @@ def _validate_range(capacity: resource.DeviceCapacity, path: str, errors: FieldE
         _at_most(bounds.min, bounds.max, f"{path}.max", "min is larger than max", errors)
         _at_most(bounds.max, capacity.value, f"{path}.max", "max is larger than capacity value", errors)
         _at_most(default, bounds.max, f"{path}.default", "default is more than max", errors)
-    amounts = {"default": default} | {field.name: amount for field, amount in bounds.ListFields()}
-    too_fine = [name for name, amount in amounts.items() if _value(amount) % Fraction(1, 1000)]
-    for name in too_fine:
-        errors.invalid(f"{path}.{name}", amounts[name].string, "value cannot be represented as a milli value")
-    if bounds.HasField("step") and not too_fine:
+    if bounds.HasField("step"):
+        amounts = {"default": default} | {field.name: amount for field, amount in bounds.ListFields()}
         _validate_step(amounts, capacity.value, path, errors)
 
 
 def _validate_step(amounts: dict[str, Quantity], capacity: Quantity, path: str, errors: FieldErrors) -> None:
-    """Check that whole steps lead from the minimum to the default and the maximum, which are all in ``amounts``."""
+    """Check that whole steps lead from the minimum to the default and the maximum, which are all in ``amounts``.
+
+    As in Kubernetes without the feature gate DRAFractionalCapacityRange, the amounts are rounded up for this check.
+    """
     step = amounts["step"]
     least = amounts["min"]
     if _value(step) <= 0:
@@ -73,16 +74,14 @@ def _validate_step(amounts: dict[str, Quantity], capacity: Quantity, path: str, 
         return
     second = _value(least) + _value(step)
     if second > _value(capacity):
-        text = quantity.format_value(
-            second, "binary" if (least if _value(least) else step).string.endswith("i") else "decimal"
-        )
-        errors.invalid(
-            f"{path}.step", step.string, f"one step {text} is larger than capacity value: {capacity.string or 0}"
-        )
+        first_term = least if _value(least) else step
+        text = quantity.format_value(second, "binary" if first_term.string.endswith("i") else "decimal")
+        message = f"one step {text} is larger than capacity value: {capacity.string or 0}"
+        errors.invalid(f"{path}.step", step.string, message)
     for name, amount in amounts.items():
         if _value(amount) < 0:
             errors.invalid(f"{path}.{name}", amount.string, "must be greater than or equal to 0")
-        elif name in ("default", "max") and (_value(amount) - _value(least)) % _value(step):
+        elif name in ("default", "max") and (ceil(_value(amount)) - ceil(_value(least))) % ceil(_value(step)):
             message = f"value is not a multiple of a given step ({step.string}) from ({least.string})"
             errors.invalid(f"{path}.step", amount.string, message)
 

@@ -156,13 +156,17 @@ def _validate_extended_claim(
     claim: core.PodExtendedResourceClaimStatus, spec: core.PodSpec, errors: FieldErrors
 ) -> None:
     path = "status.extendedResourceClaimStatus"
-    containers = {container.name for container in (*spec.initContainers, *spec.containers)}
+    containers = {container.name: container for container in (*spec.initContainers, *spec.containers)}
     if not claim.requestMappings:
         errors.required(f"{path}.requestMappings", "at least one request mapping is required")
     for index, mapping in enumerate(claim.requestMappings):
         if mapping.containerName not in containers:
             message = "must match the name of an entry in spec.initContainers.name or spec.containers.name"
             errors.invalid(f"{path}.requestMappings[{index}].containerName", mapping.containerName, message)
+        elif mapping.resourceName not in containers[mapping.containerName].resources.requests:
+            lists = "spec.initContainers.resources.requests or spec.containers.resources.requests"
+            message = f"must match the extended resource name of an entry in {lists}"
+            errors.invalid(f"{path}.requestMappings[{index}].resourceName", mapping.resourceName, message)
         errors.invalid_for_each(f"{path}.requestName", mapping.requestName, names.dns_label(mapping.requestName))
     errors.name(f"{path}.resourceClaimName", claim.resourceClaimName, names.dns_subdomain)
 

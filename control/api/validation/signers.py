@@ -1,12 +1,13 @@
 """Validation of signer names, and of the volume sources that refer to signers."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from knarr.control.api.checks import names
 from knarr.control.api.checks.field_errors import FieldErrors
 from knarr.control.api.validation.objectmeta import ANNOTATIONS_BYTES_MAX, validate_selector
 from knarr.protos.k8s import core_v1_pb2 as core
 
+DOMAIN_MAX = 253
 SIGNER_MAX = 571
 KEY_TYPES = ("RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519")
 CERTIFICATE_PATHS = ("credentialBundlePath", "keyPath", "certificateChainPath")
@@ -20,19 +21,24 @@ def validate_signer(name: str, path: str, errors: FieldErrors) -> None:
         errors.required(path)
     elif len(name) > SIGNER_MAX:
         errors.too_long(path, SIGNER_MAX)
+    elif name.count("/") != 1:
+        errors.invalid(path, name, "must be a fully qualified domain and path of the form 'example.com/signer-name'")
     else:
-        errors.invalid_for_each(path, name, _signer_errors(name))
+        domain, _, rest = name.partition("/")
+        if len(domain) > DOMAIN_MAX:
+            errors.too_long(path, DOMAIN_MAX)
+        errors.invalid_for_each(path, domain, _label_errors(domain, names.dns_label))
+        if "." not in domain:
+            errors.invalid(path, domain, "should be a domain with at least two segments separated by dots")
+        errors.invalid_for_each(path, rest, _label_errors(rest, names.dns_subdomain))
 
 
-def _signer_errors(name: str) -> list[str]:
-    domain, _, path = name.partition("/")
-    if name.count("/") != 1:
-        return ["must be a fully qualified domain and path of the form 'example.com/signer-name'"]
-    problems = [
-        *names.dns_subdomain(domain),
-        *(problem for label in path.split(".") for problem in names.dns_subdomain(label)),
-    ]
-    return problems if "." in domain else [*problems, "should be a domain with at least two segments separated by dots"]
+def _label_errors(text: str, rule: Callable[[str], list[str]]) -> list[str]:
+    """Return the errors in the first invalid one of the labels that dots separate."""
+    for label in text.split("."):
+        if problems := rule(label):
+            return [f'validating label "{label}": {problem}' for problem in problems]
+    return []
 
 
 def bundle_name_errors(name: str, signer: str) -> list[str]:
@@ -75,6 +81,8 @@ def validate_bundle_source(source: core.ClusterTrustBundleProjection, path: str,
         if source.HasField("labelSelector"):
             errors.invalid(f"{path}.labelSelector", None, "labelSelector must be unset if name is specified")
     elif source.HasField("signerName"):
+        if not source.signerName:
+            errors.required(f"{path}.signerName", "must be a valid signer name")
         validate_signer(source.signerName, f"{path}.signerName", errors)
         validate_selector(source.labelSelector, f"{path}.labelSelector", errors)
     else:

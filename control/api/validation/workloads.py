@@ -266,8 +266,9 @@ def validate_fixed_selector(
 
 def validate_stateful_set_update(new: apps.StatefulSet, old: apps.StatefulSet, errors: FieldErrors) -> None:
     """Forbid changes to a StatefulSet's immutable fields, such as its selector and volume claim templates."""
-    for name in ("selector", "serviceName", "podManagementPolicy"):
-        errors.immutable_field(name, new.spec, old.spec)
+    errors.immutable_field("selector", new.spec, old.spec)
+    for name in ("serviceName", "podManagementPolicy"):
+        errors.immutable(f"spec.{name}", getattr(new.spec, name), getattr(old.spec, name))
     after, before = (apps.StatefulSetSpec(volumeClaimTemplates=obj.spec.volumeClaimTemplates) for obj in (new, old))
     for claim in (*before.volumeClaimTemplates, *after.volumeClaimTemplates):
         claim.ClearField("status")

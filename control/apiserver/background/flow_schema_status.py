@@ -40,7 +40,9 @@ async def complete_schema(server: Registry, schema: FlowSchema) -> Basis:
 def _set_condition(schema: FlowSchema, level: str, exists: bool) -> None:
     prefix = f'This FlowSchema references the PriorityLevelConfiguration object named "{level}"'
     condition = (
-        ("False", "Found", f"{prefix} and it exists") if exists else ("True", "NotFound", f"{prefix} but there is none")
+        ("False", "Found", f"{prefix} and it exists")
+        if exists
+        else ("True", "NotFound", f"{prefix} but there is no such object")
     )
     meta.set_condition(schema.status.conditions, "Dangling", *condition)
 

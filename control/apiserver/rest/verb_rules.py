@@ -7,7 +7,7 @@ from knarr.control.api.meta import ApiObject
 RETURNED_WHEN_GONE = {
     *("Pod", "PodTemplate", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota", "Service", "ServiceAccount"),
     *("CSIDriver", "CSINode", "StorageClass", "VolumeAttachment", "VolumeAttributesClass"),
-    *("DeviceClass", "DeviceTaintRule", "ResourceClaim", "ResourceClaimTemplate", "ResourceSlice"),
+    *("DeviceClass", "ResourceClaim", "ResourceClaimTemplate", "ResourceSlice"),
 }
 """Kinds whose deletion responds with the object instead of a Status."""
 CREATED_BY_PUT = {

@@ -8,6 +8,9 @@
 
 # test_controller_scenarios.py reports "SCENARIO, STEP: OBJECT FIELD: knarr ..., Kubernetes ...".
 controllers:
+- match: 'persistentvolumeclaims/\S+ status conditions(: knarr \{"Unused": \{[^{}]*\}\}| Unused: knarr .*), Kubernetes null'
+  reason: Before 1.37, the condition Unused of a claim needs a feature gate.
+  versions: ['1.34', '1.35', '1.36']
 - match: 'statefulsets/\S+ spec updateStrategy rollingUpdate maxUnavailable: knarr 1, Kubernetes null'
   reason: Before 1.37, maxUnavailable of a StatefulSet needs a feature gate.
   versions: ['1.34', '1.35', '1.36']
@@ -41,6 +44,12 @@ controllers:
 # the step's NotPortable events. An entry with "diverges" ends the history, because the later steps are not comparable.
 # An entry with "when" applies only while that pattern matches the JSON of knarr's objects.
 histories:
+- match: 'persistentvolumeclaims/\S+ status conditions(: knarr \{"Unused": \{[^{}]*\}\}| Unused: knarr .*), Kubernetes null'
+  reason: Before 1.37, the condition Unused of a claim needs a feature gate.
+  versions: ['1.34', '1.35', '1.36']
+- match: '^autoscaler: \S+ status conditions ScaledToZero: knarr .*, Kubernetes null'
+  reason: Before 1.37, the condition ScaledToZero of an autoscaler needs a feature gate.
+  versions: ['1.34', '1.35', '1.36']
 - match: 'statefulsets/\S+ spec updateStrategy rollingUpdate maxUnavailable: knarr 1, Kubernetes null'
   reason: Before 1.37, maxUnavailable of a StatefulSet needs a feature gate.
   versions: ['1.34', '1.35', '1.36']
@@ -154,7 +163,7 @@ api:
     ^causes (run .*: knarr \[.*\.rule FieldValue|create CustomResourceDefinition .*\.rule )
   reason: If a faulty rule applies to a default, knarr reports the rule, and Kubernetes the default.
 - match: >-
-    ^causes apply Boat .* null: knarr \[\], Kubernetes \['<nil> FieldValueInvalid'\]
+    ^causes apply Boat .* (null|blank): knarr \[\], Kubernetes \['<nil> FieldValueInvalid'\]
   reason: After an applied null, knarr does not add that CEL rules were skipped.
 - match: >-
     ^causes \w+ (Node .*podCIDRs|Service public spec\.ports|VolumeAttachment .*persistentVolumeName|PersistentVolumeClaim .*dataSourceRef|Custom.* spec\.versions doubled|ResourceClaim .*adminAccess).*: knarr \[\]
@@ -168,6 +177,20 @@ api:
 - match: >-
     ^wording \w+ (Custom.*(crew\.type|crew\.minimum|preserveUnknownFields)|ResourceSlice .*perDeviceNodeSelection)
   reason: knarr's message is shorter.
+- match: >-
+    ^wording (merge|apply) VolumeAttachment \w+ spec\.attacher (padded|oversized):
+  reason: Kubernetes words this error differently for an update than for a new object.
+- match: >-
+    ^object \w+ ResourceSlice \w+ spec\.partitionTypeAttribute set=.*: knarr \['\.metadata\.generation=1'\]
+  reason: Kubernetes increments the generation before it drops this gated field.
+  versions: ["1.37"]
+- match: >-
+    ^cells \w+ ValidatingAdmissionPolicyBinding .*&LabelSelector
+  reason: Kubernetes prints the selector as a Go struct.
+- match: >-
+    ^cells \w+ CustomResourceDefinition
+  reason: Later versions print more columns.
+  versions: ["1.34"]
 - match: >-
     ^warnings .*: knarr \[\], .*(IPv6 CIDR value|driver names should be lowercase)
   reason: knarr does not warn about upper case in ranges and driver names.
@@ -196,7 +219,13 @@ api:
   reason: Before 1.37, these volume sources need a feature gate.
   versions: ["1.34", "1.35", "1.36"]
 - match: >-
-    ^(object|owners) status Pod .*: knarr \[([^,]*resourceClaimStatuses[^,]*(, )?)+\], Kubernetes \[\]
+    ^object status Pod \w+ status\.resourceClaimStatuses( blank|\.0 removed): knarr \[.+\], Kubernetes \[\]
+  reason: knarr takes an empty list of a pod's claims for an omitted one, and keeps the claims.
+- match: >-
+    ^owners status Pod .*: knarr \[([^,]*resourceClaimStatuses[^,]*(, )?)+\], Kubernetes \[\]
+  reason: If a status update omits a pod's claims, knarr keeps their owner as well as the claims.
+- match: >-
+    ^object status Pod .*: knarr \[([^,]*resourceClaimStatuses[^,]*(, )?)+\], Kubernetes \[\]
   reason: Before 1.37, a status update can remove the names of a pod's claims.
   versions: ["1.34", "1.35", "1.36"]
 - match: >-
@@ -313,6 +342,9 @@ discovery:
 - match: '^plain /apis/(apiextensions|resource|storage).k8s.io/v1 \w+: knarr \["\.storageVersionHash=[^,]*, Kubernetes [^,]*$'
   reason: Kubernetes stores these kinds in a beta version.
   at_most: 6
+- match: '^plain \S+ (clustertrustbundles|podcertificaterequests|storageversionmigrations): knarr \["\.storageVersionHash=[^,]*, Kubernetes [^,]*$'
+  reason: In the release that makes these kinds stable, Kubernetes still stores them in a beta version.
+  versions: ['1.37']
 - match: '^\w+ /apis/wire.test/v1 boats: knarr \[("\.verbs\.\d=''\w+''"(, )?)+\], Kubernetes \[("\.verbs\.\d=''\w+''"(, )?)+\]$'
   reason: The verbs of a custom kind are sorted, like those of a built-in one.
 
@@ -330,8 +362,8 @@ openapi:
 - match: '/mutatingadmissionpolic(ies|ybindings)\S*: only knarr$'
   reason: Before 1.36, mutating admission policies need a feature gate.
   versions: ['1.34']
-- match: ': knarr \[\], Kubernetes \[[^,]*protobuf;stream=watch[^,]*\]$'
-  reason: Watches are never protobuf.
+- match: ': knarr \[\], Kubernetes \[(([^,]*protobuf;stream=watch|.\.parameters\.query\.shardSelector\.)[^,]*(, )?)+\]$'
+  reason: Watches are never protobuf. Later versions also list the parameter shardSelector, which needs a feature gate.
 - match: '/proxy\S*: knarr \[\], Kubernetes \[(.\.parameters\.query\.path\.[^,]*(, )?)+\]$'
   reason: Kubernetes lists a query parameter for the path of a proxy request, which it takes only from the URL's path.
 - match: ' /apis/wire.test/(?!.*(operationId|only ))'

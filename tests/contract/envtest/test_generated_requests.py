@@ -27,6 +27,7 @@ FACTS = ("enum", *(f"x-kubernetes-{name}" for name in ("list-type", "list-map-ke
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 APPLY = "application/apply-patch+yaml"
 MERGE = "application/merge-patch+json"
+TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io"
 SEED = 1
 GATES = [
     "ContainerRestartRules",
@@ -57,6 +58,7 @@ class Request(NamedTuple):
     path: str
     body: Any = None
     content_type: str = "application/json"
+    accept: str = "application/json"
 
 
 class Server:
@@ -66,7 +68,7 @@ class Server:
         self.connection = plane.connect()
 
     def send(self, request: Request) -> tuple[int, Any, list[str]]:
-        headers = {"Content-Type": request.content_type, "User-Agent": "suite"}
+        headers = {"Content-Type": request.content_type, "Accept": request.accept, "User-Agent": "suite"}
         self.connection.request(request.method, request.path, request.body and json.dumps(request.body), headers)
         response = self.connection.getresponse()
         text = response.read()
@@ -179,6 +181,22 @@ def format_requests() -> Iterator[tuple[str, Request]]:
             yield f"format {name} {text!r}", Request("POST", f"{DEFINITIONS}?dryRun=All", body)
 
 
+def table_requests(reference: Server) -> Iterator[tuple[str, Request]]:
+    """The table of each object, both alone and as a list."""
+    for obj in OBJECTS:
+        name = obj["metadata"]["name"]
+        for verb, suffix in (("get", f"/{name}"), ("list", f"?fieldSelector=metadata.name={name}")):
+            yield f"{verb} {obj['kind']} {name}", Request("GET", reference.collection(obj) + suffix, accept=TABLE)
+
+
+def cells_of(table: dict) -> Iterator[str]:
+    """Each cell with its column's position, name and priority. Ages become 0s, and numbers become text."""
+    for row in table["rows"]:
+        for index, (column, cell) in enumerate(zip(table["columnDefinitions"], row["cells"], strict=False)):
+            text = re.sub(r"^(\d+[ms])+$", "0s", cell if isinstance(cell, str) else json.dumps(cell))
+            yield f"{index} {column['name'].upper()} {column['priority']} {text}"
+
+
 def facts(server: Server) -> dict[str, dict[str, Any]]:
     """The enums, list types and map types that a server publishes for its types and their fields."""
     result = {}
@@ -209,6 +227,8 @@ def aspects(code: int, body: dict, warnings: list[str]) -> dict[str, set[str]]:
             "causes": {str(code), *(f"{cause.get('field')} {cause.get('reason')}" for cause in causes)},
             "wording": {without_dumps(part["message"]) for part in causes or [body]},
         }
+    if body["kind"] == "Table":
+        return {"verdict": {"accepted"}, "cells": {*cells_of(body)}}
     body.pop("code", None)
     if body["kind"] == "CustomResourceDefinition":  # Kubernetes sets its status later
         del body["status"]
@@ -232,7 +252,7 @@ def differences(servers: list[Server], name: str, request: Request) -> Iterator[
 def test_responses_are_those_of_kubernetes(servers: list[Server], percent: int) -> None:
     sample = [pair for pair in field_requests(servers[1]) if zlib.crc32(pair[0].encode(), SEED) % 100 < percent]
     assert len(sample) > 20 * percent
-    requests = (*sample, *rule_requests(), *format_requests())
+    requests = (*sample, *rule_requests(), *format_requests(), *table_requests(servers[1]))
     found = [*fact_differences(servers), *(line for pair in requests for line in differences(servers, *pair))]
     version = "{major}.{minor}".format_map(servers[1].get("/version")).rstrip("+")
     problems = unexpected("api", found, is_complete=percent == 100, version=version)

@@ -111,7 +111,8 @@ def test_facts_are_read_from_a_checkout(tmp_path: Path) -> None:
     }
     files = {f"staging/src/k8s.io/{name}": text for name, text in staged.items()} | {
         "api/discovery/api__v1.json": '{"groupVersion": "v1", "resources": [{"name": "a"}, {"name": "a/status"}]}',
-        facts.GATES: "[{name: Oars, versionedSpecs: [{default: false}, {default: true, preRelease: Beta}]}]",
+        facts.GATES: "[{name: Oars, versionedSpecs: [{default: false}, {default: true, preRelease: Beta}, "
+        "{default: false, preRelease: Deprecated, minCompatibilityVersion: '1.98'}]}]",
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""Short sequences of writes end as they did on kube-apiserver 1.36.2, whose responses are in the YAML file."""
+"""Short sequences of writes end as they did on kube-apiserver 1.37.0-rc.1, whose responses are in the YAML file."""
 
 from functools import reduce
 from operator import getitem

@@ -18,7 +18,7 @@ status:
   - type: Dangling
     status: 'True'
     reason: NotFound
-    message: This FlowSchema references the PriorityLevelConfiguration object named "slow" but there is none
+    message: This FlowSchema references the PriorityLevelConfiguration object named "slow" but there is no such object
 refused:
   spec.matchingPrecedence:
     spec: {matchingPrecedence: 10001}

@@ -15,7 +15,7 @@ refused:
     spec:
       cidrs: [10.97.0.0/24, 10.98.0.0/24]
 fixed:
-  spec.cidrs:
+  spec.cidrs[0]:
     spec:
       cidrs: [10.98.0.0/24]
 ---
