@@ -17,15 +17,19 @@ import docker
 import pytest
 from support import preloaded, reservations
 from support.leftovers import pooled_sandboxes
+from support.ptrace import USES_PTRACE
 from support.waiting import TIMEOUT_FACTOR, until
 
 from knarr.linux import compat
-from knarr.linux.privileges import PTRACE_VARIABLE
+from knarr.linux.ptrace_mode import PTRACE_VARIABLE
 
 IMAGE = "busybox"
-USES_PTRACE = os.environ.get("KNARR_TEST_ISOLATION") == "ptrace"
-"""Whether the nodes run without namespaces, as root with the file capabilities of a default Docker container."""
 WITHOUT_NAMESPACES = ("setpriv", "--bounding-set=-all,+chown,+dac_override,+fowner", "env", f"{PTRACE_VARIABLE}=1")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    description = "a strict expected failure with ptrace; use run=False if it could harm the host, or depends on it"
+    config.addinivalue_line("markers", f"fails_with_ptrace(reason, run=True): {description}")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -38,6 +42,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
                 pytest.mark.filterwarnings("ignore:unclosed <(socket.socket|ssl.SSLSocket):ResourceWarning")
             )
             item.add_marker(pytest.mark.xdist_group(f"engine-{item.path.stem}"))
+            if USES_PTRACE and (marker := item.get_closest_marker("fails_with_ptrace")):
+                (reason,) = marker.args
+                item.add_marker(pytest.mark.xfail(reason=reason, strict=True, **marker.kwargs))
 
 
 class Node:

@@ -16,6 +16,8 @@ TOP = Path("/sys/fs/cgroup")
 IS_V2 = (TOP / "cgroup.subtree_control").exists()
 needs_v2 = pytest.mark.skipif(not IS_V2, reason="needs cgroup v2 as the only hierarchy")
 needs_v1 = pytest.mark.skipif(not (TOP / "freezer").exists(), reason="this host has no freezer of version 1")
+has_cgroups = pytest.mark.fails_with_ptrace("a container has no cgroups")
+changes_cgroups = pytest.mark.fails_with_ptrace("the container would change the host's cgroups", run=False)
 SECOND = 10**9
 SLEEP = ["sleep", "6000"]
 NESTING = """
@@ -58,7 +60,9 @@ def cgroup_path(container):
     )
 
 
-@pytest.mark.parametrize("privileged", [False, True])
+@pytest.mark.parametrize(
+    "privileged", [pytest.param(False, marks=has_cgroups), pytest.param(True, marks=changes_cgroups)]
+)
 @pytest.mark.parametrize("mode", [None, "private", "host"])
 def test_cgroup_namespace_modes(client, mode, privileged):
     container = client.containers.run(
@@ -80,6 +84,7 @@ def test_cgroup_namespace_modes(client, mode, privileged):
 
 
 @pytest.mark.parametrize("pid_mode", [None, "host"])
+@changes_cgroups
 def test_the_lifecycle_covers_nested_cgroups(client, pid_mode):
     options = {"privileged": True, "cgroupns": "private", "network_mode": "none", "pid_mode": pid_mode, "detach": True}
     container = client.containers.run("busybox", ["sh", "-c", NESTING], **options)
@@ -106,6 +111,7 @@ def test_the_lifecycle_covers_nested_cgroups(client, pid_mode):
 
 @needs_v1
 @pytest.mark.parametrize("privileged", [False, True])
+@has_cgroups
 def test_a_container_has_its_own_cgroup_in_every_hierarchy(client, privileged):
     options = {"privileged": privileged, "cgroupns": "private", "network_mode": "none", "detach": True}
     container = client.containers.run("busybox", SLEEP, **options)
@@ -118,6 +124,7 @@ def test_a_container_has_its_own_cgroup_in_every_hierarchy(client, privileged):
 
 
 @needs_v1
+@changes_cgroups
 def test_nested_cgroups_are_removed_from_every_hierarchy_even_if_frozen(client):
     options = {"privileged": True, "cgroupns": "private", "network_mode": "none", "detach": True}
     container = client.containers.run("busybox", SLEEP, **options)
@@ -162,6 +169,7 @@ def host_programs(client, remove_added_images):
 
 @needs_v2
 @pytest.mark.skipif(not Path("/usr/lib/systemd/systemd").exists(), reason="needs systemd")
+@changes_cgroups
 def test_systemd_in_a_container(client, host_programs):
     unit = "[Unit]\\nDefaultDependencies=no\\n[Service]\\nExecStart=sleep 6000\\nMemoryMax=64M\\n"
     script = f"""mkdir -p /etc/systemd/system; printf '{unit}' >/etc/systemd/system/idle.service
@@ -179,6 +187,7 @@ def test_systemd_in_a_container(client, host_programs):
 
 @needs_v2
 @pytest.mark.skipif(not shutil.which("dockerd"), reason="needs dockerd")
+@changes_cgroups
 def test_dockerd_in_a_container(client, host_programs):
     script = """cd /sys/fs/cgroup; mkdir init
         until xargs -rn1 <cgroup.procs >init/cgroup.procs; echo +cpu +memory +pids >cgroup.subtree_control; do :; done

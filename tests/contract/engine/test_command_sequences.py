@@ -11,9 +11,10 @@ from pathlib import Path
 import docker
 import pytest
 from support import dockerd
-from support.command_sequences.differences import DIVERGENCES, DOCUMENTED, unexplained
+from support.command_sequences.differences import DIVERGENCES, DOCUMENTED, WITH_PTRACE, unexplained
 from support.command_sequences.generator import generate
 from support.command_sequences.runner import Runner
+from support.ptrace import USES_PTRACE
 from support.seeds import chosen_seed
 
 DOCKERD_VERSION = 28
@@ -77,7 +78,8 @@ def runners(make_node, tmp_path_factory):
 def test_both_engines_have_the_same_outputs_and_states(runners, commands):
     with ThreadPoolExecutor() as pool:
         actual, expected = pool.map(lambda runner: runner.run(commands), runners)
-    assert [*unexplained(commands, actual, expected)] == [], "\n".join(commands)
+    known = DOCUMENTED | WITH_PTRACE if USES_PTRACE else DOCUMENTED
+    assert [*unexplained(commands, actual, expected, known)] == [], "\n".join(commands)
 
 
 def test_the_comparison_ignores_only_documented_differences():

@@ -129,6 +129,7 @@ def test_lists_are_filtered(client):
     assert client.containers.prune()["ContainersDeleted"] == [job.id]
 
 
+@pytest.mark.fails_with_ptrace("the test compares the identifiers of namespaces")
 def test_the_hostname_can_be_the_nodes_in_a_private_network(client):
     script = ["sh", "-c", "readlink /proc/self/ns/uts; readlink /proc/self/ns/net"]
     uts, net = client.containers.run("busybox", script, uts_mode="host", remove=True).decode().split()

@@ -150,5 +150,6 @@ def test_a_process_whose_main_thread_has_exited_is_killed(engines):
     assert [outcome(api, 64, NO_MAIN_THREAD) for api in engines] == [(137, "", True)] * 2
 
 
+@pytest.mark.fails_with_ptrace("neither engine has cgroups")
 def test_info_warns_that_limits_are_approximate(engines):
     assert ["approximate" in str(api.info()["Warnings"]) for api in engines] == [False, True]

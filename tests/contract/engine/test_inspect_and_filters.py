@@ -44,6 +44,7 @@ def test_limits_that_are_not_set_are_null(client, limit, shown):
     assert (host["PidsLimit"], host["MemorySwappiness"]) == (shown, None)
 
 
+@pytest.mark.fails_with_ptrace("the tracer protects these paths, so they are not mounts")
 def test_the_protected_paths_are_those_in_effect(client):
     container = client.containers.run("busybox", "cut -d' ' -f2 /proc/mounts", detach=True)
     container.wait()

@@ -24,6 +24,7 @@ def source(tmp_path):
     subprocess.run(["umount", tmp_path / "sub"], check=True)
 
 
+@pytest.mark.fails_with_ptrace("a bind mount cannot hide its submounts")
 def test_mounts_below_a_read_only_bind_mount(client, source):
     def bind(target, readonly=True, **options):
         return {"Type": "bind", "Source": str(source), "Target": target, "ReadOnly": readonly, "BindOptions": options}
@@ -70,6 +71,7 @@ _start:
 
 
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="needs x86-64")
+@pytest.mark.fails_with_ptrace("32-bit programs do not run")
 def test_32_bit_programs_run_and_are_filtered(client, tmp_path):
     calls = {"future": (999, 0), "getuid32": (199, 0), "unshare": (310, 0x10000000), "vsock": (359, 40)}
     for name, (number, argument) in calls.items():
@@ -84,6 +86,7 @@ def test_32_bit_programs_run_and_are_filtered(client, tmp_path):
     assert run(client, ["sh", "-c", script], volumes=[f"{tmp_path}:/programs:ro"])[1].split() == ["38", "0", "1", "1"]
 
 
+@pytest.mark.fails_with_ptrace("every container has the tracer's seccomp filter")
 def test_a_privileged_container_keeps_a_profile_that_the_user_has_provided(client):
     profile = json.dumps({"defaultAction": "SCMP_ACT_ALLOW"})
     command = ["grep", "Seccomp:", "/proc/self/status"]

@@ -14,6 +14,7 @@ def run(client, script, image="busybox", **options):
     return client.containers.run(image, ["sh", "-c", script], **options).decode()
 
 
+@pytest.mark.fails_with_ptrace("containers cannot share their processes")
 def test_a_container_joins_the_pid_and_ipc_namespaces_of_another(client):
     donor = client.containers.run("busybox", SLEEP, name="donor", ipc_mode="shareable", shm_size="80m", detach=True)
     show = "readlink /proc/self/ns/pid; readlink /proc/self/ns/ipc; cat /dev/shm/note; df -k /dev/shm | grep -c 81920"
@@ -47,6 +48,7 @@ def test_a_missing_container_does_not_look_like_a_missing_image(client, option):
     assert refusal.value.status_code == 400  # as with dockerd 28.5.2
 
 
+@pytest.mark.fails_with_ptrace("containers cannot share their processes")
 def test_a_container_joins_one_in_the_hosts_namespaces_that_is_created_later(client):
     guest = client.containers.create("busybox", SLEEP, network_mode="container:late")
     with pytest.raises(APIError, match="joining network namespace of container: No such container: late") as refusal:
@@ -62,6 +64,7 @@ def test_a_container_joins_one_in_the_hosts_namespaces_that_is_created_later(cli
     assert run(client, show, **dict.fromkeys(modes, "container:late")) == expected
 
 
+@pytest.mark.fails_with_ptrace("the domain name is a sysctl")
 def test_names_and_files_match_docker(client, remove_added_images):
     names = {"hostname": "db.eu", "domainname": "corp.test", "dns_search": [""]}
     container = client.containers.run("busybox", SLEEP, detach=True, environment=["GONE=1", "KEPT=1"], **names)

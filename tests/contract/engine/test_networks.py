@@ -20,6 +20,7 @@ from dnslib import QTYPE, RCODE, RR, A, DNSRecord
 from docker.errors import APIError
 from docker.types import IPAMConfig, IPAMPool
 from support import firewalls
+from support.ptrace import USES_PTRACE
 from support.waiting import until
 
 from knarr.linux import resolver
@@ -36,6 +37,7 @@ WORLD6 = "2001:db8::2"
 CLUSTER_DNS = "10.96.0.10"
 SILENCE_S = 0.25
 """How long a connection that must be dropped is tried."""
+enters_a_container = pytest.mark.fails_with_ptrace("the test enters a container's network namespace")
 
 
 class Place:
@@ -122,6 +124,9 @@ class Web(Place):
     def start(self) -> None:
         self.it.start()
         self.netns = Path(self.settings["SandboxKey"])
+        if USES_PTRACE:  # there is no namespace to connect from
+            self.run("until wget -qO- 127.0.0.1/hostname; do sleep 0.05; done")
+            return
         while not self.get("127.0.0.1"):
             assert self.settings["SandboxKey"]
 
@@ -205,6 +210,7 @@ def rejection(call: Callable[[], object]) -> tuple[int, str]:
     return raised.value.status_code, raised.value.explanation
 
 
+@pytest.mark.fails_with_ptrace("a network has no bridge")
 def test_networks_are_listed_filtered_and_removed_with_their_bridges(client: Any, machine: Place) -> None:
     def names(**filters: Any) -> list[str]:
         return [network.name for network in client.networks.list(filters=filters)]
@@ -246,6 +252,7 @@ def test_networks_are_listed_filtered_and_removed_with_their_bridges(client: Any
     ]
 
 
+@enters_a_container
 def test_containers_resolve_others_on_their_networks_by_name(client: Any) -> None:
     for name in ("front", "back"):
         client.networks.create(name)
@@ -267,6 +274,7 @@ def test_containers_resolve_others_on_their_networks_by_name(client: Any) -> Non
         assert Web(client, "asker", "front", dns=[web.ip("front")]).resolve("db") == ["192.0.2.7"]
 
 
+@enters_a_container
 def test_other_names_go_to_the_hosts_resolvers_unless_the_network_is_internal(client: Any, machine: Place) -> None:
     servers = resolver.servers(resolver.read())
     if not servers or ":" in servers[0]:
@@ -280,6 +288,7 @@ def test_other_names_go_to_the_hosts_resolvers_unless_the_network_is_internal(cl
     assert web.run("cat /etc/resolv.conf") == "search corp.test\nnameserver 127.0.0.11\noptions attempts:1 ndots:0\n"
 
 
+@enters_a_container
 def test_the_knarr_network_resolves_cluster_names_after_container_names(client: Any, machine: Place) -> None:
     machine.sh(f"ip address replace {CLUSTER_DNS}/32 dev lo")
     client.networks.create("app")
@@ -296,6 +305,7 @@ def test_the_knarr_network_resolves_cluster_names_after_container_names(client: 
     assert web.seen_by(machine, CLUSTER_DNS) == web.ip("knarr")
 
 
+@pytest.mark.fails_with_ptrace("a network cannot disable the traffic between its containers")
 def test_a_network_is_reachable_only_through_published_ports(client: Any, machine: Place, world: Place) -> None:
     client.networks.create("one"), client.networks.create("two"), client.networks.create("closed", internal=True)
     client.networks.create("apart", options={"com.docker.network.bridge.enable_icc": "false"})
@@ -318,6 +328,7 @@ def test_a_network_is_reachable_only_through_published_ports(client: Any, machin
     assert closed.settings["Ports"] == {}  # as in dockerd 28, for a container with only internal networks
 
 
+@pytest.mark.fails_with_ptrace("the host cannot reach a container's IP address")
 def test_a_neighbor_reaches_no_unpublished_port_of_the_default_network(node: Any, machine: Place, world: Place) -> None:
     client = node.client()
     plain = Web(client, "plain", ports={80: 8001})
@@ -335,6 +346,7 @@ def test_a_neighbor_reaches_no_unpublished_port_of_the_default_network(node: Any
     assert world.get(MACHINE, 8001) == machine.get(addresses[0]) == joined.get(addresses[0]) == "plain"
 
 
+@enters_a_container
 def test_a_running_container_keeps_a_route_and_its_ports_when_it_changes_networks(
     client: Any, machine: Place, world: Place
 ) -> None:
@@ -370,6 +382,7 @@ def test_a_running_container_keeps_a_route_and_its_ports_when_it_changes_network
     assert [*web.settings["Networks"]] == ["front"] and machine.get("127.0.0.1", web.host_port()) == "web"
 
 
+@pytest.mark.fails_with_ptrace("a container has no MAC address")
 def test_requested_addresses_are_assigned(client: Any) -> None:
     pool = subnet("10.9.0.0/24", iprange="10.9.0.8/30", gateway="10.9.0.254", aux_addresses={"printer": "10.9.0.8"})
     network = client.networks.create("fixed", **pool)
@@ -389,6 +402,7 @@ def test_requested_addresses_are_assigned(client: Any) -> None:
     assert (other.ip("fixed"), other.get("10.9.0.77")) == ("10.9.0.9", "web")
 
 
+@pytest.mark.fails_with_ptrace("a network has no IPv6")
 def test_an_ipv6_network_has_dns_and_outbound_access(client: Any, machine: Place, world: Place) -> None:
     if not Path("/proc/sys/net/ipv6").exists():
         pytest.skip("needs IPv6")
@@ -405,6 +419,7 @@ def test_an_ipv6_network_has_dns_and_outbound_access(client: Any, machine: Place
     assert machine.sh("cat /proc/sys/net/ipv6/conf/eth0/forwarding") == "0\n"  # it still accepts advertisements
 
 
+@pytest.mark.fails_with_ptrace("the test runs a Kubernetes pod")
 def test_a_port_belongs_to_one_container_pod_or_program(client: Any, node: Any, machine: Place) -> None:
     def run_pod(port: int) -> str:
         config = cri.PodSandboxConfig(metadata=cri.PodSandboxMetadata(name="p", namespace="n", uid=str(port)))
@@ -458,6 +473,7 @@ def test_published_ports_respond_on_ipv6_loopback_also_after_a_restart_of_the_en
         socket.create_server(("::1", 8011), family=socket.AF_INET6).close()
 
 
+@enters_a_container
 def test_containers_reach_the_host_by_name_unless_their_network_is_internal(client: Any) -> None:
     gateway = client.networks.get("bridge").attrs["IPAM"]["Config"][0]["Gateway"]
     hosts = Web(client, "plain", extra_hosts={"host.docker.internal": "192.0.2.9"}).run("grep internal /etc/hosts")
@@ -483,6 +499,7 @@ DOCKERS_RULES = """\
 @pytest.mark.parametrize(
     ("variant", "options"), [("nft", {"privileged": True}), ("legacy", {"cap_add": ["net_admin"]})]
 )
+@enters_a_container
 def test_a_container_can_move_the_dns_server_with_its_iptables(
     node: Any, client: Any, variant: str, options: Any
 ) -> None:
@@ -510,6 +527,7 @@ def test_a_container_can_move_the_dns_server_with_its_iptables(
     assert web.sh(f"iptables-{variant} -t nat -S") == rules
 
 
+@enters_a_container
 def test_a_nested_cluster_may_use_the_clusters_ranges_within_its_network(client: Any) -> None:
     client.networks.create("app")
     one = Web(client, "one", "app")
@@ -520,6 +538,7 @@ def test_a_nested_cluster_may_use_the_clusters_ranges_within_its_network(client:
         assert one.get(address) == "two"
 
 
+@pytest.mark.fails_with_ptrace("the container would read the MTU of the host's own eth0", run=False)
 def test_the_default_network_names_the_mtu_of_its_containers(client: Any) -> None:
     mtu = Web(client, "web").run("cat /sys/class/net/eth0/mtu").strip()
     assert client.networks.get("bridge").attrs["Options"]["com.docker.network.driver.mtu"] == mtu
@@ -544,6 +563,7 @@ def test_a_link_provides_a_name_and_variables_and_a_joined_container_shares_ever
     )
 
 
+@enters_a_container
 def test_a_restarted_engine_serves_dns_again_and_releases_exited_containers(node: Any, machine: Place) -> None:
     client = node.client()
     client.networks.create("app")
@@ -568,6 +588,7 @@ def test_a_restarted_engine_serves_dns_again_and_releases_exited_containers(node
     assert web.resolve("new") == [addresses[1]] and "stray0" not in machine.sh("ip link")
 
 
+@pytest.mark.fails_with_ptrace("the test expects the subnets of two nodes to conflict, as those of bridges do")
 def test_after_a_teardown_a_network_comes_back_beside_those_of_another_state_directory(
     node: Any, make_node: Any, machine: Place
 ) -> None:
@@ -594,6 +615,7 @@ def test_after_a_teardown_a_network_comes_back_beside_those_of_another_state_dir
     client.api.start("job")
 
 
+@pytest.mark.fails_with_ptrace("a network has no firewall rules")
 def test_all_networks_share_one_watcher(client: Any, node: Any, machine: Place) -> None:
     def watchers() -> int:
         rows = [line.split() for line in machine.sh("cat /proc/net/netlink").splitlines()[1:]]
@@ -605,6 +627,7 @@ def test_all_networks_share_one_watcher(client: Any, node: Any, machine: Place) 
     until(lambda: set(tables) <= set(machine.sh("nft list tables").split()))
 
 
+@enters_a_container
 def test_ctl_has_dockers_commands_for_networks(client: Any, node: Any) -> None:
     def network(*words: str) -> str:
         return node.ctl("container", "network", *words)

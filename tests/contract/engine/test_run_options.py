@@ -13,8 +13,10 @@ from pathlib import Path
 import docker
 import pytest
 from support import dockerd
+from support.ptrace import USES_PTRACE
 from support.run_options.differences import DOCUMENTED, unexplained
 from support.run_options.generator import generate
+from support.run_options.ptrace import WITH_PTRACE
 from support.run_options.runner import Runner, image_archive
 from support.seeds import chosen_seed
 
@@ -73,7 +75,10 @@ def test_both_engines_have_the_same_outcome(runners, options, record_property):
     with ThreadPoolExecutor() as pool:
         actual, expected = pool.map(lambda runner: runner.run(options), runners)
     record_property("has_run", expected.has_run)
-    assert unexplained(options, actual, expected) == {}, f"knarr: {actual.messages}\ndockerd: {expected.messages}"
+    known = DOCUMENTED | WITH_PTRACE if USES_PTRACE else DOCUMENTED
+    assert unexplained(options, actual, expected, known) == {}, (
+        f"knarr: {actual.messages}\ndockerd: {expected.messages}"
+    )
 
 
 def test_the_comparison_ignores_only_documented_differences():

@@ -39,6 +39,7 @@ def test_the_first_connection_starts_the_engine(node):
     assert node.client().ping() and len(node.engine_pids()) == 1
 
 
+@pytest.mark.fails_with_ptrace("the test starts an engine of its own, which expects namespaces")
 def test_an_idle_engine_exits(node, tmp_path):
     path = node.base / "own.sock"
     command = [sys.executable, *arguments(node.endpoint, node.state_dir), f"--socket={path}", "--idle=1"]

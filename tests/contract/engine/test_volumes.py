@@ -75,6 +75,7 @@ def test_bad_requests_create_no_volume(client: DockerClient) -> None:
     assert names(client) == []
 
 
+@pytest.mark.fails_with_ptrace("the volume needs a mount")
 def test_a_tmpfs_lasts_while_a_container_runs_on_it(node: Any, client: DockerClient) -> None:
     options = {"type": "tmpfs", "device": "tmpfs", "o": "size=1m,uid=7,noexec"}
     volume = client.volumes.create("memory", driver_opts=options)
@@ -91,7 +92,10 @@ def test_a_tmpfs_lasts_while_a_container_runs_on_it(node: Any, client: DockerCli
     volume.remove()
 
 
-@pytest.mark.parametrize(("words", "written"), [("bind", "yes"), ("ro,bind", "no")])
+@pytest.mark.parametrize(
+    ("words", "written"),
+    [("bind", "yes"), pytest.param("ro,bind", "no", marks=pytest.mark.fails_with_ptrace("the volume needs a mount"))],
+)
 def test_a_bind_volume_is_removed_without_its_files(
     client: DockerClient, tmp_path: Path, words: str, written: str
 ) -> None:
@@ -103,6 +107,7 @@ def test_a_bind_volume_is_removed_without_its_files(
     assert (tmp_path / "file").exists() and (tmp_path / "new").exists() == (written == "yes")
 
 
+@pytest.mark.fails_with_ptrace("the volume needs a mount")
 def test_a_mount_that_fails_is_reported_without_its_options(client: DockerClient) -> None:
     options = {"type": "nosuchfs", "device": ":/export", "o": "addr=127.0.0.1,password=secret"}
     volume = client.volumes.create("remote", driver_opts=options)

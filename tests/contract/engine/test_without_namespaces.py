@@ -1,55 +1,74 @@
-"""Runs other tests of this directory against an engine that has no namespaces, and uses ptrace instead."""
+"""Runs the other tests of this directory against an engine that has no namespaces, and uses ptrace instead.
+
+A test that cannot pass with ptrace has the marker ``fails_with_ptrace``, which makes it a strict expected failure.
+"""
 
 import os
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
+from support import ptrace
 
+COUNTS = {
+    "build": (17, 2),
+    "buildkit": (24, 1),
+    "cgroups": (0, 13),
+    "command_sequences": (6, 0),
+    "compose": (63, 2),
+    "compose_messages": (8, 1),
+    "compose_sequences": (2, 0),
+    "containers": (17, 1),
+    "crashes": (4, 0),
+    "docker_templates": (65, 0),
+    "emulated_limits": (5, 1),
+    "files": (6, 0),
+    "health": (3, 0),
+    "images": (16, 0),
+    "inspect_and_filters": (7, 1),
+    "isolation": (1, 3),
+    "limits": (5, 0),
+    "namespaces": (6, 3),
+    "networks": (2, 19),
+    "records": (7, 1),
+    "run_options": (32, 0),
+    "service": (21, 1),
+    "streams": (19, 1),
+    "system": (5, 0),
+    "versions": (14, 0),
+    "volumes": (6, 3),
+}
+"""For each file, how many tests must pass at least, and how many may be expected failures at most."""
 SAMPLE = ("containers", "files", "health", "streams")
-UNSUITABLE = {
-    "cgroups": "it reads and nests each container's own cgroups",
-    "command_sequences": "it compares warnings with dockerd, which has cgroups",
-    "compose_sequences": "it reads the containers' files in /proc/PID/root",
-    "emulated_limits": "it compares a node that has cgroups with one that has none",
-    "generated_builds": "it chooses the isolations itself",
-    "networks": "it enters the containers' network namespaces; tests/e2e/test_ptrace_networks.py takes its place",
-    "run_options": "it compares the mounts, interfaces and cgroups with those of dockerd",
-    "without_namespaces": "it is this file",
-}
-"""The files that cannot run in this isolation, with the reason."""
 FILES = sorted(path.stem.removeprefix("test_") for path in Path(__file__).parent.glob("test_*.py"))
-OTHERS = [name for name in FILES if name not in (*SAMPLE, *UNSUITABLE)]
-DIFFERENCES = {
-    "test_the_hostname_can_be_the_nodes_in_a_private_network": "it compares the identifiers of namespaces",
-    "test_stats_have_two_samples_and_end_with_the_container": "a container has no network interface of its own",
-    "test_commands_get_hosts_shared_memory_and_no_network": "it reads the size of a tmpfs and the network interfaces",
-    "test_commands_resolve_the_name_of_the_host": "it reads the routing table",
-    "test_the_protected_paths_are_those_in_effect": "the tracer protects these paths, so they are not mounts",
-    "test_a_tmpfs_lasts_while_a_container_runs_on_it": "the volume needs a mount",
-    "test_a_bind_volume_is_removed_without_its_files[ro": "the volume needs a mount",
-    "test_a_mount_that_fails_is_reported_without_its_options": "the volume needs a mount",
-    "test_the_gateway_is_the_hosts_address": "it reads the routing table",
-    "test_a_project_starts_works_and_stops[ctl-edits": "it reads the routing table",
-    "test_mounts_below_a_read_only_bind_mount": "a bind mount cannot hide its submounts",
-    "test_32_bit_programs_run_and_are_filtered": "32-bit programs do not run",
-    "test_a_privileged_container_keeps_a_profile_that_the_user_has_provided": "every container has the tracer's filter",
-    "test_container_flags_reach_the_engine_and_its_warnings_reach_the_user": "it sets a sysctl",
-    "test_the_next_engine_cleans_up_after_a_killed_one": "the engine cannot remove the test's mount",
-    "test_an_idle_engine_exits": "it starts an engine of its own, which expects namespaces",
-    "test_a_container_joins_the_pid_and_ipc_namespaces_of_another": "containers cannot share their processes",
-    "test_a_container_joins_one_in_the_hosts_namespaces": "containers cannot share their processes",
-    "test_names_and_files_match_docker": "the domain name is a sysctl",
-}
-"""The tests that cannot pass, with the reason."""
+OTHERS = [name for name in FILES if name not in (*SAMPLE, "generated_builds", "without_namespaces")]
+"""The generated builds are left out, because they already include an engine with ptrace."""
 
 
-@pytest.mark.timeout(600)
+def outcome_of(case: ElementTree.Element) -> str:
+    """Classify a test in a JUnit report that has no failures."""
+    if (skipped := case.find("skipped")) is None:
+        return "passed"
+    return "expected failure" if skipped.get("type") == "pytest.xfail" else "skipped"
+
+
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", [*SAMPLE, *(pytest.param(name, marks=pytest.mark.long) for name in OTHERS)])
-def test_the_engine_behaves_the_same(name):
-    selection = ["-m", "not long", "-k", f"not ({' or '.join(DIFFERENCES)})", f"test_{name}.py"]
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *selection]
-    environment = {**os.environ, "KNARR_TEST_ISOLATION": "ptrace"}
+def test_the_engine_behaves_the_same(name, tmp_path):
+    # In the other files, the long tests only repeat a test with more inputs, or start no node of this directory.
+    selection = ["-m", "" if name == "compose" else "not long", f"test_{name}.py"]
+    report = tmp_path / "report.xml"
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--junitxml={report}", *selection]
+    environment = {**os.environ, ptrace.VARIABLE: "ptrace"}
     result = subprocess.run(command, cwd=Path(__file__).parent, env=environment, capture_output=True, text=True)
     assert result.returncode == 0, result.stdout + result.stderr
+
+    counts = Counter(map(outcome_of, ElementTree.parse(report).iter("testcase")))
+    passes_min, failures_max = COUNTS[name]
+    assert counts["passed"] + counts["skipped"] >= passes_min, result.stdout
+    assert counts["expected failure"] <= failures_max, result.stdout
+    if counts["passed"] < passes_min:
+        pytest.skip(f"only {counts['passed']} of {passes_min} tests could run:\n{result.stdout}")

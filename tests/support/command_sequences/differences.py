@@ -75,6 +75,13 @@ def _has_only_a_warning(step: Step, key: str) -> bool:
     return key == "stderr" and step.actual[key].replace(warning, "") == step.expected[key]
 
 
+def _warns_of_a_limit(step: Step, key: str) -> bool:
+    warning = r"(?:WARNING: )?--[\w-]+ \(\w+\) has no effect, because the cgroup controller .*"
+    if key == "stderr":
+        return re.sub(f"{warning}\n", "", step.actual[key]) == step.expected[key]
+    return step.has_lines(key, added=warning)
+
+
 def _copies_with_a_tmpfs(step: Step) -> bool:
     has_tmpfs = re.search(r"--name (web|extra) .*--tmpfs /tmp", step.script)
     return bool(has_tmpfs and re.search(r"docker cp .*(web|extra):\S*tmp", step.command))
@@ -98,6 +105,10 @@ DOCUMENTED: dict[str, Callable[[Step, str], bool]] = {
     "a line for each layer": lambda step, key: step.has_lines(key, missing="^[Dd]eleted: sha256:<id:"),
 }
 """How to recognize a deliberate difference in one fact, by words of its paragraph in the manual."""
+WITH_PTRACE: dict[str, Callable[[Step, str], bool]] = {
+    "The node has no cgroups, and warns of the limits that it ignores.": _warns_of_a_limit,
+}
+"""How to recognize the further differences on a node that isolates containers with ptrace, by their reasons."""
 DIVERGENCES: dict[str, Callable[[Step], bool]] = {
     "depend on its parent": _removes_a_parent,
     "the files in a tmpfs": _copies_with_a_tmpfs,
@@ -112,8 +123,10 @@ DIVERGENCES: dict[str, Callable[[Step], bool]] = {
 """The deliberate differences after which the engines have different states, so that the comparison must end."""
 
 
-def unexplained(commands: list[str], actual: list[Facts], expected: list[Facts]) -> Iterator[tuple[str, str, Any, Any]]:
-    """Yield the command, the name of the fact and both of its values, for each difference that is not documented."""
+def unexplained(
+    commands: list[str], actual: list[Facts], expected: list[Facts], known: dict[str, Callable[[Step, str], bool]]
+) -> Iterator[tuple[str, str, Any, Any]]:
+    """Yield the command, the name of the fact and both of its values, for each difference that is not ``known``."""
     for number, command in enumerate(commands):
         before = expected[number - 1] if number else {}
         step = Step(command, "\n".join(commands[: number + 1]), actual[number], expected[number], before)
@@ -121,7 +134,7 @@ def unexplained(commands: list[str], actual: list[Facts], expected: list[Facts])
             return
         for key in sorted({*step.actual, *step.expected}):
             values = step.actual.get(key, ABSENT), step.expected.get(key, ABSENT)
-            if values[0] != values[1] and not any(applies(step, key) for applies in DOCUMENTED.values()):
+            if values[0] != values[1] and not any(applies(step, key) for applies in known.values()):
                 yield command, key, *values
     ours, theirs = (Counter(records[-1]["events"]) for records in (actual, expected))
     if ours != theirs:

@@ -14,6 +14,7 @@ import docker
 
 from support.compose_sequences.generator import ALIASES, MOUNTS, SERVE, SERVERS, Step
 from support.compose_sequences.reachability import Probe
+from support.ptrace import USES_PTRACE
 from support.waiting import until
 
 IMAGES = {"sequences/plain": [], "sequences/volume": ["VOLUME /declared"]}
@@ -119,7 +120,15 @@ class Runner:
         state["anonymous", "volume"] = sorted(filter(None, anonymous))
         for network in self._api.networks(filters=self._filters):
             state[network["Name"].removeprefix(f"{self._name}_"), "network is internal"] = network["Internal"]
-        return state | self._probe_network(patience_s)
+        return state | (self._describe_network() if USES_PTRACE else self._probe_network(patience_s))
+
+    def _describe_network(self) -> State:
+        """Without a network namespace to send probes from, only the engine's account of the networks is compared."""
+        prefix = f"{self._name}_"
+        return {
+            (name, "networks"): sorted(key.removeprefix(prefix) for key in container["NetworkSettings"]["Networks"])
+            for name, container in self._running().items()
+        }
 
     def _probe_network(self, patience_s: float) -> State:
         owners = {
@@ -169,11 +178,19 @@ def _is_stable(container: dict) -> bool:
         return state["Status"] == "created" or (
             state["Status"] == "exited" and not container["HostConfig"]["AutoRemove"]
         )
-    is_serving = container["Config"]["Cmd"] == SERVE and Path(f"/proc/{state['Pid']}/root/serving").exists()
+    is_serving = container["Config"]["Cmd"] == SERVE and _command_of(state["Pid"]).startswith(b"sleep")
     return is_serving and (state.get("Health") or {}).get("Status") != "starting"
 
 
+def _command_of(pid: int) -> bytes:
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return Path(f"/proc/{pid}/cmdline").read_bytes()
+    return b""
+
+
 def _data_directories(container: dict) -> dict[str, Path]:
+    if USES_PTRACE:  # only the tracer knows the container's root
+        return {mount["Destination"]: Path(mount["Source"]) for mount in container["Mounts"]}
     directories = {path: Path(f"/proc/{container['State']['Pid']}/root{path}") for path in DATA_PATHS}
     return {path: directory for path, directory in directories.items() if directory.exists()}
 

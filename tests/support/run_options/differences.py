@@ -148,13 +148,15 @@ DOCUMENTED: dict[str, Callable[[Difference], bool]] = {
 """How to recognize each, by words of its row."""
 
 
-def unexplained(options: list[str], actual: Outcome, expected: Outcome) -> dict[str, tuple[Any, Any]]:
-    """The actual and the expected value of each fact that differs, unless the difference is documented."""
+def unexplained(
+    options: list[str], actual: Outcome, expected: Outcome, known: dict[str, Callable[[Difference], bool]]
+) -> dict[str, tuple[Any, Any]]:
+    """The actual and the expected value of each fact that differs, unless it is one of the ``known`` differences."""
     keys = {*actual.facts, *expected.facts} if actual.has_run and expected.has_run else {"exit code"}
     pairs = {}
     for key in sorted(keys):
         pair = actual.facts.get(key, ABSENT), expected.facts.get(key, ABSENT)
         difference = Difference(key, *pair, " ".join(options), actual.messages, expected.facts)
-        if pair[0] != pair[1] and not any(applies(difference) for applies in DOCUMENTED.values()):
+        if pair[0] != pair[1] and not any(applies(difference) for applies in known.values()):
             pairs[key] = pair
     return pairs
