@@ -1,181 +1,124 @@
-"""A file that a system call refers to, with the emulated owner that the container sees."""
+"""A file in a container's mount namespace, which the emulator holds by a descriptor. The functions raise OSError."""
 
 import ctypes
 import errno
 import os
 import struct
-from itertools import pairwise
+from contextlib import nullcontext
 
-from knarr.cri_runtime.id_emulation.model.credentials import EFFECTIVE, Credentials
-from knarr.cri_runtime.id_emulation.mounts import PROC, RECORDED, SHARED, VOLUME
-from knarr.cri_runtime.id_emulation.threads import Thread
-from knarr.linux import owner_records
-from knarr.linux.constants import AT_EMPTY_PATH
+from knarr.cri_runtime.id_emulation.mounts import FOREIGN, mounts_of
+from knarr.cri_runtime.syscalls.files import RECORDED, File
+from knarr.cri_runtime.syscalls.model.credentials import Credentials
+from knarr.cri_runtime.syscalls.results import Unknown
+from knarr.cri_runtime.syscalls.threads import Thread
+from knarr.linux.constants import AT_EMPTY_PATH, O_PATH
 from knarr.linux.libc import check, prepared_syscall
-from knarr.linux.owner_records import ROOT, Owner, Record
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.paths import Held
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from knarr.cri_runtime.syscalls.files import Viewer
 
 STATX_MNT_ID, AT_STATX_DONT_SYNC = 0x1000, 0x4000
+_PROC_ROOT_INODE = 1
 _MOUNT_ID = struct.Struct("=144xQ")
-statx = prepared_syscall("statx")
+_statx = prepared_syscall("statx")
 _buffer = ctypes.create_string_buffer(256)
-_OWN_UID, _OWN_GID = PRIVILEGES.root_on_disk
-_OF_ROOT = Record(ROOT)
 
 
 def mount_id(fd: int) -> int:
-    """Return the ID of the mount that contains an open file, without accessing the file system. Raises OSError."""
-    check(statx(fd, b"", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_MNT_ID, _buffer), "statx")
+    """Return the ID of the mount that contains an open file, without accessing the file system."""
+    check(_statx(fd, b"", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_MNT_ID, _buffer), "statx")
     return int(_MOUNT_ID.unpack_from(_buffer)[0])
 
 
-class File:
-    """An open file, as it appears to ``thread`` when that thread uses the credentials ``who``.
+def unless_foreign(fd: int, inhabitant: Thread) -> int:
+    """Return ``fd``, or close it and raise Unknown if it is in a FUSE mount of the container of ``inhabitant``."""
+    mounts = mounts_of(inhabitant)
+    if mounts.has_foreign and mounts.kind_of(mount_id(fd), inhabitant.tid) == FOREIGN:
+        os.close(fd)
+        raise Unknown
+    return fd
 
-    The class implements the protocol ``permissions.Inode``. The descriptor ``fd`` is closed when the object is deleted.
-    The methods raise OSError.
+
+class KernelFile(File):
+    """An open file. ``inhabitant`` is a thread of the container whose mounts determine the file's owner.
+
+    That is ``thread`` itself, unless the path has led through /proc into another container of the pod.
     """
 
-    __slots__ = ("_kind", "_record", "fd", "mode", "st", "thread", "who")
+    __slots__ = ("_fd", "_inhabitant", "_kind")
+    thread: Thread
 
-    def __init__(self, fd: int, thread: Thread, who: Credentials) -> None:
-        self.fd = fd
+    def __init__(self, fd: int, thread: Thread, who: Credentials, inhabitant: Thread) -> None:
+        self._fd = fd
         self.thread = thread
         self.who = who
         self.st = st = os.fstat(fd)
         self.mode = st.st_mode
-        self._kind = RECORDED if st.st_dev == thread.mounts.root_device else ""
-        self._record: Record | None = None
+        self._inhabitant = inhabitant
+        self._kind = ""
+        self._record = None
 
     def __del__(self) -> None:
-        os.close(self.fd)
+        os.close(self._fd)
+
+    @property
+    def fd(self) -> int:
+        return self._fd
 
     @property
     def path(self) -> str:
-        """A path by which the emulator can access the file.
-
-        The path is just the descriptor's number, because the emulator's working directory is /proc/self/fd.
-        """
-        return str(self.fd)
+        return str(self._fd)
 
     @property
     def kind(self) -> str:
-        """The category of the mount that contains the file, such as VOLUME or PROC (see ``mounts.py``)."""
         if not self._kind:
-            self._kind = self.thread.mounts.kind_of(mount_id(self.fd), self.thread.tid)
+            mounts = mounts_of(self._inhabitant)
+            is_in_root = self.st.st_dev == mounts.root_device
+            self._kind = RECORDED if is_in_root else mounts.kind_of(mount_id(self._fd), self._inhabitant.tid)
         return self._kind
 
     @property
-    def keeps_owner(self) -> bool:
-        """Whether an emulated owner may be stored for this file.
-
-        For example, this is false in /proc and in bind mounts of the host user's own files.
-        """
-        return self.kind in (RECORDED, VOLUME) and self.st.st_uid == _OWN_UID
-
-    @property
-    def record(self) -> Record:
-        """The owner that stat(2) reports. If the file has no stored owner, the file's mount determines a default."""
-        if self._record is None:
-            self._record = record = self._read_record()
-            if record.mode is not None:
-                self.mode = record.mode_of(self.mode)
-        return self._record
-
-    @property
-    def owner(self) -> Owner:
-        """The owner that is used in permission checks.
-
-        This is normally the owner that stat(2) reports. The exception is a file that gives every user the owner's
-        permissions, such as a file in a bind mount. For such a file, the result is the thread's own user and group.
-        """
-        record = self.record
-        return self.who.file_ids if record.is_open else record.owner
-
-    def _read_record(self) -> Record:
-        st = self.st
-        kind = self._kind or self.kind
-        # If the file belongs to another account on the host, leave the permission checks to the kernel.
-        if st.st_uid != _OWN_UID:
-            return Record((st.st_uid, st.st_gid), is_open=True)
-        if kind == PROC:
-            process = self.process()
-            return Record(
-                (process.credentials.uids[EFFECTIVE], process.credentials.gids[EFFECTIVE]) if process else ROOT
-            )
-        if kind != SHARED and (record := owner_records.read(self.path, st)):
-            return record
-        if kind == RECORDED:
-            return _OF_ROOT
-        uid, gid = self.who.file_ids
-        return Record((uid, gid if st.st_gid == _OWN_GID else st.st_gid), is_open=True)
+    def is_top_of_proc(self) -> bool:
+        return self.st.st_ino == _PROC_ROOT_INODE
 
     def location(self) -> str:
-        """Return the file's path in the container."""
         return os.readlink(self.path)
 
-    def process(self) -> Thread | None:
-        """Return the thread that this file in /proc describes, or None if the file describes no thread of the pod."""
-        names = self.location().split("/")
-        numbers = [name for above, name in pairwise(names) if name.isdigit() and above in ("proc", "task")]
-        return self.thread.table.with_inner_id(self.thread, int(numbers[-1])) if numbers else None
-
-    def set_owner(self, owner: Owner) -> None:
-        """Store the file's emulated owner."""
-        self._record = owner_records.Record(owner, mode=self._record.mode if self._record else None)
-        owner_records.write(self.path, self.st, owner, mode=self._record.mode)
-
-    def set_mode(self, mode: int) -> None:
-        """Change the file's permission bits."""
-        os.chmod(self.path, mode)
-        # If the node once ran without namespaces, the old permission bits may be stored together with the owner. Remove
-        # that copy, because it would override the new bits.
-        if self.record.mode is not None:
-            owner_records.write(self.path, self.st, self.record.owner, self.record.is_open)
-
-    def drop_capabilities(self) -> None:
-        """Remove the file's capabilities after a chown(2).
-
-        This base method does nothing, because the kernel removes them. A subclass that stores the capabilities in
-        another attribute overrides the method.
-        """
-
-    def writable(self) -> File:
-        """Return a version of this file that may be modified.
-
-        This base method returns the file itself. A subclass may instead copy the file to the container's writable
-        layer, and return the copy.
-        """
-        return self
-
-    @property
-    def is_readonly(self) -> bool:
-        """Whether the file is in a read-only mount."""
-        return bool(self.mount_flags & os.ST_RDONLY)
-
-    @property
-    def mount_flags(self) -> int:
-        """The flags of the file's mount, such as MS_NOSUID."""
-        return os.fstatvfs(self.fd).f_flag
-
-    @property
-    def identity(self) -> tuple[int, int] | None:
-        """The device and inode numbers that stat(2) must report, or None if the numbers on disk are right."""
-        return None
-
-    def xattrs(self) -> list[str]:
-        """Return the names of the file's extended attributes."""
+    def child(self, name: bytes) -> KernelFile | None:
         try:
-            return os.listxattr(self.path)
-        except OSError as err:
-            if err.errno != errno.ENOTSUP:
-                raise
-            return []
+            return self._open(name, os.O_NOFOLLOW, self._inhabitant)
+        except FileNotFoundError:
+            return None
+
+    def _open(self, name: bytes, flags: int, inhabitant: Thread) -> KernelFile:
+        fd = unless_foreign(os.open(name, O_PATH | flags, dir_fd=self._fd), inhabitant)
+        return KernelFile(fd, self.thread, self.who, inhabitant)
+
+    def _read_target(self) -> bytes:
+        return os.readlink(b"", dir_fd=self._fd)
+
+    def jump(self, name: bytes) -> KernelFile:
+        process = self._inhabitant.relative(self.process_id())
+        if process is None or not process.is_set_up:  # the link may lead out of the container
+            raise Unknown
+        self.check_inspection(process)
+        return self._open(name, 0, process)
 
     def is_in_mount_of(self, other: File) -> bool:
-        """Return whether both files are in the same mount."""
-        return mount_id(self.fd) == mount_id(other.fd)
+        return mount_id(self._fd) == mount_id(other.fd)
 
-    def is_same(self, other: File) -> bool:
-        """Return whether both objects refer to the same file, reached through the same mount."""
-        return os.path.samestat(self.st, other.st) and self.is_in_mount_of(other)
+    def creating(self, creator: Viewer, name: bytes, has_steps: bool) -> nullcontext[bytes]:
+        # The kernel applies the umask, because it knows whether a default ACL of the directory overrides it.
+        with Held(os.open(f"/proc/{creator.tid}/status", os.O_RDONLY)) as status:
+            os.umask(int(os.read(status, 128).partition(b"\nUmask:")[2].split()[0], 8))
+        return nullcontext(b"%d/%s" % (self._fd, name))
+
+
+def open_descriptor(thread: Thread, name: str) -> int:
+    """Open the file behind a link in the thread's directory in /proc, such as "cwd" or "fd/3", with O_PATH."""
+    try:
+        return unless_foreign(os.open(f"/proc/{thread.tid}/{name}", O_PATH), thread)
+    except FileNotFoundError:
+        raise OSError(errno.EBADF, "no such descriptor") from None

@@ -1,27 +1,11 @@
 """Classifies a container's mounts, because the owner that a file appears to have depends on its mount."""
 
+from knarr.cri_runtime.syscalls.files import PROC, RECORDED, SHARED
+from knarr.cri_runtime.syscalls.threads import Container, Thread
 from knarr.linux import procfs
 
-RECORDED = "recorded"
-"""The category of mounts in which a file belongs to the owner that is stored with it, or to root if none is stored.
-
-It is used for the container's root file system and for tmpfs mounts.
-"""
-VOLUME = "volume"
-"""The category of mounts in which an owner is stored for every file that a container creates.
-
-A file that has no stored owner appears to belong to whichever user accesses it. Such a file was written from outside
-the containers, or by knarr 0.8.
-"""
-SHARED = "shared"
-"""The category of mounts that store no owners, so that every file appears to belong to the user who accesses it.
-
-It is used for bind mounts of the host user's own files, and for terminals.
-"""
-PROC = "proc"
-"""The category of /proc mounts, in which the files that describe a process belong to that process's user."""
 FOREIGN = "foreign"
-"""The category of FUSE file systems that the container itself has mounted.
+"""The kind of the FUSE file systems that the container itself has mounted.
 
 The emulator must not access files in these mounts. That could deadlock, because the FUSE server may be waiting for the
 emulator to handle a system call.
@@ -31,13 +15,13 @@ _KINDS_OF_FILESYSTEMS = {"proc": PROC, "devpts": SHARED, "mqueue": SHARED, "devt
 
 
 class Mounts:
-    """Maps the ID of each of a container's mounts to a category, such as VOLUME or PROC."""
+    """Maps the ID of each of a container's mounts to a kind, such as VOLUME or PROC."""
 
     def __init__(self, root_device: int, given: dict[int, str], table: list[procfs.Mount]) -> None:
         """Prepare to classify the mounts of a new container. ``table`` lists the container's initial mounts.
 
-        The container's spec assigns a category, such as VOLUME, to some mounts. ``given`` maps the IDs of those mounts
-        to their categories. Any other mount is classified when it is first used.
+        The container's spec assigns a kind, such as VOLUME, to some mounts. ``given`` maps the IDs of those mounts
+        to their kinds. Any other mount is classified when it is first used.
         """
         self.root_device = root_device
         self.has_foreign = False
@@ -46,7 +30,7 @@ class Mounts:
         self._kinds: dict[int, str] = {}
 
     def kind_of(self, mount_id: int, tid: int) -> str:
-        """Return the category, such as VOLUME, of a mount that the thread ``tid`` can see. Raises OSError."""
+        """Return the kind, such as VOLUME, of a mount that the thread ``tid`` can see. Raises OSError."""
         if (kind := self._kinds.get(mount_id)) is None:
             kind = self._given.get(mount_id)
             if kind is None:
@@ -67,7 +51,7 @@ class Mounts:
             return SHARED
         if kind := self._given.get(mount_id) or _KINDS_OF_FILESYSTEMS.get(mount.filesystem):
             return kind
-        # If the container has created a bind mount, that mount gets the category of its source.
+        # If the container has created a bind mount, that mount gets the kind of its source.
         originals = [self._first[number] for number in self._given if number in self._first]
         originals = [known for known in originals if known.device == mount.device and _is_below(mount, known)]
         if originals:
@@ -76,6 +60,18 @@ class Mounts:
             return FOREIGN
         is_in_shared = mount.parent_id in table and self._derive(mount.parent_id, table) == SHARED
         return RECORDED if mount.filesystem in ("tmpfs", "overlay") and not is_in_shared else SHARED
+
+
+class MountedContainer(Container):
+    """A container that has a mount namespace."""
+
+    mounts: Mounts
+
+
+def mounts_of(thread: Thread) -> Mounts:
+    """Return the mounts of a thread's container."""
+    assert isinstance(thread.container, MountedContainer)
+    return thread.container.mounts
 
 
 def _is_below(mount: procfs.Mount, other: procfs.Mount) -> bool:

@@ -15,11 +15,11 @@ from itertools import islice, takewhile
 from pathlib import Path
 from typing import Any
 
-from knarr.cri_runtime.id_emulation.mounts import RECORDED
 from knarr.cri_runtime.pod import confined_programs, file_errors
 from knarr.cri_runtime.pod.users import exists_in_layers, open_in_layers
 from knarr.cri_runtime.shim.init import candidate_paths
 from knarr.cri_runtime.shim.spec import Mount, Spec
+from knarr.cri_runtime.syscalls.files import RECORDED
 from knarr.linux import host_profiles, owner_records
 from knarr.linux.constants import O_PATH, RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS
 from knarr.linux.id_swap import IdSwap

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from knarr.cri_runtime.id_emulation.image_owners import record_owners
-from knarr.cri_runtime.id_emulation.mounts import RECORDED, SHARED, VOLUME
 from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.shim.spec import Mount, Spec
+from knarr.cri_runtime.syscalls.files import RECORDED, SHARED, VOLUME
 from knarr.linux import owner_records
 from knarr.linux.layer_formats import layer_format
 

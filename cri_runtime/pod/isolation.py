@@ -13,12 +13,12 @@ from typing import Protocol
 
 from knarr.cri_runtime.cgroups.detect import emulate_in
 from knarr.cri_runtime.id_emulation import filters as id_filters
-from knarr.cri_runtime.id_emulation.model.credentials import ALL_CAPABILITIES
 from knarr.cri_runtime.linux.process import bounding_set
 from knarr.cri_runtime.network import BridgeNetwork
 from knarr.cri_runtime.network.types import HostNetwork, Network
 from knarr.cri_runtime.pod.mounted_root import Bind, mount_root
 from knarr.cri_runtime.shim.spec import Mount
+from knarr.cri_runtime.syscalls.model.credentials import ALL_CAPABILITIES
 from knarr.linux import ptrace_mode, resolver
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.directories import remove_tree

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.cri_runtime.id_emulation.mounts import PROC, SHARED
 from knarr.cri_runtime.ptrace_isolation import terminals, tmpfs
 from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Union
 from knarr.cri_runtime.ptrace_isolation.workspace import Workspace, discard
 from knarr.cri_runtime.shim.rootfs import LINKS, NODES, find_device
+from knarr.cri_runtime.syscalls.files import PROC, SHARED
 from knarr.linux.constants import MS_NODEV, MS_NOEXEC, MS_NOSUID
 
 TYPE_CHECKING = False

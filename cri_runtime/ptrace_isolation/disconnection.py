@@ -11,11 +11,10 @@ import struct
 from collections.abc import Iterator
 from contextlib import suppress
 
-from knarr.cri_runtime.id_emulation.threads import Threads
 from knarr.cri_runtime.ptrace_isolation.addresses import TRACER_PREFIX
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Network, Socket
-from knarr.cri_runtime.ptrace_isolation.scratch import Steps
-from knarr.cri_runtime.ptrace_isolation.tracee import Tracee
+from knarr.cri_runtime.syscalls.results import Steps
+from knarr.cri_runtime.syscalls.threads import Thread, Threads
 from knarr.linux import compat
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
@@ -38,11 +37,10 @@ def open_sockets(threads: Threads) -> set[int]:
     return {inode for _, descriptors in _by_process(threads) for inode in descriptors.values()}
 
 
-def _by_process(threads: Threads) -> Iterator[tuple[list[Tracee], dict[int, int]]]:
+def _by_process(threads: Threads) -> Iterator[tuple[list[Thread], dict[int, int]]]:
     """Yield the threads of each process, and the inode numbers of its sockets by descriptor."""
-    processes: dict[int, list[Tracee]] = {}
+    processes: dict[int, list[Thread]] = {}
     for thread in threads.traced.values():
-        assert isinstance(thread, Tracee)
         with suppress(OSError):  # the thread has exited
             processes.setdefault(thread.identity.pid, []).append(thread)
     for members in processes.values():
@@ -53,14 +51,14 @@ def _by_process(threads: Threads) -> Iterator[tuple[list[Tracee], dict[int, int]
                     break
 
 
-def _inode_of(thread: Tracee, fd: int) -> int:
+def _inode_of(thread: Thread, fd: int) -> int:
     with suppress(OSError):  # the descriptor has been closed
         kind, _, number = os.readlink(f"/proc/{thread.tid}/fd/{fd}").partition(":[")
         return int(number[:-1]) if kind == "socket" else 0
     return 0
 
 
-def errands(listener: socket.socket, network: Network, threads: Threads) -> Iterator[tuple[Tracee, Steps]]:
+def errands(listener: socket.socket, network: Network, threads: Threads) -> Iterator[tuple[Thread, Steps]]:
     """Accept a notification, and yield the calls that each thread must make before it continues.
 
     All threads of a process get the same errand, because any of them may be the next to use a socket.
@@ -71,7 +69,7 @@ def errands(listener: socket.socket, network: Network, threads: Threads) -> Iter
         known = {fd: network.sockets[inode] for fd, inode in descriptors.items() if inode in network.sockets}
         if outdated := {fd: sock for fd, sock in known.items() if _is_outdated(network, sock)}:
             waiting.sockets.update(outdated.values())
-            yield from ((thread, _update(thread, outdated, waiting)) for thread in members)
+            yield from ((thread, _update(thread, network, outdated, waiting)) for thread in members)
     waiting.finish(None)
 
 
@@ -93,19 +91,21 @@ def _is_outdated(network: Network, known: Socket) -> bool:
     return known.link is not None and known.is_silenced == network.is_up(known.link)
 
 
-def _update(thread: Tracee, sockets: dict[int, Socket], waiting: _Waiting) -> Steps:
-    network = thread.mounts.network
+def _update(thread: Thread, network: Network, sockets: dict[int, Socket], waiting: _Waiting) -> Steps:
     for fd, known in sockets.items():
         if known in waiting.sockets and _inode_of(thread, fd) == known.inode and _is_outdated(network, known):
             silences = not known.is_silenced
-            yield from (_sign if known.type == socket.SOCK_STREAM else _redirect)(thread, fd, known, silences)
+            if known.type == socket.SOCK_STREAM:
+                yield from _sign(thread, fd, known, silences)
+            else:
+                yield from _redirect(thread, fd, _nowhere(network) if silences else known.target)
             known.is_silenced = silences
             thread.scratch.release()
         waiting.finish(known)
     return 0
 
 
-def _sign(thread: Tracee, fd: int, known: Socket, silences: bool) -> Steps:
+def _sign(thread: Thread, fd: int, known: Socket, silences: bool) -> Steps:
     """Give a TCP socket a signature key (RFC 2385) that its peer lacks, or remove that key.
 
     While the socket has the key, each end drops the other's packets. A kernel without this feature can only end the
@@ -119,11 +119,11 @@ def _sign(thread: Tracee, fd: int, known: Socket, silences: bool) -> Steps:
     return 0
 
 
-def _redirect(thread: Tracee, fd: int, known: Socket, silences: bool) -> Steps:
-    """Connect a UDP socket to the port that the pod's supervisor has bound and never reads, or back to its peer."""
+def _nowhere(network: Network) -> bytes:
+    """Return the address of the port that the pod's supervisor has bound and never reads."""
     # Linux accepts an IPv4 address even for an IPv6 socket.
-    nowhere = struct.pack(
-        "=H2s4s8x", socket.AF_INET, thread.mounts.network.site.to_bytes(2), socket.inet_aton(LOCALHOST)
-    )
-    address = nowhere if silences else known.target
+    return struct.pack("=H2s4s8x", socket.AF_INET, network.site.to_bytes(2), socket.inet_aton(LOCALHOST))
+
+
+def _redirect(thread: Thread, fd: int, address: bytes) -> Steps:
     return (yield "connect", fd, thread.scratch.put(address), len(address))

@@ -10,10 +10,11 @@ import errno
 import os
 import struct
 
-from knarr.cri_runtime.id_emulation import memory
-from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.linux.ptrace import IS_X86
-from knarr.cri_runtime.ptrace_isolation.scratch import REGION_BYTES, Scratch, Steps
+from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls.model.credentials import require
+from knarr.cri_runtime.syscalls.results import Steps
+from knarr.cri_runtime.syscalls.scratch import REGION_BYTES, Scratch
 from knarr.linux.constants import AT_FDCWD, PR_SET_NAME
 
 AT_PHDR, AT_PHNUM, AT_BASE, AT_ENTRY, AT_EXECFN = 3, 5, 7, 9, 31
@@ -69,7 +70,7 @@ def _checked(result: int) -> int:
 
 
 def load(tid: int, scratch: Scratch, image: Image, entry: int, vector: dict[int, int]) -> Steps:
-    """Complete an execve(2) by mapping the tracer's scratch memory (see ``scratch.py``) into the process.
+    """Complete an execve(2) by mapping the tracer's scratch memory (see ``syscalls/scratch.py``) into the process.
 
     If the program is dynamically linked, the program's file is mapped too.
 

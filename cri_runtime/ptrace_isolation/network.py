@@ -11,9 +11,9 @@ import struct
 import time
 import zlib
 
-from knarr.cri_runtime.id_emulation.model.credentials import require
 from knarr.cri_runtime.ptrace_isolation import accounts, addresses
 from knarr.cri_runtime.ptrace_isolation.addresses import ANY, CLIENTS, DNS, IPV6, LOOPBACK, NOWHERE, OWN, Endpoint
+from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.linux import compat
 from knarr.linux.paths import Held
 

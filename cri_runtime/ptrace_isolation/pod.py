@@ -46,7 +46,9 @@ class TracedSupervisor(Supervisor):
     mounts.
     """
 
-    netns = hostname = ""
+    netns = ""
+    names: dict[str, str]
+    """The pod's "hostname" and "domainname"."""
     is_fenced = False
 
     @classmethod
@@ -83,9 +85,11 @@ class TracedSupervisor(Supervisor):
 
     def _apply_settings(self, pod: Message, step: Steps) -> None:
         this.set_name(name_of(pod["id"]))
-        self.hostname = pod["hostname"]
-        if pod["sysctls"]:
-            raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format(f"the sysctl {next(iter(pod['sysctls']))}"))
+        sysctls = dict(pod["sysctls"])
+        domainname = sysctls.pop("kernel.domainname", "(none)")
+        self.names = {"hostname": pod["hostname"] or os.uname().nodename, "domainname": domainname}
+        if sysctls:
+            raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format(f"the sysctl {next(iter(sysctls))}"))
 
     def _new_container(self, directory: str, lease: Lease | None) -> Container:
         container = _TracedContainer(self._loop, directory, self)
@@ -161,7 +165,7 @@ class _TracedContainer(Container):
             os.close(os.open(spec["emulation"]["peers"], os.O_CREAT, 0o600))
             pod.fence_in(spec, union)
             step("start the tracer")
-            self._tracer = TracerProcess(spec, union, lambda: Network(pod.netns, _table_of(spec)), pod.hostname)
+            self._tracer = TracerProcess(spec, union, lambda: Network(pod.netns, _table_of(spec)), pod.names)
             fds.keeper = reaper.executable(spec["process"]) if spec["init"] else -1
             step("begin")
             process.pid = self._fork(spec, fds)

@@ -3,34 +3,34 @@
 The pod's supervisor forks the tracer. If the tracer exits or dies, the kernel kills all processes of the container.
 """
 
-import json
 import os
-import select
 import signal
 import socket
-import sys
 from contextlib import suppress
 
-from knarr.cri_runtime.id_emulation import emulator
-from knarr.cri_runtime.id_emulation.peers import Peers
-from knarr.cri_runtime.id_emulation.threads import Threads
-from knarr.cri_runtime.id_emulation.tracer import ORPHAN_TIMEOUT_S
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import TRACER_NAME
 from knarr.cri_runtime.ptrace_isolation import disconnection
-from knarr.cri_runtime.ptrace_isolation.handlers.processes import remove_ipc_objects
+from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
 from knarr.cri_runtime.ptrace_isolation.network import Network
-from knarr.cri_runtime.ptrace_isolation.scratch import REGION_BYTES, Scratch
-from knarr.cri_runtime.ptrace_isolation.tracee import Container, Tracee
-from knarr.cri_runtime.ptrace_isolation.tracer import Tracer
+from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
+from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
+from knarr.cri_runtime.ptrace_isolation.sockets import RoutedSockets
+from knarr.cri_runtime.ptrace_isolation.tracer import ContainerTracer
 from knarr.cri_runtime.ptrace_isolation.union import Union
-from knarr.linux.constants import O_PATH, PR_SET_DUMPABLE, SO_PASSCRED
+from knarr.cri_runtime.syscalls import server
+from knarr.cri_runtime.syscalls.model.credentials import Credentials
+from knarr.cri_runtime.syscalls.peers import Peers
+from knarr.cri_runtime.syscalls.scratch import REGION_BYTES
+from knarr.cri_runtime.syscalls.threads import Container, Thread, Threads
+from knarr.linux.constants import O_PATH, PR_SET_DUMPABLE
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
+    from typing import Any
 
     from knarr.cri_runtime.shim.spec import Spec
 
@@ -41,23 +41,9 @@ _FORBIDDEN = "this host forbids ptrace(2), which containers need where namespace
 class TracerProcess:
     """The object through which the pod's supervisor controls a container's tracer process."""
 
-    def __init__(self, spec: Spec, union: Union, network: Callable[[], Network], hostname: str) -> None:
-        """Fork the tracer process. Raises OSError."""
-        self.socket, other_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        with other_end:
-            other_end.setsockopt(socket.SOL_SOCKET, SO_PASSCRED, 1)
-            self.pid = os.fork()
-            if self.pid == 0:
-                try:
-                    emulator.detach(TRACER_NAME, other_end)
-                    # Open the container's directory as stdin. container_pids.py reads this descriptor's link in /proc
-                    # to find out which container the tracer belongs to.
-                    os.dup2(os.open(os.path.dirname(spec["upper"]), O_PATH), 0)
-                    _serve(other_end, Container(union, network(), hostname), Peers(spec["emulation"]["peers"]))
-                except BaseException:
-                    sys.excepthook(*sys.exc_info())
-                finally:
-                    os._exit(0)
+    def __init__(self, spec: Spec, union: Union, network: Callable[[], Network], names: Mapping[str, str]) -> None:
+        """Fork the tracer process. ``names`` holds the pod's "hostname" and "domainname". Raises OSError."""
+        self.pid, self.socket = server.start(TRACER_NAME, lambda sock: _Served(spec, union, network(), names).run(sock))
 
 
 def join(spec: Spec, sock: int, tracer_pid: int) -> None:
@@ -65,61 +51,54 @@ def join(spec: Spec, sock: int, tracer_pid: int) -> None:
     with suppress(OSError):  # this call fails if the kernel lacks the Yama security module
         this.prctl(PR_SET_PTRACER, tracer_pid)
     scratch = syscall("mmap", 0, REGION_BYTES, 3, 0x4022, -1, 0)  # readable, writable, private and anonymous
-    message = json.dumps({**emulator.describe_user(spec["process"]), "scratch": scratch}).encode()
     answer, answering = os.pipe()
     with Held(answer), socket.socket(fileno=sock) as connection:
         with Held(answering):
-            socket.send_fds(connection, [message], [answering])
+            server.join(connection, spec["process"], answering, scratch=scratch)
         if not os.read(answer, 1):
             raise PermissionError(_FORBIDDEN)
 
 
-def _serve(sock: socket.socket, container: Container, peers: Peers) -> None:
-    # The container opens some files through the tracer's /proc/PID/fd, which requires the tracer to be dumpable.
-    this.prctl(PR_SET_DUMPABLE, 1)
-    os.umask(0)
-    threads = Threads(peers)
-    tracer = Tracer(threads, container)
-    children = emulator.watch_children()
-    poll = select.poll()
-    changes = None if container.network.is_host else disconnection.listen(container.network.netns)
-    for fd in (children, sock, changes) if changes else (children, sock):
-        poll.register(fd, select.POLLIN)
-    try:
-        while not tracer.has_ended:
-            timeout_s = tracer.measure_tmpfs()
-            if tracer.has_newborn:
-                timeout_s = ORPHAN_TIMEOUT_S
-            for fd, _ in poll.poll(None if timeout_s is None else timeout_s * 1000):
-                if fd == children:
-                    os.read(children, 4096)
-                elif changes and fd == changes.fileno():
-                    for thread, steps in disconnection.errands(changes, container.network, threads):
-                        tracer.send_on_errand(thread, steps)
-                elif not _accept(sock, container, threads, tracer):
-                    return
-            tracer.handle_events()
-    finally:
-        for tid in threads.traced:
-            with suppress(ProcessLookupError):
-                os.kill(tid, signal.SIGKILL)
-        remove_ipc_objects(container.ipc_objects)
+class _Served:
+    """A container as its tracer process sees it."""
 
+    def __init__(self, spec: Spec, union: Union, network: Network, names: Mapping[str, str]) -> None:
+        # Open the container's directory as stdin. container_pids.py reads this descriptor's link in /proc to find out
+        # which container the tracer belongs to.
+        os.dup2(os.open(os.path.dirname(spec["upper"]), O_PATH), 0)
+        # The container opens some files through the tracer's /proc/PID/fd, which requires the tracer to be dumpable.
+        this.prctl(PR_SET_DUMPABLE, 1)
+        os.umask(0)
+        paths = UnionPaths(union)
+        self._network = network
+        self._files, self._processes = UnionFiles(paths, names), TracedProcesses(names)
+        self._container = Container(paths, self._files, self._processes, RoutedSockets(network), is_native=False)
+        self._threads = Threads(Peers(spec["emulation"]["peers"]))
+        self._tracer = ContainerTracer(self._threads, paths, self._files.listings, self._processes)
 
-def _accept(sock: socket.socket, container: Container, threads: Threads, tracer: Tracer) -> bool:
-    """Receive a request from :func:`join`, and attach to the process that sent it.
+    def run(self, sock: socket.socket) -> None:
+        loop = server.Server(sock, self._tracer, self._admit)
+        if not self._network.is_host:
+            changes = disconnection.listen(self._network.netns)
+            loop.watch(changes.fileno(), lambda _: self._on_changed_networks(changes))
+        try:
+            loop.run()
+        finally:
+            for tid in self._threads.traced:
+                with suppress(ProcessLookupError):
+                    os.kill(tid, signal.SIGKILL)
+            self._processes.remove_ipc_objects()
 
-    Return False if the supervisor has closed the socket.
-    """
-    if (request := emulator.receive(sock)) is None:
-        return False
-    pid, fd, fields = request
-    thread = Tracee(pid, emulator.credentials_of(fields), container, threads)
-    thread.scratch = Scratch(pid, fields["scratch"])
-    # If attaching fails, the requesting process gets no reply and reports the error itself.
-    with Held(fd), suppress(OSError):
-        tracer.attach(thread)
-        container.main_pid = container.main_pid or pid
-        container.terminals.add(os.readlink(b"/proc/%d/fd/0" % pid))
-        os.write(fd, b"+")
-    return True
+    def _on_changed_networks(self, changes: socket.socket) -> None:
+        for thread, steps in disconnection.errands(changes, self._network, self._threads):
+            self._tracer.send_on_errand(thread, steps)
+
+    def _admit(self, pid: int, credentials: Credentials, fd: int, fields: dict[str, Any]) -> None:
+        thread = Thread(pid, credentials, self._container, self._threads)
+        thread.scratch.address = fields["scratch"]
+        # If attaching fails, the requesting process gets no reply and reports the error itself.
+        with Held(fd), suppress(OSError):
+            self._tracer.attach(thread)
+            self._processes.main_pid = self._processes.main_pid or pid
+            self._files.terminals.add(os.readlink(b"/proc/%d/fd/0" % pid))
+            os.write(fd, b"+")

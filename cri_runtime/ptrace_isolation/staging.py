@@ -13,10 +13,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from knarr.cri_runtime.id_emulation.model.credentials import require
-from knarr.cri_runtime.id_emulation.mounts import SHARED, VOLUME
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
 from knarr.cri_runtime.ptrace_isolation.workspace import Workspace, copy_file
+from knarr.cri_runtime.syscalls.files import SHARED, VOLUME
+from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH
 from knarr.linux.directories import remove_tree

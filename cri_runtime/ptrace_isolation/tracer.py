@@ -7,21 +7,25 @@ import sys
 import time
 from contextlib import suppress
 
-from knarr.cri_runtime.id_emulation import signals
-from knarr.cri_runtime.id_emulation import tracer as shared
-from knarr.cri_runtime.id_emulation.threads import Thread, Threads
 from knarr.cri_runtime.linux import ptrace
 from knarr.cri_runtime.linux.syscalls32 import numbers_of
-from knarr.cri_runtime.ptrace_isolation import calls, loader
-from knarr.cri_runtime.ptrace_isolation.handlers import space
-from knarr.cri_runtime.ptrace_isolation.scratch import Steps
-from knarr.cri_runtime.ptrace_isolation.tracee import Container, Tracee
+from knarr.cri_runtime.ptrace_isolation import space
+from knarr.cri_runtime.ptrace_isolation.listing import Listings
+from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
+from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
+from knarr.cri_runtime.syscalls import signals, table
+from knarr.cri_runtime.syscalls.handlers.opening import O_TMPFILE
+from knarr.cri_runtime.syscalls.results import NewDescriptor, Steps
+from knarr.cri_runtime.syscalls.threads import Thread, Threads
+from knarr.cri_runtime.syscalls.tracer import OPTIONS, Tracer
 from knarr.linux import procfs
+from knarr.linux.constants import AT_FDCWD
 
 _NUMBERS = numbers_of(ptrace.MACHINE)
-_HANDLERS = {_NUMBERS[name]: handler for name, handler in calls.HANDLERS.items() if name in _NUMBERS}
+_HANDLERS = {_NUMBERS[name]: call.handler for name, call in table.WITH_PTRACE.items() if name in _NUMBERS}
 _WRITES = {_NUMBERS[name]: name for name in space.WRITES}
-_FAULTS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGTRAP, signal.SIGSYS)
+_UNCATCHABLE = (*signals.FAULTS, signal.SIGSYS, signal.SIGSTOP)
+_CREATING = os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | O_TMPFILE | os.O_DIRECTORY
 
 
 class _Operation:
@@ -42,13 +46,15 @@ class _Operation:
         """The program's original code at the place where the tracer has put a system call instruction after an exec."""
 
 
-class Tracer(shared.Tracer):
-    """The tracer of one container."""
+class ContainerTracer(Tracer):
+    """The tracer of one container without namespaces. It ends when the container's first process has exited."""
 
-    def __init__(self, threads: Threads, container: Container) -> None:
-        super().__init__(threads)
-        self._signals = signals.Signals(calls_can_wait=False)
-        self._container = container
+    def __init__(self, threads: Threads, paths: UnionPaths, listings: Listings, processes: TracedProcesses) -> None:
+        super().__init__(threads, signals.Signals({}))
+        self._paths = paths
+        self._listings = listings
+        self._processes = processes
+        self._tmpfs = [mount.tmpfs for mount in paths.union.mounts.values() if mount.tmpfs]
         self._operations: dict[int, _Operation] = {}
         self._executing: set[int] = set()
         """The threads that have a new program, and whose next stop is the end of their execve(2)."""
@@ -60,21 +66,19 @@ class Tracer(shared.Tracer):
         """Whether a thread stops at the start of a call once more after its seccomp stop, as it does in gVisor."""
         self._checks_writes = False
         """Whether a tmpfs is full. All threads then stop at every system call, so that their writes can be refused."""
-        self.has_ended = False
-        """Whether the container's first process has exited."""
 
     def attach(self, thread: Thread) -> None:
         """Start tracing a container's first process, or a process that ``docker exec`` starts. Raises OSError."""
-        ptrace.request(ptrace.SEIZE, thread.tid, shared.OPTIONS | ptrace.O_TRACESECCOMP)
+        ptrace.request(ptrace.SEIZE, thread.tid, OPTIONS | ptrace.O_TRACESECCOMP)
         self._threads.traced[thread.tid] = thread
 
-    def send_on_errand(self, thread: Tracee, steps: Steps) -> None:
+    def send_on_errand(self, thread: Thread, steps: Steps) -> None:
         """Make a thread execute ``steps`` before its next system call. A call that is waiting restarts afterward."""
         self._errands[thread.tid] = steps
         with suppress(OSError):  # the thread was killed
             ptrace.request(ptrace.INTERRUPT, thread.tid)
 
-    def _start_errand(self, thread: Tracee, is_inside: bool) -> None:
+    def _start_errand(self, thread: Thread, is_inside: bool) -> None:
         self._intercepted.remove(thread.tid)
         registers = ptrace.Registers(thread.tid)
         steps = _before_call(self._errands.pop(thread.tid), registers)
@@ -82,9 +86,12 @@ class Tracer(shared.Tracer):
         self._operations[thread.tid] = _Operation(steps, registers, is_inside)
         registers.replace_call(_NUMBERS[name], args)  # type: ignore[index, arg-type]
 
-    def measure_tmpfs(self) -> float | None:
-        """Measure each tmpfs that is due, and return the seconds until the next one is, or None if none will be."""
-        watched = [tmpfs for tmpfs in self._container.tmpfs if tmpfs.due_at is not None]
+    def run_timers(self) -> float | None:
+        for_orphans_ms, for_tmpfs_ms = super().run_timers(), self._measure_tmpfs()
+        return for_tmpfs_ms if for_orphans_ms is None else for_orphans_ms
+
+    def _measure_tmpfs(self) -> float | None:
+        watched = [tmpfs for tmpfs in self._tmpfs if tmpfs.due_at is not None]
         if not watched:
             return None
         for tmpfs in watched:
@@ -95,11 +102,11 @@ class Tracer(shared.Tracer):
             for tid in self._threads.traced.keys() - self._operations.keys() - self._executing:
                 with suppress(OSError):  # the thread has exited
                     ptrace.request(ptrace.INTERRUPT, tid)
-        return max(0, min(tmpfs.due_at or 0 for tmpfs in watched) - time.monotonic())
+        return max(0, min(tmpfs.due_at or 0 for tmpfs in watched) - time.monotonic()) * 1000
 
     def _on_status(self, tid: int, status: int) -> None:
         super()._on_status(tid, status)
-        if tid == self._container.main_pid and not os.WIFSTOPPED(status):
+        if tid == self._processes.main_pid and not os.WIFSTOPPED(status):
             self.has_ended = True
 
     def _forget(self, tid: int) -> Thread | None:
@@ -107,66 +114,51 @@ class Tracer(shared.Tracer):
         self._executing.discard(tid)
         self._errands.pop(tid, None)
         self._intercepted.discard(tid)
-        thread = super()._forget(tid)
-        if isinstance(thread, Tracee):
+        self._listings.forget(tid)
+        if thread := super()._forget(tid):
             thread.scratch.release()
-            for key in [key for key in self._container.listings if key[0] == tid]:
-                del self._container.listings[key]
         return thread
 
-    def _on_stop(self, tid: int, number: int, event: int) -> None:
-        thread = self._follow_exec(tid) if event == ptrace.EVENT_EXEC else self._threads.traced[tid]
-        assert isinstance(thread, Tracee)
-        pending_signal = 0
-        if tid in self._intercepted and (event == ptrace.EVENT_SECCOMP or number == ptrace.SYSCALL_STOP):
-            self._start_errand(thread, is_inside=number == ptrace.SYSCALL_STOP)
-        elif event == ptrace.EVENT_SECCOMP:
-            if tid not in self._operations:
-                self._on_call(thread)
-        elif number == ptrace.SYSCALL_STOP:
+    def _on_call(self, thread: Thread, is_seccomp_stop: bool) -> None:
+        if thread.tid in self._intercepted:
+            self._start_errand(thread, is_inside=not is_seccomp_stop)
+        elif not is_seccomp_stop:
             self._on_step(thread)
-        elif event == ptrace.EVENT_EXEC:
-            self._operations.pop(tid, None)
-            thread.scratch.release()
-            self._executing.add(tid)
-        elif event in ptrace.EVENTS_OF_CHILDREN:
-            self._add_child(thread, child := ptrace.event_message(tid))
-            if event == ptrace.EVENT_CLONE and (sibling := thread.relative(child)):
-                sibling.directories = thread.directories
-        elif not event:
-            pending_signal = self._signals.deliver(thread, 0 if self._is_ignored_by_main(thread, number) else number)
-        elif number in shared.STOP_SIGNALS:
-            return ptrace.request(ptrace.LISTEN, tid)
+        elif thread.tid not in self._operations:
+            self._handle(thread)
+
+    def _on_exec(self, thread: Thread) -> None:
+        self._operations.pop(thread.tid, None)
+        thread.scratch.release()
+        self._executing.add(thread.tid)
+
+    def _on_signal(self, thread: Thread, number: int) -> int:
+        # The kernel drops a signal for process 1 of a PID namespace if that process has no handler for the signal.
+        is_protected = number not in _UNCATCHABLE and thread.program and self._processes.is_init(thread)
+        is_dropped = is_protected and not signals.may_catch(procfs.status(thread.tid), number)
+        return self._signals.deliver(thread, 0 if is_dropped else number)
+
+    def _on_resume(self, thread: Thread, event: int, usual: int) -> int:
+        tid = thread.tid
+        if usual == ptrace.LISTEN:
+            return usual
         is_stepping = tid in self._operations or tid in self._executing
         if tid in self._errands and event == ptrace.EVENT_STOP and not is_stepping:
             self._intercepted.add(tid)
             self._signals.deliver(thread, 0)  # restarts a call that has failed with EINTR
         elif tid in self._errands and event != ptrace.EVENT_STOP and tid not in self._intercepted:
             ptrace.request(ptrace.INTERRUPT, tid)  # any other stop cancels the earlier request
-        is_stepping |= tid in self._intercepted or self._checks_writes
-        return ptrace.request(ptrace.SYSCALL if is_stepping else ptrace.CONT, tid, pending_signal)
+        return ptrace.SYSCALL if is_stepping or tid in self._intercepted or self._checks_writes else usual
 
-    def _is_ignored_by_main(self, thread: Tracee, number: int) -> bool:
-        """Return whether the tracer must drop a signal for the container's first process.
-
-        The kernel drops a signal for PID 1 of a PID namespace if that process has no handler for the signal. The tracer
-        imitates this behavior.
-        """
-        if (
-            number in (*_FAULTS, signal.SIGSTOP)
-            or not thread.program
-            or thread.identity.pid != self._container.main_pid
-        ):
-            return False
-        return not signals.may_catch(procfs.status(thread.tid), number)
-
-    def _on_call(self, thread: Tracee) -> None:
+    def _handle(self, thread: Thread) -> None:
         registers = ptrace.Registers(thread.tid)
         try:
             # A call may have no handler, because the program's own seccomp filter can also send calls to the tracer.
             result = _HANDLERS[registers.number](thread, *registers.args) if registers.number in _HANDLERS else None
             if result is None:
                 return None
+            if isinstance(result, NewDescriptor):
+                result = _hand_over(thread, result)
             if not isinstance(result, int):
                 name, *args = next(result)
                 self._operations[thread.tid] = _Operation(result, registers, not self._stops_at_entry)
@@ -178,12 +170,13 @@ class Tracer(shared.Tracer):
         thread.scratch.release()
         return registers.skip_call(result)
 
-    def _on_step(self, thread: Tracee) -> None:
+    def _on_step(self, thread: Thread) -> None:
         tid = thread.tid
         if tid in self._executing:
             self._executing.remove(tid)
             registers = ptrace.Registers(tid)
-            operation = self._operations[tid] = _Operation(_load(thread, registers.counter), registers)
+            assert thread.load is not None
+            operation = self._operations[tid] = _Operation(thread.load(thread, registers.counter), registers)
             operation.instruction = registers.plant_instruction()
             return self._advance(thread, operation, None)
         if tid not in self._operations:
@@ -207,19 +200,19 @@ class Tracer(shared.Tracer):
             operation.mask = None
         return None
 
-    def _check_write(self, thread: Tracee) -> None:
+    def _check_write(self, thread: Thread) -> None:
         """Refuse the system call at which a thread has stopped, if it is about to write to a tmpfs that is full."""
         registers = ptrace.Registers(thread.tid)
         if registers.number in _WRITES and registers.is_at_entry:
             try:
-                space.check_write(thread, _WRITES[registers.number], registers.args)
+                space.check_write(self._paths, thread, _WRITES[registers.number], registers.args)
             except OSError as err:
                 if err.errno == errno.ENOSPC:
                     steps = _refuse(errno.ENOSPC)
                     registers.replace_call(_NUMBERS[str(next(steps)[0])], ())
                     self._operations[thread.tid] = _Operation(steps, registers)
 
-    def _advance(self, thread: Tracee, operation: _Operation, result: int | None) -> None:
+    def _advance(self, thread: Thread, operation: _Operation, result: int | None) -> None:
         """Pass the result of an injected system call to the handler, and inject the next call that the handler yields.
 
         If the handler has finished instead, restore the thread's registers and set the result of the original call.
@@ -277,11 +270,10 @@ def _before_call(steps: Steps, registers: ptrace.Registers) -> Steps:
     return registers.result
 
 
-def _load(thread: Tracee, entry: int) -> Steps:
-    image = thread.next_image
-    assert image is not None
-    thread.program = image.path
-    vector = shared.finish_exec(thread)
-    yield from loader.load(thread.tid, thread.scratch, image, entry, vector)
-    shared.set_auxiliary_values(thread.tid, vector)
-    return 0
+def _hand_over(thread: Thread, new: NewDescriptor) -> Steps:
+    """Make the thread open a file that the tracer itself has open."""
+    path = thread.scratch.put(b"/proc/%d/fd/%d" % (os.getpid(), new.fd))
+    if (fd := (yield "openat", AT_FDCWD, path, new.flags & ~_CREATING, 0)) == -errno.EMFILE:
+        with suppress(OSError):
+            new.undo()
+    return fd

@@ -10,16 +10,16 @@ import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from knarr.cri_runtime.id_emulation.model.credentials import require
-from knarr.cri_runtime.id_emulation.mounts import RECORDED, VOLUME
 from knarr.cri_runtime.ptrace_isolation.tmpfs import Tmpfs
 from knarr.cri_runtime.ptrace_isolation.workspace import RENAME_EXCHANGE, RENAME_NOREPLACE, Workspace, copy_file, rename
+from knarr.cri_runtime.syscalls.files import RECORDED, VOLUME
+from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.linux import owner_records
 from knarr.linux.layer_marks import has_opaque_mark, is_whiteout, make_whiteout, mark_opaque
 from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.symlinks import walk_path
 
 _CACHED_MAX = 50_000
-_LINKS_MAX = 40
 _NOTHING: tuple[tuple[bytes, ...], os.stat_result | None] = (), None
 
 
@@ -39,7 +39,7 @@ class Mount:
 
         ``upper`` is the host path of the writable layer or of a bind mount's source, or is empty if there is neither.
         ``lowers`` are the host paths of the read-only layers, topmost first. ``kind`` determines which user appears to
-        own the files (see ``id_emulation/mounts.py``). A writable layer needs a ``workspace``.
+        own the files (see ``syscalls/files.py``). A writable layer needs a ``workspace``.
         """
         self.target = target
         self.upper = upper
@@ -181,27 +181,23 @@ class Union:
         If ``creates`` is a file type such as S_IFDIR, a missing file is created with that type, along with any missing
         parent directories. If ``seen`` is a list, each file that the lookup passes through is appended to it.
         """
-        node = root = self.top(self.mounts[b""])
-        names = [name for name in reversed(path.split(b"/")) if name not in (b"", b".")]
-        links = 0
-        while names:
-            name = names.pop()
-            require(stat.S_ISDIR(node.st.st_mode), errno.ENOTDIR)
-            entry = self.parent_of(node) if name == b".." else self.child(node, name)
+
+        def step(directory: Node, name: bytes, is_last: bool) -> Node | bytes:
+            if name == b".":
+                return directory
+            require(stat.S_ISDIR(directory.st.st_mode), errno.ENOTDIR)
+            entry = self.parent_of(directory) if name == b".." else self.child(directory, name)
             if entry is None:
                 if not creates:
                     raise OSError(errno.ENOENT, os.strerror(errno.ENOENT), os.fsdecode(path))
-                entry = self._create_plain(node, name, stat.S_IFDIR if names else creates)
+                entry = self._create_plain(directory, name, creates if is_last else stat.S_IFDIR)
             if seen is not None:
                 seen.append(entry)
-            if stat.S_ISLNK(entry.st.st_mode) and (names or follows):
-                require((links := links + 1) <= _LINKS_MAX, errno.ELOOP)
-                target = owner_records.read_link(entry.host)
-                names += [name for name in reversed(target.split(b"/")) if name not in (b"", b".")]
-                node = root if target.startswith(b"/") else node
-            else:
-                node = entry
-        return node
+            is_followed = stat.S_ISLNK(entry.st.st_mode) and (follows or not is_last)
+            return owner_records.read_link(entry.host) if is_followed else entry
+
+        root = self.top(self.mounts[b""])
+        return walk_path(path, root, lambda: root, step)
 
     def _create_plain(self, parent: Node, name: bytes, kind: int) -> Node:
         with self.creating(parent, name) as host:
@@ -262,6 +258,8 @@ class Union:
         workspace = _workspace_of(parent)
         with workspace.scratch() as new:
             yield new
+            if parent.st.st_mode & stat.S_ISGID and stat.S_ISDIR(mode := os.lstat(new).st_mode):
+                os.chmod(new, mode | stat.S_ISGID)  # as if the directory had been created in its parent
             if not hides:
                 rename(new, host, RENAME_NOREPLACE)
                 return

@@ -19,7 +19,6 @@ import socket
 import sys
 
 from knarr.cri_runtime.id_emulation import emulator
-from knarr.cri_runtime.id_emulation.model.permissions import DAC_OVERRIDE
 from knarr.cri_runtime.linux import apparmor
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.calls import REPORT_FD
@@ -27,6 +26,7 @@ from knarr.cri_runtime.linux.namespace import fork_sibling, setns, unshare
 from knarr.cri_runtime.shim import messages, rootfs, volumes
 from knarr.cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure, Steps
 from knarr.cri_runtime.shim.rootfs import SYS_ADMIN
+from knarr.cri_runtime.syscalls.model.permissions import DAC_OVERRIDE
 from knarr.linux import constants as linux
 from knarr.linux.constants import O_PATH, RLIMITS
 from knarr.linux.libc import syscall

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal, NotRequired, TypedDict
 
 if TYPE_CHECKING:
     from knarr.containers.stop_plan import StopPlan
-    from knarr.cri_runtime.id_emulation.settings import Emulation
+    from knarr.cri_runtime.syscalls.settings import Emulation
 
 PidMode = Literal["container", "pod", "host", "target"]
 """Which PID namespace a container uses: its own, the pod's, the node's or another container's."""

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from knarr.cri_runtime.id_emulation import filters
-from knarr.cri_runtime.id_emulation.mounts import RECORDED, SHARED, VOLUME
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
 from knarr.cri_runtime.pod import emulation, spec
 from knarr.cri_runtime.pod.users import User
+from knarr.cri_runtime.syscalls.files import RECORDED, SHARED, VOLUME
 from knarr.linux import layer_formats
 from knarr.linux.layer_formats import layer_format
 from knarr.protos.cri import runtime_pb2 as cri

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from knarr.cri_runtime.ptrace_isolation.loader import AT_BASE, AT_ENTRY, AT_EXECFN, AT_PHDR, AT_PHNUM, Elf, Image, load
-from knarr.cri_runtime.ptrace_isolation.scratch import Scratch
+from knarr.cri_runtime.syscalls.scratch import Scratch
 
 PAGE = os.sysconf("SC_PAGESIZE")
 LOAD, INTERPRETER = 1, 3

@@ -1,0 +1,147 @@
+"""Finishes the system calls on files for a container without namespaces, mostly by rewriting their paths."""
+
+import errno
+import os
+import stat
+import sys
+from collections.abc import Mapping
+
+from knarr.cri_runtime.ptrace_isolation import container_files, programs, space, terminals
+from knarr.cri_runtime.ptrace_isolation.listing import Listings
+from knarr.cri_runtime.ptrace_isolation.paths import LayerFile, UnionPaths
+from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls.files import PROC
+from knarr.cri_runtime.syscalls.handlers.entries import AT_SYMLINK_FOLLOW
+from knarr.cri_runtime.syscalls.model.credentials import require
+from knarr.cri_runtime.syscalls.proc_files import open_text
+from knarr.cri_runtime.syscalls.results import NewDescriptor, Result, Steps
+from knarr.cri_runtime.syscalls.threads import Thread
+from knarr.linux import owner_records
+from knarr.linux.constants import AT_FDCWD, MS_NOEXEC, O_PATH
+from knarr.linux.libc import syscall
+
+_WRITING = 0o3 | os.O_TRUNC
+_MULTIPLEXER, _TIOCGPTN = os.makedev(5, 2), 0x80045430
+"""The device number of /dev/ptmx, and the request that returns the number of the terminal behind it."""
+
+
+class UnionFiles:
+    """Implements the protocol ``Files``. ``names`` holds the container's "hostname" and "domainname"."""
+
+    def __init__(self, paths: UnionPaths, names: Mapping[str, str]) -> None:
+        self._paths = paths
+        self._union = paths.union
+        self._names = names
+        self.listings = Listings(paths.union)
+        self.terminals = terminals.Terminals()
+        container_files.hide_foreign_terminals(paths.union, self.terminals)
+
+    def forward(self, thread: Thread, call: str, *args: int | bytes | LayerFile) -> Steps:
+        data = (arg.node.host if isinstance(arg, LayerFile) else arg for arg in args)
+        return (yield call, *(thread.scratch.put(arg) if isinstance(arg, bytes) else arg for arg in data))
+
+    def open(self, file: LayerFile, flags: int) -> Result:
+        if stat.S_ISREG(file.mode) and not flags & O_PATH:
+            if flags & _WRITING:
+                file = file.writable()
+                # The kernel would clear the file's capabilities at the first write, which the tracer does not see.
+                file.drop_capabilities()
+                _expect_writes(file)
+            elif file.kind == PROC and (text := self._substitute(file.node.path)):
+                return open_text(text, flags)
+            if flags & os.O_CREAT:  # the call must succeed even if another thread removes the file in the meantime
+                return NewDescriptor(os.open(file.node.host, O_PATH), flags)
+        flags &= ~(0 if stat.S_ISLNK(file.mode) else os.O_NOFOLLOW) & ~os.O_CREAT
+        steps = self.forward(file.thread, "openat", AT_FDCWD, file, flags, 0)
+        return self._add_terminal(file.thread, steps) if file.st.st_rdev == _MULTIPLEXER else steps
+
+    def _substitute(self, path: bytes) -> bytes | None:
+        """Return the container's version of a file in /proc whose real content would describe the host."""
+        directory, _, name = os.fsdecode(path).rpartition("/")
+        if name in ("mounts", "mountinfo"):
+            return container_files.mount_table(self._union, name == "mountinfo")
+        if name == "cgroup" and not directory.endswith("/ns"):
+            return container_files.cgroup_table(self._union)
+        if directory.endswith("/sys/kernel") and name in self._names:
+            return os.fsencode(f"{self._names[name]}\n")
+        return None
+
+    def _add_terminal(self, thread: Thread, opening: Steps) -> Steps:
+        if (fd := (yield from opening)) >= 0:
+            address = thread.scratch.put(bytes(4))
+            if (yield "ioctl", fd, _TIOCGPTN, address) == 0:
+                number = int.from_bytes(memory.read(thread.tid, address, 4), sys.byteorder)
+                self.terminals.add(b"%s/%d" % (terminals.DIRECTORY, number))
+        return fd
+
+    def create(self, directory: LayerFile, name: bytes, flags: int, mode: int) -> Steps:
+        _expect_writes(directory)
+        host = directory.writable().node.upper + b"/" + name
+        # If a symbolic link appears at this name in the meantime, the kernel would follow it on the host.
+        return self.forward(directory.thread, "openat", AT_FDCWD, host, flags | os.O_NOFOLLOW, mode)
+
+    def make_regular(self, path: bytes, flags: int, mode: int) -> int:
+        os.mknod(path, mode)  # unlike open(2), this shows no extra events to programs that watch the directory
+        return os.open(path, O_PATH | os.O_NOFOLLOW)
+
+    def remove(self, directory: LayerFile, name: bytes, file: LayerFile) -> int:
+        self._union.remove(directory.node, name, file.node)
+        return 0
+
+    def rename(
+        self,
+        old_directory: LayerFile,
+        file: LayerFile,
+        directory: LayerFile,
+        name: bytes,
+        replaced: LayerFile | None,
+        flags: int,
+    ) -> int:
+        new = replaced.node if replaced else None
+        self._union.rename(old_directory.node, file.node, directory.node, name, new, flags)
+        return 0
+
+    def link(self, file: LayerFile, directory: LayerFile, name: bytes) -> int:
+        source = file.writable().node.host
+        with self._union.creating(directory.node, name) as host:
+            syscall("linkat", AT_FDCWD, source, AT_FDCWD, host, 0 if stat.S_ISLNK(file.mode) else AT_SYMLINK_FOLLOW)
+        return 0
+
+    def execute(self, file: LayerFile, name: bytes, argv: int, envp: int) -> Steps:
+        return programs.execute(file, name, argv, envp)
+
+    def report_link(self, link: LayerFile, address: int, size: int) -> int:
+        target = link.read_link()[:size]
+        memory.write(link.thread.tid, address, target)
+        return len(target)
+
+    def report_usage(self, file: LayerFile, address: int) -> Steps:
+        return space.report_usage(file, address)
+
+    def watch(self, file: LayerFile, fd: int, mask: int) -> Steps:
+        # Watch the file's copy in the writable layer, because that is where any later changes happen.
+        if file.node.mount.lowers and not file.node.mount.is_readonly:
+            file = file.writable()
+        return self.forward(file.thread, "inotify_add_watch", fd, file, mask)
+
+    def use_xattr(self, file: LayerFile, call: str, name: bytes, args: tuple[int, ...]) -> Steps:
+        # ACLs are refused, because an ACL would change the file's mode on disk, and cannot refer to emulated users.
+        require(not (name.startswith(b"system.posix_acl_") and file.keeps_owner), errno.ENOTSUP)
+        if call != "getxattr":
+            file = file.writable()
+        if name == b"security.capability" and file.keeps_owner:
+            name = owner_records.CAPABILITIES.encode()
+        return self.forward(file.thread, f"l{call}" if stat.S_ISLNK(file.mode) else call, file, name, *args)
+
+    def list(self, thread: Thread, fd: int, address: int, size: int, *_: int) -> Steps | None:
+        """Handle getdents64(2)."""
+        return self.listings.read(thread, self._paths.descriptor(thread, fd).node, fd, address, size)
+
+    def map_code(self, thread: Thread, _at: int, _length: int, _protection: int, _flags: int, fd: int, *_: int) -> None:
+        """Handle mmap(2) with PROT_EXEC for a file."""
+        require(not self._paths.descriptor(thread, fd).node.mount.flags & MS_NOEXEC)
+
+
+def _expect_writes(file: LayerFile) -> None:
+    if file.node.mount.tmpfs:
+        file.node.mount.tmpfs.expect_writes()

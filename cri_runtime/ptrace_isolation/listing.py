@@ -1,0 +1,78 @@
+"""Lists the directories that the kernel would list wrongly.
+
+The kernel would show only one layer of a merged directory, and all of the host's processes in /proc.
+"""
+
+import errno
+import os
+import stat
+import struct
+
+from knarr.cri_runtime.ptrace_isolation.union import Node, Union
+from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls.files import PROC
+from knarr.cri_runtime.syscalls.model.credentials import require
+from knarr.cri_runtime.syscalls.results import Steps
+from knarr.cri_runtime.syscalls.threads import Thread
+from knarr.cri_runtime.syscalls.walk import INT
+from knarr.linux import procfs
+
+_ENTRY = struct.Struct("=QqHB")
+"""The layout of ``struct linux_dirent64``, without the file name at its end."""
+_DT_UNKNOWN, _DT_DIR, _DT_REG, _DT_LNK = 0, 4, 8, 10
+
+
+class Listings:
+    """The directories that a container is reading. A descriptor's file offset stores the index of the next entry."""
+
+    def __init__(self, union: Union) -> None:
+        self._union = union
+        self._entries: dict[int, dict[int, list[bytes]]] = {}
+        """The encoded entries of each directory, by the reader's pid and descriptor."""
+
+    def forget(self, pid: int) -> None:
+        """Drop the directories of a process that has exited."""
+        self._entries.pop(pid, None)
+
+    def read(self, thread: Thread, node: Node, fd: int, address: int, size: int) -> Steps | None:
+        """Handle getdents64(2), or return None if the kernel can list the directory."""
+        is_process_list = node.mount.kind == PROC and node.path == node.mount.target
+        if stat.S_ISDIR(node.st.st_mode) and (node.lowers or is_process_list or node.mount.shows):
+            return self._read(thread, node, fd & INT, address, size & INT)
+        return None
+
+    def _read(self, thread: Thread, node: Node, fd: int, address: int, size: int) -> Steps:
+        listings = self._entries.setdefault(thread.identity.pid, {})
+        # Read the file offset from fdinfo. Under gVisor, fdinfo has no "pos" field, so fall back to lseek(2).
+        position = procfs.status(thread.tid, f"fdinfo/{fd}").get("pos")
+        first = last = int(position) if position else (yield "lseek", fd, 0, os.SEEK_CUR)
+        require(first >= 0, -first)
+        if not first or fd not in listings:
+            listings[fd] = self._encode(thread, node)
+        listing = listings[fd]
+        while last < len(listing) and (size := size - len(listing[last])) >= 0:
+            last += 1
+        if first >= len(listing):
+            del listings[fd]
+            return 0
+        require(last > first, errno.EINVAL)
+        data = b"".join(listing[first:last])
+        memory.write(thread.tid, address, data)
+        result = yield "lseek", fd, last, os.SEEK_SET
+        return len(data) if result >= 0 else result
+
+    def _encode(self, thread: Thread, node: Node) -> list[bytes]:
+        rows = [(name, node.st.st_ino, _DT_DIR) for name in (b".", b"..")]
+        for name, entry in self._union.entries(node).items():
+            if node.mount.kind == PROC and name.isdigit() and int(name) not in thread.table.traced:
+                continue
+            if entry.is_symlink():
+                kind = _DT_LNK
+            else:
+                kind = _DT_DIR if entry.is_dir() else _DT_REG if entry.is_file() else _DT_UNKNOWN
+            rows.append((name, entry.inode(), kind))
+        encoded = []
+        for index, (name, inode, kind) in enumerate(rows, start=1):
+            size = _ENTRY.size + len(name) + 8 & ~7
+            encoded.append((_ENTRY.pack(inode, index, size, kind) + name).ljust(size, b"\0"))
+        return encoded

@@ -1,0 +1,266 @@
+"""Finds the files of a container without namespaces in its merged file tree. The methods raise OSError."""
+
+import errno
+import os
+import stat
+from contextlib import AbstractContextManager, nullcontext, suppress
+
+from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
+from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls.files import PROC, SHARED, File, Place
+from knarr.cri_runtime.syscalls.model.credentials import Credentials, require
+from knarr.cri_runtime.syscalls.threads import Thread
+from knarr.cri_runtime.syscalls.walk import CWD, INT, Walk
+from knarr.linux import owner_records
+from knarr.linux.constants import MS_RDONLY, O_PATH
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from knarr.cri_runtime.syscalls.files import Viewer
+
+_OTHER_DEVICE = 1 << 62
+"""A bit that the tracer sets in a reported inode number, to keep the numbers of different file systems apart.
+
+The container sees all of its layers on one device, even if they are stored on different file systems.
+"""
+_ELSEWHERE = Mount(b"", b"/", kind=SHARED)
+"""A placeholder mount for files that have no path in the container, such as pipes."""
+
+
+class UnionPaths:
+    """Implements the protocol ``Paths`` on a :class:`Union`."""
+
+    def __init__(self, union: Union) -> None:
+        self.union = union
+        self.root_device = os.stat(union.mounts[b""].upper).st_dev
+        # If a directory is mounted twice, the tracer cannot tell through which mount a file was opened. To be safe, a
+        # read-only mount takes precedence over a writable one. Otherwise the first does, such as /dev/null itself.
+        mounts = sorted(union.mounts.values(), key=lambda mount: not mount.is_readonly)
+        self._sources = {host: mount for mount in reversed(mounts) for host in (mount.upper, *mount.lowers) if host}
+        self._removed = Mount(b"", b"", (b"/",))
+        """A placeholder mount for files of the image that the container has removed but still has open."""
+        self._removed.device = union.mounts[b""].device
+
+    def descriptor(self, thread: Thread, fd: int, who: Credentials | None = None) -> LayerFile:
+        fd &= INT
+        try:
+            node = self.node_behind(b"/proc/%d/cwd" % thread.tid if fd == CWD else b"/proc/%d/fd/%d" % (thread.tid, fd))
+        except FileNotFoundError:
+            raise OSError(errno.EBADF, "no such descriptor") from None
+        return LayerFile(node, self, thread, who or thread.credentials)
+
+    def find(
+        self, thread: Thread, dirfd: int, path: bytes, follows: bool = True, who: Credentials | None = None
+    ) -> File:
+        return self.locate(thread, dirfd, path, follows or path.endswith(b"/"), None, who).existing()
+
+    def locate(
+        self,
+        thread: Thread,
+        dirfd: int,
+        path: bytes,
+        follows: bool = False,
+        root: LayerFile | None = None,
+        who: Credentials | None = None,
+    ) -> Place:
+        require(path, errno.ENOENT)
+        who = who or thread.credentials
+        root = root or (self._root(thread, who) if path.startswith(b"/") else None)
+        start = root or self.descriptor(thread, dirfd, who)
+        # Refuse to start from a directory outside the container. The thread may have received a descriptor of such a
+        # directory from another process.
+        require(start.node.mount is not _ELSEWHERE, errno.ENOTDIR)
+        return Walk(lambda: root or self._root(thread, who)).run(start, path, follows)
+
+    def _root(self, thread: Thread, who: Credentials) -> LayerFile:
+        node = self.union.at(thread.directories.root)
+        if node is None:
+            raise OSError(errno.ENOENT, "the root directory has been removed")
+        return LayerFile(node, self, thread, who)
+
+    def forget_directories(self) -> None:
+        pass
+
+    def change_root(self, directory: LayerFile) -> int:
+        directory.thread.directories.root = directory.node.path
+        return 0
+
+    def getcwd(self, thread: Thread, address: int, size: int, *_: int) -> int:
+        node = self.descriptor(thread, CWD).node
+        require(node.st.st_nlink and self.union.at(node.path), errno.ENOENT)
+        path = (b"" if _is_below_root(thread, node.path) else b"(unreachable)") + _shown(thread, node.path) + b"\0"
+        require(len(path) <= size, errno.ERANGE)
+        memory.write(thread.tid, address, path)
+        return len(path)
+
+    def umask(self, thread: Thread, mask: int, *_: int) -> int:
+        old, thread.directories.umask = thread.directories.umask, mask & 0o777
+        return old
+
+    def path_of(self, host: bytes) -> tuple[bytes, Mount, bool] | None:
+        """Translate a host path into a path in the container.
+
+        Also return the mount that contains the file, and whether the file is in that mount's writable layer.
+        """
+        prefix = host
+        while prefix.startswith(b"/"):
+            if mount := self._sources.get(prefix):
+                return mount.target + host[len(prefix) :], mount, prefix == mount.upper
+            prefix = prefix.rpartition(b"/")[0]
+        return None
+
+    def node_behind(self, link: bytes) -> Node:
+        """Return the file to which a link such as /proc/PID/fd/1 leads."""
+        host = os.readlink(link)
+        st = os.stat(link)
+        if (found := self.path_of(host)) is None:
+            return Node(host, _ELSEWHERE, link, True, (), st)
+        path, mount, in_upper = found
+        is_directory = stat.S_ISDIR(st.st_mode)
+        if in_upper and not (is_directory and mount.lowers and st.st_nlink):
+            return Node(path, mount, host if st.st_nlink else link, True, (), st)
+        node = self.union.at(path)
+        if node and (node.host == host or host in node.lowers or self.union.copies.get(host) == node.st.st_ino):
+            return node
+        return Node(path, self._removed, b"", False, (host,), st)
+
+
+def _shown(thread: Thread, path: bytes) -> bytes:
+    """Convert a path in the container to the path that a thread sees. The two differ only after chroot(2)."""
+    return (path.removeprefix(thread.directories.root) if _is_below_root(thread, path) else path) or b"/"
+
+
+def _is_below_root(thread: Thread, path: bytes) -> bool:
+    return (path + b"/").startswith(thread.directories.root + b"/")
+
+
+class LayerFile(File):
+    """A file in a container's file tree. The tracer opens the file only when it needs a descriptor."""
+
+    __slots__ = ("_fd", "_paths", "node")
+    thread: Thread
+
+    def __init__(self, node: Node, paths: UnionPaths, thread: Thread, who: Credentials) -> None:
+        self.node = node
+        self.thread = thread
+        self.who = who
+        self.st = node.st
+        self.mode = node.st.st_mode
+        self._paths = paths
+        self._record = None
+        self._fd = -1
+
+    def __del__(self) -> None:
+        if self._fd >= 0:
+            os.close(self._fd)
+
+    def _other(self, node: Node) -> LayerFile:
+        return LayerFile(node, self._paths, self.thread, self.who)
+
+    @property
+    def fd(self) -> int:
+        if self._fd < 0:
+            self._fd = os.open(self.node.host, O_PATH | (os.O_NOFOLLOW if stat.S_ISLNK(self.mode) else 0))
+        return self._fd
+
+    @property
+    def path(self) -> str:
+        return str(self.fd) if stat.S_ISLNK(self.mode) else os.fsdecode(self.node.host)
+
+    @property
+    def kind(self) -> str:
+        return self.node.mount.kind
+
+    @property
+    def mount_flags(self) -> int:
+        mount = self.node.mount
+        return mount.flags | (MS_RDONLY if mount.is_readonly else 0) | (0 if mount.device else super().mount_flags)
+
+    @property
+    def identity(self) -> tuple[int, int] | None:
+        node = self.node
+        if not node.mount.device:
+            return None
+        # A file that was copied to the writable layer keeps the inode number of its original, because programs that
+        # walk a tree check that the inode numbers of directories do not change.
+        is_in_layer = node.in_upper and node.mount.lowers
+        st = self._paths.union.originals.get(node.st.st_ino, node.st) if is_in_layer else node.st
+        return node.mount.device, st.st_ino if st.st_dev == self._paths.root_device else st.st_ino | _OTHER_DEVICE
+
+    @property
+    def is_top_of_proc(self) -> bool:
+        return self.node.path == self.node.mount.target  # gVisor gives that directory no fixed inode number
+
+    def location(self) -> str:
+        return os.fsdecode(self.node.path)
+
+    def child(self, name: bytes) -> LayerFile | None:
+        parent, union = self.node, self._paths.union
+        if name == b"..":
+            return self._other(union.parent_of(parent))
+        if parent.mount.kind == PROC and self.is_top_of_proc and name.isdigit():
+            if (process := self.thread.relative(int(name))) is None:
+                return None
+            name = b"%d" % process.tid
+        node = union.child(parent, name)
+        return LayerFile(node, self._paths, self.thread, self.who) if node else None
+
+    def _process(self) -> Thread:
+        """Return the thread that this file under /proc/PID describes, if the caller may inspect that thread."""
+        process = self.thread.relative(self.process_id())
+        if process is None:
+            raise OSError(errno.ENOENT, "no such process")
+        self.check_inspection(process)
+        return process
+
+    def _read_target(self) -> bytes:
+        parent, _, name = self.node.path.rpartition(b"/")
+        if self.kind != PROC or parent == self.node.mount.target:
+            return owner_records.read_link(self.node.host)
+        process = self._process()
+        if name in (b"exe", b"root"):
+            return _shown(self.thread, process.program if name == b"exe" else process.directories.root)
+        target = os.readlink(self.node.host)
+        return _shown(self.thread, found[0]) if (found := self._paths.path_of(target)) else target
+
+    def jump(self, name: bytes) -> LayerFile:
+        process = self._process()
+        if name in (b"exe", b"root"):
+            node = self._paths.union.at(process.program if name == b"exe" else process.directories.root)
+        else:
+            node = self._paths.node_behind(self.node.host + b"/" + name)
+        if node is None or (node.mount is _ELSEWHERE and stat.S_ISDIR(node.st.st_mode)):
+            raise OSError(errno.ENOENT, "the file is not in the container")
+        return self._other(node)
+
+    def is_in_mount_of(self, other: LayerFile) -> bool:
+        return self.node.mount is other.node.mount
+
+    def writable(self) -> LayerFile:
+        require(self.kind != PROC or self.thread.relative(self.process_id()), errno.EROFS)  # a setting of the host
+        if self.node.in_upper and not self.node.mount.is_readonly:
+            return self
+        file = self._other(self._paths.union.writable(self.node))
+        file._record, file.mode = self._record, self.mode
+        return file
+
+    def drop_capabilities(self) -> None:
+        if stat.S_ISREG(self.mode):
+            with suppress(OSError):  # the file has no capabilities
+                os.removexattr(self.path, owner_records.CAPABILITIES)
+
+    def mode_on_disk(self, mode: int) -> int:
+        return owner_records.usable_mode(mode) if self.keeps_owner else mode
+
+    def masked(self, mode: int) -> int:
+        return mode & ~self.thread.directories.umask
+
+    def is_direct(self, name: bytes) -> bool:
+        return name == b"." or self._paths.union.is_direct(self.node, name)
+
+    def creating(self, creator: Viewer, name: bytes, has_steps: bool) -> AbstractContextManager[bytes]:
+        if self.node.mount.tmpfs:
+            self.node.mount.tmpfs.expect_writes()
+        if name == b".":  # O_TMPFILE
+            return nullcontext(self.writable().node.upper)
+        return self._paths.union.creating(self.node, name, has_steps)

@@ -1,0 +1,92 @@
+"""Emulates the process IDs, the hostname and the System V IPC objects of a container without namespaces."""
+
+import errno
+import os
+import stat
+from collections.abc import Mapping
+from contextlib import suppress
+
+from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls.model.credentials import require
+from knarr.cri_runtime.syscalls.results import Steps
+from knarr.cri_runtime.syscalls.threads import Thread
+from knarr.cri_runtime.syscalls.walk import INT
+from knarr.linux.libc import syscall
+from knarr.linux.paths import Held
+
+_IPC_CREAT = 0o1000
+_NAME_BYTES = 65
+_UNSUPPORTED = (
+    "knarr: {}(2) is not available, because this node isolates containers with ptrace instead of namespaces\n"
+)
+
+
+class TracedProcesses:
+    """Implements the protocol ``Processes``. ``names`` holds the container's "hostname" and "domainname"."""
+
+    def __init__(self, names: Mapping[str, str]) -> None:
+        self._names = names
+        self.main_pid = 0
+        """The pid of the container's first process. For kill(2) and in /proc, the pid 1 also means this process."""
+        self._ipc_objects: set[tuple[str, int]] = set()
+        self._reported: set[str] = set()
+        """The unsupported calls that have already been reported in the container's log."""
+
+    def find(self, viewer: Thread, tid: int) -> Thread | None:
+        return viewer.table.traced.get(self.main_pid if tid == 1 else tid)
+
+    def group_of(self, thread: Thread) -> int:
+        return os.getpgid(thread.tid)
+
+    def is_init(self, thread: Thread) -> bool:
+        return thread.identity.pid == self.main_pid
+
+    def may_forward(self, target: int, receivers: list[Thread]) -> bool:
+        # The container has its own sessions, so none of its process groups includes a process of the host.
+        return bool(receivers) and abs(target) != 1
+
+    def uname(self, thread: Thread, address: int, *_: int) -> int:
+        host, names = os.uname(), self._names
+        fields = host.sysname, names["hostname"], host.release, host.version, host.machine, names["domainname"]
+        memory.write(thread.tid, address, b"".join(os.fsencode(field).ljust(_NAME_BYTES, b"\0") for field in fields))
+        return 0
+
+    def get_ipc_object(self, thread: Thread, call: str, key: int, *args: int) -> Steps:
+        """Handle shmget(2), semget(2) or msgget(2).
+
+        The key is translated, so that each container has its own set of keys. A new IPC object is remembered, so that
+        it can be removed when the container exits.
+        """
+        own_key = (key ^ self.main_pid * 0x9E3779B1) & INT if key & INT else 0
+        flags = args[0 if call == "msgget" else 1]
+        # Mode 0600 is enough, because all of the container's users are the same user on the host.
+        private = flags & ~0o777 | 0o600
+        result = yield (call, own_key, private) if call == "msgget" else (call, own_key, args[0], private)
+        if result >= 0 and (flags & _IPC_CREAT or not own_key):
+            self._ipc_objects.add((call, result))
+        return result
+
+    def remove_ipc_object(self, thread: Thread, call: str, number: int, *_: int) -> None:
+        """Handle the IPC_RMID command. A container may remove only the IPC objects that it has created itself."""
+        require((call, number & INT) in self._ipc_objects, errno.EINVAL)
+        self._ipc_objects.remove((call, number & INT))
+
+    def remove_ipc_objects(self) -> None:
+        """Remove the System V IPC objects that the container has left behind."""
+        for call, number in self._ipc_objects:
+            with suppress(OSError):
+                # The command is the third argument of semctl(2), but the second of shmctl(2) and msgctl(2). IPC_RMID is
+                # 0, so passing 0 for both arguments works for all three calls.
+                syscall(call.replace("get", "ctl"), number, 0, 0)
+
+    def refuse(self, thread: Thread, call: str, *_: int) -> int:
+        """Fail a call with EPERM. The first time, also write an explanation to the caller's stderr."""
+        if call not in self._reported:
+            self._reported.add(call)
+            link = f"/proc/{thread.tid}/fd/2"
+            with suppress(OSError):
+                # Regular files are skipped, because the program's next write would overwrite the message.
+                if not stat.S_ISREG(os.stat(link).st_mode):
+                    with Held(os.open(link, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)) as errors:
+                        os.write(errors, _UNSUPPORTED.format(call).encode())
+        return -errno.EPERM

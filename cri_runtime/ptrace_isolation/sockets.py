@@ -1,0 +1,392 @@
+"""Finishes the system calls that take or return socket addresses. ``network.py`` translates the addresses."""
+
+import errno
+import os
+import socket
+import stat
+import struct
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+
+from knarr.cri_runtime.ptrace_isolation import accounts, addresses, disconnection
+from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, LOCALHOST_6, WILDCARDS, Network, Socket
+from knarr.cri_runtime.ptrace_isolation.paths import LayerFile
+from knarr.cri_runtime.ptrace_isolation.socket_calls import (
+    INET,
+    INET6,
+    MESSAGE_BYTES,
+    call_with,
+    count_one,
+    get_option,
+    pack,
+    parse,
+    real_name,
+    report,
+    set_option,
+    short_address,
+    type_of,
+    with_family,
+)
+from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls.creation import Creation
+from knarr.cri_runtime.syscalls.files import File
+from knarr.cri_runtime.syscalls.handlers.sockets import (
+    ADDRESS_BYTES,
+    LENGTH,
+    PEER,
+    UNIX,
+    find_socket,
+    path_in,
+    read_address,
+)
+from knarr.cri_runtime.syscalls.model.credentials import require
+from knarr.cri_runtime.syscalls.peers import CLIENT, SERVER
+from knarr.cri_runtime.syscalls.results import Injection, Steps
+from knarr.cri_runtime.syscalls.threads import Thread
+from knarr.cri_runtime.syscalls.walk import INT
+from knarr.linux import compat
+from knarr.linux.constants import SO_DOMAIN, SO_PEERCRED
+
+_NAME = struct.Struct("=QI")
+"""The first two fields of ``struct msghdr``: a pointer to a socket address, and the length of that socket address."""
+_BIND_TRIES = 20
+_SENDERS_MAX = 1024
+_HOSTS_MAX = 32
+_MSG_WAITFORONE, _MSG_FASTOPEN = 0x10000, 0x20000000
+
+
+class RoutedSockets:
+    """Implements the protocol ``Sockets`` on the host's loopback addresses."""
+
+    def __init__(self, network: Network) -> None:
+        self._network = network
+
+    def _known(self, thread: Thread, fd: int) -> Socket:
+        try:
+            st = os.stat(f"/proc/{thread.tid}/fd/{fd & INT}")
+        except FileNotFoundError:
+            raise OSError(errno.EBADF, "no such descriptor") from None
+        require(stat.S_ISSOCK(st.st_mode), errno.ENOTSOCK)
+        return self._network.socket_of(st.st_ino, lambda: disconnection.open_sockets(thread.table))
+
+    def _shown(self, data: bytes) -> bytes:
+        network = self._network
+        endpoint = None if network.is_host else parse(data)
+        return pack(data, *network.shown(*endpoint)) if endpoint and endpoint[0].startswith("127.") else data
+
+    def _abstract(self, data: bytes) -> bytes:
+        """Prefix an abstract Unix socket's name with the pod's site, so that pods do not share names."""
+        site = self._network.site
+        return UNIX + b"\0%d" % site + data[3:] if site and len(data) > 2 else data
+
+    def _destination(
+        self, thread: Thread, fd: int, stack: ExitStack, data: bytes, file: File | None
+    ) -> Injection[bytes]:
+        """Translate the destination address of a connect or send call into the corresponding address on the host."""
+        if isinstance(file, LayerFile):
+            return short_address(stack, file.node.host)
+        if data.startswith(UNIX):
+            return self._abstract(data)
+        network = self._network
+        endpoint = None if network.is_host else parse(data)
+        if endpoint is None:
+            return data
+        known = self._known(thread, fd)
+        kind = yield from type_of(thread, fd, known)
+        # If this is a reply to a recent sender, use that sender's real address. network.route() could refuse the
+        # reply: a sender on the host appears to have the gateway's address, which an internal network lacks.
+        on_host = parse(known.senders.get(pack(data, *endpoint), b"")) or network.route(*endpoint, kind)
+        scope = addresses.scope_of(on_host) if on_host else 0
+        host = on_host or endpoint
+        if kind == socket.SOCK_DGRAM:
+            network.claim(known, endpoint[0])
+        if kind == socket.SOCK_DGRAM and not network.may_send(known, host):
+            return pack(data, LOCALHOST, network.site)  # the pod's supervisor has bound this port, and never reads
+        if on_host and scope and not accounts.may_reach(on_host, kind):
+            require(kind == socket.SOCK_STREAM, errno.ECONNREFUSED)
+            # Make the connection fail with ECONNREFUSED, by redirecting it to a port that the pod's supervisor has
+            # bound but does not listen on.
+            return pack(data, LOCALHOST, network.site)
+        options = network.password if scope else b""
+        if kind == socket.SOCK_DGRAM and known.options != options:
+            yield from set_option(thread, fd, socket.IPPROTO_IP, accounts.IP_OPTIONS, options)
+            known.options = options
+        if kind == socket.SOCK_DGRAM and known.on_host and not scope and ":" not in host[0] and host not in known.hosts:
+            known.hosts = [host, *known.hosts][:_HOSTS_MAX]
+            yield from self._require_password(thread, fd, known)
+        return pack(data, *on_host) if on_host else data
+
+    def _require_password(self, thread: Thread, fd: int, known: Socket) -> Steps:
+        """Attach a filter to a UDP socket, so that the socket drops datagrams from the host's other users.
+
+        The filter accepts datagrams that carry the node's password (see ``accounts.py``), and replies from addresses to
+        which the socket has recently sent.
+        """
+        program = accounts.socket_filter(self._network.password, known.hosts)
+        value = accounts.describe_filter(program, thread.scratch.put(program))
+        return set_option(thread, fd, socket.SOL_SOCKET, accounts.SO_ATTACH_FILTER, value)
+
+    def bind_file(self, thread: Thread, fd: int, address: bytes, creation: Creation) -> Steps:
+        known = self._known(thread, fd)
+        with ExitStack() as stack, creation.begin(has_steps=False) as host:
+            if result := (yield from call_with(thread, "bind", fd, short_address(stack, host))):
+                raise OSError(-result, "cannot bind")
+            os.chmod(host, stat.S_IMODE(creation.mode))
+            creation.finish(host)
+        known.local = UNIX + path_in(address) + b"\0"
+        return 0
+
+    def bind(self, thread: Thread, fd: int, address: bytes) -> Steps:
+        known = self._known(thread, fd)
+        if address.startswith(UNIX):
+            result = yield from call_with(thread, "bind", fd, self._abstract(address))
+            if result == 0 and address != UNIX:
+                known.local = address
+            return result
+        data = yield from with_family(thread, fd, address)
+        endpoint = parse(data)
+        kind = yield from type_of(thread, fd, known)
+        # The address of a UDP client is not translated, because a socket that is bound to a loopback address cannot
+        # reach other hosts.
+        is_client = kind == socket.SOCK_DGRAM and endpoint and endpoint[0] in WILDCARDS and not endpoint[1]
+        network = self._network
+        if endpoint is None or network.is_host:
+            return (yield from call_with(thread, "bind", fd, address))
+        if is_client and not network.is_isolated():
+            network.claim(known)
+            return (yield from call_with(thread, "bind", fd, address))
+        ip, port = endpoint
+        network.require_own(ip)
+        is_loopback = ip.startswith("127.") or ip == LOCALHOST_6
+        scope = network.scope_of(ip, port, known)
+        if kind == socket.SOCK_STREAM and not (is_loopback or port or known.local):
+            known.local, known.is_bind_deferred = pack(data, ip, network.ephemeral_port()), True
+            return 0
+        if kind == socket.SOCK_STREAM:
+            network.require_free(ip, port, scope)
+        return (yield from self._bind(thread, fd, known, data, ip, port))
+
+    def _bind(self, thread: Thread, fd: int, known: Socket, like: bytes, ip: str, requested_port: int) -> Steps:
+        network = self._network
+        kind = yield from type_of(thread, fd, known)
+        if kind != socket.SOCK_STREAM:
+            yield from self._require_password(thread, fd, known)
+        for _ in range(_BIND_TRIES):
+            port = requested_port or network.ephemeral_port()
+            scope = network.scope_of(ip, port, known)
+            announce = network.prepare_binding(ip, port, kind)
+            on_host = addresses.endpoint(network.site, port, scope)
+            result = yield from call_with(thread, "bind", fd, pack(like, *on_host))
+            if requested_port or result != -errno.EADDRINUSE:
+                break
+        if result == 0:
+            announce(scope)
+            known.local = pack(like, ip, port)
+            known.on_host, known.is_bind_deferred = on_host, False
+        return result
+
+    def listen(self, thread: Thread, fd: int, backlog: int) -> Steps:
+        known = self._known(thread, fd)
+        is_unbound = not (known.on_host or self._network.is_host)
+        family = (yield from get_option(thread, fd, SO_DOMAIN)) if is_unbound else 0
+        # Bind an unbound socket first, because listen(2) would otherwise bind it to all of the host's addresses.
+        if family in (socket.AF_INET, socket.AF_INET6):
+            like, ip = (INET6, "::") if family == socket.AF_INET6 else (INET, "0.0.0.0")
+            if result := (yield from self._bind(thread, fd, known, like, *(parse(known.local) or (ip, 0)))):
+                return result
+        known.listens_since = known.listens_since or int(time.monotonic())
+        return (yield "listen", fd, backlog)
+
+    def accept(self, thread: Thread, fd: int, address: int, size: int, *_: int) -> Steps:
+        return self.accept4(thread, fd, address, size, 0)
+
+    def accept4(self, thread: Thread, fd: int, address: int, size: int, flags: int, *_: int) -> Steps:
+        network = self._network
+        listener = self._known(thread, fd)
+        buffer = thread.scratch.put(bytes(ADDRESS_BYTES))
+        while True:
+            length = thread.scratch.put(LENGTH.pack(ADDRESS_BYTES))
+            if (result := (yield "accept4", fd, buffer, length, flags)) < 0:
+                return result
+            data = memory.read(thread.tid, buffer, LENGTH.unpack(memory.read(thread.tid, length, LENGTH.size))[0])
+            client = parse(data)
+            if not (client and listener.on_host) or network.admits(client, listener.on_host, listener.listens_since):
+                break
+            yield "close", result  # the client is another user of the host, so reject the connection
+        accepted = self._known(thread, result)
+        accepted.local = listener.local
+        if client and listener.on_host and (local := parse(listener.local)):
+            peer = network.shown(*client)
+            accepted.peer = pack(data, *peer)
+            accepted.local = pack(data, network.own_address(peer[0]), local[1])
+            accepted.type, accepted.target, accepted.link = socket.SOCK_STREAM, data, network.link_from(client)
+        if address:
+            report(thread, accepted.peer or self._shown(data), address, size)
+        return result
+
+    def set_v6_only(self, thread: Thread, fd: int, _level: int, _option: int, address: int, *_: int) -> int | None:
+        """Handle setsockopt(2) for IPV6_V6ONLY by remembering the value, without setting it on the real socket.
+
+        The real socket must still be able to use IPv4, because the tracer binds it to an IPv4 address on the host.
+        """
+        if self._network.is_host:
+            return None
+        self._known(thread, fd).is_v6_only = any(memory.read(thread.tid, address, LENGTH.size))
+        return 0
+
+    def connect(self, thread: Thread, fd: int, address: bytes, file: File | None) -> Steps:
+        known = self._known(thread, fd)
+        with ExitStack() as stack:
+            translated = yield from self._destination(thread, fd, stack, address, file)
+            yield from self._prepare_connection(thread, fd, known, address, translated)
+            return (yield from call_with(thread, "connect", fd, translated))
+
+    def _prepare_connection(self, thread: Thread, fd: int, known: Socket, data: bytes, translated: bytes) -> Steps:
+        """Prepare a socket that is about to connect to the address ``data``, whose real address is ``translated``."""
+        network = self._network
+        requested, on_host = parse(data), parse(translated)
+        is_stream = known.type == socket.SOCK_STREAM
+        if is_stream and translated == known.target:  # programs repeat the call to see whether they are connected
+            return 0
+        known.target, known.is_silenced = translated, False
+        known.link = (
+            network.link_to(known, requested, on_host) if requested and on_host and not network.is_host else None
+        )
+        if not (requested and on_host and translated != data):
+            known.peer = data if data.startswith(UNIX) else b""
+            return 0
+        known.peer = pack(data, LOCALHOST if requested[0] in WILDCARDS else requested[0], requested[1])
+        if is_stream and (known.is_bind_deferred or not known.local):
+            yield from self._bind_source(thread, fd, known, data, requested[0])
+        if is_stream and (source := known.on_host or known.source):
+            network.vouch(source, on_host)
+        return 0
+
+    def _bind_source(self, thread: Thread, fd: int, known: Socket, like: bytes, ip: str) -> Steps:
+        """Bind a client's socket to a source address by which the server's tracer identifies the client's container.
+
+        The source address also encodes whether the client is connecting to its own container's localhost.
+        """
+        network = self._network
+        promised_port = int.from_bytes(known.local[2:4])
+        for attempt in range(_BIND_TRIES):
+            source = network.source_for(ip, 0 if attempt else promised_port)
+            result = yield from call_with(thread, "bind", fd, pack(like, *source))
+            if result != -errno.EADDRINUSE:
+                break
+        if result == 0:
+            known.source, known.is_bind_deferred = source, False
+            known.local = pack(like, network.own_address(ip), int.from_bytes(socket.inet_aton(source[0])[2:]))
+        return result
+
+    def report_name(self, thread: Thread, call: str, fd: int, address: int, size: int, *_: int) -> Steps:
+        """Handle getsockname(2) or getpeername(2)."""
+        known = self._known(thread, fd)
+        buffer = thread.scratch.put(bytes(ADDRESS_BYTES))
+        length = thread.scratch.put(LENGTH.pack(ADDRESS_BYTES))
+        if (result := (yield call, fd, buffer, length)) == 0:
+            data = memory.read(thread.tid, buffer, LENGTH.unpack(memory.read(thread.tid, length, LENGTH.size))[0])
+            if call == "getpeername":
+                data = known.peer or self._shown(data)
+            # Report the address that the container has bound, unless that address is out of date. It is out of date if
+            # the tracer deferred the bind(2) call, and connect(2) has since given the socket a port.
+            elif known.local and not (known.is_bind_deferred and any(data[2:4])):
+                data = known.local
+            elif (local := parse(data)) and not self._network.is_host:
+                # The kernel has chosen one of the host's IP addresses as the source. Report the container's IP address
+                # instead, because programs advertise the result to other containers.
+                peer = parse(known.peer)
+                if peer or not (":" in local[0] or local[0] in WILDCARDS):
+                    data = pack(data, self._network.own_address((peer or local)[0]), local[1])
+            report(thread, data, address, size)
+        return result
+
+    def ask_peer(self, thread: Thread, fd: int, answer: Callable[[bytes, int], int]) -> Steps:
+        role = SERVER if self._known(thread, fd).peer else CLIENT
+        buffer, length = thread.scratch.put(bytes(PEER.size)), thread.scratch.put(LENGTH.pack(PEER.size))
+        if result := (yield "getsockopt", fd, socket.SOL_SOCKET, SO_PEERCRED, buffer, length):
+            return result
+        real = memory.read(thread.tid, buffer, PEER.size)
+        # gVisor returns the caller's own credentials instead of the peer's. Fail in that case, because a server would
+        # otherwise believe that every client runs as the server's user.
+        require(not (compat.IS_GVISOR and PEER.unpack(real)[0] == thread.identity.pid), errno.ENOPROTOOPT)
+        return answer(real, role)
+
+    def _recipient(self, thread: Thread, fd: int, stack: ExitStack, data: bytes, flags: int) -> Injection[bytes]:
+        """Translate the address of a send call, and prepare the socket if the call also connects or binds it."""
+        network = self._network
+        data = yield from with_family(thread, fd, data)
+        translated = yield from self._destination(thread, fd, stack, data, find_socket(thread, data))
+        if network.is_host or not parse(data):
+            return translated
+        known = self._known(thread, fd)
+        if known.type == socket.SOCK_STREAM and flags & _MSG_FASTOPEN:
+            yield from self._prepare_connection(thread, fd, known, data, translated)
+        elif known.type == socket.SOCK_DGRAM and not (known.local or known.target) and network.is_isolated():
+            # The kernel would bind the socket to all of the host's addresses, where other hosts could send to it.
+            name = yield from real_name(thread, fd)
+            if (local := parse(name)) and not local[1]:
+                yield from self._bind(thread, fd, known, name, *local)
+        return translated
+
+    def sendto(self, thread: Thread, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
+        with ExitStack() as stack:
+            data = yield from self._recipient(thread, fd, stack, read_address(thread, address, size), flags)
+            return (yield "sendto", fd, buffer, length, flags, thread.scratch.put(data), len(data))
+
+    def sendmsg(self, thread: Thread, fd: int, message: int, flags: int, *_: int) -> Steps | None:
+        header = memory.read(thread.tid, message, MESSAGE_BYTES)
+        return self._send(thread, fd, header, flags) if all(_NAME.unpack_from(header)) else None
+
+    def _send(self, thread: Thread, fd: int, header: bytes, flags: int) -> Steps:
+        with ExitStack() as stack:
+            if all(name := _NAME.unpack_from(header)):
+                data = yield from self._recipient(thread, fd, stack, read_address(thread, *name), flags)
+                header = _NAME.pack(thread.scratch.put(data), len(data)) + header[_NAME.size :]
+            return (yield "sendmsg", fd, thread.scratch.put(header), flags)
+
+    def sendmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
+        """Handle sendmmsg(2) by sending only the first message. Callers must already expect a partial send."""
+        if not count & INT:
+            return 0
+        result = yield from self._send(thread, fd, memory.read(thread.tid, messages, MESSAGE_BYTES), flags)
+        return count_one(thread, messages, result)
+
+    def recvfrom(self, thread: Thread, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
+        (room,) = LENGTH.unpack(memory.read(thread.tid, size, LENGTH.size))
+        if (result := (yield "recvfrom", fd, buffer, length, flags, address, size)) >= 0:
+            self._correct_sender(
+                thread, fd, address, min(room, *LENGTH.unpack(memory.read(thread.tid, size, LENGTH.size)))
+            )
+        return result
+
+    def recvmsg(self, thread: Thread, fd: int, message: int, flags: int, *_: int) -> Steps | None:
+        return self._receive(thread, fd, message, flags) if any(memory.read(thread.tid, message, 8)) else None
+
+    def _receive(self, thread: Thread, fd: int, message: int, flags: int) -> Steps:
+        address, room = _NAME.unpack(memory.read(thread.tid, message, _NAME.size))
+        if (result := (yield "recvmsg", fd, message, flags)) >= 0 and address:
+            self._correct_sender(
+                thread, fd, address, min(room, _NAME.unpack(memory.read(thread.tid, message, _NAME.size))[1])
+            )
+        return result
+
+    def recvmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
+        """Handle recvmmsg(2) by receiving only one message."""
+        if not count & INT:
+            return 0
+        return count_one(thread, messages, (yield from self._receive(thread, fd, messages, flags & ~_MSG_WAITFORONE)))
+
+    def _correct_sender(self, thread: Thread, fd: int, address: int, size: int) -> None:
+        with suppress(OSError):  # the data has been received, so the call must not fail
+            data = memory.read(thread.tid, address, size)
+            if parse(data):
+                known = self._known(thread, fd)
+                shown = known.peer or self._shown(data)
+                if shown != data and not known.peer:
+                    known.senders.pop(shown, None)
+                    known.senders[shown] = data
+                    if len(known.senders) > _SENDERS_MAX:
+                        del known.senders[next(iter(known.senders))]
+                memory.write(thread.tid, address, shown[:size])

@@ -1,0 +1,27 @@
+"""Turns the table of system calls into seccomp rules. This module is pure (it does no I/O)."""
+
+from collections.abc import Iterator, Mapping
+
+from knarr.cri_runtime.linux import bpf
+from knarr.cri_runtime.linux.bpf import Arg, Op, Rule
+from knarr.cri_runtime.syscalls.table import IPC_COMMAND, Call
+from knarr.cri_runtime.syscalls.walk import INT
+
+_IPC_SET = 1
+
+
+def equals(index: int, value: int, mask: int = INT) -> Arg:
+    """Return a filter condition that is met if argument number ``index``, masked with ``mask``, equals ``value``."""
+    return Arg(index, Op.MASKED_EQ, mask, value)
+
+
+def rules_for(calls: Mapping[str, Call], action: int) -> Iterator[Rule]:
+    """Yield the rules that intercept ``calls`` with a seccomp action."""
+    yield Rule(tuple(name for name, call in calls.items() if not call.when), action)
+    for name, call in calls.items():
+        for tests in call.when:
+            conditions = (Arg(at, Op.NE, 0) if value is None else equals(at, value, mask) for at, value, mask in tests)
+            yield Rule((name,), action, tuple(conditions))
+    # Every emulated user may use every System V IPC object, so changing its owner succeeds without doing anything.
+    yield Rule(("shmctl", "msgctl"), bpf.ERRNO, (equals(1, _IPC_SET, IPC_COMMAND),))
+    yield Rule(("semctl",), bpf.ERRNO, (equals(2, _IPC_SET, IPC_COMMAND),))

@@ -1,0 +1,95 @@
+"""Handlers for the system calls that send a signal to another process, or that change it."""
+
+import errno
+import os
+import signal
+from contextlib import suppress
+
+from knarr.cri_runtime.syscalls.files import PROC
+from knarr.cri_runtime.syscalls.handlers.arguments import signed
+from knarr.cri_runtime.syscalls.model import permissions
+from knarr.cri_runtime.syscalls.model.credentials import require
+from knarr.cri_runtime.syscalls.threads import Thread
+from knarr.cri_runtime.syscalls.walk import INT
+from knarr.linux import procfs
+
+
+def kill(thread: Thread, target: int, number: int, *_: int) -> int | None:
+    if thread.may_skip(permissions.KILL):
+        return None
+    target, number, processes = signed(target), number & INT, thread.processes
+    require(number < signal.NSIG, errno.EINVAL)
+    receivers = _receivers(thread, target)
+    allowed = [other for other in receivers if _may_signal(thread, other, number)]
+    # Process 1 is protected from these two signals only if the kernel sees that the sender is in its container.
+    is_forced = number in (signal.SIGKILL, signal.SIGSTOP)
+    reached = [other for other in allowed if not (is_forced and processes.is_init(other))]
+    if len(reached) == len(receivers) and processes.may_forward(target, receivers):
+        return None
+    require(receivers, errno.ESRCH)
+    require(allowed or target == -1)
+    for other in reached:
+        # The pid cannot belong to another process yet, because it is not reused until the tracer has seen the exit.
+        with suppress(ProcessLookupError):
+            os.kill(other.tid, number)
+    return 0
+
+
+def _receivers(thread: Thread, target: int) -> list[Thread]:
+    """Return the processes that kill(2) would signal. ``target`` may also be 0, -1 or a negated process group ID."""
+    if target > 0:
+        return [other] if (other := thread.relative(target)) else []
+    own, processes = thread.identity, thread.processes
+    group = -target or processes.group_of(thread)
+    receivers = []
+    for other in thread.table:
+        with suppress(OSError):  # the other thread has exited
+            identity = other.identity
+            if identity.pid != other.tid or identity.namespace != own.namespace:
+                continue
+            is_spared = identity.pid == own.pid or processes.is_init(other)
+            if not is_spared if target == -1 else processes.group_of(other) == group:
+                receivers.append(other)
+    return receivers
+
+
+def _may_signal(thread: Thread, other: Thread, number: int) -> bool:
+    if permissions.may_signal(thread.credentials, other.credentials) or thread.identity.pid == other.identity.pid:
+        return True
+    return number == signal.SIGCONT and procfs.Stat(thread.tid).session == procfs.Stat(other.tid).session
+
+
+def signal_one(thread: Thread, target: int, number: int, *_: int) -> None:
+    """Handle a call that sends a signal to one process or thread."""
+    if not thread.may_skip(permissions.KILL):
+        receivers = _receivers(thread, signed(target)) if signed(target) > 0 else []
+        require(thread.processes.may_forward(signed(target), receivers), errno.ESRCH)
+        require(all(_may_signal(thread, other, number & INT) for other in receivers))
+
+
+def signal_pidfd(thread: Thread, pidfd: int, number: int, *_: int) -> None:
+    if thread.may_skip(permissions.KILL):
+        return
+    file = thread.paths.descriptor(thread, pidfd)
+    if file.kind == PROC:  # the directory /proc/PID can stand in for a pidfd
+        target = file.process_id()
+    else:
+        target = int(procfs.status(thread.tid, f"fdinfo/{pidfd & INT}").get("NSpid", "0").split()[-1])
+    require(target, errno.EBADF)
+    signal_one(thread, target, number)
+
+
+def about_process(thread: Thread, pid: int, *_: int) -> None:
+    """Allow a system call on the process ``pid`` (0 means the caller) only if the caller may signal that process."""
+    if pid & INT:
+        signal_one(thread, pid, 0)
+
+
+def about_selection(thread: Thread, kind: int, first_kind: int, pid: int) -> None:
+    """Handle setpriority(2) or ioprio_set(2). Allow the call for a process or a process group, but not for a user.
+
+    ``kind`` is the call's ``which`` argument, which says what type of target ``pid`` is. ``first_kind`` is the call's
+    constant for a single process, such as PRIO_PROCESS.
+    """
+    require(kind & INT in (first_kind, first_kind + 1))
+    about_process(thread, pid)

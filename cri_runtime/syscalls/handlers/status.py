@@ -1,0 +1,145 @@
+"""Handlers for the system calls that inspect a file, such as stat(2) and access(2), or that enter a directory."""
+
+import ctypes
+import errno
+import os
+import stat
+import struct
+
+from knarr.cri_runtime.linux.ptrace import MACHINE
+from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls.files import PROC, File
+from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW, DESCRIPTOR, file_at
+from knarr.cri_runtime.syscalls.model import permissions
+from knarr.cri_runtime.syscalls.model.credentials import mask_of, require
+from knarr.cri_runtime.syscalls.model.permissions import DAC_OVERRIDE, EXECUTE, READ, WRITE
+from knarr.cri_runtime.syscalls.results import Result
+from knarr.cri_runtime.syscalls.threads import Thread
+from knarr.cri_runtime.syscalls.walk import CWD, INT
+from knarr.linux.constants import AT_EMPTY_PATH, MS_NOEXEC, MS_RDONLY
+from knarr.linux.libc import check, prepared_syscall
+
+IN_DONT_FOLLOW = 0x2000000
+AT_EACCESS, AT_NO_AUTOMOUNT, AT_STATX_SYNC_TYPE = 0x200, 0x800, 0x6000
+_STAT_FLAGS = AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH | AT_NO_AUTOMOUNT | AT_STATX_SYNC_TYPE
+_SYS_CHROOT = mask_of("SYS_CHROOT")
+
+_OWNER = struct.Struct("=II")
+_TIME_BYTES = 16
+_STAT = (144, 28, 24, 72, 88) if MACHINE == "x86_64" else (128, 24, 16, 72, 88)
+"""The size of ``struct stat``, followed by the offsets of ``st_uid``, ``st_mode``, ``st_atim`` and ``st_mtim``."""
+_STATX = (256, 20, 28, 64, 112)
+_MODE, _IDENTITY, _STATX_INODE, _STATX_DEVICE = map(struct.Struct, ("=H", "=QQ", "=Q", "=II"))
+_STAT64 = struct.Struct("<Q4x5IQ4xqIQ6IQ" if MACHINE == "x86_64" else "<Q4x5IQ8xqI4xQ6IQ")
+"""The layout of ``struct stat64`` that 32-bit programs use on this CPU architecture."""
+
+_fstat, _statx = prepared_syscall("fstat"), prepared_syscall("statx")
+_buffer = ctypes.create_string_buffer(256)
+_bytes = memoryview(_buffer).cast("B")
+
+
+def fstatat(thread: Thread, dirfd: int, path: int, result: int, flags: int, *_: int) -> int:
+    require(not flags & INT & ~_STAT_FLAGS, errno.EINVAL)
+    file = file_at(thread, dirfd, path, flags)
+    check(_fstat(file.fd, _buffer), "fstat")
+    if identity := file.identity:
+        _IDENTITY.pack_into(_buffer, 0, *identity)
+    return _report(thread, file, result, *_STAT)
+
+
+def extended_stat(thread: Thread, dirfd: int, path: int, flags: int, mask: int, result: int, *_: int) -> int:
+    require(not flags & INT & ~_STAT_FLAGS, errno.EINVAL)
+    file = file_at(thread, dirfd, path, flags)
+    check(_statx(file.fd, b"", AT_EMPTY_PATH | flags & AT_STATX_SYNC_TYPE, mask & INT, _buffer), "statx")
+    if identity := file.identity:
+        _STATX_INODE.pack_into(_buffer, 32, identity[1])
+        _STATX_DEVICE.pack_into(_buffer, 136, os.major(identity[0]), os.minor(identity[0]))
+    return _report(thread, file, result, *_STATX)
+
+
+def _report(
+    thread: Thread, file: File, address: int, size: int, owner: int, mode: int, accessed: int, modified: int
+) -> int:
+    record = file.record
+    _OWNER.pack_into(_buffer, owner, *record.owner)
+    if record.mode is not None:
+        _MODE.pack_into(_buffer, mode, file.mode)
+    if record.is_in_time:
+        _bytes[accessed : accessed + _TIME_BYTES] = _bytes[modified : modified + _TIME_BYTES]
+    memory.write(thread.tid, address, _bytes[:size])
+    return 0
+
+
+def fstatat64(thread: Thread, dirfd: int, path: int, result: int, flags: int, *_: int) -> int:
+    file = file_at(thread, dirfd, path, flags)
+    st = file.st
+    times_ns = st.st_mtime_ns if file.record.is_in_time else st.st_atime_ns, st.st_mtime_ns, st.st_ctime_ns
+    times = [part & INT for time_ns in times_ns for part in divmod(time_ns, 10**9)]
+    identity = st.st_dev, st.st_ino & INT, file.mode, st.st_nlink, *file.record.owner, st.st_rdev
+    memory.write(
+        thread.tid, result, _STAT64.pack(*identity, st.st_size, st.st_blksize, st.st_blocks, *times, st.st_ino)
+    )
+    return 0
+
+
+def faccessat(thread: Thread, dirfd: int, path: int, requested: int, flags: int, *_: int) -> Result:
+    who = thread.credentials if flags & AT_EACCESS else thread.credentials.for_access()
+    if thread.is_native and who.effective & DAC_OVERRIDE:
+        return None
+    requested &= INT
+    require(requested <= 0o7 and not flags & INT & ~(AT_EACCESS | AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH), errno.EINVAL)
+    file = file_at(thread, dirfd, path, flags, who)
+    kind = stat.S_IFMT(file.mode)
+    require(not (requested & EXECUTE and kind == stat.S_IFREG and file.mount_flags & MS_NOEXEC), errno.EACCES)
+    permissions.check_access(who, file, requested)
+    if requested & WRITE and kind in (stat.S_IFREG, stat.S_IFDIR):
+        require(not file.mount_flags & MS_RDONLY, errno.EROFS)
+    require(file.keeps_owner or not requested or os.access(file.path, requested), errno.EACCES)
+    return 0
+
+
+def readlinkat(thread: Thread, dirfd: int, address: int, result: int, size: int, *_: int) -> Result:
+    if thread.may_skip(DAC_OVERRIDE):
+        return None
+    require(0 < size & INT < 2**31, errno.EINVAL)
+    path = memory.read_string(thread.tid, address)
+    file = thread.paths.find(thread, dirfd, path, False) if path else thread.paths.descriptor(thread, dirfd)
+    require(stat.S_ISLNK(file.mode), errno.EINVAL if path else errno.ENOENT)
+    if file.kind == PROC and (process := thread.relative(file.process_id())):
+        file.check_inspection(process)
+    return thread.files.report_link(file, result, size & INT)
+
+
+def statfs(thread: Thread, dirfd: int, path: int, result: int) -> Result:
+    return None if thread.may_skip(DAC_OVERRIDE) else thread.files.report_usage(file_at(thread, dirfd, path), result)
+
+
+def add_watch(thread: Thread, fd: int, path: int, mask: int, *_: int) -> Result:
+    """Handle inotify_add_watch(2)."""
+    if thread.may_skip(DAC_OVERRIDE):
+        return None
+    file = file_at(thread, CWD, path, AT_SYMLINK_NOFOLLOW if mask & IN_DONT_FOLLOW else 0)
+    permissions.check_access(thread.credentials, file, READ)
+    return thread.files.watch(file, fd, mask)
+
+
+def chdir(thread: Thread, dirfd: int, path: int) -> Result:
+    if thread.may_skip(DAC_OVERRIDE):
+        return None
+    directory = _entered(thread, dirfd, path)
+    return None if path == DESCRIPTOR else thread.files.forward(thread, "chdir", directory)
+
+
+def chroot(thread: Thread, path: int, *_: int) -> Result:
+    if thread.may_skip(DAC_OVERRIDE | _SYS_CHROOT):
+        return None
+    directory = _entered(thread, CWD, path)
+    require(thread.credentials.effective & _SYS_CHROOT)
+    return thread.paths.change_root(directory)
+
+
+def _entered(thread: Thread, dirfd: int, path: int) -> File:
+    directory = file_at(thread, dirfd, path)
+    require(stat.S_ISDIR(directory.mode), errno.ENOTDIR)
+    permissions.check_access(thread.credentials, directory, EXECUTE)
+    return directory

@@ -1,0 +1,67 @@
+"""Reads and writes the memory of another process. See process_vm_readv(2).
+
+The buffers are allocated once and then reused, because most intercepted system calls need two memory accesses.
+"""
+
+import ctypes
+import errno
+
+from knarr.cri_runtime.syscalls.model.credentials import require
+from knarr.linux.libc import prepared_syscall
+
+PATH_MAX = 4096
+_PAGE_BYTES = 4096
+_SHORT_BYTES = 256
+"""The number of bytes in the first read of a string. Most paths are shorter, and need no second read."""
+
+_read = prepared_syscall("process_vm_readv")
+_write = prepared_syscall("process_vm_writev")
+_buffer = ctypes.create_string_buffer(_PAGE_BYTES)
+_bytes = memoryview(_buffer).cast("B")
+_local = (ctypes.c_size_t * 2)(ctypes.addressof(_buffer), 0)
+_remote = (ctypes.c_size_t * 2)()
+_ONE, _NO_FLAGS = ctypes.c_long(1), ctypes.c_long(0)
+
+
+def read(tid: int, address: int, size: int) -> bytes:
+    """Read ``size`` bytes from a thread's memory. Raises OSError with EFAULT if the address is invalid."""
+    if size > _PAGE_BYTES:
+        starts = range(0, size, _PAGE_BYTES)
+        return b"".join(read(tid, address + start, min(size - start, _PAGE_BYTES)) for start in starts)
+    _remote[0] = address
+    _remote[1] = _local[1] = size
+    if _read(tid, _local, _ONE, _remote, _ONE, _NO_FLAGS) != size:
+        raise OSError(errno.EFAULT, "cannot read the caller's memory")
+    return _bytes[:size].tobytes()
+
+
+def read_string(tid: int, address: int) -> bytes:
+    """Read a NUL-terminated string from a thread's memory.
+
+    Raises OSError if the address is invalid, or if the string does not fit in PATH_MAX bytes.
+    """
+    text = b""
+    size = _SHORT_BYTES
+    while True:
+        # Do not read across a page boundary, because the next page may not be mapped.
+        piece, end, _ = read(tid, address, min(size, _PAGE_BYTES - address % _PAGE_BYTES)).partition(b"\0")
+        text += piece
+        require(len(text) < PATH_MAX, errno.ENAMETOOLONG)
+        if end:
+            return text
+        address += len(piece)
+        size = _PAGE_BYTES
+
+
+def write(tid: int, address: int, data: bytes | bytearray | memoryview) -> None:
+    """Write ``data`` to a thread's memory. Raises OSError with EFAULT if the address is invalid."""
+    size = len(data)
+    if size > _PAGE_BYTES:
+        for start in range(0, size, _PAGE_BYTES):
+            write(tid, address + start, data[start : start + _PAGE_BYTES])
+        return
+    _bytes[:size] = data
+    _remote[0] = address
+    _remote[1] = _local[1] = size
+    if _write(tid, _local, _ONE, _remote, _ONE, _NO_FLAGS) != size:
+        raise OSError(errno.EFAULT, "cannot write to the caller's memory")

@@ -1,0 +1,285 @@
+"""The table of system calls, which says for each call whether it is intercepted, and by which handler.
+
+Related calls share the handler of the newest variant. For example, chmod(2) uses the handler of fchmodat2(2). In the
+rows, "t" is the calling thread. Calls whose names end in 32 or 64 are made only by 32-bit programs.
+"""
+
+import errno
+import os
+import socket
+from collections.abc import Callable, Iterable
+from operator import attrgetter
+
+from knarr.cri_runtime.linux import ptrace
+from knarr.cri_runtime.syscalls.handlers import attributes, entries, ids, opening, processes, sockets, status
+from knarr.cri_runtime.syscalls.handlers.arguments import AT_SYMLINK_NOFOLLOW as NOFOLLOW
+from knarr.cri_runtime.syscalls.handlers.arguments import DESCRIPTOR, signed
+from knarr.cri_runtime.syscalls.handlers.attributes import list_xattrs, set_times, use_xattr
+from knarr.cri_runtime.syscalls.model.credentials import EFFECTIVE, REAL
+from knarr.cri_runtime.syscalls.results import Result
+from knarr.cri_runtime.syscalls.walk import CWD, INT
+from knarr.linux.constants import AF_PACKET, SO_PEERCRED
+
+type Handler = Callable[..., Result]
+type Test = tuple[int, int | None, int]
+"""The position of an argument, the value that it must have (None for anything but 0), and a mask to apply first."""
+
+IPC_COMMAND = 0xFF
+"""The mask that separates a System V IPC command from its flags."""
+_CREAT = os.O_CREAT | os.O_WRONLY | os.O_TRUNC
+_UNTRACEABLE_CLONES = 0x7E820000
+"""The flags of clone(2) that create a namespace, and CLONE_UNTRACED."""
+_IPC_RMID, _F_SETOWN, _IPV6_V6ONLY, _PROT_EXEC, _MAP_ANONYMOUS, _SOCKET_TYPE = 0, 8, 26, 4, 0x20, 0xF
+
+
+class Call:
+    """How one system call is handled.
+
+    If ``when`` is given, the call is intercepted only if its arguments pass all tests of one of these alternatives.
+    ``may_wait`` tests whether the arguments may make the call block, in which case a signal may make it fail with
+    EINTR. In all other cases, an intercepted call is restarted after a signal.
+    """
+
+    def __init__(
+        self, handler: Handler, when: Iterable[tuple[Test, ...]] = (), may_wait: Callable[..., bool] | None = None
+    ) -> None:
+        self.handler = handler
+        self.when = tuple(when)
+        self.may_wait = may_wait
+
+
+def _calls(rows: dict[str, Handler | Call]) -> dict[str, Call]:
+    return {name: row if isinstance(row, Call) else Call(row) for name, row in rows.items()}
+
+
+def _one_of(index: int, *values: int | None, mask: int = INT) -> list[tuple[Test, ...]]:
+    return [((index, value, mask),) for value in values]
+
+
+def method(name: str, *first: object) -> Handler:
+    """Return a handler that is a method of the thread's own implementation of a protocol, such as "sockets.accept".
+
+    This is for the calls that only one kind of container intercepts. ``first`` precede the call's arguments.
+    """
+    find = attrgetter(name)
+    return lambda thread, *args: find(thread)(thread, *first, *args)
+
+
+def _xattr_rows(call: str) -> dict[str, Handler | Call]:
+    return {
+        call: lambda t, path, *args: use_xattr(t, call, CWD, path, 0, *args),
+        f"l{call}": lambda t, path, *args: use_xattr(t, call, CWD, path, NOFOLLOW, *args),
+        f"f{call}": lambda t, fd, *args: use_xattr(t, call, fd, DESCRIPTOR, 0, *args),
+    }
+
+
+_IDS: dict[str, Handler | Call] = {
+    "getuid": lambda t, *_: t.credentials.uids[REAL],
+    "geteuid": lambda t, *_: t.credentials.uids[EFFECTIVE],
+    "getresuid": lambda t, *addresses: ids.report_ids(t, t.credentials.uids, *addresses[:3]),
+    "getgid": lambda t, *_: t.credentials.gids[REAL],
+    "getegid": lambda t, *_: t.credentials.gids[EFFECTIVE],
+    "getresgid": lambda t, *addresses: ids.report_ids(t, t.credentials.gids, *addresses[:3]),
+    "setuid": lambda t, *uids: ids.set_uids(t, *uids[:1]),
+    "setreuid": lambda t, *uids: ids.set_uids(t, *uids[:2]),
+    "setresuid": lambda t, *uids: ids.set_uids(t, *uids[:3]),
+    "setgid": lambda t, *gids: ids.set_gids(t, *gids[:1]),
+    "setregid": lambda t, *gids: ids.set_gids(t, *gids[:2]),
+    "setresgid": lambda t, *gids: ids.set_gids(t, *gids[:3]),
+    "setfsuid": ids.setfsuid,
+    "setfsgid": ids.setfsgid,
+    "getgroups": ids.getgroups,
+    "setgroups": ids.setgroups,
+}
+
+_ALWAYS = _calls(
+    {
+        "newfstatat": status.fstatat,
+        "stat": lambda t, path, result, *_: status.fstatat(t, CWD, path, result, 0),
+        "lstat": lambda t, path, result, *_: status.fstatat(t, CWD, path, result, NOFOLLOW),
+        "fstat": lambda t, fd, result, *_: status.fstatat(t, fd, DESCRIPTOR, result, 0),
+        "statx": status.extended_stat,
+        "faccessat2": status.faccessat,
+        "faccessat": lambda t, dirfd, path, requested, *_: status.faccessat(t, dirfd, path, requested, 0),
+        "access": lambda t, path, requested, *_: status.faccessat(t, CWD, path, requested, 0),
+        "readlinkat": status.readlinkat,
+        "readlink": lambda t, *args: status.readlinkat(t, CWD, *args),
+        "statfs": lambda t, path, result, *_: status.statfs(t, CWD, path, result),
+        "inotify_add_watch": status.add_watch,
+        "chdir": lambda t, path, *_: status.chdir(t, CWD, path),
+        "fchdir": lambda t, fd, *_: status.chdir(t, fd, DESCRIPTOR),
+        "chroot": status.chroot,
+        "truncate": attributes.truncate,
+        "openat": Call(opening.openat, may_wait=opening.may_wait),
+        "open": Call(
+            lambda t, *args: opening.openat(t, CWD, *args), (), lambda t, *args: opening.may_wait(t, CWD, *args)
+        ),
+        "creat": Call(
+            lambda t, path, mode, *_: opening.openat(t, CWD, path, _CREAT, mode),
+            may_wait=lambda t, path, *_: opening.may_wait(t, CWD, path, _CREAT),
+        ),
+        "execveat": opening.execveat,
+        "execve": lambda t, path, argv, envp, *_: opening.execveat(t, CWD, path, argv, envp, 0),
+        "mkdirat": entries.mkdirat,
+        "mkdir": lambda t, *args: entries.mkdirat(t, CWD, *args),
+        "mknodat": entries.mknodat,
+        "mknod": lambda t, *args: entries.mknodat(t, CWD, *args),
+        "symlinkat": entries.symlinkat,
+        "symlink": lambda t, target, path, *_: entries.symlinkat(t, target, CWD, path),
+        "linkat": entries.linkat,
+        "link": lambda t, old, new, *_: entries.linkat(t, CWD, old, CWD, new, 0),
+        "unlinkat": entries.unlinkat,
+        "unlink": lambda t, path, *_: entries.unlinkat(t, CWD, path, 0),
+        "rmdir": lambda t, path, *_: entries.unlinkat(t, CWD, path, entries.AT_REMOVEDIR),
+        "renameat2": entries.renameat,
+        "renameat": lambda t, old_dirfd, old, dirfd, new, *_: entries.renameat(t, old_dirfd, old, dirfd, new, 0),
+        "rename": lambda t, old, new, *_: entries.renameat(t, CWD, old, CWD, new, 0),
+        "fchmodat2": attributes.fchmodat,
+        "fchmodat": lambda t, dirfd, path, mode, *_: attributes.fchmodat(t, dirfd, path, mode, 0),
+        "fchmod": lambda t, fd, mode, *_: attributes.fchmodat(t, fd, DESCRIPTOR, mode, 0),
+        "chmod": lambda t, path, mode, *_: attributes.fchmodat(t, CWD, path, mode, 0),
+        "fchownat": attributes.fchownat,
+        "fchown": lambda t, fd, uid, gid, *_: attributes.fchownat(t, fd, DESCRIPTOR, uid, gid, 0),
+        "chown": lambda t, path, uid, gid, *_: attributes.fchownat(t, CWD, path, uid, gid, 0),
+        "lchown": lambda t, path, uid, gid, *_: attributes.fchownat(t, CWD, path, uid, gid, NOFOLLOW),
+        "utimensat": lambda t, dirfd, path, times, flags, *_: set_times(
+            t, dirfd, path, times, flags, attributes.TIMESPECS
+        ),
+        "futimesat": lambda t, dirfd, path, times, *_: set_times(t, dirfd, path, times, 0, attributes.TIMEVALS),
+        "utimes": lambda t, path, times, *_: set_times(t, CWD, path, times, 0, attributes.TIMEVALS),
+        "utime": lambda t, path, times, *_: set_times(t, CWD, path, times, 0, attributes.SECONDS),
+        **_xattr_rows("getxattr"),
+        **_xattr_rows("setxattr"),
+        **_xattr_rows("removexattr"),
+        "listxattr": lambda t, path, result, size, *_: list_xattrs(t, CWD, path, 0, result, size),
+        "llistxattr": lambda t, path, result, size, *_: list_xattrs(t, CWD, path, NOFOLLOW, result, size),
+        "flistxattr": lambda t, fd, result, size, *_: list_xattrs(t, fd, DESCRIPTOR, 0, result, size),
+        **_IDS,
+        "capget": ids.capget,
+        "capset": ids.capset,
+        "prctl": Call(ids.prctl, _one_of(0, *ids.PRCTL_OPTIONS)),
+        "kill": processes.kill,
+        "tkill": processes.signal_one,
+        "rt_sigqueueinfo": processes.signal_one,
+        "tgkill": lambda t, _pid, *args: processes.signal_one(t, *args),
+        "rt_tgsigqueueinfo": lambda t, _pid, *args: processes.signal_one(t, *args),
+        "pidfd_send_signal": processes.signal_pidfd,
+        "socket": Call(
+            sockets.open_raw,
+            [
+                *_one_of(0, AF_PACKET),
+                *(
+                    ((0, family, INT), (1, socket.SOCK_RAW, _SOCKET_TYPE))
+                    for family in (socket.AF_INET, socket.AF_INET6)
+                ),
+            ],
+        ),
+        "bind": sockets.bind,
+        "connect": Call(sockets.connect, may_wait=sockets.may_wait),
+        "listen": sockets.listen,
+        "socketpair": sockets.socketpair,
+        "getsockopt": Call(
+            sockets.describe_peer,
+            (((1, socket.SOL_SOCKET, INT), (2, option, INT)) for option in (SO_PEERCRED, sockets.SO_PEERGROUPS)),
+        ),
+    }
+)
+"""The calls that both kinds of container intercept."""
+
+_OF_NAMESPACES = _calls(
+    {
+        "ptrace": Call(method("processes.give_way"), _one_of(0, ptrace.TRACEME, ptrace.ATTACH, ptrace.SEIZE)),
+        "unshare": method("processes.unshare"),
+        "setns": method("processes.setns"),
+        "mount": method("processes.mount"),
+        **dict.fromkeys(("umount2", "move_mount", "pivot_root"), method("processes.change_mounts")),
+        **dict.fromkeys(
+            ("sethostname", "setdomainname", "fsopen", "fspick", "mount_setattr"), method("processes.administer")
+        ),
+    }
+)
+"""The calls that work only with namespaces. A container without them gets an error that explains why."""
+
+WITH_NAMESPACES = _ALWAYS | _OF_NAMESPACES | _calls({"openat2": opening.open_restricted})
+"""The calls that a container with namespaces and a single ID intercepts. The kernel executes all others."""
+
+WITH_PTRACE = _ALWAYS | _calls(
+    {
+        **{name: Call(method("processes.refuse", name), call.when) for name, call in _OF_NAMESPACES.items()},
+        "open_tree": method("processes.refuse", "open_tree"),
+        "clone": Call(
+            method("processes.refuse", "clone"),
+            (((0, 1 << bit, 1 << bit),) for bit in range(32) if _UNTRACEABLE_CLONES >> bit & 1),
+        ),
+        "getdents64": method("files.list"),
+        "fstatfs": lambda t, fd, result, *_: status.statfs(t, fd, DESCRIPTOR, result),
+        "mmap": Call(method("files.map_code"), [((2, _PROT_EXEC, _PROT_EXEC), (3, 0, _MAP_ANONYMOUS))]),
+        "getcwd": method("paths.getcwd"),
+        "umask": method("paths.umask"),
+        **dict.fromkeys(("pidfd_open", "process_vm_readv", "process_vm_writev"), processes.about_process),
+        **{f"sched_set{name}": processes.about_process for name in ("affinity", "attr", "param", "scheduler")},
+        "prlimit64": Call(processes.about_process, _one_of(0, None)),
+        "setpriority": lambda t, kind, pid, *_: processes.about_selection(t, kind, 0, pid),
+        "ioprio_set": lambda t, kind, pid, *_: processes.about_selection(t, kind, 1, pid),
+        "fcntl": Call(lambda t, _fd, _op, pid, *_: processes.about_process(t, abs(signed(pid))), _one_of(1, _F_SETOWN)),
+        "uname": method("processes.uname"),
+        **{name: method("processes.get_ipc_object", name) for name in ("shmget", "semget", "msgget")},
+        **{
+            f"{kind}ctl": Call(
+                method("processes.remove_ipc_object", f"{kind}get"), _one_of(at, _IPC_RMID, mask=IPC_COMMAND)
+            )
+            for kind, at in (("shm", 1), ("msg", 1), ("sem", 2))
+        },
+        "accept4": method("sockets.accept4"),
+        "accept": method("sockets.accept"),
+        "getsockname": method("sockets.report_name", "getsockname"),
+        "getpeername": method("sockets.report_name", "getpeername"),
+        "setsockopt": Call(method("sockets.set_v6_only"), [((1, socket.IPPROTO_IPV6, INT), (2, _IPV6_V6ONLY, INT))]),
+        "sendto": Call(method("sockets.sendto"), _one_of(4, None)),
+        "recvfrom": Call(method("sockets.recvfrom"), _one_of(4, None)),
+        **{name: method(f"sockets.{name}") for name in ("sendmsg", "sendmmsg", "recvmsg", "recvmmsg")},
+    }
+)
+"""The calls that a container without namespaces intercepts."""
+
+HARMLESS = """
+    alarm arch_prctl brk cachestat clock_getres clock_gettime clock_nanosleep close close_range copy_file_range dup dup2
+    dup3 epoll_create epoll_create1 epoll_ctl epoll_pwait epoll_pwait2 epoll_wait eventfd eventfd2 exit exit_group
+    fadvise64 fallocate fdatasync flock fork fsync ftruncate futex futex_requeue futex_wait futex_waitv futex_wake
+    get_mempolicy get_robust_list get_thread_area getcpu getitimer getpgid getpgrp getpid getppid getpriority getrandom
+    getrlimit getrusage getsid gettid gettimeofday inotify_init inotify_init1 inotify_rm_watch io_cancel io_destroy
+    io_getevents io_pgetevents io_setup io_submit ioctl ioprio_get lseek madvise map_shadow_stack mbind membarrier
+    memfd_create mincore mlock mlock2 mlockall mprotect mremap mseal msgrcv msgsnd msync munlock munlockall munmap
+    nanosleep pause personality pipe pipe2 pkey_alloc pkey_free pkey_mprotect poll ppoll pread64 preadv preadv2 pselect6
+    pwrite64 pwritev pwritev2 read readahead readv restart_syscall rseq rt_sigaction rt_sigpending rt_sigprocmask
+    rt_sigreturn rt_sigsuspend rt_sigtimedwait sched_get_priority_max sched_get_priority_min sched_getaffinity
+    sched_getattr sched_getparam sched_getscheduler sched_rr_get_interval sched_yield seccomp select semop semtimedop
+    sendfile set_mempolicy set_robust_list set_thread_area set_tid_address setitimer setpgid setrlimit setsid shmat
+    shmdt shutdown sigaltstack signalfd signalfd4 splice sync sync_file_range syncfs sysinfo tee time timer_create
+    timer_delete timer_getoverrun timer_gettime timer_settime timerfd_create timerfd_gettime timerfd_settime times vfork
+    vmsplice wait4 waitid write writev
+"""
+"""The calls that the kernel executes for a container without namespaces. An unlisted call fails with ENOSYS."""
+
+_WITH_IDS = (*_IDS, "chown", "fchown", "lchown")
+WITH_NAMESPACES_32 = WITH_NAMESPACES | _calls(
+    {
+        **{f"{name}32": _ALWAYS[name] for name in _WITH_IDS},
+        # In 32-bit programs, these are obsolete calls with 16-bit IDs, which C libraries stopped using in 2001.
+        **dict.fromkeys((*_WITH_IDS, "stat", "lstat", "fstat"), lambda *_: -errno.ENOSYS),
+        "fstatat64": status.fstatat64,
+        "stat64": lambda t, path, result, *_: status.fstatat64(t, CWD, path, result, 0),
+        "lstat64": lambda t, path, result, *_: status.fstatat64(t, CWD, path, result, NOFOLLOW),
+        "fstat64": lambda t, fd, result, *_: status.fstatat64(t, fd, DESCRIPTOR, result, 0),
+        "statfs64": _ALWAYS["statfs"],
+        "truncate64": _ALWAYS["truncate"],
+        "utimensat_time64": _ALWAYS["utimensat"],
+        "utimensat": lambda t, fd, path, times, flags, *_: set_times(
+            t, fd, path, times, flags, attributes.TIMESPECS_32
+        ),
+        "futimesat": lambda t, dirfd, path, times, *_: set_times(t, dirfd, path, times, 0, attributes.TIMEVALS_32),
+        "utimes": lambda t, path, times, *_: set_times(t, CWD, path, times, 0, attributes.TIMEVALS_32),
+        "utime": lambda t, path, times, *_: set_times(t, CWD, path, times, 0, attributes.SECONDS_32),
+    }
+)
+"""The same as ``WITH_NAMESPACES`` for 32-bit programs, which do not run without namespaces."""

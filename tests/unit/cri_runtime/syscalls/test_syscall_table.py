@@ -1,0 +1,56 @@
+"""The table of system calls, and the rule that handlers do not know which kind of container they serve."""
+
+import ast
+import inspect
+import re
+from pathlib import Path
+
+import pytest
+
+from knarr.cri_runtime.id_emulation.kernel import KernelProcesses
+from knarr.cri_runtime.id_emulation.mounts import Mounts
+from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
+from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
+from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
+from knarr.cri_runtime.ptrace_isolation.sockets import RoutedSockets
+from knarr.cri_runtime.syscalls import table
+from knarr.cri_runtime.syscalls.handlers import attributes
+
+
+class _Thread:
+    def __init__(self, **parts):
+        vars(self).update(parts)
+
+
+@pytest.mark.parametrize(
+    ("calls", "thread"),
+    [
+        (table.WITH_NAMESPACES_32, _Thread(processes=KernelProcesses(Mounts(0, {}, []), print))),
+        (
+            table.WITH_PTRACE,
+            _Thread(paths=UnionPaths, files=UnionFiles, processes=TracedProcesses, sockets=RoutedSockets),
+        ),
+    ],
+    ids=["namespaces", "ptrace"],
+)
+def test_every_row_that_names_a_method_finds_it(calls, thread):
+    finders = [inspect.getclosurevars(call.handler).nonlocals.get("find") for call in calls.values()]
+    methods = [find(thread) for find in finders if find]
+    assert len(methods) > 10
+    assert all(map(callable, methods))
+
+
+def test_a_call_of_both_kinds_of_container_has_one_handler():
+    shared = table.WITH_NAMESPACES.keys() & table.WITH_PTRACE.keys()
+    different = {name for name in shared if table.WITH_NAMESPACES[name].handler is not table.WITH_PTRACE[name].handler}
+    assert different == table._OF_NAMESPACES.keys()  # which fail without namespaces
+
+
+def test_no_intercepted_call_is_also_harmless():
+    assert not table.WITH_PTRACE.keys() & set(table.HARMLESS.split())
+
+
+def test_the_example_in_the_readme_is_the_real_handler():
+    text = Path(table.__file__).with_name("README.md").read_text()
+    example = re.findall(r"```python\n(def .*?)```", text, re.DOTALL)[0]
+    assert ast.dump(ast.parse(example)) == ast.dump(ast.parse(inspect.getsource(attributes.truncate)))
