@@ -7,7 +7,7 @@ The search first groups all processes by mount namespace. A group may be wrong, 
 namespace while /proc is being read. As a second check, a process's root directory must therefore be on one of the
 container's mounts.
 
-A node without namespaces uses a different method. There, each container has a tracer process, and the container
+A node without namespaces uses :func:`traced_pids`. There, each container has a tracer process, and the container
 consists of the processes that the tracer is attached to with ptrace(2).
 """
 
@@ -17,7 +17,6 @@ from contextlib import suppress
 from knarr.linux import procfs
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
-from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.signals import signal_every
 
 TYPE_CHECKING = False
@@ -36,8 +35,6 @@ def pids_by_container(foreign: set[tuple[str, int]] | None = None) -> dict[str, 
 
     ``foreign`` is an optional cache of inaccessible processes. Pass the same set on every call to speed up polling.
     """
-    if PRIVILEGES.uses_ptrace:
-        return traced_pids()
     # The inode distinguishes processes that reuse a pid.
     processes = [(entry.name, entry.inode()) for entry in os.scandir("/proc") if entry.name.isdigit()]
     foreign = set() if foreign is None else foreign

@@ -21,7 +21,7 @@ from knarr.cri_runtime.shim.pod_setup import name_of
 from knarr.cri_runtime.shim.supervisor import SOCKET, SPARE
 from knarr.installation.portable import has_peer_closed
 from knarr.linux import compat, procfs
-from knarr.linux.privileges import NO_CONTAINERS, PRIVILEGES, PTRACE_VARIABLE
+from knarr.linux.privileges import NO_CONTAINERS
 from knarr.processes.child import Child
 from knarr.processes.subprocesses import describe_failure, memory_file, wait_readable
 
@@ -179,7 +179,7 @@ class Zygote:
                 stdout=STDERR_FD,
                 stderr=self._output,
                 cwd="/",
-                env={PTRACE_VARIABLE: "1"} if PRIVILEGES.uses_ptrace else {},
+                env={},
             )
 
     def failure(self) -> str:

@@ -16,8 +16,8 @@ from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.proc_files import open_text
 from knarr.cri_runtime.syscalls.results import NewDescriptor, Result, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
-from knarr.linux import owner_records
 from knarr.linux.constants import AT_FDCWD, MS_NOEXEC, O_PATH
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.libc import syscall
 
 _WRITING = 0o3 | os.O_TRUNC
@@ -130,7 +130,7 @@ class UnionFiles:
         if call != "getxattr":
             file = file.writable()
         if name == b"security.capability" and file.keeps_owner:
-            name = owner_records.CAPABILITIES.encode()
+            name = layer_format().capability_xattr.encode()
         return self.forward(file.thread, f"l{call}" if stat.S_ISLNK(file.mode) else call, file, name, *args)
 
     def list(self, thread: Thread, fd: int, address: int, size: int, *_: int) -> Steps | None:

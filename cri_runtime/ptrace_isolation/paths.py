@@ -13,6 +13,7 @@ from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT, Walk
 from knarr.linux import owner_records
 from knarr.linux.constants import MS_RDONLY, O_PATH
+from knarr.linux.layer_formats import layer_format
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -247,7 +248,7 @@ class LayerFile(File):
     def drop_capabilities(self) -> None:
         if stat.S_ISREG(self.mode):
             with suppress(OSError):  # the file has no capabilities
-                os.removexattr(self.path, owner_records.CAPABILITIES)
+                os.removexattr(self.path, layer_format().capability_xattr)
 
     def mode_on_disk(self, mode: int) -> int:
         return owner_records.usable_mode(mode) if self.keeps_owner else mode

@@ -8,6 +8,7 @@ from contextlib import ExitStack, suppress
 from knarr.cri_runtime.id_emulation.emulator import Emulator
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.calls import REPORT_FD
+from knarr.cri_runtime.linux.container_pids import traced_pids
 from knarr.cri_runtime.ptrace_isolation import addresses, container_files, fence, server, tmpfs
 from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Network
@@ -126,11 +127,11 @@ def _reserve_site() -> tuple[socket.socket, socket.socket]:
     """
     for _ in range(_SITE_TRIES):
         with ExitStack() as stack, suppress(OSError):
-            stream, datagrams = (stack.enter_context(socket.socket(type=kind)) for kind in (1, 2))
-            stream.bind(("0.0.0.0", 0))  # let the kernel pick a port that is free on all addresses
-            port = stream.getsockname()[1]
-            stream.close()
-            stream = stack.enter_context(socket.socket())
+            with socket.socket() as probe:
+                probe.bind(("0.0.0.0", 0))  # let the kernel pick a port that is free on all addresses
+                port = probe.getsockname()[1]
+            stack.callback((stream := socket.socket()).close)
+            stack.callback((datagrams := socket.socket(type=socket.SOCK_DGRAM)).close)
             stream.bind((LOCALHOST, port))
             datagrams.bind((LOCALHOST, port))
             stack.pop_all()
@@ -139,6 +140,8 @@ def _reserve_site() -> tuple[socket.socket, socket.socket]:
 
 
 class _TracedContainer(Container):
+    find_pids = staticmethod(traced_pids)
+
     def __init__(self, loop: Loop, directory: str, pod: TracedSupervisor) -> None:
         super().__init__(loop, directory)
         self._pod = pod

@@ -15,8 +15,7 @@ from knarr.cri_runtime.ptrace_isolation.workspace import RENAME_EXCHANGE, RENAME
 from knarr.cri_runtime.syscalls.files import RECORDED, VOLUME
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.linux import owner_records
-from knarr.linux.layer_marks import has_opaque_mark, is_whiteout, make_whiteout, mark_opaque
-from knarr.linux.privileges import PRIVILEGES
+from knarr.linux.layer_formats import is_whiteout, layer_format
 from knarr.linux.symlinks import walk_path
 
 _CACHED_MAX = 50_000
@@ -145,7 +144,7 @@ class Union:
         if st.st_mode & 0o700 != 0o700 and mount.has_records and not mount.is_readonly:
             st = _made_usable(upper, st)
         if lower_st and not (
-            stat.S_ISDIR(st.st_mode) and stat.S_ISDIR(lower_st.st_mode) and not has_opaque_mark(upper)
+            stat.S_ISDIR(st.st_mode) and stat.S_ISDIR(lower_st.st_mode) and not layer_format().has_opaque_mark(upper)
         ):
             lowers = ()
         return Node(path, mount, upper, True, lowers, st)
@@ -265,7 +264,7 @@ class Union:
                 return
             require(_is_whiteout_at(host), errno.EEXIST)
             if is_directory := stat.S_ISDIR(os.lstat(new).st_mode):
-                mark_opaque(new)
+                layer_format().mark_opaque(new)
             workspace.replace(new, host, is_directory)
 
     def _hides(self, parent: Node, name: bytes) -> bool:
@@ -279,7 +278,7 @@ class Union:
         require(not (is_directory and hides and self.entries(node)), errno.ENOTEMPTY)
         self.writable(parent)
         if not node.in_upper:
-            return make_whiteout(node.upper)
+            return layer_format().make_whiteout(node.upper)
         if hides:
             with _whiteout(parent) as whiteout:
                 _workspace_of(parent).replace(whiteout, node.upper, is_directory)
@@ -313,7 +312,7 @@ class Union:
             self.writable(node)
             # Like overlayfs, mark a moved directory as opaque, even if there is nothing below it to hide.
             if stat.S_ISDIR(node.st.st_mode) and destination.lowers:
-                mark_opaque(node.upper)
+                layer_format().mark_opaque(node.upper)
         target = self.writable(parent).upper + b"/" + name
         leaves_whiteout = self._hides(old_parent, old.path.rpartition(b"/")[2])
         if len(moved) == 2 or not (leaves_whiteout or self._hides(parent, name)):
@@ -334,14 +333,14 @@ class Union:
             # The replaced directory may still hold whiteouts, so first swap it for an empty one that hides as much.
             with _workspace_of(old).scratch() as empty:
                 copy_file(self.writable(new).upper, empty, new.st)
-                mark_opaque(empty)
+                layer_format().mark_opaque(empty)
                 _workspace_of(old).replace(empty, target, True)
             os.rename(old.upper, target)
             return
         if new:
             self.remove(parent, name, new)
         if not _is_whiteout_at(target):
-            make_whiteout(target)
+            layer_format().make_whiteout(target)
         _workspace_of(old).replace(old.upper, target, True)
         if not leaves_whiteout:
             os.unlink(old.upper)
@@ -356,7 +355,7 @@ def _workspace_of(node: Node) -> Workspace:
 def _whiteout(neighbor: Node) -> Iterator[bytes]:
     """Yield the host path of a new whiteout, which can be moved into the writable layer of ``neighbor``."""
     with _workspace_of(neighbor).scratch() as path:
-        make_whiteout(path)
+        layer_format().make_whiteout(path)
         yield path
 
 
@@ -387,7 +386,7 @@ def _merge(directories: tuple[bytes, ...], name: bytes) -> tuple[tuple[bytes, ..
             break
         hosts.append(host)
         top = top or st
-        if not is_directory or has_opaque_mark(host):
+        if not is_directory or layer_format().has_opaque_mark(host):
             break
     return tuple(hosts), top
 
@@ -397,7 +396,7 @@ def _made_usable(host: bytes, st: os.stat_result) -> os.stat_result:
 
     This is needed for files that were written by a program outside the container, or while the node used namespaces.
     """
-    if owner_records.usable_mode(st.st_mode) == st.st_mode or st.st_uid != PRIVILEGES.root_on_disk[0]:
+    if owner_records.usable_mode(st.st_mode) == st.st_mode or st.st_uid != layer_format().root_on_disk[0]:
         return st
     owner_records.make_usable(os.fsdecode(host), st)
     return os.lstat(host)

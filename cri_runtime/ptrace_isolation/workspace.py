@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from knarr.linux import owner_records
-from knarr.linux.layer_marks import OPAQUE_XATTR
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held
 
@@ -98,7 +98,7 @@ def copy_file(source: bytes, target: bytes, st: os.stat_result) -> None:
                 pass
     if not stat.S_ISLNK(st.st_mode):
         for name in os.listxattr(source):
-            if name.startswith("user.") and name != OPAQUE_XATTR:
+            if name.startswith("user.") and name != layer_format().opaque_xattr:
                 os.setxattr(target, name, os.getxattr(source, name))
         os.chmod(target, stat.S_IMODE(st.st_mode))
     os.utime(target, ns=(st.st_atime_ns, st.st_mtime_ns), follow_symlinks=False)

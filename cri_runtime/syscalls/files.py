@@ -9,8 +9,8 @@ from knarr.cri_runtime.syscalls.model import permissions
 from knarr.cri_runtime.syscalls.model.credentials import EFFECTIVE, Credentials, require
 from knarr.cri_runtime.syscalls.peers import Identity
 from knarr.linux import owner_records
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.owner_records import ROOT, Owner, Record
-from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,7 +49,6 @@ It is used for bind mounts of the host user's own files, and for terminals.
 PROC = "proc"
 """The kind of the mount /proc, in which the files that describe a process belong to that process's user."""
 
-_OWN_UID, _OWN_GID = PRIVILEGES.root_on_disk
 _OF_ROOT = Record(ROOT)
 
 
@@ -73,7 +72,7 @@ class File:
 
         For example, this is false in /proc and in bind mounts of the host user's own files.
         """
-        return self.kind in (RECORDED, VOLUME) and self.st.st_uid == _OWN_UID
+        return self.kind in (RECORDED, VOLUME) and self.st.st_uid == layer_format().root_on_disk[0]
 
     @property
     def record(self) -> Record:
@@ -98,7 +97,7 @@ class File:
         st = self.st
         kind = self.kind
         # If the file belongs to another account on the host, leave the permission checks to the kernel.
-        if st.st_uid != _OWN_UID:
+        if st.st_uid != layer_format().root_on_disk[0]:
             return Record((st.st_uid, st.st_gid), is_open=True)
         if kind == PROC:
             process = self.thread.relative(self.process_id())
@@ -110,7 +109,7 @@ class File:
         if kind == RECORDED:
             return _OF_ROOT
         uid, gid = self.who.file_ids
-        return Record((uid, gid if st.st_gid == _OWN_GID else st.st_gid), is_open=True)
+        return Record((uid, gid if st.st_gid == layer_format().root_on_disk[1] else st.st_gid), is_open=True)
 
     def set_owner(self, owner: Owner) -> None:
         """Store the file's emulated owner."""

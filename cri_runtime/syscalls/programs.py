@@ -9,7 +9,7 @@ from knarr.cri_runtime.syscalls.files import File
 from knarr.cri_runtime.syscalls.model import permissions
 from knarr.cri_runtime.syscalls.model.credentials import Program, require
 from knarr.linux.constants import MS_NOEXEC, MS_NOSUID
-from knarr.linux.owner_records import CAPABILITIES
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.paths import Held
 
 _SET_IDS = stat.S_ISUID | stat.S_ISGID
@@ -26,7 +26,7 @@ def privileges_of(file: File) -> Program:
     """Return the privileges that a thread gains by executing a file: setuid, setgid and file capabilities."""
     capabilities = b""
     with suppress(OSError):  # the file has none
-        capabilities = os.getxattr(file.path, CAPABILITIES)
+        capabilities = os.getxattr(file.path, layer_format().capability_xattr)
     if not (capabilities or file.mode & _SET_IDS) or not file.keeps_owner or file.mount_flags & MS_NOSUID:
         return Program()
     with Held(os.open(file.path, os.O_RDONLY)) as opened:

@@ -22,7 +22,6 @@ from contextlib import suppress
 from knarr.linux import compat
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
-from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,11 +32,6 @@ ROOT: Owner = (0, 0)
 PREFIX = "user.knarr."
 """The prefix of knarr's own extended attributes. They are hidden from containers, and are never included in images."""
 XATTR = f"{PREFIX}owner"
-CAPABILITIES = f"{PREFIX}capability" if PRIVILEGES.uses_ptrace else "security.capability"
-"""The extended attribute in which this node stores a program's file capabilities.
-
-A node without namespaces uses its own attribute, because it lacks the privilege to set ``security.capability``.
-"""
 FIRST_TIME_NS = 2**32 * 10**9
 """The access time that encodes the owner 0:0. Each later nanosecond encodes a different pair of user and group IDs."""
 _GIDS = 4 * 10**9

@@ -1,7 +1,7 @@
 """Detects whether this process runs as the host's root or with the limited privileges of a user namespace.
 
 :data:`PRIVILEGES` is read once, at import. All code that behaves differently in rootless mode should consult it.
-Source: user_namespaces(7).
+On a node without namespaces, ``ptrace_mode.enter`` reduces it to a single ID. Source: user_namespaces(7).
 """
 
 import os
@@ -10,19 +10,12 @@ import sys
 from knarr.linux import procfs
 
 ALL_IDS = 2**32 - 1
-PTRACE_VARIABLE = "KNARR_NODE_USES_PTRACE"
-"""The environment variable that tells a process that its node isolates containers with ptrace(2), not namespaces."""
 
 
 class Privileges:
     """What root may do in a user namespace, derived from the namespace's uid_map, gid_map and setgroups files."""
 
-    def __init__(self, uid_map: str, gid_map: str, setgroups: str, user: tuple[int, int] | None = None) -> None:
-        """Pass ``user`` only on a node without namespaces. It must be the user ID and group ID of this process."""
-        self.uses_ptrace = user is not None
-        """Whether the node has no namespaces. It then acts like a node with a single ID, but has no privileges."""
-        self.root_on_disk = user or (0, 0)
-        """The user and group that the files of a container's root have on disk."""
+    def __init__(self, uid_map: str, gid_map: str, setgroups: str) -> None:
         self.uids = _count(uid_map)
         self.gids = _count(gid_map)
         """The number of consecutive group IDs that are mapped, starting at 0. ``uids`` is the same for user IDs."""
@@ -35,15 +28,6 @@ class Privileges:
         self.has_subordinate_ids = self.is_confined and not self.has_one_id
         """Whether this is a rootless node that maps more than one user ID. Only then does keep-id have an effect."""
         self.may_set_groups = setgroups.strip() != "deny"
-        self.overlay_marks = "user.overlay." if self.is_confined else "trusted.overlay."
-        """The prefix of the extended attributes of overlayfs."""
-
-    def from_disk(self, uid: int, gid: int) -> tuple[int, int]:
-        """Convert a file's user and group ID on disk to the IDs that the node reports.
-
-        A node without namespaces reports every file as belonging to root. Other nodes leave the IDs unchanged.
-        """
-        return (0, 0) if self.uses_ptrace else (uid, gid)
 
     def owner(self, uid: int, gid: int) -> tuple[int, int]:
         """Return the user and group ID, replacing either with root's if it is not mapped in this user namespace."""
@@ -59,8 +43,6 @@ def _count(id_map: str) -> int:
 
 def read_privileges() -> Privileges:
     """Read the privileges in this process's user namespace. Without user namespaces they are unrestricted."""
-    if os.environ.get(PTRACE_VARIABLE):
-        return Privileges("0 0 1", "0 0 1", "deny", (os.geteuid(), os.getegid()))
     # gVisor has uid_map and gid_map, but no setgroups file.
     if sys.platform != "linux" or not os.path.exists("/proc/self/setgroups"):
         return Privileges(f"0 0 {ALL_IDS}", f"0 0 {ALL_IDS}", "allow")
@@ -79,12 +61,6 @@ NO_CONTAINERS = "cannot create namespaces: root lacks CAP_SYS_ADMIN or CAP_NET_A
 
 
 def may_isolate() -> bool:
-    """Whether this process has the privileges that it needs to run containers.
-
-    Isolation with ptrace needs none. Namespaces need CAP_NET_ADMIN and CAP_SYS_ADMIN, which even root lacks in an
-    unprivileged container.
-    """
-    if PRIVILEGES.uses_ptrace:
-        return True
+    """Whether this process has the capabilities for namespaces, which even root lacks in an unprivileged container."""
     effective = int(procfs.status("self")["CapEff"], 16)
     return bool(effective >> CAP_NET_ADMIN & effective >> CAP_SYS_ADMIN & 1)

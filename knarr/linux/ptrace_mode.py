@@ -18,5 +18,5 @@ def is_requested() -> bool:
 
 def enter() -> None:
     """Make this process act like one with a single user ID, and store layers as plain files."""
-    vars(PRIVILEGES).update(vars(Privileges("0 0 1", "0 0 1", "deny", (os.geteuid(), os.getegid()))))
+    vars(PRIVILEGES).update(vars(Privileges("0 0 1", "0 0 1", "deny")))
     layer_formats.install(layer_formats.PlainFiles())

@@ -17,6 +17,7 @@ from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT
 from knarr.linux import owner_records
 from knarr.linux.constants import AT_EMPTY_PATH, AT_FDCWD, MS_RDONLY
+from knarr.linux.layer_formats import layer_format
 
 UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
 TIMESPECS, TIMEVALS, SECONDS = ("=4q", 1), ("=4q", 1000), ("=2q", 0)
@@ -28,7 +29,6 @@ the timestamps are whole seconds.
 TIMESPECS_32, TIMEVALS_32, SECONDS_32 = ("=4i", 1), ("=4i", 1000), ("=2i", 0)
 _FLAGS = AT_SYMLINK_NOFOLLOW | AT_EMPTY_PATH
 _USES_ALL_XATTRS = permissions.DAC_OVERRIDE | permissions.FOWNER | permissions.SETFCAP
-_SHOWN_NAMES = {owner_records.CAPABILITIES: "security.capability"}
 _HIDDEN = owner_records.PREFIX.encode()
 
 
@@ -135,7 +135,8 @@ def use_xattr(thread: Thread, call: str, dirfd: int, path: int, flags: int, addr
 
 def list_xattrs(thread: Thread, dirfd: int, path: int, flags: int, address: int, size: int) -> int:
     file = opened_file_at(thread, dirfd, path, flags)
-    names = [os.fsencode(_SHOWN_NAMES.get(name, name)) for name in os.listxattr(file.path)]
+    shown = {layer_format().capability_xattr: "security.capability"}
+    names = [os.fsencode(shown.get(name, name)) for name in os.listxattr(file.path)]
     text = b"".join(name + b"\0" for name in names if not name.startswith(_HIDDEN))
     if size and text:
         require(len(text) <= size, errno.ERANGE)

@@ -10,6 +10,7 @@ import pytest
 
 from knarr.linux import owner_records
 from knarr.linux.layer_formats import LayerFormat, PlainFiles, RecordedOwners, is_whiteout
+from knarr.linux.privileges import PRIVILEGES
 
 ROOT = Path(__file__).parents[3]
 
@@ -30,6 +31,11 @@ def test_plain_files_have_the_marks_that_earlier_releases_stored(directory):
     assert st.st_mode == stat.S_IFREG | stat.S_ISVTX and is_whiteout(st)
     assert os.getxattr(directory, "user.knarr.opaque") == b"y"
     assert PlainFiles().has_opaque_mark(str(directory)) and not LayerFormat().has_opaque_mark(str(directory))
+
+
+def test_only_the_hosts_root_uses_the_trusted_attributes_of_overlayfs():
+    is_host_root = os.geteuid() == 0 and not PRIVILEGES.is_confined
+    assert LayerFormat.opaque_xattr == ("trusted.overlay.opaque" if is_host_root else "user.overlay.opaque")
 
 
 def test_a_plain_file_is_writable_on_disk_and_keeps_its_mode_in_its_record(directory):

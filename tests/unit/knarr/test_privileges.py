@@ -5,15 +5,15 @@ from knarr.linux.privileges import Privileges
 FULL_MAP = "         0          0 4294967295\n"
 
 
-def test_host_root_has_every_id_and_uses_trusted_xattrs() -> None:
+def test_host_root_has_every_id() -> None:
     rights = Privileges(FULL_MAP, FULL_MAP, "allow\n")
-    assert not rights.is_confined and rights.overlay_marks == "trusted.overlay."
+    assert not rights.is_confined
     assert rights.owner(4_000_000_000, -1) == (4_000_000_000, -1)
 
 
 def test_unmapped_ids_fall_back_to_root() -> None:
     rights = Privileges("1 100000 65536\n0 1000 1\n", "0 1000 1\n1 100000 10\n", "allow\n")
-    assert rights.is_confined and not rights.has_one_id and rights.overlay_marks == "user.overlay."
+    assert rights.is_confined and not rights.has_one_id
     assert rights.owner(65536, 10) == (65536, 10)
     assert rights.owner(65537, 11) == (0, 0)
 

@@ -9,7 +9,7 @@ import pytest
 
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Union
 from knarr.cri_runtime.ptrace_isolation.workspace import Workspace
-from knarr.linux.layer_marks import make_whiteout, mark_opaque
+from knarr.linux.layer_formats import layer_format
 
 BASE = "file gone back opaque/old merged/base was-file was-dir/old cut/old data/hidden"
 MIDDLE = "file gone! back! opaque/* opaque/new merged/middle was-file/new was-dir cut!"
@@ -39,9 +39,9 @@ def write_layer(directory: Path, entries: str) -> bytes:
         if target:
             path.symlink_to(target)
         elif entry.endswith("!"):
-            make_whiteout(path)
+            layer_format().make_whiteout(path)
         elif entry.endswith("*"):
-            mark_opaque(path.parent)
+            layer_format().mark_opaque(path.parent)
         else:
             path.write_text(directory.name)
     return bytes(directory)
@@ -78,7 +78,7 @@ def test_each_file_comes_from_the_highest_layer_that_has_it(union):
 
 def test_the_writable_layer_hides_files_too(union, tmp_path):
     union.remove(union.at(b""), b"file", union.at(b"/file"))
-    mark_opaque(union.writable(union.at(b"/data")).upper)
+    layer_format().mark_opaque(union.writable(union.at(b"/data")).upper)
     assert files_of(union).keys() == FILES.keys() - {"/file", "/data/hidden"}
     assert union.at(b"/file") is union.at(b"/data/hidden") is None
     assert (tmp_path / "middle/file").exists()
