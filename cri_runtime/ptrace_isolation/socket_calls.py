@@ -14,7 +14,6 @@ from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.results import Injection, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.linux.constants import O_PATH, SO_DOMAIN
-from knarr.linux.paths import Held
 
 INET, INET6 = (struct.pack("=H", family) for family in (socket.AF_INET, socket.AF_INET6))
 MESSAGE_BYTES = 56
@@ -88,7 +87,7 @@ def short_address(stack: ExitStack, host: bytes) -> bytes:
     directory, _, name = host.rpartition(b"/")
     if len(host) < 108:
         return UNIX + host + b"\0"
-    fd = stack.enter_context(Held(os.open(directory, O_PATH)))
+    stack.callback(os.close, fd := os.open(directory, O_PATH))
     return UNIX + b"/proc/%d/fd/%d/%s\0" % (os.getpid(), fd, name)
 
 

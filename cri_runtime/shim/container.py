@@ -160,7 +160,8 @@ class Container:
             fds.container = fds.processes = self.pidfd
             fds.users = self.pidfd if spec["userns"] or "swapped_ids" in spec else -1
             if self._emulator < 0 and (shared := userns.open_same_user(self.pid, spec["process"])):
-                fds.users = stack.enter_context(shared)
+                stack.callback(os.close, shared)
+                fds.users = shared
             fds.emulator = self._emulator
             try:
                 pid, pidfd = fork(spec, fds)

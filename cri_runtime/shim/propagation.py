@@ -12,7 +12,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from knarr.linux import procfs
 from knarr.linux.constants import MS_PRIVATE, O_PATH
 from knarr.linux.mount import join_peer_group, mount_setattr, open_tree
-from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -44,11 +43,11 @@ def _leave_peer_group(mount_id: int, stack: ExitStack) -> None:
     point = next((entry.target for entry in procfs.mounts() if entry.id == mount_id and entry.is_shared), "")
     if not point:
         return
-    shared = stack.enter_context(Held(os.open(point, O_PATH | os.O_CLOEXEC)))
+    stack.callback(os.close, shared := os.open(point, O_PATH | os.O_CLOEXEC))
     if procfs.mount_id(shared) != mount_id:  # the path has changed meanwhile
         return
     # The copy remembers the group. It leaves and joins first, which proves that the kernel allows that.
-    copy = stack.enter_context(Held(open_tree(shared, recursive=False)))
+    stack.callback(os.close, copy := open_tree(shared, recursive=False))
     mount_setattr(copy, propagation=MS_PRIVATE)
     join_peer_group(copy, shared)
     mount_setattr(shared, propagation=MS_PRIVATE)

@@ -115,7 +115,8 @@ def report(err: BaseException) -> int:
         return err.code if isinstance(err.code, int) else _print_error(str(err.code or ""))
     if isinstance(err, Failure):
         return err.code
-    if isinstance(err, KeyboardInterrupt):
+    # A compiled library wraps an interrupt that arrives while it is being imported.
+    if isinstance(err, KeyboardInterrupt) or isinstance(err.__cause__, KeyboardInterrupt):
         print(file=sys.stderr)  # after the terminal's ^C
         return 130
     if _is(err, "click", "Abort") or _is(err, "asyncio", "CancelledError"):

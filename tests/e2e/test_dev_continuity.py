@@ -106,7 +106,7 @@ def test_a_pod_of_the_last_release_stays_until_it_changes(project: Directory, de
     releases.unpack(releases.WITH_SNAPSHOTS, release)
     project.sh("ctl image build -t database:old db")
     save_project(project, 1, "data", image="database:old")
-    with project.running(f"PYTHONPATH={release} PYTHONWARNINGS= python3 -m {dev}") as output:
+    with project.running(f"PYTHONPATH={release} PYTHONWARNINGS= python3 -m ctl dev -n {project.path.name}") as output:
         output.expect("start 1 has s1 ")
     pods = project.sh(get_pods := f"ctl get pods -l app=db -o name -n {project.path.name}")
     with project.running(dev) as output:
