@@ -120,7 +120,7 @@ def test_a_prune_keeps_a_volume_whose_record_is_damaged(node, client):
     assert name in client.api.info()["Warnings"][0]
 
 
-@pytest.mark.fails_with_ptrace("the engine cannot remove the test's mount")
+@pytest.mark.fails_with_ptrace("the engine cannot remove the test's mount, which would stay", run=False)
 def test_the_next_engine_cleans_up_after_a_killed_one(node, client):
     host = client.api.create_host_config(tmpfs={"/tmp": ""})
     container = client.api.create_container("busybox", "true", host_config=host)["Id"]

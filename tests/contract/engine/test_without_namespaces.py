@@ -18,7 +18,7 @@ COUNTS = {
     "buildkit": (24, 1),
     "cgroups": (0, 13),
     "command_sequences": (6, 0),
-    "compose": (63, 2),
+    "compose": (61, 4),
     "compose_messages": (8, 1),
     "compose_sequences": (2, 0),
     "containers": (17, 1),
