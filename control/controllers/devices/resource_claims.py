@@ -23,9 +23,8 @@ def claim_for(pod: core.Pod, name: str, template: ResourceClaimTemplate) -> Reso
     claim.metadata.namespace = pod.metadata.namespace
     claim.metadata.annotations[devices.POD_CLAIM] = name
     claim.metadata.ownerReferences.add(
-        apiVersion="v1", kind="Pod", name=pod.metadata.name, uid=pod.metadata.uid, controller=True,
-        blockOwnerDeletion=True,
-    )  # fmt: skip
+        apiVersion="v1", kind="Pod", name=pod.metadata.name, uid=pod.metadata.uid, controller=True
+    )
     claim.spec.CopyFrom(template.spec.spec)
     return claim
 

@@ -58,13 +58,16 @@ histories:
   versions: ['1.34', '1.35', '1.36']
   when: '"OnDelete"'
   diverges: true
-- match: '^statefulset: (pods/web-\d|statefulsets/web status)'
+- match: '^statefulset: pods/web-\d metadata labels controller-revision-hash: '
   reason: Since 1.37, a parallel rollout replaces unavailable pods first.
   versions: ['1.34', '1.35', '1.36']
-  when: '^(?=.*"Parallel")(?=.*"maxUnavailable").*("minReadySeconds": [1-9]|"broken")'
+  when: '^(?=.*"Parallel")(?=.*"RollingUpdate").*("minReadySeconds": [1-9]|"broken")'
   diverges: true
 - match: 'pods/\S+ metadata labels topology.kubernetes.io/zone: .*, Kubernetes null'
   reason: Before 1.35, pods do not get the topology labels of their node.
+  versions: ['1.34']
+- match: 'resourceclaims/\S+ metadata ownerReferences 0 blockOwnerDeletion: knarr null, Kubernetes true'
+  reason: Before 1.35, a pod's generated claim blocks the pod's deletion.
   versions: ['1.34']
 - match: 'kube-root-ca.crt metadata annotations kubernetes.io/description: knarr null'
   reason: The ConfigMap with the root CA has no description.
@@ -180,6 +183,7 @@ api:
 - match: >-
     ^wording (merge|apply) VolumeAttachment \w+ spec\.attacher (padded|oversized):
   reason: Kubernetes words this error differently for an update than for a new object.
+  versions: ["1.37"]
 - match: >-
     ^object \w+ ResourceSlice \w+ spec\.partitionTypeAttribute set=.*: knarr \['\.metadata\.generation=1'\]
   reason: Kubernetes increments the generation before it drops this gated field.
@@ -237,6 +241,26 @@ api:
   reason: Before 1.37, scaling to zero needs a feature gate.
   versions: ["1.34", "1.35", "1.36"]
 - match: >-
+    ^owners create Pod .*: knarr \[\], Kubernetes \[('\.suite\.f:spec\.f:resources\.[^,]*(, )?)+\]$
+  reason: Before 1.37, the creator of a pod owns the defaults of its pod-level resources.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
+    ^verdict \w+ Job manual spec\.manualSelector \w+: knarr \['accepted'\]
+  reason: Before 1.37, an update of a Job checks its generated selector again.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
+    ^wording .*(cannot change roleRef|seLinuxChangePolicy .*supported values: "Recursive"'\]$)
+  reason: Version 1.37 reworded these messages.
+  versions: ["1.34", "1.35", "1.36"]
+- match: >-
+    ^causes \w+ PriorityLevelConfiguration .*: knarr \[.*(type FieldValueRequired|limited FieldValueForbidden)
+  reason: Later versions require the types of a priority level, and forbid the settings of any other type.
+  versions: ["1.34"]
+- match: >-
+    ^wording .*(knarr \[('(Required value|Forbidden)')?\], Kubernetes \['(Required value|Forbidden): (must contain at least 1 address|at least one validation action|must not be empty when type|must be nil if)|knarr \['Invalid value: field (is immutable|cannot be modified once set)'\], Kubernetes \['Invalid value: ("[^"]*": )?field is immutable'\]$|exactly one value must be specified|error validating uid|create VolumeAttachment \w+ spec\.attacher (padded|oversized):|253 bytes.*253 characters)
+  reason: Later versions generate these checks, which have other messages.
+  versions: ["1.34"]
+- match: >-
     ^fact enum .*ServiceSpec\.ipFamilies
   reason: Kubernetes publishes the empty string, which it refuses.
 - match: >-
@@ -254,10 +278,6 @@ api:
 - match: >-
     ^wording .*(63 bytes.*63 characters|: failed rule: |must be greater than 0)
   reason: Later versions reworded these messages.
-  versions: ["1.34"]
-- match: >-
-    ^\w+ apply (Boat skiff (cargo|cargo\.spec|radio)|(Pod|PodTemplate|Deployment|PersistentVolume|VolumeAttachment) \w+ \S*\.(os|os\.name|fileKeyRef|preStop|sleep|seccompProfile|securityContext|windowsOptions|hostProcess|command|csi|inlineVolumeSpec)) (null|blank|removed):
-  reason: Later versions keep a struct that server-side apply has emptied.
   versions: ["1.34"]
 - match: >-
     ^causes \w+ Job manual .*'spec\.template FieldValueInvalid'
