@@ -1,9 +1,11 @@
 """Validation of access reviews."""
 
+from collections.abc import Sequence
+
 from knarr.control.api.checks.field_errors import NULL, FieldErrors
 from knarr.control.api.validation.objectmeta import validate_requirement, validate_values
 from knarr.protos.k8s import authorization_v1_pb2 as pb
-from knarr.protos.k8s.meta_v1_pb2 import LabelSelectorRequirement
+from knarr.protos.k8s.meta_v1_pb2 import FieldSelectorRequirement, LabelSelectorRequirement
 
 
 def validate_access_review(
@@ -37,7 +39,8 @@ def _validate_selector(
         )
     elif not selector.rawSelector and not selector.requirements:
         errors.required(f"{path}.requirements", f"when {path} is specified, requirements or rawSelector is required")
-    for index, term in enumerate(selector.requirements):
+    terms: Sequence[LabelSelectorRequirement | FieldSelectorRequirement] = selector.requirements
+    for index, term in enumerate(terms):
         at = f"{path}.requirements[{index}]"
         if isinstance(term, LabelSelectorRequirement):
             validate_requirement(term, at, [term.operator], errors)
