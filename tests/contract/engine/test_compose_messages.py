@@ -77,7 +77,6 @@ def test_images_are_built_pushed_and_pulled(compose, client, registry, tmp_path)
     assert client.images.list(image)
 
 
-@pytest.mark.fails_with_ptrace("the domain name is a sysctl")
 def test_container_flags_reach_the_engine_and_its_warnings_reach_the_user(node, client):
     flags = ["--domainname=shop.test", "--annotation=a=b", "--device-cgroup-rule=c 1:3 r", "--runtime=runc"]
     node.ctl("container", "create", "--name=web", *flags, "busybox", "true")

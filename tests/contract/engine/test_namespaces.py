@@ -64,7 +64,7 @@ def test_a_container_joins_one_in_the_hosts_namespaces_that_is_created_later(cli
     assert run(client, show, **dict.fromkeys(modes, "container:late")) == expected
 
 
-@pytest.mark.fails_with_ptrace("the domain name is a sysctl")
+@pytest.mark.fails_with_ptrace("the list of mounts does not name their sources")
 def test_names_and_files_match_docker(client, remove_added_images):
     names = {"hostname": "db.eu", "domainname": "corp.test", "dns_search": [""]}
     container = client.containers.run("busybox", SLEEP, detach=True, environment=["GONE=1", "KEPT=1"], **names)

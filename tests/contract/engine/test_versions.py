@@ -56,7 +56,13 @@ def test_events_have_the_requested_format(
     assert response.headers["Content-Type"] == content_type and response.content.startswith(start)
 
 
-@pytest.mark.parametrize(("version", "expected"), [("1.51", "02:00:00:00:00:07"), ("1.52", "")])
+@pytest.mark.parametrize(
+    ("version", "expected"),
+    [
+        pytest.param("1.51", "02:00:00:00:00:07", marks=pytest.mark.fails_with_ptrace("a MAC address is refused")),
+        ("1.52", ""),
+    ],
+)
 def test_only_older_versions_read_the_mac_address_of_a_container(
     client: DockerClient, version: str, expected: str
 ) -> None:

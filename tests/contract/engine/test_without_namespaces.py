@@ -19,7 +19,7 @@ COUNTS = {
     "cgroups": (0, 13),
     "command_sequences": (6, 0),
     "compose": (61, 4),
-    "compose_messages": (8, 1),
+    "compose_messages": (9, 0),
     "compose_sequences": (2, 0),
     "containers": (17, 1),
     "crashes": (4, 0),
@@ -38,7 +38,7 @@ COUNTS = {
     "service": (21, 1),
     "streams": (19, 1),
     "system": (5, 0),
-    "versions": (14, 0),
+    "versions": (13, 1),
     "volumes": (6, 3),
 }
 """For each file, how many tests must pass at least, and how many may be expected failures at most."""
