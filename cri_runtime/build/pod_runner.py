@@ -29,6 +29,7 @@ from knarr.cri_runtime.network.types import PodIdentity
 from knarr.cri_runtime.pod import emulation, files, lifecycle, spec
 from knarr.cri_runtime.pod.errors import PodError
 from knarr.cri_runtime.pod.execs import Session
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.sandboxes import SHM_BYTES, unmount
 from knarr.cri_runtime.pod.shim_client import Supervisor
 from knarr.cri_runtime.pod.spec_file import write_spec
@@ -37,7 +38,6 @@ from knarr.cri_runtime.pod.users import User, user_in_layers
 from knarr.cri_runtime.shim.spec import Mount, Spec
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access
-from knarr.linux.addresses import source_address
 from knarr.linux.directories import remove_tree
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -232,7 +232,9 @@ class _Run:
     def _write_files(self, ips: Sequence[str]) -> None:
         hosts = list(self._command.hosts)
         if self._command.network != "none":
-            host = host_access.host_address(source_address(ips[0]) if ips else "127.0.0.1")
+            host = host_access.host_address(
+                isolation().node_address(self._state / NETNS, ips[0]) if ips else "127.0.0.1"
+            )
             names = [name for name in host_access.HOST_NAMES if host and name not in dict(hosts)]
             hosts += [(name, host_access.lima_host_address(name) or host) for name in names]
         extra_hosts = "".join(f"{address}\t{name}\n" for name, address in hosts)

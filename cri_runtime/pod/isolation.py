@@ -17,9 +17,11 @@ from knarr.cri_runtime.linux.process import bounding_set
 from knarr.cri_runtime.network import BridgeNetwork
 from knarr.cri_runtime.network.types import HostNetwork, Network
 from knarr.cri_runtime.pod.mounted_root import Bind, mount_root
+from knarr.cri_runtime.ptrace_isolation.addresses import read_addresses
 from knarr.cri_runtime.shim.spec import Mount
 from knarr.cri_runtime.syscalls.model.credentials import ALL_CAPABILITIES
 from knarr.linux import ptrace_mode, resolver
+from knarr.linux.addresses import source_address
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.directories import remove_tree
 from knarr.linux.mount import mount, umount2
@@ -49,6 +51,9 @@ class Isolation(Protocol):
 
     def pod_network(self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None) -> Network:
         """Create the built-in network for pods, without setting it up."""
+
+    def node_address(self, netns: Path, ip: str) -> str:
+        """Return the address at which the pod with this network namespace and IP address reaches the node."""
 
     def resolv_conf(self) -> resolver.PodResolvConf:
         """Return the current DNS configuration for containers that have their own network."""
@@ -97,6 +102,9 @@ class _Namespaces:
     def pod_network(self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None) -> Network:
         return BridgeNetwork(bridge, cidr, state / "network", cluster_cidrs=cluster, host=host)
 
+    def node_address(self, netns: Path, ip: str) -> str:
+        return source_address(ip)
+
     def resolv_conf(self) -> resolver.PodResolvConf:
         return resolver.read_for_pods()
 
@@ -140,6 +148,9 @@ class _Ptrace:
 
     def pod_network(self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None) -> Network:
         return loopback_network.PodNetwork(state, cidr)
+
+    def node_address(self, netns: Path, ip: str) -> str:
+        return read_addresses(netns)[0].gateway
 
     def resolv_conf(self) -> resolver.PodResolvConf:
         def is_unreachable(server: str) -> bool:  # containers reach all of the node's 127.x.x.x except 127.0.0.1

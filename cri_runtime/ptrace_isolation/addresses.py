@@ -27,7 +27,7 @@ ANY, LOOPBACK, IPV6, DNS, NOWHERE = 1, 2, 3, 4, 5
 """The values for the second byte of a server's address on the host (its *scope*).
 
 - ANY: the container has bound the socket to all addresses, or to the container's own IP address.
-- LOOPBACK: the container has bound the socket to an IPv4 loopback address, such as 127.0.0.1.
+- LOOPBACK: the container has bound the socket to 127.0.0.1.
 - IPV6: the container has bound the socket only to IPv6.
 - DNS: the socket belongs to the embedded DNS server.
 - NOWHERE: no socket has this scope, so the kernel refuses all traffic to it.

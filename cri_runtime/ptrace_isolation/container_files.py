@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.cri_runtime.ptrace_isolation import terminals, tmpfs
+from knarr.cri_runtime.ptrace_isolation import interfaces, terminals, tmpfs
 from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Union
 from knarr.cri_runtime.ptrace_isolation.workspace import Workspace, discard
@@ -126,6 +126,14 @@ def hide_foreign_terminals(union: Union, own: terminals.Terminals) -> None:
     """Show only the terminals ``own`` in /dev/pts, unless the user has mounted the host's /dev on purpose."""
     if (mount := union.mounts.get(terminals.DIRECTORY)) and mount.upper == terminals.DIRECTORY:
         mount.shows = own.shows
+
+
+def show_own_interfaces(union: Union, netns: str, work: str) -> None:
+    """Replace the host's interfaces in /sys/class/net with those of the pod whose directory is ``netns``."""
+    if (node := union.at(b"/sys/class/net")) and node.mount.upper == b"/sys":
+        directory = interfaces.SysDirectory(netns, f"{work}/net")
+        union.attach(mount := Mount(node.path, _real(f"{work}/net"), kind=SHARED, is_readonly=True))
+        mount.refresh = directory.refresh
 
 
 def _limit_mounts(spec: Spec) -> Iterator[Mount]:

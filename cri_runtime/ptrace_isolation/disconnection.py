@@ -9,9 +9,9 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
-from contextlib import suppress
 
 from knarr.cri_runtime.ptrace_isolation.addresses import TRACER_PREFIX
+from knarr.cri_runtime.ptrace_isolation.descriptors import by_process, link_of, socket_inode
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Network, Socket
 from knarr.cri_runtime.syscalls.results import Steps
 from knarr.cri_runtime.syscalls.threads import Thread, Threads
@@ -32,32 +32,6 @@ def listen(netns: str) -> socket.socket:
     return listener
 
 
-def open_sockets(threads: Threads) -> set[int]:
-    """Return the inode numbers of the sockets that a container has open."""
-    return {inode for _, descriptors in _by_process(threads) for inode in descriptors.values()}
-
-
-def _by_process(threads: Threads) -> Iterator[tuple[list[Thread], dict[int, int]]]:
-    """Yield the threads of each process, and the inode numbers of its sockets by descriptor."""
-    processes: dict[int, list[Thread]] = {}
-    for thread in threads.traced.values():
-        with suppress(OSError):  # the thread has exited
-            processes.setdefault(thread.identity.pid, []).append(thread)
-    for members in processes.values():
-        for thread in members:  # a thread that has exited has no descriptors
-            with suppress(OSError):
-                if fds := os.listdir(f"/proc/{thread.tid}/fd"):
-                    yield members, {fd: inode for fd in map(int, fds) if (inode := _inode_of(thread, fd))}
-                    break
-
-
-def _inode_of(thread: Thread, fd: int) -> int:
-    with suppress(OSError):  # the descriptor has been closed
-        kind, _, number = os.readlink(f"/proc/{thread.tid}/fd/{fd}").partition(":[")
-        return int(number[:-1]) if kind == "socket" else 0
-    return 0
-
-
 def errands(listener: socket.socket, network: Network, threads: Threads) -> Iterator[tuple[Thread, Steps]]:
     """Accept a notification, and yield the calls that each thread must make before it continues.
 
@@ -65,8 +39,8 @@ def errands(listener: socket.socket, network: Network, threads: Threads) -> Iter
     """
     notification, _ = listener.accept()
     waiting = _Waiting(notification)
-    for members, descriptors in _by_process(threads):
-        known = {fd: network.sockets[inode] for fd, inode in descriptors.items() if inode in network.sockets}
+    for members, links in by_process(threads):
+        known = {fd: sock for fd, link in links.items() if (sock := network.sockets.get(socket_inode(link)))}
         if outdated := {fd: sock for fd, sock in known.items() if _is_outdated(network, sock)}:
             waiting.sockets.update(outdated.values())
             yield from ((thread, _update(thread, network, outdated, waiting)) for thread in members)
@@ -93,7 +67,8 @@ def _is_outdated(network: Network, known: Socket) -> bool:
 
 def _update(thread: Thread, network: Network, sockets: dict[int, Socket], waiting: _Waiting) -> Steps:
     for fd, known in sockets.items():
-        if known in waiting.sockets and _inode_of(thread, fd) == known.inode and _is_outdated(network, known):
+        is_open = socket_inode(link_of(thread, fd)) == known.inode
+        if known in waiting.sockets and is_open and _is_outdated(network, known):
             silences = not known.is_silenced
             if known.type == socket.SOCK_STREAM:
                 yield from _sign(thread, fd, known, silences)

@@ -4,11 +4,12 @@ import errno
 import os
 import stat
 import sys
-from collections.abc import Mapping
 
 from knarr.cri_runtime.ptrace_isolation import container_files, programs, space, terminals
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
+from knarr.cri_runtime.ptrace_isolation.open_originals import OpenOriginals
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile, UnionPaths
+from knarr.cri_runtime.ptrace_isolation.proc_views import ProcViews
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC
 from knarr.cri_runtime.syscalls.handlers.entries import AT_SYMLINK_FOLLOW
@@ -26,13 +27,14 @@ _MULTIPLEXER, _TIOCGPTN = os.makedev(5, 2), 0x80045430
 
 
 class UnionFiles:
-    """Implements the protocol ``Files``. ``names`` holds the container's "hostname" and "domainname"."""
+    """Implements the protocol ``Files``."""
 
-    def __init__(self, paths: UnionPaths, names: Mapping[str, str]) -> None:
+    def __init__(self, paths: UnionPaths, listings: Listings, originals: OpenOriginals, views: ProcViews) -> None:
         self._paths = paths
         self._union = paths.union
-        self._names = names
-        self.listings = Listings(paths.union)
+        self._listings = listings
+        self._originals = originals
+        self._views = views
         self.terminals = terminals.Terminals()
         container_files.hide_foreign_terminals(paths.union, self.terminals)
 
@@ -47,24 +49,16 @@ class UnionFiles:
                 # The kernel would clear the file's capabilities at the first write, which the tracer does not see.
                 file.drop_capabilities()
                 _expect_writes(file)
-            elif file.kind == PROC and (text := self._substitute(file.node.path)):
+            elif file.kind == PROC and (text := self._views.read(file)) is not None:
                 return open_text(text, flags)
+            elif not file.node.in_upper:
+                opening = self.forward(file.thread, "openat", AT_FDCWD, file, flags & ~os.O_CREAT, 0)
+                return self._originals.open(file.thread, file.node, opening)
             if flags & os.O_CREAT:  # the call must succeed even if another thread removes the file in the meantime
                 return NewDescriptor(os.open(file.node.host, O_PATH), flags)
         flags &= ~(0 if stat.S_ISLNK(file.mode) else os.O_NOFOLLOW) & ~os.O_CREAT
         steps = self.forward(file.thread, "openat", AT_FDCWD, file, flags, 0)
         return self._add_terminal(file.thread, steps) if file.st.st_rdev == _MULTIPLEXER else steps
-
-    def _substitute(self, path: bytes) -> bytes | None:
-        """Return the container's version of a file in /proc whose real content would describe the host."""
-        directory, _, name = os.fsdecode(path).rpartition("/")
-        if name in ("mounts", "mountinfo"):
-            return container_files.mount_table(self._union, name == "mountinfo")
-        if name == "cgroup" and not directory.endswith("/ns"):
-            return container_files.cgroup_table(self._union)
-        if directory.endswith("/sys/kernel") and name in self._names:
-            return os.fsencode(f"{self._names[name]}\n")
-        return None
 
     def _add_terminal(self, thread: Thread, opening: Steps) -> Steps:
         if (fd := (yield from opening)) >= 0:
@@ -122,6 +116,7 @@ class UnionFiles:
         # Watch the file's copy in the writable layer, because that is where any later changes happen.
         if file.node.mount.lowers and not file.node.mount.is_readonly:
             file = file.writable()
+            self._union.watched.add(file.node.upper)
         return self.forward(file.thread, "inotify_add_watch", fd, file, mask)
 
     def use_xattr(self, file: LayerFile, call: str, name: bytes, args: tuple[int, ...]) -> Steps:
@@ -133,9 +128,13 @@ class UnionFiles:
             name = layer_format().capability_xattr.encode()
         return self.forward(file.thread, f"l{call}" if stat.S_ISLNK(file.mode) else call, file, name, *args)
 
-    def list(self, thread: Thread, fd: int, address: int, size: int, *_: int) -> Steps | None:
-        """Handle getdents64(2)."""
-        return self.listings.read(thread, self._paths.descriptor(thread, fd).node, fd, address, size)
+    def list(self, thread: Thread, call: str, fd: int, address: int, size: int, *_: int) -> Steps | None:
+        """Handle "getdents" or "getdents64"."""
+        return self._listings.read(thread, self._paths.descriptor(thread, fd).node, call, fd, address, size)
+
+    def lock(self, thread: Thread, call: str, fd: int, *args: int) -> Steps | None:
+        """Handle "flock", or "fcntl" with a command for locks."""
+        return self._originals.lock(thread, call, fd, *args)
 
     def map_code(self, thread: Thread, _at: int, _length: int, _protection: int, _flags: int, fd: int, *_: int) -> None:
         """Handle mmap(2) with PROT_EXEC for a file."""

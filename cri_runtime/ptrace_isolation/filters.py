@@ -14,15 +14,13 @@ from knarr.cri_runtime.syscalls import table
 from knarr.cri_runtime.syscalls.filters import equals, rules_for
 from knarr.linux.constants import AF_NETLINK
 
-TIOCSTI, NETLINK_ROUTE = 0x5412, 0
+TIOCSTI = 0x5412
 _SOCKETS = (
     *(
         Rule(("socket",), bpf.ALLOW, (equals(0, family),))
         for family in (socket.AF_UNIX, socket.AF_INET, socket.AF_INET6)
     ),
-    # NETLINK_ROUTE is allowed, because programs use it to list the network interfaces. The other netlink protocols,
-    # such as auditing, are reported as unsupported, which programs tolerate.
-    Rule(("socket",), bpf.ALLOW, (equals(0, AF_NETLINK), equals(2, NETLINK_ROUTE))),
+    # The tracer handles NETLINK_ROUTE. The other protocols, such as auditing, are missing, which programs tolerate.
     Rule(("socket",), bpf.ERRNO | errno.EPROTONOSUPPORT, (equals(0, AF_NETLINK),)),
     Rule(("socket",), bpf.ERRNO | errno.EAFNOSUPPORT),
 )

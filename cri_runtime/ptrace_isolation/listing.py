@@ -34,14 +34,14 @@ class Listings:
         """Drop the directories of a process that has exited."""
         self._entries.pop(pid, None)
 
-    def read(self, thread: Thread, node: Node, fd: int, address: int, size: int) -> Steps | None:
-        """Handle getdents64(2), or return None if the kernel can list the directory."""
+    def read(self, thread: Thread, node: Node, call: str, fd: int, address: int, size: int) -> Steps | None:
+        """Handle "getdents" or "getdents64", or return None if the kernel can list the directory."""
         is_process_list = node.mount.kind == PROC and node.path == node.mount.target
         if stat.S_ISDIR(node.st.st_mode) and (node.lowers or is_process_list or node.mount.shows):
-            return self._read(thread, node, fd & INT, address, size & INT)
+            return self._read(thread, node, call == "getdents", fd & INT, address, size & INT)
         return None
 
-    def _read(self, thread: Thread, node: Node, fd: int, address: int, size: int) -> Steps:
+    def _read(self, thread: Thread, node: Node, is_old: bool, fd: int, address: int, size: int) -> Steps:
         listings = self._entries.setdefault(thread.identity.pid, {})
         # Read the file offset from fdinfo. Under gVisor, fdinfo has no "pos" field, so fall back to lseek(2).
         position = procfs.status(thread.tid, f"fdinfo/{fd}").get("pos")
@@ -56,7 +56,7 @@ class Listings:
             del listings[fd]
             return 0
         require(last > first, errno.EINVAL)
-        data = b"".join(listing[first:last])
+        data = b"".join(map(_in_old_layout, listing[first:last]) if is_old else listing[first:last])
         memory.write(thread.tid, address, data)
         result = yield "lseek", fd, last, os.SEEK_SET
         return len(data) if result >= 0 else result
@@ -64,7 +64,7 @@ class Listings:
     def _encode(self, thread: Thread, node: Node) -> list[bytes]:
         rows = [(name, node.st.st_ino, _DT_DIR) for name in (b".", b"..")]
         for name, entry in self._union.entries(node).items():
-            if node.mount.kind == PROC and name.isdigit() and int(name) not in thread.table.traced:
+            if node.mount.kind == PROC and name.isdigit() and not _is_listed(thread, int(name)):
                 continue
             if entry.is_symlink():
                 kind = _DT_LNK
@@ -76,3 +76,12 @@ class Listings:
             size = _ENTRY.size + len(name) + 8 & ~7
             encoded.append((_ENTRY.pack(inode, index, size, kind) + name).ljust(size, b"\0"))
         return encoded
+
+
+def _is_listed(viewer: Thread, pid: int) -> bool:
+    return (process := viewer.relative(pid)) is not None and process.tid == pid  # the ID 1 is only an alias
+
+
+def _in_old_layout(entry: bytes) -> bytes:
+    """Convert an entry to a ``struct linux_dirent``, which has the same size, but ends with the file's type."""
+    return entry[: _ENTRY.size - 1] + entry[_ENTRY.size :] + entry[_ENTRY.size - 1 : _ENTRY.size]

@@ -51,14 +51,10 @@ class Elf:
 
 
 class Image:
-    """The program that a thread executes.
+    """The program that a thread executes. ``name`` is the path that was passed to execve(2)."""
 
-    ``name`` is the path that was passed to execve(2), and ``path`` is the resolved path of the executable file.
-    """
-
-    def __init__(self, name: bytes, path: bytes, program: Elf, interpreter: Elf | None) -> None:
+    def __init__(self, name: bytes, program: Elf, interpreter: Elf | None) -> None:
         self.name = name
-        self.path = path
         self.program = program
         self.interpreter = interpreter
 

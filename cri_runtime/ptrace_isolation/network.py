@@ -41,7 +41,12 @@ The fields are the source address and port, the destination address and port, an
 _SLOTS = 1 << 17
 _CONNECTION_S = 30
 _SENDER = struct.Struct("=QH4s")
-"""An entry in the file ``senders``: a UDP socket's inode number, its pod's site, and its latest peer's IP address."""
+"""An entry in the file ``senders``: a UDP socket's inode number, its pod's site, and its latest peer's IP address.
+
+The file has two tables, which are indexed by the inode number and by the socket's port on the host.
+"""
+_PEER_6 = "0.0.0.1"
+"""What stands for the peer ::1 in such an entry."""
 Link = tuple[str, str, int]
 """What a connection depends on: the pod's IP address, and the peer's IP address and site if the peer is a pod."""
 
@@ -51,7 +56,7 @@ class Socket:
 
     __slots__ = (
         *("hosts", "inode", "is_bind_deferred", "is_silenced", "is_v6_only", "link", "listens_since", "local"),
-        *("on_host", "options", "peer", "senders", "source", "target", "type"),
+        *("on_host", "options", "peer", "real_port", "senders", "source", "target", "type"),
     )
 
     def __init__(self, inode: int) -> None:
@@ -60,6 +65,8 @@ class Socket:
         """The socket's own address and that of its peer, as the container must see them, if they are known."""
         self.on_host: Endpoint | None = None
         """The real address of a socket that the container has bound."""
+        self.real_port = 0
+        """The port on the host of a UDP client, whose address is not translated."""
         self.source: Endpoint | None = None
         """The real address of a TCP client that the tracer has bound."""
         self.target = b""
@@ -110,8 +117,10 @@ class Router:
         if _is_local(ip):
             version, scope = (6, IPV6) if ":" in ip else (4, ANY)
             scope = int(addresses.read_link(self._scope_link(version, port, kind)) or scope)
-            is_elsewhere = scope == ANY and addresses.read_link(addresses.bindings_link(self.netns, port, kind))
-            return addresses.endpoint(self.site, port, NOWHERE if is_elsewhere else scope)
+            bound = addresses.read_link(addresses.bindings_link(self.netns, port, kind)).split()
+            is_elsewhere = (scope == ANY and bound) or (scope == LOOPBACK and _is_other_loopback(ip))
+            scope = OWN[bound.index(ip)] if ip in bound else NOWHERE if is_elsewhere else scope
+            return addresses.endpoint(self.site, port, scope)
         own = addresses.read_addresses(self.netns)
         for address in own if ":" not in ip else ():
             if ip == address.gateway and not address.is_internal:
@@ -174,17 +183,25 @@ class Network(Router):
         self._counter += 1
         return _EPHEMERAL[self._counter % len(_EPHEMERAL)]
 
+    def free_port(self, kind: int) -> int:
+        """Return an ephemeral port number that no server of the container uses."""
+        for _ in _EPHEMERAL:
+            port = self.ephemeral_port()
+            if not any(_is_taken(addresses.endpoint(self.site, port, scope), kind) for scope in (ANY, LOOPBACK, IPV6)):
+                return port
+        raise OSError(errno.EADDRINUSE, "no free port")
+
     def scope_of(self, ip: str, port: int, known: Socket) -> int:
         """Return the second byte of the host address (the *scope*) for a socket that the container binds to ``ip``."""
         if ip == LOCALHOST_6 or (ip == "::" and known.is_v6_only):
             return IPV6
         require(":" not in ip or ip == "::", errno.EADDRNOTAVAIL)
         bound = self._bindings_with(ip, port, known.type)
-        return LOOPBACK if ip.startswith("127.") else OWN[bound.index(ip)] if bound else ANY
+        return LOOPBACK if ip == LOCALHOST else OWN[bound.index(ip)] if bound else ANY
 
     def _bindings_with(self, ip: str, port: int, kind: int) -> list[str]:
         """Return what ``addresses.bindings_link`` must list once a socket is bound to ``ip``."""
-        if _is_local(ip) or all(ip != own.ip for own in addresses.read_addresses(self.netns)):
+        if not _is_other_loopback(ip) and all(ip != own.ip for own in addresses.read_addresses(self.netns)):
             return []
         bound = addresses.read_link(addresses.bindings_link(self.netns, port, kind)).split()
         if not bound and _is_taken(addresses.endpoint(self.site, port), kind):
@@ -192,13 +209,9 @@ class Network(Router):
         return bound if ip in bound else [*bound[: len(OWN) - 1], ip]
 
     def require_own(self, ip: str) -> None:
-        """Raise EADDRNOTAVAIL if ``ip`` is an IPv4 address that neither the pod nor the host has.
-
-        The host's addresses are accepted, because the container sees the host's network interfaces.
-        """
-        if ":" in ip or _is_local(ip) or any(ip == own.ip for own in addresses.read_addresses(self.netns)):
-            return
-        require(_is_on_host(ip), errno.EADDRNOTAVAIL)
+        """Raise EADDRNOTAVAIL if ``ip`` is an IPv4 address that the pod lacks, and is not a multicast address."""
+        if not (":" in ip or _is_local(ip) or socket.inet_aton(ip)[0] >= 224):
+            require(any(ip == own.ip for own in addresses.read_addresses(self.netns)), errno.EADDRNOTAVAIL)
 
     def prepare_binding(self, ip: str, port: int, kind: int) -> Callable[[int], None]:
         """Return a function that lets clients find a socket. Call it with the scope, once the socket is bound."""
@@ -249,8 +262,30 @@ class Network(Router):
 
     def claim(self, known: Socket, peer: str = "0.0.0.0") -> None:
         """Register a UDP socket in a shared file, so that pods on other networks do not send to it."""
-        entry = _SENDER.pack(known.inode, self.site, bytes(4) if ":" in peer else socket.inet_aton(peer))
+        peer = _PEER_6 if peer == LOCALHOST_6 else "0.0.0.0" if ":" in peer else peer
+        entry = _SENDER.pack(known.inode, self.site, socket.inet_aton(peer))
         os.pwrite(self._senders, entry, known.inode % _SLOTS * _SENDER.size)
+        if known.real_port:
+            os.pwrite(self._senders, entry, (_SLOTS + known.real_port) * _SENDER.size)
+
+    def _claim_of_port(self, port: int) -> tuple[int, str, bool]:
+        """Return the site and the peer of the UDP client with this port on the host, and whether it is still open.
+
+        The site is 0 if the port belongs to a socket of another program.
+        """
+        entry = os.pread(self._senders, _SENDER.size, (_SLOTS + port) * _SENDER.size)
+        claimed, site, peer = _SENDER.unpack(entry.ljust(_SENDER.size, b"\0"))
+        inode = accounts.find_receiver((LOCALHOST, port))[0] if site else 0
+        return site if inode in (0, claimed) else 0, socket.inet_ntoa(peer), bool(inode)
+
+    def find_client(self, on_host: Endpoint, port: int) -> Endpoint | None:
+        """Return the real address for a pod's UDP ``port``, if the host has chosen that port for one of its clients.
+
+        ``on_host`` is the address that a server on that port would have.
+        """
+        site, _, is_open = self._claim_of_port(port)
+        is_client = is_open and site == on_host[1] and not _is_taken(on_host, socket.SOCK_DGRAM)
+        return (LOCALHOST, port) if is_client else None
 
     def _find_claim(self, destination: Endpoint, known: Socket) -> tuple[int, str]:
         """Return the site of the pod whose UDP client has this real address, and the IP address that it talks to.
@@ -335,10 +370,19 @@ class Network(Router):
                 return neighbor, inner_port
         return own[0].gateway if own else "192.0.2.1", port
 
+    def shown_sender(self, ip: str, port: int) -> Endpoint:
+        """Like :meth:`shown`, but for the sender of a datagram, which may be a pod's client with a real port."""
+        site, peer, _ = self._claim_of_port(port) if ip == LOCALHOST else (0, "", False)
+        if site == self.site:
+            return LOCALHOST_6 if peer == _PEER_6 else self.own_address(peer), port
+        if links := self._links_to(site) if site else []:
+            return next((link for link in links if link[0] == peer), links[0])[1], port
+        return self.shown(ip, port)
+
     def own_address(self, peer: str) -> str:
         """Return the container's IP address on the network that connects the container to ``peer``."""
         if _is_local(peer):
-            return peer if peer not in WILDCARDS else LOCALHOST
+            return peer if peer == LOCALHOST_6 else LOCALHOST
         own = addresses.read_addresses(self.netns)
         return _nearest(own, peer) if own else LOCALHOST
 
@@ -425,6 +469,11 @@ def _localhost_versions(ip: str, scope: int) -> list[int]:
 
 def _is_local(ip: str) -> bool:
     return ip.startswith("127.") or ip == LOCALHOST_6 or ip in WILDCARDS
+
+
+def _is_other_loopback(ip: str) -> bool:
+    """Return whether this is an address such as 127.0.0.2, which has its own ports like any address of the pod."""
+    return ip.startswith("127.") and ip != LOCALHOST
 
 
 def _slots_of(source: Endpoint, destination: Endpoint) -> tuple[int, int]:

@@ -98,6 +98,18 @@ class UnionPaths:
         old, thread.directories.umask = thread.directories.umask, mask & 0o777
         return old
 
+    def shown(self, thread: Thread, host: bytes) -> bytes:
+        """Return the name that /proc must show to a thread for an open file with this host path."""
+        if (found := self.path_of(host)) is None:
+            return host
+        path, _, in_upper = found
+        node = None if in_upper else self.union.at(path)
+        is_removed = not (in_upper or (node and self._is_behind(node, host)))
+        return _shown(thread, path) + (b" (deleted)" if is_removed else b"")
+
+    def _is_behind(self, node: Node, host: bytes) -> bool:
+        return node.host == host or host in node.lowers or self.union.copies.get(host) == node.st.st_ino
+
     def path_of(self, host: bytes) -> tuple[bytes, Mount, bool] | None:
         """Translate a host path into a path in the container.
 
@@ -121,7 +133,7 @@ class UnionPaths:
         if in_upper and not (is_directory and mount.lowers and st.st_nlink):
             return Node(path, mount, host if st.st_nlink else link, True, (), st)
         node = self.union.at(path)
-        if node and (node.host == host or host in node.lowers or self.union.copies.get(host) == node.st.st_ino):
+        if node and self._is_behind(node, host):
             return node
         return Node(path, self._removed, b"", False, (host,), st)
 
@@ -133,6 +145,11 @@ def _shown(thread: Thread, path: bytes) -> bytes:
 
 def _is_below_root(thread: Thread, path: bytes) -> bool:
     return (path + b"/").startswith(thread.directories.root + b"/")
+
+
+def _link(process: Thread, name: bytes, host: bytes) -> bytes:
+    """Return the link on the host that leads to the right file, for the link ``name`` of a process at ``host``."""
+    return process.program.path if name == b"exe" and process.program else host
 
 
 class LayerFile(File):
@@ -206,7 +223,7 @@ class LayerFile(File):
         node = union.child(parent, name)
         return LayerFile(node, self._paths, self.thread, self.who) if node else None
 
-    def _process(self) -> Thread:
+    def process(self) -> Thread:
         """Return the thread that this file under /proc/PID describes, if the caller may inspect that thread."""
         process = self.thread.relative(self.process_id())
         if process is None:
@@ -218,18 +235,17 @@ class LayerFile(File):
         parent, _, name = self.node.path.rpartition(b"/")
         if self.kind != PROC or parent == self.node.mount.target:
             return owner_records.read_link(self.node.host)
-        process = self._process()
-        if name in (b"exe", b"root"):
-            return _shown(self.thread, process.program if name == b"exe" else process.directories.root)
-        target = os.readlink(self.node.host)
-        return _shown(self.thread, found[0]) if (found := self._paths.path_of(target)) else target
+        process = self.process()
+        if name == b"root":
+            return _shown(self.thread, process.directories.root)
+        return self._paths.shown(self.thread, os.readlink(_link(process, name, self.node.host)))
 
     def jump(self, name: bytes) -> LayerFile:
-        process = self._process()
-        if name in (b"exe", b"root"):
-            node = self._paths.union.at(process.program if name == b"exe" else process.directories.root)
+        process = self.process()
+        if name == b"root":
+            node = self._paths.union.at(process.directories.root)
         else:
-            node = self._paths.node_behind(self.node.host + b"/" + name)
+            node = self._paths.node_behind(_link(process, name, self.node.host + b"/" + name))
         if node is None or (node.mount is _ELSEWHERE and stat.S_ISDIR(node.st.st_mode)):
             raise OSError(errno.ENOENT, "the file is not in the container")
         return self._other(node)

@@ -38,6 +38,11 @@ _KEPT_CAPABILITIES = 0b1010
 If knarr runs as root, these capabilities let a container use bind mounts that belong to other users.
 """
 _SITE_TRIES = 100
+_TUNING_SYSCTLS = (
+    *("net.core.", "net.unix.", "net.ipv4.tcp_", "net.ipv4.udp_", "net.ipv4.ip_local_port_range"),
+    *("net.ipv4.ip_unprivileged_port_start", "kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."),
+)
+"""The prefixes of the sysctls that only adjust limits and timeouts. A container starts, but gets the host's values."""
 
 
 class TracedSupervisor(Supervisor):
@@ -89,8 +94,9 @@ class TracedSupervisor(Supervisor):
         sysctls = dict(pod["sysctls"])
         domainname = sysctls.pop("kernel.domainname", "(none)")
         self.names = {"hostname": pod["hostname"] or os.uname().nodename, "domainname": domainname}
-        if sysctls:
-            raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format(f"the sysctl {next(iter(sysctls))}"))
+        for name in sysctls:
+            if not name.replace("/", ".").startswith(_TUNING_SYSCTLS):
+                raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format(f"the sysctl {name}"))
 
     def _new_container(self, directory: str, lease: Lease | None) -> Container:
         container = _TracedContainer(self._loop, directory, self)

@@ -7,15 +7,19 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls.handlers.arguments import signed
+from knarr.cri_runtime.syscalls.handlers.processes import about_process
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.results import Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
+from knarr.linux import procfs
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held
 
 _IPC_CREAT = 0o1000
 _NAME_BYTES = 65
+_ONLY_LOOKING = ("pidfd_open", "getpgid", "getsid")
 _UNSUPPORTED = (
     "knarr: {}(2) is not available, because this node isolates containers with ptrace instead of namespaces\n"
 )
@@ -28,12 +32,13 @@ class TracedProcesses:
         self._names = names
         self.main_pid = 0
         """The pid of the container's first process. For kill(2) and in /proc, the pid 1 also means this process."""
-        self._ipc_objects: set[tuple[str, int]] = set()
+        self.ipc_objects: set[tuple[str, int]] = set()
+        """The System V IPC objects that the container has created, by the call that has returned their ID."""
         self._reported: set[str] = set()
         """The unsupported calls that have already been reported in the container's log."""
 
     def find(self, viewer: Thread, tid: int) -> Thread | None:
-        return viewer.table.traced.get(self.main_pid if tid == 1 else tid)
+        return viewer.table.traced.get(self.main_pid if tid == 1 else tid) or viewer.table.find_untraced(tid)
 
     def group_of(self, thread: Thread) -> int:
         return os.getpgid(thread.tid)
@@ -44,6 +49,21 @@ class TracedProcesses:
     def may_forward(self, target: int, receivers: list[Thread]) -> bool:
         # The container has its own sessions, so none of its process groups includes a process of the host.
         return bool(receivers) and abs(target) != 1
+
+    def apply(self, thread: Thread, call: str, pid: int, *args: int) -> Steps | None:
+        """Handle a call whose first argument is a process ID, which must be one of the container's."""
+        if (pid := signed(pid)) <= 0:  # this means the caller, or is invalid
+            return None
+        if (other := thread.relative(pid)) is None:
+            raise OSError(errno.ESRCH, "no such process")
+        if call not in _ONLY_LOOKING:
+            about_process(thread, other.tid)
+        return None if other.tid == pid else _execute(call, other.tid, *args)
+
+    def get_parent(self, thread: Thread, *_: int) -> int:
+        """Handle getppid(2). As in a PID namespace, a parent outside the container has the ID 0."""
+        parent = procfs.Stat(thread.tid).parent
+        return parent if parent in thread.table.traced else 0
 
     def uname(self, thread: Thread, address: int, *_: int) -> int:
         host, names = os.uname(), self._names
@@ -63,17 +83,17 @@ class TracedProcesses:
         private = flags & ~0o777 | 0o600
         result = yield (call, own_key, private) if call == "msgget" else (call, own_key, args[0], private)
         if result >= 0 and (flags & _IPC_CREAT or not own_key):
-            self._ipc_objects.add((call, result))
+            self.ipc_objects.add((call, result))
         return result
 
     def remove_ipc_object(self, thread: Thread, call: str, number: int, *_: int) -> None:
         """Handle the IPC_RMID command. A container may remove only the IPC objects that it has created itself."""
-        require((call, number & INT) in self._ipc_objects, errno.EINVAL)
-        self._ipc_objects.remove((call, number & INT))
+        require((call, number & INT) in self.ipc_objects, errno.EINVAL)
+        self.ipc_objects.remove((call, number & INT))
 
     def remove_ipc_objects(self) -> None:
         """Remove the System V IPC objects that the container has left behind."""
-        for call, number in self._ipc_objects:
+        for call, number in self.ipc_objects:
             with suppress(OSError):
                 # The command is the third argument of semctl(2), but the second of shmctl(2) and msgctl(2). IPC_RMID is
                 # 0, so passing 0 for both arguments works for all three calls.
@@ -90,3 +110,7 @@ class TracedProcesses:
                     with Held(os.open(link, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)) as errors:
                         os.write(errors, _UNSUPPORTED.format(call).encode())
         return -errno.EPERM
+
+
+def _execute(call: str, *args: int) -> Steps:
+    return (yield call, *args)

@@ -8,10 +8,10 @@ from functools import partial
 from knarr.cri_runtime.ptrace_isolation import loader
 from knarr.cri_runtime.ptrace_isolation.loader import Elf, Image
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile
-from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls import memory, scratch
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.programs import check_executable, privileges_of
-from knarr.cri_runtime.syscalls.results import Steps
+from knarr.cri_runtime.syscalls.results import NewDescriptor, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.tracer import finish_exec, set_auxiliary_values
 from knarr.cri_runtime.syscalls.walk import CWD
@@ -27,11 +27,12 @@ def execute(file: LayerFile, name: bytes, argv: int, envp: int) -> Steps:
     thread = file.thread
     prefix: list[bytes] = []
     for _attempt in range(_SCRIPTS_MAX):
-        with Held(os.open(file.node.host, os.O_RDONLY)) as fd:
-            line = os.pread(fd, _FIRST_LINE_BYTES, 0).partition(b"\n")[0]
-            if not line.startswith(b"#!"):
-                program = Elf(file.node.host, fd)
-                break
+        opened = NewDescriptor(os.open(file.node.host, os.O_RDONLY), 0)
+        line = os.pread(opened.fd, _FIRST_LINE_BYTES, 0).partition(b"\n")[0]
+        if not line.startswith(b"#!"):
+            # A file without a name is reached through the thread's descriptor, which the exec may close.
+            program = Elf(opened.path if file.node.host.startswith(b"/proc/") else file.node.host, opened.fd)
+            break
         words = line[2:].partition(b"\0")[0].strip(b" \t").replace(b"\t", b" ", 1).split(b" ", 1)
         require(words[0], errno.ENOEXEC)
         prefix = [*(word.lstrip(b" \t") for word in words), *(prefix or [name])]
@@ -44,10 +45,13 @@ def execute(file: LayerFile, name: bytes, argv: int, envp: int) -> Steps:
         with Held(os.open(host, os.O_RDONLY)) as fd:
             interpreter = Elf(host, fd)
     thread.after_exec = thread.credentials.execute(privileges_of(file))
-    thread.load = partial(_load, Image(name, file.node.path, program, interpreter))
+    thread.load = partial(_load, Image(name, program, interpreter), opened)
     if prefix:
         pointers = b"".join(_POINTER.pack(thread.scratch.put(word)) for word in prefix)
-        argv = thread.scratch.put(pointers + _read_pointers(thread, argv)[_POINTER.size :] + bytes(_POINTER.size))
+        pointers += _read_pointers(thread, argv)[_POINTER.size :] + bytes(_POINTER.size)
+        while not scratch.has_room(len(pointers)):  # other execs are about to release theirs
+            yield ("sched_yield",)
+        argv = thread.scratch.put(pointers)
     return (yield "execve", thread.scratch.put((interpreter or program).host), argv, envp)
 
 
@@ -58,9 +62,9 @@ def _find_interpreter(thread: Thread, path: bytes) -> LayerFile:
     return file
 
 
-def _load(image: Image, thread: Thread, entry: int) -> Steps:
-    thread.program = image.path
-    vector = finish_exec(thread)
+def _load(image: Image, file: NewDescriptor, thread: Thread, entry: int) -> Steps:
+    thread.program, thread.load = file, None
+    thread.auxiliary = vector = finish_exec(thread)
     yield from loader.load(thread.tid, thread.scratch, image, entry, vector)
     set_auxiliary_values(thread.tid, vector)
     return 0

@@ -10,14 +10,18 @@ from contextlib import suppress
 
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import TRACER_NAME
-from knarr.cri_runtime.ptrace_isolation import disconnection
+from knarr.cri_runtime.ptrace_isolation import container_files, disconnection, netlink
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
+from knarr.cri_runtime.ptrace_isolation.listing import Listings
 from knarr.cri_runtime.ptrace_isolation.network import Network
+from knarr.cri_runtime.ptrace_isolation.open_originals import OpenOriginals
 from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
+from knarr.cri_runtime.ptrace_isolation.proc_views import ProcViews
 from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
 from knarr.cri_runtime.ptrace_isolation.sockets import RoutedSockets
 from knarr.cri_runtime.ptrace_isolation.tracer import ContainerTracer
 from knarr.cri_runtime.ptrace_isolation.union import Union
+from knarr.cri_runtime.ptrace_isolation.unix_names import UnixNames
 from knarr.cri_runtime.syscalls import server
 from knarr.cri_runtime.syscalls.model.credentials import Credentials
 from knarr.cri_runtime.syscalls.peers import Peers
@@ -69,16 +73,24 @@ class _Served:
         # The container opens some files through the tracer's /proc/PID/fd, which requires the tracer to be dumpable.
         this.prctl(PR_SET_DUMPABLE, 1)
         os.umask(0)
-        paths = UnionPaths(union)
         self._network = network
-        self._files, self._processes = UnionFiles(paths, names), TracedProcesses(names)
-        self._container = Container(paths, self._files, self._processes, RoutedSockets(network), is_native=False)
+        self._netlink = None if network.is_host else netlink.Server(network.netns)
+        if not network.is_host:
+            container_files.show_own_interfaces(union, network.netns, spec["work"])
+        paths, listings = UnionPaths(union), Listings(union)
+        unix = UnixNames(network.site, paths)
+        self._processes = processes = TracedProcesses(names)
         self._threads = Threads(Peers(spec["emulation"]["peers"]))
-        self._tracer = ContainerTracer(self._threads, paths, self._files.listings, self._processes)
+        self._tracer = ContainerTracer(self._threads, paths, listings, processes)
+        originals = OpenOriginals(paths, self._threads, self._tracer.send_on_errand)
+        self._files = UnionFiles(paths, listings, originals, ProcViews(paths, names, processes, network, unix))
+        sockets = RoutedSockets(network, unix, self._netlink.address if self._netlink else b"")
+        self._container = Container(paths, self._files, processes, sockets, is_native=False)
 
     def run(self, sock: socket.socket) -> None:
         loop = server.Server(sock, self._tracer, self._admit)
-        if not self._network.is_host:
+        if self._netlink:
+            loop.watch(self._netlink.socket.fileno(), self._netlink.serve)
             changes = disconnection.listen(self._network.netns)
             loop.watch(changes.fileno(), lambda _: self._on_changed_networks(changes))
         try:

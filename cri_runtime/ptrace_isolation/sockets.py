@@ -9,7 +9,8 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
-from knarr.cri_runtime.ptrace_isolation import accounts, addresses, disconnection
+from knarr.cri_runtime.ptrace_isolation import accounts, addresses, interfaces, netlink
+from knarr.cri_runtime.ptrace_isolation.descriptors import open_sockets
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, LOCALHOST_6, WILDCARDS, Network, Socket
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile
 from knarr.cri_runtime.ptrace_isolation.socket_calls import (
@@ -28,6 +29,7 @@ from knarr.cri_runtime.ptrace_isolation.socket_calls import (
     type_of,
     with_family,
 )
+from knarr.cri_runtime.ptrace_isolation.unix_names import UnixNames
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.creation import Creation
 from knarr.cri_runtime.syscalls.files import File
@@ -53,14 +55,17 @@ _NAME = struct.Struct("=QI")
 _BIND_TRIES = 20
 _SENDERS_MAX = 1024
 _HOSTS_MAX = 32
+_SOCKET_TYPE = 0xF
 _MSG_WAITFORONE, _MSG_FASTOPEN = 0x10000, 0x20000000
 
 
 class RoutedSockets:
     """Implements the protocol ``Sockets`` on the host's loopback addresses."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: Network, unix: UnixNames, netlink_address: bytes) -> None:
         self._network = network
+        self._unix = unix
+        self._netlink_address = netlink_address
 
     def _known(self, thread: Thread, fd: int) -> Socket:
         try:
@@ -68,17 +73,41 @@ class RoutedSockets:
         except FileNotFoundError:
             raise OSError(errno.EBADF, "no such descriptor") from None
         require(stat.S_ISSOCK(st.st_mode), errno.ENOTSOCK)
-        return self._network.socket_of(st.st_ino, lambda: disconnection.open_sockets(thread.table))
+        return self._network.socket_of(st.st_ino, lambda: open_sockets(thread.table))
 
-    def _shown(self, data: bytes) -> bytes:
+    def _shown(self, data: bytes, is_sender: bool = False) -> bytes:
         network = self._network
+        if data.startswith(UNIX):
+            return self._unix.shown(data)
         endpoint = None if network.is_host else parse(data)
-        return pack(data, *network.shown(*endpoint)) if endpoint and endpoint[0].startswith("127.") else data
+        if not (endpoint and endpoint[0].startswith("127.")):
+            return data
+        return pack(data, *(network.shown_sender if is_sender else network.shown)(*endpoint))
 
-    def _abstract(self, data: bytes) -> bytes:
-        """Prefix an abstract Unix socket's name with the pod's site, so that pods do not share names."""
-        site = self._network.site
-        return UNIX + b"\0%d" % site + data[3:] if site and len(data) > 2 else data
+    def open_netlink(self, thread: Thread, kind: int) -> Steps | None:
+        return None if self._network.is_host else self._open_netlink(thread, kind)
+
+    def _open_netlink(self, thread: Thread, kind: int) -> Steps:
+        require(kind & _SOCKET_TYPE in (socket.SOCK_RAW, socket.SOCK_DGRAM), errno.ESOCKTNOSUPPORT)
+        if (fd := (yield "socket", socket.AF_UNIX, kind & ~_SOCKET_TYPE | socket.SOCK_DGRAM, 0)) < 0:
+            return fd
+        port = int.from_bytes(os.urandom(4)) >> 1
+        result = yield from call_with(thread, "bind", fd, netlink.real_address(port))
+        if result := result or (yield from call_with(thread, "connect", fd, self._netlink_address)):
+            yield "close", fd
+            return result
+        known = self._known(thread, fd)
+        known.local, known.peer = netlink.visible_address(port), netlink.visible_address(0)
+        return fd
+
+    def _is_netlink(self, thread: Thread, fd: int, address: bytes) -> bool:
+        return address.startswith(netlink.NETLINK) and self._known(thread, fd).peer.startswith(netlink.NETLINK)
+
+    def control(self, thread: Thread, _fd: int, request: int, address: int, *_: int) -> int | None:
+        """Handle ioctl(2) for a request that concerns sockets, interfaces or routes."""
+        if self._network.is_host:
+            return None
+        return interfaces.control(self._network.netns, thread, request & INT, address)
 
     def _destination(
         self, thread: Thread, fd: int, stack: ExitStack, data: bytes, file: File | None
@@ -87,7 +116,7 @@ class RoutedSockets:
         if isinstance(file, LayerFile):
             return short_address(stack, file.node.host)
         if data.startswith(UNIX):
-            return self._abstract(data)
+            return self._unix.abstract(data)
         network = self._network
         endpoint = None if network.is_host else parse(data)
         if endpoint is None:
@@ -97,6 +126,9 @@ class RoutedSockets:
         # If this is a reply to a recent sender, use that sender's real address. network.route() could refuse the
         # reply: a sender on the host appears to have the gateway's address, which an internal network lacks.
         on_host = parse(known.senders.get(pack(data, *endpoint), b"")) or network.route(*endpoint, kind)
+        if kind == socket.SOCK_DGRAM and on_host and addresses.scope_of(on_host):
+            yield from self._learn_port(thread, fd, known)
+            on_host = network.find_client(on_host, endpoint[1]) or on_host
         scope = addresses.scope_of(on_host) if on_host else 0
         host = on_host or endpoint
         if kind == socket.SOCK_DGRAM:
@@ -117,6 +149,16 @@ class RoutedSockets:
             yield from self._require_password(thread, fd, known)
         return pack(data, *on_host) if on_host else data
 
+    def _learn_port(self, thread: Thread, fd: int, known: Socket) -> Injection[None]:
+        """Find the port of a UDP client on the host, by which a receiver can tell its pod. Bind it if needed."""
+        if known.on_host or known.real_port:
+            return
+        name = yield from real_name(thread, fd)
+        if parse(name) and not any(name[2:4]):
+            yield from call_with(thread, "bind", fd, pack(name, LOCALHOST, 0) if self._network.is_isolated() else name)
+            name = yield from real_name(thread, fd)
+        known.real_port = int.from_bytes(name[2:4]) if parse(name) else 0
+
     def _require_password(self, thread: Thread, fd: int, known: Socket) -> Steps:
         """Attach a filter to a UDP socket, so that the socket drops datagrams from the host's other users.
 
@@ -130,17 +172,22 @@ class RoutedSockets:
     def bind_file(self, thread: Thread, fd: int, address: bytes, creation: Creation) -> Steps:
         known = self._known(thread, fd)
         with ExitStack() as stack, creation.begin(has_steps=False) as host:
-            if result := (yield from call_with(thread, "bind", fd, short_address(stack, host))):
+            if result := (yield from call_with(thread, "bind", fd, real := short_address(stack, host))):
                 raise OSError(-result, "cannot bind")
             os.chmod(host, stat.S_IMODE(creation.mode))
             creation.finish(host)
         known.local = UNIX + path_in(address) + b"\0"
+        self._unix.remember(real, known.local)
         return 0
 
     def bind(self, thread: Thread, fd: int, address: bytes) -> Steps:
         known = self._known(thread, fd)
+        if self._is_netlink(thread, fd, address):
+            return 0
+        if address == UNIX and not known.local:  # the caller leaves the name to the kernel
+            address += b"\0" + os.urandom(3).hex()[:5].encode()
         if address.startswith(UNIX):
-            result = yield from call_with(thread, "bind", fd, self._abstract(address))
+            result = yield from call_with(thread, "bind", fd, self._unix.abstract(address))
             if result == 0 and address != UNIX:
                 known.local = address
             return result
@@ -154,14 +201,16 @@ class RoutedSockets:
         if endpoint is None or network.is_host:
             return (yield from call_with(thread, "bind", fd, address))
         if is_client and not network.is_isolated():
-            network.claim(known)
-            return (yield from call_with(thread, "bind", fd, address))
+            if not (result := (yield from call_with(thread, "bind", fd, address))):
+                yield from self._learn_port(thread, fd, known)
+                network.claim(known)
+            return result
         ip, port = endpoint
         network.require_own(ip)
         is_loopback = ip.startswith("127.") or ip == LOCALHOST_6
         scope = network.scope_of(ip, port, known)
         if kind == socket.SOCK_STREAM and not (is_loopback or port or known.local):
-            known.local, known.is_bind_deferred = pack(data, ip, network.ephemeral_port()), True
+            known.local, known.is_bind_deferred = pack(data, ip, network.free_port(kind)), True
             return 0
         if kind == socket.SOCK_STREAM:
             network.require_free(ip, port, scope)
@@ -173,7 +222,7 @@ class RoutedSockets:
         if kind != socket.SOCK_STREAM:
             yield from self._require_password(thread, fd, known)
         for _ in range(_BIND_TRIES):
-            port = requested_port or network.ephemeral_port()
+            port = requested_port or network.free_port(kind)
             scope = network.scope_of(ip, port, known)
             announce = network.prepare_binding(ip, port, kind)
             on_host = addresses.endpoint(network.site, port, scope)
@@ -219,7 +268,8 @@ class RoutedSockets:
         if client and listener.on_host and (local := parse(listener.local)):
             peer = network.shown(*client)
             accepted.peer = pack(data, *peer)
-            accepted.local = pack(data, network.own_address(peer[0]), local[1])
+            is_specific = local[0] not in WILDCARDS
+            accepted.local = listener.local if is_specific else pack(data, network.own_address(peer[0]), local[1])
             accepted.type, accepted.target, accepted.link = socket.SOCK_STREAM, data, network.link_from(client)
         if address:
             report(thread, accepted.peer or self._shown(data), address, size)
@@ -235,7 +285,15 @@ class RoutedSockets:
         self._known(thread, fd).is_v6_only = any(memory.read(thread.tid, address, LENGTH.size))
         return 0
 
+    def report_v6_only(self, thread: Thread, fd: int, address: int, size: int) -> int | None:
+        if not self._known(thread, fd).is_v6_only:
+            return None
+        report(thread, LENGTH.pack(1), address, size)
+        return 0
+
     def connect(self, thread: Thread, fd: int, address: bytes, file: File | None) -> Steps:
+        if self._is_netlink(thread, fd, address):
+            return 0
         known = self._known(thread, fd)
         with ExitStack() as stack:
             translated = yield from self._destination(thread, fd, stack, address, file)
@@ -316,18 +374,21 @@ class RoutedSockets:
     def _recipient(self, thread: Thread, fd: int, stack: ExitStack, data: bytes, flags: int) -> Injection[bytes]:
         """Translate the address of a send call, and prepare the socket if the call also connects or binds it."""
         network = self._network
+        if self._is_netlink(thread, fd, data):
+            return b""  # the real socket is connected
         data = yield from with_family(thread, fd, data)
-        translated = yield from self._destination(thread, fd, stack, data, find_socket(thread, data))
         if network.is_host or not parse(data):
-            return translated
+            return (yield from self._destination(thread, fd, stack, data, find_socket(thread, data)))
         known = self._known(thread, fd)
-        if known.type == socket.SOCK_STREAM and flags & _MSG_FASTOPEN:
-            yield from self._prepare_connection(thread, fd, known, data, translated)
-        elif known.type == socket.SOCK_DGRAM and not (known.local or known.target) and network.is_isolated():
+        kind = yield from type_of(thread, fd, known)
+        if kind == socket.SOCK_DGRAM and not (known.local or known.target) and network.is_isolated():
             # The kernel would bind the socket to all of the host's addresses, where other hosts could send to it.
             name = yield from real_name(thread, fd)
             if (local := parse(name)) and not local[1]:
                 yield from self._bind(thread, fd, known, name, *local)
+        translated = yield from self._destination(thread, fd, stack, data, None)
+        if kind == socket.SOCK_STREAM and flags & _MSG_FASTOPEN:
+            yield from self._prepare_connection(thread, fd, known, data, translated)
         return translated
 
     def sendto(self, thread: Thread, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
@@ -356,9 +417,7 @@ class RoutedSockets:
     def recvfrom(self, thread: Thread, fd: int, buffer: int, length: int, flags: int, address: int, size: int) -> Steps:
         (room,) = LENGTH.unpack(memory.read(thread.tid, size, LENGTH.size))
         if (result := (yield "recvfrom", fd, buffer, length, flags, address, size)) >= 0:
-            self._correct_sender(
-                thread, fd, address, min(room, *LENGTH.unpack(memory.read(thread.tid, size, LENGTH.size)))
-            )
+            self._correct_sender(thread, fd, address, room, size)
         return result
 
     def recvmsg(self, thread: Thread, fd: int, message: int, flags: int, *_: int) -> Steps | None:
@@ -367,9 +426,7 @@ class RoutedSockets:
     def _receive(self, thread: Thread, fd: int, message: int, flags: int) -> Steps:
         address, room = _NAME.unpack(memory.read(thread.tid, message, _NAME.size))
         if (result := (yield "recvmsg", fd, message, flags)) >= 0 and address:
-            self._correct_sender(
-                thread, fd, address, min(room, _NAME.unpack(memory.read(thread.tid, message, _NAME.size))[1])
-            )
+            self._correct_sender(thread, fd, address, room, message + _NAME.size - LENGTH.size)
         return result
 
     def recvmmsg(self, thread: Thread, fd: int, messages: int, count: int, flags: int, *_: int) -> Steps:
@@ -378,15 +435,21 @@ class RoutedSockets:
             return 0
         return count_one(thread, messages, (yield from self._receive(thread, fd, messages, flags & ~_MSG_WAITFORONE)))
 
-    def _correct_sender(self, thread: Thread, fd: int, address: int, size: int) -> None:
+    def _correct_sender(self, thread: Thread, fd: int, address: int, room: int, size: int) -> None:
+        """Translate the sender's address in a buffer of ``room`` bytes. ``size`` points to its real length."""
         with suppress(OSError):  # the data has been received, so the call must not fail
-            data = memory.read(thread.tid, address, size)
-            if parse(data):
-                known = self._known(thread, fd)
-                shown = known.peer or self._shown(data)
-                if shown != data and not known.peer:
-                    known.senders.pop(shown, None)
-                    known.senders[shown] = data
-                    if len(known.senders) > _SENDERS_MAX:
-                        del known.senders[next(iter(known.senders))]
-                memory.write(thread.tid, address, shown[:size])
+            data = memory.read(
+                thread.tid, address, min(room, *LENGTH.unpack(memory.read(thread.tid, size, LENGTH.size)))
+            )
+            if not (parse(data) or data.startswith(UNIX)):
+                return
+            known = self._known(thread, fd)
+            shown = known.peer or self._shown(data, is_sender=True)
+            if parse(data) and not (known.peer or self._network.is_host):
+                known.senders.pop(shown, None)
+                known.senders[shown] = data
+                if len(known.senders) > _SENDERS_MAX:
+                    del known.senders[next(iter(known.senders))]
+            if shown != data:
+                memory.write(thread.tid, address, shown[:room])
+                memory.write(thread.tid, size, LENGTH.pack(len(shown)))

@@ -58,7 +58,7 @@ class ContainerTracer(Tracer):
         self._operations: dict[int, _Operation] = {}
         self._executing: set[int] = set()
         """The threads that have a new program, and whose next stop is the end of their execve(2)."""
-        self._errands: dict[int, Steps] = {}
+        self._errands: dict[int, list[Steps]] = {}
         """The calls that each thread must make before its next own system call."""
         self._intercepted: set[int] = set()
         """The threads with an errand that are outside a system call, and will stop at the start of their next one."""
@@ -74,7 +74,7 @@ class ContainerTracer(Tracer):
 
     def send_on_errand(self, thread: Thread, steps: Steps) -> None:
         """Make a thread execute ``steps`` before its next system call. A call that is waiting restarts afterward."""
-        self._errands[thread.tid] = steps
+        self._errands.setdefault(thread.tid, []).append(steps)
         with suppress(OSError):  # the thread was killed
             ptrace.request(ptrace.INTERRUPT, thread.tid)
 
@@ -105,7 +105,12 @@ class ContainerTracer(Tracer):
         return max(0, min(tmpfs.due_at or 0 for tmpfs in watched) - time.monotonic()) * 1000
 
     def _on_status(self, tid: int, status: int) -> None:
+        thread = self._threads.traced.get(tid)
         super()._on_status(tid, status)
+        if thread and not os.WIFSTOPPED(status):
+            with suppress(OSError):  # it was not a whole process, or its parent has already waited for it
+                thread.after_exec = thread.load = thread.program = None
+                self._threads.add_untraced(thread)  # a zombie keeps its ID
         if tid == self._processes.main_pid and not os.WIFSTOPPED(status):
             self.has_ended = True
 
@@ -261,18 +266,19 @@ def _result_of(err: Exception) -> int:
     return -errno.EIO
 
 
-def _before_call(steps: Steps, registers: ptrace.Registers) -> Steps:
-    """Run ``steps`` instead of a thread's system call, and then make the thread repeat that call."""
+def _before_call(errands: list[Steps], registers: ptrace.Registers) -> Steps:
+    """Run ``errands`` instead of a thread's system call, and then make the thread repeat that call."""
     yield ("getpid",)  # takes the place of the thread's call, even if there are no steps
-    with suppress(OSError):
-        yield from steps
+    for steps in errands:
+        with suppress(OSError):
+            yield from steps
     registers.rewind()
     return registers.result
 
 
 def _hand_over(thread: Thread, new: NewDescriptor) -> Steps:
     """Make the thread open a file that the tracer itself has open."""
-    path = thread.scratch.put(b"/proc/%d/fd/%d" % (os.getpid(), new.fd))
+    path = thread.scratch.put(new.path)
     if (fd := (yield "openat", AT_FDCWD, path, new.flags & ~_CREATING, 0)) == -errno.EMFILE:
         with suppress(OSError):
             new.undo()

@@ -52,6 +52,8 @@ class Mount:
         self.tmpfs: Tmpfs | None = None
         self.shows: Callable[[bytes], bool] | None = None
         """A test of whether the container may see an entry, for a directory that also has entries of the host."""
+        self.refresh: Callable[[], None] | None = None
+        """What brings a generated directory up to date before the container looks at it."""
 
     @property
     def flags(self) -> int:
@@ -101,6 +103,10 @@ class Union:
         """The inode number of each copy in the writable layer, by the host path of its original."""
         self.originals: dict[int, os.stat_result] = {}
         """The status of each original file in a lower layer, by the inode number of its copy in the writable layer."""
+        self.on_copy: Callable[[Node], None] = lambda node: None
+        """What is told about each file that has just been copied. The node still describes the original."""
+        self.watched: set[bytes] = set()
+        """The host paths of the directories that have been watched with inotify."""
         self._lower_entries: dict[bytes, tuple[tuple[bytes, ...], os.stat_result | None]] = {}
 
     def mount(self, mount: Mount) -> None:
@@ -120,6 +126,8 @@ class Union:
 
     def top(self, mount: Mount) -> Node:
         """Return the root directory of a mount. If a single file is mounted, return that file."""
+        if mount.refresh:
+            mount.refresh()
         st = os.stat(mount.upper or mount.lowers[0])
         return Node(mount.target, mount, mount.upper, bool(mount.upper), mount.lowers, st)
 
@@ -224,15 +232,20 @@ class Union:
     def writable(self, node: Node) -> Node:
         """Copy a file to the writable layer if it is not there yet, and return the updated ``node``."""
         require(not node.mount.is_readonly, errno.EROFS)
+        return self.copy_up(node)
+
+    def copy_up(self, node: Node) -> Node:
+        """Like :meth:`writable`, but also for a root file system that is read-only for the container."""
         if node.in_upper:
             return node
-        parent = self.writable(self.parent_of(node))
+        parent = self.copy_up(self.parent_of(node))
         if (st := _lstat(node.upper)) is None:
             _workspace_of(node).copy(node.lowers[0], node.upper, node.st)
             os.utime(parent.upper, ns=(parent.st.st_atime_ns, parent.st.st_mtime_ns))
             st = os.lstat(node.upper)
             self.copies[node.lowers[0]] = st.st_ino
             self.originals[st.st_ino] = node.st
+            self.on_copy(node)
         node.in_upper = True
         node.st = st
         node.lowers = node.lowers if stat.S_ISDIR(st.st_mode) else ()
@@ -251,7 +264,8 @@ class Union:
         """
         host = self.writable(parent).upper + b"/" + name
         hides = self._hides(parent, name)
-        if not (hides or (has_steps and parent.mount.workspace)):
+        # A watcher expects a new file to be created, and not to be moved in.
+        if not (hides or (has_steps and parent.mount.workspace and parent.upper not in self.watched)):
             yield host
             return
         workspace = _workspace_of(parent)

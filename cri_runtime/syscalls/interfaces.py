@@ -94,6 +94,12 @@ class Processes[T](Protocol):
 class Sockets[T](Protocol):
     """Finishes the system calls on sockets. ``address`` is a socket address as the container has written it."""
 
+    def open_netlink(self, thread: T, kind: int) -> Result:
+        """Finish socket(2) for the protocol NETLINK_ROUTE. ``kind`` is the socket's type, with its flags."""
+
+    def report_v6_only(self, thread: T, fd: int, address: int, size: int) -> Result:
+        """Finish getsockopt(2) for IPV6_V6ONLY."""
+
     def bind(self, thread: T, fd: int, address: bytes) -> Result:
         """Bind a socket to an address that is not a path."""
 

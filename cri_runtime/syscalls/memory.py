@@ -5,9 +5,12 @@ The buffers are allocated once and then reused, because most intercepted system 
 
 import ctypes
 import errno
+import os
+from contextlib import suppress
 
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.linux.libc import prepared_syscall
+from knarr.linux.paths import Held
 
 PATH_MAX = 4096
 _PAGE_BYTES = 4096
@@ -31,7 +34,7 @@ def read(tid: int, address: int, size: int) -> bytes:
     _remote[0] = address
     _remote[1] = _local[1] = size
     if _read(tid, _local, _ONE, _remote, _ONE, _NO_FLAGS) != size:
-        raise OSError(errno.EFAULT, "cannot read the caller's memory")
+        _use_file(tid, address, size, is_writing=False)
     return _bytes[:size].tobytes()
 
 
@@ -64,4 +67,14 @@ def write(tid: int, address: int, data: bytes | bytearray | memoryview) -> None:
     _remote[0] = address
     _remote[1] = _local[1] = size
     if _write(tid, _local, _ONE, _remote, _ONE, _NO_FLAGS) != size:
-        raise OSError(errno.EFAULT, "cannot write to the caller's memory")
+        _use_file(tid, address, size, is_writing=True)
+
+
+def _use_file(tid: int, address: int, size: int, is_writing: bool) -> None:
+    """Repeat a failed access through /proc, if the host has refused the call itself, as Docker 20.10 does."""
+    is_refused = _read(os.getpid(), _local, _NO_FLAGS, _remote, _NO_FLAGS, _NO_FLAGS) < 0  # this transfers nothing
+    require(is_refused and address < 1 << 63, errno.EFAULT)
+    with Held(os.open(f"/proc/{tid}/mem", os.O_RDWR)) as fd, suppress(OSError):
+        if (os.pwritev if is_writing else os.preadv)(fd, [_bytes[:size]], address) == size:
+            return
+    raise OSError(errno.EFAULT, "cannot access the caller's memory")

@@ -1,12 +1,13 @@
 """Replaces files in /proc whose real content would describe the host's user instead of the emulated one."""
 
 import os
+import struct
 
 from knarr.cri_runtime.syscalls.files import File
 from knarr.cri_runtime.syscalls.model.credentials import Credentials
 from knarr.cri_runtime.syscalls.results import NewDescriptor
 from knarr.cri_runtime.syscalls.threads import Thread
-from knarr.linux import compat
+from knarr.linux import compat, procfs
 from knarr.linux.paths import Held
 
 
@@ -25,6 +26,12 @@ def status_of(viewer: Thread, file: File) -> bytes | None:
     shown = _status_lines(process.credentials)
     with open(file.path, "rb", buffering=0) as original:
         return b"\n".join(shown.get(line.partition(b":")[0], line) for line in original.read().split(b"\n"))
+
+
+def auxiliary_vector(process: Thread) -> bytes:
+    """Return /proc/PID/auxv with the values that a 64-bit program has found on its stack. Raises OSError."""
+    entries = struct.iter_unpack("=QQ", os.fsencode(procfs.read(process.tid, "auxv")))
+    return b"".join(struct.pack("=QQ", key, process.auxiliary.get(key, value)) for key, value in entries)
 
 
 def _status_lines(who: Credentials) -> dict[bytes, bytes]:

@@ -37,6 +37,11 @@ class NewDescriptor:
         self.flags = flags
         self.undo = undo
 
+    @property
+    def path(self) -> bytes:
+        """A path by which a thread of a container without namespaces can open the file."""
+        return b"/proc/%d/fd/%d" % (os.getpid(), self.fd)
+
     def __del__(self) -> None:
         os.close(self.fd)
 

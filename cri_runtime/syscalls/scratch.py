@@ -25,6 +25,11 @@ _free = {
 }
 
 
+def has_room(size: int) -> bool:
+    """Return False if ``size`` bytes need a large slot, and other calls are using all of them."""
+    return size + 8 <= _SMALL_BYTES or bool(_free[_LARGE_BYTES])
+
+
 class Scratch:
     """Allocates memory in a traced process for the arguments of one thread's current system call.
 

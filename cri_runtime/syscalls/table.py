@@ -17,8 +17,9 @@ from knarr.cri_runtime.syscalls.handlers.arguments import DESCRIPTOR, signed
 from knarr.cri_runtime.syscalls.handlers.attributes import list_xattrs, set_times, use_xattr
 from knarr.cri_runtime.syscalls.model.credentials import EFFECTIVE, REAL
 from knarr.cri_runtime.syscalls.results import Result
+from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT
-from knarr.linux.constants import AF_PACKET, SO_PEERCRED
+from knarr.linux.constants import AF_NETLINK, AF_PACKET, SO_PEERCRED
 
 type Handler = Callable[..., Result]
 type Test = tuple[int, int | None, int]
@@ -30,6 +31,9 @@ _CREAT = os.O_CREAT | os.O_WRONLY | os.O_TRUNC
 _UNTRACEABLE_CLONES = 0x7E820000
 """The flags of clone(2) that create a namespace, and CLONE_UNTRACED."""
 _IPC_RMID, _F_SETOWN, _IPV6_V6ONLY, _PROT_EXEC, _MAP_ANONYMOUS, _SOCKET_TYPE = 0, 8, 26, 4, 0x20, 0xF
+_LOCKING = 5, 6, 7, 36, 37, 38, 1024
+"""The commands of fcntl(2) for record locks, open file description locks and leases."""
+_V6_ONLY = (1, socket.IPPROTO_IPV6, INT), (2, _IPV6_V6ONLY, INT)
 
 
 class Call:
@@ -63,6 +67,17 @@ def method(name: str, *first: object) -> Handler:
     """
     find = attrgetter(name)
     return lambda thread, *args: find(thread)(thread, *first, *args)
+
+
+def _also_when(name: str, *when: tuple[Test, ...]) -> Call:
+    return Call(_ALWAYS[name].handler, (*_ALWAYS[name].when, *when))
+
+
+def _fcntl(thread: Thread, fd: int, command: int, value: int, *_: int) -> Result:
+    if command & INT != _F_SETOWN:
+        return method("files.lock", "fcntl")(thread, fd, command, value)
+    processes.about_process(thread, abs(signed(value)))
+    return None
 
 
 def _xattr_rows(call: str) -> dict[str, Handler | Call]:
@@ -165,7 +180,7 @@ _ALWAYS = _calls(
         "rt_tgsigqueueinfo": lambda t, _pid, *args: processes.signal_one(t, *args),
         "pidfd_send_signal": processes.signal_pidfd,
         "socket": Call(
-            sockets.open_raw,
+            sockets.create,
             [
                 *_one_of(0, AF_PACKET),
                 *(
@@ -179,7 +194,7 @@ _ALWAYS = _calls(
         "listen": sockets.listen,
         "socketpair": sockets.socketpair,
         "getsockopt": Call(
-            sockets.describe_peer,
+            sockets.getsockopt,
             (((1, socket.SOL_SOCKET, INT), (2, option, INT)) for option in (SO_PEERCRED, sockets.SO_PEERGROUPS)),
         ),
     }
@@ -211,17 +226,24 @@ WITH_PTRACE = _ALWAYS | _calls(
             method("processes.refuse", "clone"),
             (((0, 1 << bit, 1 << bit),) for bit in range(32) if _UNTRACEABLE_CLONES >> bit & 1),
         ),
-        "getdents64": method("files.list"),
+        **{name: method("files.list", name) for name in ("getdents", "getdents64")},
+        "flock": method("files.lock", "flock"),
         "fstatfs": lambda t, fd, result, *_: status.statfs(t, fd, DESCRIPTOR, result),
         "mmap": Call(method("files.map_code"), [((2, _PROT_EXEC, _PROT_EXEC), (3, 0, _MAP_ANONYMOUS))]),
         "getcwd": method("paths.getcwd"),
         "umask": method("paths.umask"),
-        **dict.fromkeys(("pidfd_open", "process_vm_readv", "process_vm_writev"), processes.about_process),
-        **{f"sched_set{name}": processes.about_process for name in ("affinity", "attr", "param", "scheduler")},
-        "prlimit64": Call(processes.about_process, _one_of(0, None)),
+        "prctl": _also_when("prctl", *_one_of(0, ids.PR_GET_AUXV)),
+        "getppid": method("processes.get_parent"),
+        **{
+            name: Call(method("processes.apply", name), _one_of(0, None))
+            for name in (
+                *("pidfd_open", "process_vm_readv", "process_vm_writev", "prlimit64", "getpgid", "getsid"),
+                *("sched_setaffinity", "sched_setattr", "sched_setparam", "sched_setscheduler"),
+            )
+        },
         "setpriority": lambda t, kind, pid, *_: processes.about_selection(t, kind, 0, pid),
         "ioprio_set": lambda t, kind, pid, *_: processes.about_selection(t, kind, 1, pid),
-        "fcntl": Call(lambda t, _fd, _op, pid, *_: processes.about_process(t, abs(signed(pid))), _one_of(1, _F_SETOWN)),
+        "fcntl": Call(_fcntl, _one_of(1, _F_SETOWN, *_LOCKING)),
         "uname": method("processes.uname"),
         **{name: method("processes.get_ipc_object", name) for name in ("shmget", "semget", "msgget")},
         **{
@@ -234,7 +256,10 @@ WITH_PTRACE = _ALWAYS | _calls(
         "accept": method("sockets.accept"),
         "getsockname": method("sockets.report_name", "getsockname"),
         "getpeername": method("sockets.report_name", "getpeername"),
-        "setsockopt": Call(method("sockets.set_v6_only"), [((1, socket.IPPROTO_IPV6, INT), (2, _IPV6_V6ONLY, INT))]),
+        "setsockopt": Call(method("sockets.set_v6_only"), [_V6_ONLY]),
+        "getsockopt": _also_when("getsockopt", _V6_ONLY),
+        "socket": _also_when("socket", ((0, AF_NETLINK, INT), (2, 0, INT))),
+        "ioctl": Call(method("sockets.control"), _one_of(1, 0x8900, mask=0xFFFFFF00)),
         "sendto": Call(method("sockets.sendto"), _one_of(4, None)),
         "recvfrom": Call(method("sockets.recvfrom"), _one_of(4, None)),
         **{name: method(f"sockets.{name}") for name in ("sendmsg", "sendmmsg", "recvmsg", "recvmmsg")},
@@ -243,21 +268,22 @@ WITH_PTRACE = _ALWAYS | _calls(
 """The calls that a container without namespaces intercepts."""
 
 HARMLESS = """
-    alarm arch_prctl brk cachestat clock_getres clock_gettime clock_nanosleep close close_range copy_file_range dup dup2
-    dup3 epoll_create epoll_create1 epoll_ctl epoll_pwait epoll_pwait2 epoll_wait eventfd eventfd2 exit exit_group
-    fadvise64 fallocate fdatasync flock fork fsync ftruncate futex futex_requeue futex_wait futex_waitv futex_wake
-    get_mempolicy get_robust_list get_thread_area getcpu getitimer getpgid getpgrp getpid getppid getpriority getrandom
-    getrlimit getrusage getsid gettid gettimeofday inotify_init inotify_init1 inotify_rm_watch io_cancel io_destroy
-    io_getevents io_pgetevents io_setup io_submit ioctl ioprio_get lseek madvise map_shadow_stack mbind membarrier
-    memfd_create mincore mlock mlock2 mlockall mprotect mremap mseal msgrcv msgsnd msync munlock munlockall munmap
-    nanosleep pause personality pipe pipe2 pkey_alloc pkey_free pkey_mprotect poll ppoll pread64 preadv preadv2 pselect6
-    pwrite64 pwritev pwritev2 read readahead readv restart_syscall rseq rt_sigaction rt_sigpending rt_sigprocmask
-    rt_sigreturn rt_sigsuspend rt_sigtimedwait sched_get_priority_max sched_get_priority_min sched_getaffinity
-    sched_getattr sched_getparam sched_getscheduler sched_rr_get_interval sched_yield seccomp select semop semtimedop
-    sendfile set_mempolicy set_robust_list set_thread_area set_tid_address setitimer setpgid setrlimit setsid shmat
-    shmdt shutdown sigaltstack signalfd signalfd4 splice sync sync_file_range syncfs sysinfo tee time timer_create
-    timer_delete timer_getoverrun timer_gettime timer_settime timerfd_create timerfd_gettime timerfd_settime times vfork
-    vmsplice wait4 waitid write writev
+    adjtimex alarm arch_prctl brk cachestat clock_adjtime clock_getres clock_gettime clock_nanosleep close close_range
+    copy_file_range dup dup2 dup3 epoll_create epoll_create1 epoll_ctl epoll_pwait epoll_pwait2 epoll_wait eventfd
+    eventfd2 exit exit_group fadvise64 fallocate fdatasync fork fsync ftruncate futex futex_requeue futex_wait
+    futex_waitv futex_wake get_mempolicy get_robust_list get_thread_area getcpu getitimer getpgrp getpid getpriority
+    getrandom getrlimit getrusage gettid gettimeofday inotify_init inotify_init1 inotify_rm_watch io_cancel io_destroy
+    io_getevents io_pgetevents io_setup io_submit ioprio_get lseek madvise map_shadow_stack mbind membarrier
+    memfd_create memfd_secret mincore mlock mlock2 mlockall modify_ldt mprotect mremap mseal msgrcv msgsnd msync munlock
+    munlockall munmap nanosleep pause personality pipe pipe2 pkey_alloc pkey_free pkey_mprotect poll ppoll pread64
+    preadv preadv2 process_mrelease pselect6 pwrite64 pwritev pwritev2 read readahead readv remap_file_pages
+    restart_syscall rseq rt_sigaction rt_sigpending rt_sigprocmask rt_sigreturn rt_sigsuspend rt_sigtimedwait
+    sched_get_priority_max sched_get_priority_min sched_getaffinity sched_getattr sched_getparam sched_getscheduler
+    sched_rr_get_interval sched_yield seccomp select semop semtimedop sendfile set_mempolicy set_robust_list
+    set_thread_area set_tid_address setitimer setpgid setrlimit setsid shmat shmdt shutdown sigaltstack signalfd
+    signalfd4 splice sync sync_file_range syncfs sysinfo tee time timer_create timer_delete timer_getoverrun
+    timer_gettime timer_settime timerfd_create timerfd_gettime timerfd_settime times uretprobe vfork vmsplice wait4
+    waitid write writev
 """
 """The calls that the kernel executes for a container without namespaces. An unlisted call fails with ENOSYS."""
 

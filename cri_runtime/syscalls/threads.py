@@ -75,8 +75,10 @@ class Thread:
         # The remaining attributes are used only without namespaces.
         self.directories = Directories()
         self.scratch = Scratch(tid, 0)
-        self.program = b""
-        """The path of the thread's executable file."""
+        self.program: NewDescriptor | None = None
+        """The thread's executable file. The kernel knows only the program's interpreter."""
+        self.auxiliary: dict[int, int] = {}
+        """The entries of the auxiliary vector that differ from the kernel's."""
         self.load: Callable[[Thread, int], Steps] | None = None
         """What completes the thread's last execve(2) if that succeeds, given the address of the first instruction."""
 
@@ -111,7 +113,7 @@ class Thread:
         child.is_set_up = self.is_set_up
         child.directories = Directories(self.directories.root, self.directories.umask)
         child.scratch.address = self.scratch.address
-        child.program = self.program
+        child.program, child.auxiliary = self.program, self.auxiliary
         return child
 
     def finish_exec(self) -> bool:
@@ -150,7 +152,7 @@ class Threads:
 
     def __iter__(self) -> Iterator[Thread]:
         yield from self.traced.values()
-        yield from filter(None, map(self._find_untraced, [*self._untraced]))
+        yield from filter(None, map(self.find_untraced, [*self._untraced]))
 
     def remove(self, tid: int) -> Thread | None:
         """Unregister a traced thread and return it. Call this if the thread exits or is no longer traced."""
@@ -201,7 +203,7 @@ class Threads:
         :meth:`mark` has noted. Otherwise, the thread inherits those of its nearest known ancestor, or of ``default`` if
         there is no such ancestor. Raises OSError.
         """
-        if thread := self.traced.get(tid) or self._find_untraced(tid):
+        if thread := self.traced.get(tid) or self.find_untraced(tid):
             return thread
         status = procfs.status(tid)
         creator = int(status["PPid"] if int(status["Tgid"]) == tid else status["Tgid"])
@@ -225,7 +227,8 @@ class Threads:
             for tid in (*siblings, *procfs.children(thread.tid)):
                 self.inherit(tid, thread)
 
-    def _find_untraced(self, tid: int) -> Thread | None:
+    def find_untraced(self, tid: int) -> Thread | None:
+        """Return a thread that :meth:`add_untraced` has registered, unless its ID has been released since."""
         if thread := self._untraced.get(tid):
             with suppress(OSError):  # the thread has exited
                 if procfs.Stat(tid).started_ticks == thread.started_ticks:

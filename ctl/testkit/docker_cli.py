@@ -15,6 +15,7 @@ from contextlib import redirect_stderr
 from knarr.ctl import main as ctl
 from knarr.ctl.lib import defaults
 from knarr.ctl.lib.parsing.cli import Group
+from knarr.installation.release import VERSION
 
 IMAGE_COMMANDS = ("build", "history", "import", "load", "login", "logout", "pull", "push", "save", "tag")
 COMMANDS = {
@@ -41,6 +42,22 @@ def translate(words: Sequence[str]) -> list[str]:
     if words[0] in ("buildx", "builder") and words[1:2] == ["build"]:
         words = words[1:]
     return [*COMMANDS.get(words[0], ["container", words[0]]), *words[1:]]
+
+
+def describe_context(words: Sequence[str], host: str) -> str:
+    """Return the output of ``docker context WORDS`` for the only context, which points to the engine at ``host``."""
+    options = " ".join(words[1:])
+    if words[0] == "show" or {"-q", "--quiet"} & set(words) or ".Name}}" in options.replace(" ", ""):
+        return "default"
+    if words[0] == "inspect":
+        context = {"Name": "default", "Metadata": {}, "Endpoints": {"docker": {"Host": host, "SkipTLSVerify": False}}}
+        return host if ".Host" in options else json.dumps(context if "json" in options else [context])
+    row = {"Name": "default", "Description": "knarr", "DockerEndpoint": host, "Current": True, "Error": ""}
+    return (
+        json.dumps(row)
+        if "json" in options
+        else f"NAME        DESCRIPTION   DOCKER ENDPOINT\ndefault *   knarr         {host}"
+    )
 
 
 def select_state_dir(own: str, host: str, current: str) -> str | None:
@@ -87,6 +104,12 @@ def main(own: str, words: list[str]) -> int | str:
         return 0
     if words[:3] == ["buildx", "ls", "--format"] and "json" in "".join(words[3:]):
         print(json.dumps(BUILDER))
+        return 0
+    if words[:2] == ["buildx", "version"]:
+        print(f"buildx v{VERSION} (knarr's built-in client)")
+        return 0
+    if words[:2] in (["context", "ls"], ["context", "list"], ["context", "show"], ["context", "inspect"]):
+        print(describe_context(words[1:], os.environ.get("DOCKER_HOST", "")))
         return 0
     if words[:1] == ["inspect"]:
         return _inspect(words[1:])

@@ -4,7 +4,7 @@ import errno
 import struct
 
 from knarr.cri_runtime.linux.process import pack_capabilities
-from knarr.cri_runtime.syscalls import memory
+from knarr.cri_runtime.syscalls import memory, proc_files
 from knarr.cri_runtime.syscalls.model.credentials import (
     FILE_SYSTEM,
     GROUPS_MAX,
@@ -20,6 +20,7 @@ from knarr.linux import constants as linux
 
 PR_GET_KEEPCAPS, PR_GET_SECUREBITS, PR_SET_SECUREBITS = 7, 27, 28
 PR_CAP_AMBIENT_IS_SET, PR_CAP_AMBIENT_LOWER = 1, 3
+PR_GET_AUXV = 0x41555856
 PRCTL_OPTIONS = (
     *(PR_GET_KEEPCAPS, linux.PR_SET_KEEPCAPS, PR_GET_SECUREBITS, PR_SET_SECUREBITS),
     *(linux.PR_CAPBSET_READ, linux.PR_CAPBSET_DROP, linux.PR_CAP_AMBIENT, linux.PR_SET_NO_NEW_PRIVS),
@@ -105,6 +106,10 @@ def prctl(thread: Thread, option: int, value: int, *more: int) -> int | None:
     option &= INT
     if option == linux.PR_SET_DUMPABLE:  # without namespaces, nobody could read the memory of such a process
         return None if thread.is_native else 0
+    if option == PR_GET_AUXV:
+        vector = proc_files.auxiliary_vector(thread)
+        memory.write(thread.tid, value, vector[: more[0]])
+        return len(vector)
     if option == linux.PR_SET_NO_NEW_PRIVS:
         if (value, *more[:3]) == (1, 0, 0, 0):
             thread.become(who.changed(no_new_privs=True))

@@ -16,7 +16,7 @@ from knarr.cri_runtime.syscalls.results import Result
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT
 from knarr.linux import procfs
-from knarr.linux.constants import AF_PACKET, SO_PEERCRED
+from knarr.linux.constants import AF_NETLINK, SO_PEERCRED
 
 SO_PEERGROUPS = 59
 ADDRESS_BYTES = 128
@@ -28,9 +28,12 @@ PEER = struct.Struct("=iII")
 _NET_RAW = mask_of("NET_RAW")
 
 
-def open_raw(thread: Thread, family: int, *_: int) -> None:
-    """Handle socket(2) for a raw or a packet socket."""
-    require(family & INT not in (socket.AF_INET, socket.AF_INET6, AF_PACKET) or thread.may_skip(_NET_RAW))
+def create(thread: Thread, family: int, kind: int, *_: int) -> Result:
+    """Handle socket(2) for a raw, a packet or a netlink socket."""
+    if family & INT == AF_NETLINK:
+        return thread.sockets.open_netlink(thread, kind & INT)
+    require(thread.may_skip(_NET_RAW))
+    return None
 
 
 def read_address(thread: Thread, address: int, size: int) -> bytes:
@@ -83,8 +86,10 @@ def socketpair(thread: Thread, *_: int) -> None:
     thread.table.peers.publish(thread.identity, CLIENT, thread.credentials)
 
 
-def describe_peer(thread: Thread, fd: int, _level: int, option: int, address: int, size: int, *_: int) -> Result:
-    """Handle getsockopt(2) for SO_PEERCRED and SO_PEERGROUPS."""
+def getsockopt(thread: Thread, fd: int, level: int, option: int, address: int, size: int, *_: int) -> Result:
+    """Handle the options SO_PEERCRED, SO_PEERGROUPS and IPV6_V6ONLY."""
+    if level & INT == socket.IPPROTO_IPV6:
+        return thread.sockets.report_v6_only(thread, fd, address, size)
     # SO_PEERGROUPS is refused. Programs then fall back to looking up the groups of the peer's user.
     require(option & INT == SO_PEERCRED, errno.ENOPROTOOPT)
     (room,) = LENGTH.unpack(memory.read(thread.tid, size, LENGTH.size))

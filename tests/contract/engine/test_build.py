@@ -87,7 +87,6 @@ def test_a_bad_request_is_rejected_with_an_error_status(
     assert refusal.value.status_code == 400
 
 
-@pytest.mark.fails_with_ptrace("the test reads the size of a tmpfs and the network interfaces")
 def test_commands_get_hosts_shared_memory_and_no_network(client: docker.DockerClient) -> None:
     options = {"extra_hosts": {"db": "10.1.2.3", "six": "fd00::1"}, "shmsize": 3 << 20, "network_mode": "none"}
     output = text(lines(client, "FROM busybox\nRUN cat /etc/hosts /proc/mounts /proc/net/dev", nocache=True, **options))
@@ -96,7 +95,6 @@ def test_commands_get_hosts_shared_memory_and_no_network(client: docker.DockerCl
     assert "eth0" not in output
 
 
-@pytest.mark.fails_with_ptrace("the container sees the host's routing table")
 def test_commands_resolve_the_name_of_the_host(client: docker.DockerClient) -> None:
     check = "grep \"^$(ip route | awk '/default/ {print $3}').host.docker.internal\" /etc/hosts"
     assert "\thost.docker.internal" in text(lines(client, f"FROM busybox\nRUN {check}", nocache=True))

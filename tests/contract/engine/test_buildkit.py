@@ -93,7 +93,6 @@ def test_only_the_named_stages_are_rebuilt(buildx: Buildx, context_dir: Path) ->
     assert f"writing image {(context_dir / 'id').read_text()}" in output
 
 
-@pytest.mark.fails_with_ptrace("the container sees the host's routing table")
 def test_the_gateway_is_the_hosts_address(buildx: Buildx) -> None:
     check = "grep $(ip route | awk '/default/ {print $3}').machine /etc/hosts"
     buildx("build", "--no-cache", "--add-host=machine:host-gateway", ".", dockerfile=f"FROM busybox\nRUN {check}")

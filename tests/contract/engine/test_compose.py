@@ -27,8 +27,7 @@ import pytest
 PROJECTS = {path.stem: path.read_text() for path in sorted(Path(__file__).with_name("projects").glob("*.txt"))}
 QUICK = {"ctl": ("edits", "flags", "migrations", "secrets", "tests"), "docker": ("networks",)}
 WITH_PTRACE = {
-    "edits": [pytest.mark.fails_with_ptrace("the container sees the host's routing table")],
-    "hardened": [pytest.mark.fails_with_ptrace("a container cannot set sysctls")],
+    "hardened": [pytest.mark.fails_with_ptrace("a container keeps the value that the host has for a sysctl")],
 }
 CASES = [
     pytest.param(program, name, marks=[*WITH_PTRACE.get(name, ()), *(() if name in quick else [pytest.mark.long])])

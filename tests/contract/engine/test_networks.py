@@ -538,7 +538,6 @@ def test_a_nested_cluster_may_use_the_clusters_ranges_within_its_network(client:
         assert one.get(address) == "two"
 
 
-@pytest.mark.fails_with_ptrace("the container would read the MTU of the host's own eth0", run=False)
 def test_the_default_network_names_the_mtu_of_its_containers(client: Any) -> None:
     mtu = Web(client, "web").run("cat /sys/class/net/eth0/mtu").strip()
     assert client.networks.get("bridge").attrs["Options"]["com.docker.network.driver.mtu"] == mtu

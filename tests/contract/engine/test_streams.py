@@ -297,7 +297,7 @@ def test_log_drivers_rotate_or_keep_nothing(client: docker.DockerClient) -> None
         silent.logs()
 
 
-@pytest.mark.fails_with_ptrace("a container has no network interface of its own")
+@pytest.mark.fails_with_ptrace("a container's traffic is not counted")
 def test_stats_have_two_samples_and_end_with_the_container(client: docker.DockerClient) -> None:
     container = client.containers.run("busybox", ["sleep", "600"], detach=True, mem_limit="64m", pids_limit=9)
     once = container.stats(stream=False, one_shot=True)

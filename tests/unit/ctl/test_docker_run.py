@@ -238,3 +238,14 @@ def test_a_conftest_can_add_the_options_with_only_a_parser():
     parser = pytest.Parser(_ispytest=True)
     pytest_addoption(parser)
     assert parser.parse(["--knarr-docker"]).knarr_docker is True
+
+
+def test_the_built_in_client_answers_probes_for_its_context():
+    def answer(line):
+        return docker_cli.describe_context(line.split(), "unix:///run/engine.sock")
+
+    assert answer("show") == answer("ls -q") == answer("ls --format {{.Name}}") == "default"
+    assert answer("inspect --format {{.Endpoints.docker.Host}}") == "unix:///run/engine.sock"
+    assert json.loads(answer("inspect"))[0]["Endpoints"]["docker"]["Host"] == "unix:///run/engine.sock"
+    assert json.loads(answer("ls --format {{json .}}"))["Current"] is True
+    assert answer("ls").splitlines()[1].split() == ["default", "*", "knarr", "unix:///run/engine.sock"]

@@ -86,7 +86,7 @@ def test_a_dynamic_program_is_mapped_with_its_permissions_and_zeros(run, tmp_pat
     if os.statvfs(tmp_path).f_flag & os.ST_NOEXEC:
         pytest.skip("needs a temporary directory in which programs may run")
     elf = elf_of(tmp_path / "app", program())
-    vector, name = run(Image(b"/bin/link", b"/bin/app", elf, elf))
+    vector, name = run(Image(b"/bin/link", elf, elf))
     base = vector[AT_ENTRY] - CODE_OFFSET
     assert (name, ctypes.string_at(vector[AT_EXECFN]), elf.interpreter) == (b"link", b"/bin/link", b"/lib/ld.so")
     assert (vector[AT_PHDR], vector[AT_PHNUM], vector[AT_BASE]) == (base + 64, 3, 0x7000)
@@ -97,14 +97,14 @@ def test_a_dynamic_program_is_mapped_with_its_permissions_and_zeros(run, tmp_pat
 
 def test_a_static_program_is_left_as_the_kernel_has_loaded_it(run, tmp_path):
     elf = elf_of(tmp_path / "app", program(SEGMENTS[1:]))
-    vector, name = run(Image(b"app", b"/app", elf, None))
+    vector, name = run(Image(b"app", elf, None))
     assert (elf.interpreter, [*vector], name) == (b"", [AT_EXECFN], b"app")
 
 
 def test_a_failed_call_is_reported_with_its_error(run, tmp_path):
     elf = elf_of(tmp_path / "app", program())
     with pytest.raises(OSError) as raised:
-        run(Image(b"app", b"/app", elf, elf), openat=lambda *args: -errno.EMFILE)
+        run(Image(b"app", elf, elf), openat=lambda *args: -errno.EMFILE)
     assert raised.value.errno == errno.EMFILE
 
 

@@ -9,6 +9,8 @@ import pytest
 
 from knarr.cri_runtime.id_emulation.kernel import KernelProcesses
 from knarr.cri_runtime.id_emulation.mounts import Mounts
+from knarr.cri_runtime.linux import seccomp_profiles
+from knarr.cri_runtime.linux.syscalls32 import numbers_of
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
 from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
 from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
@@ -54,3 +56,20 @@ def test_the_example_in_the_readme_is_the_real_handler():
     text = Path(table.__file__).with_name("README.md").read_text()
     example = re.findall(r"```python\n(def .*?)```", text, re.DOTALL)[0]
     assert ast.dump(ast.parse(example)) == ast.dump(ast.parse(inspect.getsource(attributes.truncate)))
+
+
+MISSING = {
+    "epoll_ctl_old epoll_wait_old": "Linux has never implemented them",
+    "fanotify_mark": "the profile refuses fanotify_init, which creates the descriptor for this call",
+    "getxattrat listxattrat removexattrat setxattrat": "they are new in Linux 6.13, and callers use the older calls",
+    "landlock_add_rule landlock_create_ruleset landlock_restrict_self": "the tracer's changes would bypass the rules",
+    "listmount statmount name_to_handle_at": "they would describe the host's mounts",
+    "lsm_get_self_attr lsm_list_modules lsm_set_self_attr": "they would describe the host's security modules",
+    "mq_getsetattr mq_notify mq_open mq_timedreceive mq_timedsend mq_unlink": "Landlock refuses to open a queue",
+    "openat2": "the kernel cannot apply its restrictions to a merged file tree, and callers fall back to openat",
+}
+
+
+def test_each_call_of_dockers_default_profile_works_with_ptrace_or_has_a_reason():
+    allowed = set(seccomp_profiles.ALWAYS.split()) & numbers_of("x86_64").keys()
+    assert allowed - table.WITH_PTRACE.keys() - set(table.HARMLESS.split()) == set(" ".join(MISSING).split())

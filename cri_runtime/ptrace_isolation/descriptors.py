@@ -1,0 +1,38 @@
+"""Finds out what a container has open. The tracer does not see dup(2) and close(2), so it reads /proc."""
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+
+from knarr.cri_runtime.syscalls.threads import Thread, Threads
+
+
+def link_of(thread: Thread, fd: int) -> bytes:
+    """Return the target of a descriptor's link in /proc, or empty bytes if the descriptor is closed."""
+    with suppress(OSError):
+        return os.readlink(b"/proc/%d/fd/%d" % (thread.tid, fd))
+    return b""
+
+
+def socket_inode(link: bytes) -> int:
+    """Return the inode number in the result of :func:`link_of`, or 0 if the descriptor is not a socket."""
+    return int(link[len(b"socket:[") : -1]) if link.startswith(b"socket:[") else 0
+
+
+def by_process(threads: Threads) -> Iterator[tuple[list[Thread], dict[int, bytes]]]:
+    """Yield the threads of each process, and the result of :func:`link_of` for each of its descriptors."""
+    processes: dict[int, list[Thread]] = {}
+    for thread in threads.traced.values():
+        with suppress(OSError):  # the thread has exited
+            processes.setdefault(thread.identity.pid, []).append(thread)
+    for members in processes.values():
+        for thread in members:  # a thread that has exited has no descriptors
+            with suppress(OSError):
+                if fds := os.listdir(f"/proc/{thread.tid}/fd"):
+                    yield members, {fd: link_of(thread, fd) for fd in map(int, fds)}
+                    break
+
+
+def open_sockets(threads: Threads) -> set[int]:
+    """Return the inode numbers of the sockets that a container has open."""
+    return {socket_inode(link) for _, links in by_process(threads) for link in links.values()} - {0}
