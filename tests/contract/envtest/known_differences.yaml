@@ -354,6 +354,9 @@ discovery:
 - match: ' (clustertrustbundles|podcertificaterequests|devicetaintrules|storageversionmigrations)(/status)?: only knarr$'
   reason: These kinds are stable since 1.37.
   versions: ['1.34', '1.35', '1.36']
+- match: ' csinodes/status: only knarr$'
+  reason: Before 1.37, a CSINode has no status.
+  versions: ['1.34', '1.35', '1.36']
 - match: ' mutatingadmissionpolic(ies|ybindings): only knarr$'
   reason: Before 1.36, mutating admission policies need a feature gate.
   versions: ['1.34']
@@ -378,6 +381,9 @@ openapi:
   reason: The metrics API is built in.
 - match: '/(clustertrustbundles|podcertificaterequests|devicetaintrules|storagemigration.k8s.io)\S*: only knarr$'
   reason: These kinds are stable since 1.37.
+  versions: ['1.34', '1.35', '1.36']
+- match: '/csinodes/\{name\}/status: only knarr$'
+  reason: Before 1.37, a CSINode has no status.
   versions: ['1.34', '1.35', '1.36']
 - match: '/mutatingadmissionpolic(ies|ybindings)\S*: only knarr$'
   reason: Before 1.36, mutating admission policies need a feature gate.
