@@ -291,8 +291,14 @@ def _mount(volume: Volume) -> None:
         return
     isolation().check_may_mount()
     words = [word for word in volume.options.get("o", "").split(",") if word not in _FLAGS]
+    # With a single ID, the kernel would refuse any other owner, so it is stored like that of any file.
+    is_recorded = volume.options["type"] == "tmpfs" and layer_format().emulates_owners
+    owner = dict(word.split("=") for word in words if is_recorded and re.fullmatch("[ug]id=[0-9]+", word))
+    words = [word for word in words if word.partition("=")[0] not in owner]
     data = ",".join(f"addr={_address(word[5:])}" if word.startswith("addr=") else word for word in words)
     mount(volume.options["device"], str(volume.data), volume.options["type"], volume.flags, data)
+    if owner:
+        layer_format().chown(volume.data, int(owner.get("uid", 0)), int(owner.get("gid", 0)))
     if volume.flags & linux.MS_BIND:  # the kernel ignores the other flags of a new bind mount
         try:
             mount("", str(volume.data), "", volume.flags | linux.MS_REMOUNT)

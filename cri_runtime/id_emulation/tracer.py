@@ -66,6 +66,7 @@ class PodTracer(Tracer):
         # The kernel does not kill process 1 while it is traced, so the thread would repeat its fault forever.
         is_fault_of_init = number in signals.FAULTS and thread.processes.is_init(thread)
         if is_fault_of_init and not signals.may_catch(procfs.status(thread.tid), number):
+            ptrace.repeat_breakpoint(thread.tid)
             self._signals.forget(thread.tid)
             self._leaving.add(thread.tid)
             return number

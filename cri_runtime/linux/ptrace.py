@@ -29,6 +29,7 @@ ERESTARTSYS, ERESTARTNOINTR, ERESTARTNOHAND = 512, 513, 514
 With ERESTARTSYS, the call is restarted if the signal handler has SA_RESTART. With ERESTARTNOINTR, the call is always
 restarted. With ERESTARTNOHAND, it is restarted only if no handler runs.
 """
+_SIGTRAP, _SI_KERNEL = 5, 0x80
 ALL_SIGNALS = 2**64 - 1
 
 MACHINE = os.uname().machine
@@ -87,6 +88,16 @@ def swap_signal_mask(tid: int, mask: int) -> int:
     (previous,) = _query(GETSIGMASK, tid, "<Q")
     syscall("ptrace", SETSIGMASK, tid, 8, struct.pack("<Q", mask), subject=tid)
     return previous
+
+
+def repeat_breakpoint(tid: int) -> None:
+    """If the instruction int3 has caused a thread's SIGTRAP, make the thread execute it again. Raises OSError.
+
+    Other faults need no help, because they leave the program counter at their instruction.
+    """
+    number, code = _query(GETSIGINFO, tid, "<i4xi116x")
+    if IS_X86 and (number, code) == (_SIGTRAP, _SI_KERNEL) and (registers := Registers(tid)).is_64_bit:
+        registers.step_back(1)
 
 
 class Registers:
@@ -156,6 +167,11 @@ class Registers:
         if IS_X86:
             self._values[_RESULT] = self._values[_NUMBER]
             self._values[_NUMBER] = -1
+        self._save()
+
+    def step_back(self, size: int) -> None:
+        """Move the program counter back by ``size`` bytes."""
+        self._values[_COUNTER] -= size
         self._save()
 
     def skip_call(self, result: int) -> None:

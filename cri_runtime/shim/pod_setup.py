@@ -6,6 +6,7 @@ from knarr.cri_runtime.linux.namespace import setdomainname, sethostname, setns
 from knarr.cri_runtime.linux.process import set_name, write
 from knarr.cri_runtime.shim.failures import Steps
 from knarr.cri_runtime.shim.messages import SYSCTL_STEP
+from knarr.linux import procfs
 from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
@@ -47,8 +48,21 @@ def apply_settings(pod: Message, step: Steps) -> None:
         step(f"{SYSCTL_STEP}{name}")
         if name == "kernel.domainname":  # only the node's root may write its file
             setdomainname(value)
+        elif name == "net.ipv4.ping_group_range" and PRIVILEGES.is_confined:
+            write_sysctl(name, _within_own_groups(value))
         else:
             write_sysctl(name, value)
+
+
+def _within_own_groups(groups: str) -> str:
+    """Limit a range of group IDs, such as "0 2147483647", to those that this user namespace has."""
+    if not all(map(str.isdecimal, bounds := groups.split())):
+        return groups  # the kernel reports the error
+    rows = map(str.split, procfs.read("self", "gid_map").splitlines())
+    highest = max(int(first) + int(count) - 1 for first, _, count in rows)
+    numbers = [*map(int, bounds)]
+    # With a single group, an empty range cannot be written, but it is the default.
+    return "" if not highest and numbers != sorted(numbers) else " ".join(str(min(n, highest)) for n in numbers)
 
 
 def write_sysctl(name: str, value: str) -> None:

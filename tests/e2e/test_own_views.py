@@ -136,7 +136,7 @@ def test_the_tables_in_proc_list_the_containers_own_sockets(host):
         (unix := socket.socket(socket.AF_UNIX)).bind("/data/socket")
         lines = subprocess.check_output(["netstat", "-antu"], text=True).splitlines()[2:]
         print(*sorted(" ".join(line.split()[3:]) for line in lines), sep="\\n")
-        print([line.split()[7:] for line in open("/proc/net/unix")][1:])
+        print([name for line in open("/proc/net/unix").readlines()[1:] for name in line.split()[7:]])
     """
     assert host.python(program).splitlines() == [
         "0.0.0.0:5353 0.0.0.0:*",
@@ -144,7 +144,7 @@ def test_the_tables_in_proc_list_the_containers_own_sockets(host):
         "127.0.0.1:7070 127.0.0.1:8080 ESTABLISHED",
         "127.0.0.1:8080 127.0.0.1:7070 ESTABLISHED",
         "127.0.0.1:9090 0.0.0.0:* LISTEN",
-        "[['/data/socket']]",
+        "['/data/socket']",
     ]
 
 
@@ -294,3 +294,23 @@ def test_a_sysctl_that_only_tunes_lets_a_container_start(host):
 
 def test_a_container_has_its_domain_name(host):
     assert host.sh("cat /proc/sys/kernel/domainname", "--domainname=lab.test") == "lab.test\n"
+
+
+def test_process_1_dies_at_a_breakpoint(host):
+    program = """
+        import mmap
+        (code := mmap.mmap(-1, 4096, prot=7)).write(b"\\xcc\\xc3")
+        ctypes.CFUNCTYPE(None)(ctypes.addressof(ctypes.c_char.from_buffer(code)))()
+    """
+    if os.uname().machine != "x86_64":
+        pytest.skip("does not apply: the instruction is that of x86-64")
+    command = "ctl", *RUN, "--network=none", "box", "python3", "-c", PRELUDE + textwrap.dedent(program)
+    assert host.run(*command, check=False).returncode == 128 + 5
+
+
+@pytest.mark.parametrize("host", ["subordinate IDs", "single ID"], indirect=True)
+def test_a_rootless_node_accepts_ids_in_sysctls_and_volume_options(host):
+    options = "--opt=type=tmpfs", "--opt=device=tmpfs", "--opt=o=size=1m,uid=1000,gid=2000,mode=700"
+    host.ctl("container", "volume", "create", *options, "scratch")
+    flags = "--volume=scratch:/scratch", "--user=1000", "--sysctl=net.ipv4.ping_group_range=0 2147483647"
+    assert host.sh("touch /scratch/file; stat -c %u:%g /scratch", *flags) == "1000:2000\n"
