@@ -160,8 +160,8 @@ class Container:
             fds.container = fds.processes = self.pidfd
             fds.users = self.pidfd if spec["userns"] or "swapped_ids" in spec else -1
             if self._emulator < 0 and (shared := userns.open_same_user(self.pid, spec["process"])):
-                stack.callback(os.close, shared)
-                fds.users = shared
+                stack.callback(os.close, shared.fd)
+                fds.users = shared.fd
             fds.emulator = self._emulator
             try:
                 pid, pidfd = fork(spec, fds)
