@@ -14,11 +14,11 @@ import pytest
 from support import ptrace
 
 COUNTS = {
-    "build": (17, 2),
-    "buildkit": (24, 1),
+    "build": (19, 0),
+    "buildkit": (25, 0),
     "cgroups": (0, 13),
     "command_sequences": (6, 0),
-    "compose": (61, 4),
+    "compose": (63, 2),
     "compose_messages": (9, 0),
     "compose_sequences": (2, 0),
     "containers": (17, 1),
@@ -32,7 +32,7 @@ COUNTS = {
     "isolation": (1, 3),
     "limits": (5, 0),
     "namespaces": (6, 3),
-    "networks": (2, 19),
+    "networks": (3, 18),
     "records": (7, 1),
     "run_options": (32, 0),
     "service": (21, 1),

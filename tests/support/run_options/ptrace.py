@@ -59,7 +59,9 @@ WITH_PTRACE: dict[str, Callable[[Difference], bool]] = {
     "Some options need namespaces, and are refused.": _is_refused,
     "A container has no namespaces.": lambda d: d.is_about(r"namespace \w+") and d.actual == "host",
     "The first process does not have the PID 1.": lambda d: d.key == "is first process",
-    "A container sees the host's interfaces.": lambda d: d.is_about(r"(address|link) .*|route|rules"),
+    "A container's interfaces are emulated, with fewer details.": lambda d: d.is_about(
+        r"(address|link) .*|route|rules"
+    ),
     "A container sees the host's network sysctls.": lambda d: d.is_about(r"net/.*"),
     "Mounts are emulated.": _is_detail_of_a_mount,
     "The node has no cgroups.": _is_limit,

@@ -36,7 +36,9 @@ def test_the_library_closure_matches_ldd(program: str) -> None:
     if location is None or shutil.which("ldd") is None:
         pytest.skip(f"no {program} or no ldd on this host")
     closure = Libraries().closure([os.path.realpath(location)])
-    assert {os.path.realpath(path) for path in closure.paths} - {os.path.realpath(location)} == ldd(location)
+    assert {os.path.realpath(path) for path in closure.paths} - {os.path.realpath(location)} == ldd(
+        os.path.realpath(location)
+    )
     assert closure.missing == ()
 
 
