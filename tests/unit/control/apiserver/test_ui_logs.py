@@ -29,7 +29,7 @@ def run(number: int, *lines: str, has_ended: bool = False) -> dict[str, object]:
 
 
 def log_after(*reads: list[dict[str, object]]) -> list[str]:
-    argv = ["node", "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", SCRIPT]
+    argv = ["node", "--no-warnings", "--input-type=module", "-e", SCRIPT]
     return json.loads(subprocess.check_output([*argv, str(server.FILES / "logbuffer.js"), json.dumps(reads)]))
 
 
