@@ -18,6 +18,8 @@ DEV_IMAGE = re.compile(r"[\w./:-]+:dev-[0-9a-f]{8}-[0-9a-f]{12}")
 """Matches the names of the images that ``ctl dev`` builds."""
 
 CLAIM = ("v1", "PersistentVolumeClaim")
+STATEFUL_SET = ("apps/v1", "StatefulSet")
+POD_KINDS = ("Pod", "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job", "CronJob")
 CONTAINING = {("v1", "Namespace"), ("apiextensions.k8s.io/v1", "CustomResourceDefinition")}
 """The kinds whose deletion also deletes the objects that they contain."""
 
@@ -119,13 +121,44 @@ def reason_to_keep(current: Document, desired: Document | None) -> str:
             return "'ctl dev' has supplied it, and data or other projects may depend on it"
     if desired is None and has_data(current):
         return "deleting it could delete data"
+    if desired is not None and deletes_claims(current, desired):
+        return "scaling it down would delete the claims of its pods"
     return ""
+
+
+def deletes_claims(current: Document, desired: Document) -> bool:
+    """Whether an update removes pods from a StatefulSet that then deletes their claims."""
+    if type_of(desired) != STATEFUL_SET or not desired.get("spec", {}).get("volumeClaimTemplates"):
+        return False
+    policy = desired["spec"].get("persistentVolumeClaimRetentionPolicy", {})
+    return policy.get("whenScaled") == "Delete" and _removes_pods(current, desired)
+
+
+def deletes_ephemeral_volumes(current: Document, desired: Document | None) -> bool:
+    """Whether an update, or a deletion if ``desired`` is None, deletes pods that have ephemeral volumes."""
+    spec = current.get("spec", {})
+    if current["kind"] not in POD_KINDS or current["apiVersion"] not in ("v1", "apps/v1", "batch/v1"):
+        return False
+    pod = spec.get("jobTemplate", current).get("spec", {}).get("template", current)
+    if not any("ephemeral" in volume for volume in pod.get("spec", {}).get("volumes", ())):
+        return False
+    return desired is None or _removes_pods(current, desired) or spec.get("template") != desired["spec"].get("template")
+
+
+def _removes_pods(current: Document, desired: Document) -> bool:
+    def ordinals(obj: Document) -> range:
+        start = obj["spec"].get("ordinals", {}).get("start", 0)
+        return range(start, start + obj["spec"].get("replicas", 1))
+
+    before = ordinals(current)
+    after = ordinals(desired)
+    return bool(before) and (after.start > before.start or after.stop < before.stop)
 
 
 def has_data(obj: Document) -> bool:
     """Whether deleting the object could delete the data of a volume."""
     spec = obj.get("spec", {})
-    if type_of(obj) == ("apps/v1", "StatefulSet"):
+    if type_of(obj) == STATEFUL_SET:
         return bool(spec.get("persistentVolumeClaimRetentionPolicy", {}).get("whenDeleted") == "Delete")
     if type_of(obj) == CLAIM:
         return bool(spec.get("volumeName"))

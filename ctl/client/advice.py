@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from knarr.ctl.client.config import configured_target
+from knarr.ctl.client.config_source import source_of
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.local_cluster import local_state_dir
 from knarr.ctl.client.target_flags import FLAGS, LOCAL, RUNTIME, flags_read_by
@@ -60,6 +61,25 @@ def for_engine(command: str, context: Context) -> str:
     """Add the flags that select the current Docker engine to each ``ctl`` in a line of shell commands."""
     flags = {flag: words for flag, words in _given_flags(context).items() if flag in RUNTIME}
     return _add_flags(command, flags, flags)
+
+
+def pinned_flags(context: Context) -> tuple[str, str]:
+    """Return the flags that select the current cluster for API commands, and for commands such as ``ctl container``.
+
+    They also name what the environment and the current context select, because these may differ in another terminal.
+    """
+    flags = {flag: words for flag, words in _given_flags(context).items() if flag not in ("--namespace", *RUNTIME)}
+    state_dir = local_state_dir(context)
+    with suppress(CtlError, OSError, ValueError):  # --server needs no config
+        source = source_of(context)
+        if source.files == (context.layout.config,):
+            flags["--state-dir"] = ["--state-dir", str(context.layout.state_dir)]
+        elif len(source.files) == 1:
+            flags["--kubeconfig"] = ["--kubeconfig", str(source.files[0].absolute())]
+        if source.has_context:
+            flags["--context"] = ["--context", source.name]
+    host_flags = ["--state-dir", str(state_dir)] if state_dir else []
+    return " ".join(map(shlex.join, flags.values())), shlex.join(host_flags)
 
 
 def why_command(target: str, namespace: str, context: Context) -> str:

@@ -6,6 +6,7 @@ from urllib.parse import urlencode, urlsplit
 
 from knarr.containers.engine_access import key_file, proof_of
 from knarr.control.client import Client
+from knarr.ctl.client.advice import pinned_flags
 from knarr.ctl.client.command import all_namespaces, cluster_command, run_in_loop
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.local_cluster import local_state_dir
@@ -40,9 +41,11 @@ async def ui(
         from knarr.ctl.ui.live import show
 
         return run_in_loop(context, lambda client: show(client, namespace, lambda: _published_addresses(layout)))
+    flags, host_flags = pinned_flags(context)
+    settings = {"namespace": namespace, "flags": flags, "hostFlags": host_flags}
     opens = LINUX and not no_browser and has_desktop(os.environ, os.geteuid())
     if client.is_http:
-        return run_in_loop(context, lambda _: _serve(context, layout, namespace, opens))
+        return run_in_loop(context, lambda _: _serve(context, layout, settings, opens))
     response = await client.open_page()
     own_response = None
     if response.boot_id == boot_id():
@@ -50,10 +53,10 @@ async def ui(
         is_rootless = context.layout.rootless.exists() and is_forwarded(context.layout.logs, endpoint)
         if opens:  # inside a rootless cluster, the user who started it has the UID 0
             own_response = await client.open_page(0 if is_rootless else os.geteuid())
-    return _show_link(context, response, own_response, layout, namespace)
+    return _show_link(context, response, own_response, layout, settings)
 
 
-async def _serve(context: Context, layout: Layout | None, namespace: str, opens: bool) -> None:
+async def _serve(context: Context, layout: Layout | None, settings: Mapping[str, str], opens: bool) -> None:
     import asyncio
 
     from knarr.ctl.ui.relay import serving
@@ -66,7 +69,7 @@ async def _serve(context: Context, layout: Layout | None, namespace: str, opens:
 
         response = await open_page(None)
         own_response = await open_page(os.geteuid()) if opens else None
-        await asyncio.to_thread(_show_link, context, response, own_response, layout, namespace)  # a browser may block
+        await asyncio.to_thread(_show_link, context, response, own_response, layout, settings)  # a browser may block
         print("This command serves the web UI until you press Ctrl-C.", flush=True)
         await asyncio.Event().wait()
 
@@ -76,7 +79,7 @@ def _show_link(
     response: OpenPageResponse,
     own_response: OpenPageResponse | None,
     layout: Layout | None,
-    namespace: str,
+    settings: Mapping[str, str],
 ) -> None:
     """Print the link that signs a browser in to the web UI. If ``own_response`` is given, also open a browser.
 
@@ -89,7 +92,7 @@ def _show_link(
 
     def link_of(page: OpenPageResponse) -> str:
         proof = engine_proof(layout, page.secret) if layout and is_own_session else ""
-        options = urlencode({name: value for name, value in {"engine": proof, "namespace": namespace}.items() if value})
+        options = urlencode({name: value for name, value in {"engine": proof, **settings}.items() if value})
         return f"{page.address}#{page.secret}{options and f'&{options}'}"
 
     port = urlsplit(response.address).port

@@ -8,15 +8,16 @@ Every request has the fields ``action`` and ``title``. The title is the name by 
 other fields depend on the action:
 
 - "restart" takes the ``object``, and returns a merge ``patch``.
-- "delete" takes the ``object``, and returns one of three fields. ``remark`` tells the user that a controller will
-  replace the object. ``question`` warns that the deletion cannot be reverted. ``recreated`` is the object to create if
-  the user later clicks Revert.
-- "undo" takes the object's history in ``versions``. It returns the ``current`` object, the ``desired`` object (null if
-  the object must be deleted), and possibly a ``question``.
+- "scale" takes the ``object`` and the new number of ``replicas``.
+- "delete" takes the ``object`` and its direct ``dependents``, which are null if the user may not list them. It returns
+  one of three fields. ``remark`` tells the user that a controller will replace the object. ``question`` warns that the
+  deletion cannot be reverted. ``recreated`` is the object to create if the user later clicks Revert.
+- "undo" takes the object's history in ``versions``. It returns the ``current`` and the ``desired`` object (null if
+  the object must be deleted).
 - "revert" takes the current ``object``, and its states ``before`` and ``after`` a change. It returns the ``desired``
   object.
 
-If the response has a ``question``, the user must confirm the action before the browser writes anything.
+Any response may have a ``question``. The user must then confirm the action before the browser writes anything.
 """
 
 from typing import Any
@@ -33,6 +34,15 @@ from knarr.protos.knarr import insight_pb2 as pb
 
 REPLACING_KINDS = ("ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
 """The kinds of controllers that create a replacement when one of their running pods is deleted."""
+REPLACED_DEPENDENTS = {
+    **dict.fromkeys((*REPLACING_KINDS, "Job"), ("Pod", "ControllerRevision")),
+    "Deployment": ("ReplicaSet",),
+    "CronJob": ("Job",),
+    "Service": ("EndpointSlice",),
+}
+"""For each kind, the kinds of dependents that the cluster creates again if the owner is recreated."""
+NAMES_MAX = 5
+EPHEMERAL_LOSS = "ephemeral volumes are deleted with their pods"
 
 
 def answer(body: bytes, now: float) -> Document:
@@ -43,28 +53,61 @@ def answer(body: bytes, now: float) -> Document:
         match request["action"]:
             case "restart":
                 obj = request["object"]
-                return {"patch": restart_patch(obj["metadata"]["name"], obj["spec"].get("paused", False), now)}
+                patch = restart_patch(obj["metadata"]["name"], obj["spec"].get("paused", False), now)
+                restarted = obj | {"spec": obj["spec"] | patch["spec"]}
+                return {"patch": patch} | _question_on_update(f"Restart {title}?", obj, restarted)
+            case "scale":
+                obj = request["object"]
+                scaled = obj | {"spec": obj["spec"] | {"replicas": request["replicas"]}}
+                return _question_on_update(f"Scale {title} down?", obj, scaled)
             case "delete":
-                return _plan_deletion(title, request["object"])
+                return _plan_deletion(title, request["object"], request["dependents"])
             case "undo":
                 return _plan_undo(title, request["versions"][::-1])
             case "revert":
-                return {"desired": undo.revert_update(title, request["before"], request["after"], request["object"])}
-        raise errors.BadRequest("the action must be restart, delete, undo or revert")
+                desired = undo.revert_update(title, request["before"], request["after"], request["object"])
+                return {"desired": desired} | _question_on_update(f"Change {title} back?", request["object"], desired)
+        raise errors.BadRequest("the action must be restart, scale, delete, undo or revert")
     except Refusal as err:
         raise errors.BadRequest(str(err)) from err
     except (AttributeError, KeyError, TypeError, ValueError, ParseError) as err:
         raise errors.BadRequest(f"the request for a plan is malformed: {err!r}") from err
 
 
-def _plan_deletion(title: str, obj: Document) -> Document:
+def _question_on_update(question: str, current: Document, desired: Document) -> Document:
+    """Return the field ``question`` if the controllers would delete data after this update, or else no fields."""
+    if undo.deletes_claims(current, desired):
+        loss = "the claims of the removed pods are deleted"
+    elif undo.deletes_ephemeral_volumes(current, desired):
+        loss = EPHEMERAL_LOSS
+    else:
+        return {}
+    return {"question": f"{question} This cannot be reverted, because {loss}."}
+
+
+def _plan_deletion(title: str, obj: Document, dependents: list[Document] | None) -> Document:
     owner = undo.controller_of(obj)
     is_active_pod = undo.type_of(obj) == ("v1", "Pod") and obj["status"].get("phase") not in ("Succeeded", "Failed")
-    if owner and is_active_pod and owner["kind"] in REPLACING_KINDS:
+    indirect_loss = _loss_of_dependents(obj, dependents or [])
+    if owner and is_active_pod and owner["kind"] in REPLACING_KINDS and not indirect_loss:
         return {"remark": "its controller will replace it."}
-    if loss := _loss_by_deletion(obj):
+    if loss := indirect_loss or _loss_by_deletion(obj):
         return {"question": f"Delete {title}? This cannot be reverted, because {loss}."}
+    if dependents is None:
+        return {"question": f"Delete {title}? This cannot be reverted, because it may own objects that you cannot see."}
     return {"recreated": undo.recreate(title, obj)}
+
+
+def _loss_of_dependents(obj: Document, dependents: list[Document]) -> str:
+    """Return what is deleted together with ``obj`` and would not come back with it, or "" if there is nothing."""
+    if undo.deletes_ephemeral_volumes(obj, None):
+        return EPHEMERAL_LOSS
+    is_custom = "." in obj["apiVersion"]
+    replaced = () if is_custom else REPLACED_DEPENDENTS.get(obj["kind"], ())
+    lost = sorted(f"{item['kind']} {item['name']}" for item in dependents if item["kind"] not in replaced)
+    if len(lost) > NAMES_MAX:
+        lost[NAMES_MAX:] = [f"{len(lost) - NAMES_MAX} more"]
+    return f"what it owns is deleted with it: {', '.join(lost)}" if lost else ""
 
 
 def _loss_by_deletion(obj: Document) -> str:
@@ -96,6 +139,8 @@ def _plan_undo(title: str, versions: list[Document]) -> Document:
         if undo.type_of(current) in undo.CONTAINING:
             raise Refusal(f"the last change created {title}: run the command, which checks what would be deleted too")
         return plan | {"question": f"The last change created {title}. Delete it?"}
+    if question := _question_on_update(f"Undo the last change to {title}?", current, desired):
+        return plan | question
     if images := undo.earlier_dev_images(current, desired):
         return plan | {
             "question": f"This needs the image {min(images)}, which 'ctl dev' may have removed. Undo anyway?"

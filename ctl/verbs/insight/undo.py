@@ -12,7 +12,7 @@ from knarr.control.api.kind import Kind
 from knarr.control.api.kinds import by_message, message_type
 from knarr.control.client import Client, errors
 from knarr.control.commands.messages import Refusal, format_name
-from knarr.control.commands.undo import decide_undo, earlier_dev_images
+from knarr.control.commands.undo import decide_undo, deletes_claims, deletes_ephemeral_volumes, earlier_dev_images
 from knarr.control.insight.changes import changes
 from knarr.ctl.client.command import cluster_command
 from knarr.ctl.client.context import Context
@@ -20,7 +20,7 @@ from knarr.ctl.lib.errors import CtlError, Failure
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.projects.markers import STATUS_PREFIX
 from knarr.ctl.verbs.insight.history import reference
-from knarr.ctl.verbs.insight.undo_safety import find_survivor, list_contents
+from knarr.ctl.verbs.insight.undo_safety import find_owned_claim, find_survivor, list_contents
 from knarr.protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 from knarr.protos.knarr import insight_pb2 as pb
@@ -83,11 +83,26 @@ class UndoPlan:
             cli.inform(f"{self.title}: create it again, as it was when it was deleted")
             if self.desired.DESCRIPTOR.name == "Namespace":
                 cli.inform("  It will be empty: 'ctl get all -n NAME --at TIME -o yaml' prints what was in it.")
-            if isinstance(self.desired, PersistentVolumeClaim):
+            elif isinstance(self.desired, PersistentVolumeClaim):
                 cli.inform("  This does not restore the data of its volume.")
+            else:
+                cli.inform("  This does not restore objects that it owned. Controllers may create new ones.")
             return None
         for text in changes(self.current, self.desired):
             cli.inform(f"{self.title}: {text}")
+
+    def warn_about_data(self) -> None:
+        """Print a warning if the plan deletes ephemeral volumes, or cannot bring back data that the change deleted."""
+        current = None if self.current is None else to_json(self.current)
+        desired = None if self.desired is None else to_json(self.desired)
+        if self.kept_because:
+            return
+        if current and deletes_ephemeral_volumes(current, desired):
+            cli.inform("  This deletes pods, and the data in their ephemeral volumes.")
+        elif desired and (
+            deletes_ephemeral_volumes(desired, current) or (current and deletes_claims(desired, current))
+        ):
+            cli.inform("  This does not restore the data in the volumes of the deleted pods.")
 
 
 @cluster_command()
@@ -119,6 +134,7 @@ async def revert(context: Context, client: Client, words: Sequence[str], yes: bo
         await _check(context, client, plan)
     for plan in plans:
         plan.print_changes()
+        plan.warn_about_data()
     if all(plan.kept_because for plan in plans):
         raise CtlError("nothing was undone: if you do not need these objects, remove them with 'ctl delete'")
     if not yes:
@@ -131,11 +147,14 @@ async def revert(context: Context, client: Client, words: Sequence[str], yes: bo
 
 
 async def _cancel_unsafe_deletions(client: Client, plans: Sequence[UndoPlan]) -> list[UndoPlan]:
-    """Cancel the planned deletion of any namespace or CRD that would also delete unrelated objects."""
+    """Cancel the planned deletion of any object that would also delete unrelated objects or a bound claim."""
     deleted = [plan.current for plan in plans if plan.deletes]
     checked = []
     for plan in plans:
-        survivor = find_survivor(await list_contents(client, plan.current), deleted) if plan.deletes else ""
+        survivor = ""
+        if plan.deletes:
+            contents = await list_contents(client, plan.current)
+            survivor = find_survivor(contents, deleted) or await find_owned_claim(client, plan.current)
         checked.append(replace(plan, kept_because=f"{survivor} would be deleted with it") if survivor else plan)
     return checked
 

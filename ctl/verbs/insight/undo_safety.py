@@ -1,14 +1,16 @@
-"""Finds the objects that would be lost if ``ctl undo`` deleted a namespace or a CRD.
+"""Finds the objects that would be lost if ``ctl undo`` deleted a namespace, a CRD or the owner of a claim.
 
 An undo never deletes a namespace or a CRD that contains objects which other commands have created.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
-from knarr.control.api.kinds import KNOWN, by_message
-from knarr.control.client import Client
+from knarr.control.api.kinds import KNOWN, UnknownKind, by_message, message_type
+from knarr.control.client import Client, errors
 from knarr.control.commands.messages import format_name
+from knarr.protos.k8s.core_v1_pb2 import PersistentVolumeClaim
 
 NAMESPACE_DEFAULTS = {("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")}
 
@@ -28,6 +30,33 @@ async def list_contents(client: Client, container: Any) -> list[Any]:
         elif kind.resource == name:
             contents += (await client.list(kind.message)).items
     return contents
+
+
+async def find_owned_claim(client: Client, owner: Any) -> str:
+    """Return the name of a bound claim that ``owner`` owns, directly or indirectly, or "" if there is none.
+
+    The claims of ephemeral volumes do not count, because they are meant to be deleted with their pods.
+    """
+    with suppress(errors.Forbidden):
+        for claim in (await client.list(PersistentVolumeClaim, owner.metadata.namespace or None)).items:
+            if claim.spec.volumeName and owner.metadata.uid in await _owners_of(client, claim):
+                return format_name(by_message(claim), claim.metadata.name)
+    return ""
+
+
+async def _owners_of(client: Client, claim: PersistentVolumeClaim) -> set[str]:
+    """Return the UIDs of a claim's owners other than pods, of their owners, and so on."""
+    uids = set()
+    references = [reference for reference in claim.metadata.ownerReferences if reference.kind != "Pod"]
+    while references:
+        reference = references.pop()
+        if reference.uid not in uids:
+            uids.add(reference.uid)
+            with suppress(errors.Forbidden, errors.NotFound, UnknownKind):
+                message = message_type(reference.apiVersion, reference.kind)
+                namespace = claim.metadata.namespace if by_message(message).namespaced else ""
+                references += (await client.get(message, reference.name, namespace)).metadata.ownerReferences
+    return uids
 
 
 def find_survivor(contents: Sequence[Any], deleted: Sequence[Any]) -> str:

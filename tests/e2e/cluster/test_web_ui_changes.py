@@ -1,6 +1,10 @@
 """The web UI's actions and details panel in a real browser. The actions must do what the commands beside them do."""
 
 import json
+import os
+import shlex
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -110,7 +114,7 @@ async def test_revert_restores_the_whole_object_or_delete_asks_first(cluster: An
         "clusterrole/a=b,c": "clusterroles.rbac.authorization.k8s.io//a=b,c",
     }.items():
         before = content(name)
-        await show(browser, route, f"ctl delete {name}\n")
+        await show(browser, route, f" delete {name}")
         await click(browser, "Delete", f"Done: ctl delete {name}")
         await browser.sees("The object was deleted.", "#details")
         await click(browser, "Revert", f"Reverted: ctl delete {name}")
@@ -118,7 +122,7 @@ async def test_revert_restores_the_whole_object_or_delete_asks_first(cluster: An
     assert "a=b,c" in cluster.ctl("get", "clusterrole", "a=b,c")
     cluster.ctl("delete", "clusterrole", "a=b,c")
 
-    await show(browser, "pods/default/slow", "ctl delete pod/slow")
+    await show(browser, "pods/default/slow", " delete pod/slow")
     cluster.ctl("wait", "--for=condition=Ready", "pod/slow")
     await click(browser, "Delete", "Done: ctl delete pod/slow")
     await click(browser, "Revert", "Waiting for the old object")  # the program ignores SIGTERM, because it is PID 1
@@ -128,18 +132,81 @@ async def test_revert_restores_the_whole_object_or_delete_asks_first(cluster: An
 
     cluster.ctl("wait", "--for=condition=Complete", "job/once")
     pod = cluster.get("pods", "-l", "job-name=once")["items"][0]["metadata"]["name"]
-    await show(browser, f"pods/default/{pod}", f"ctl delete pod/{pod}")
+    await show(browser, f"pods/default/{pod}", f" delete pod/{pod}")
     await click(browser, "Delete", "cannot be reverted, because it belongs to Job once")
     await click(browser, "Confirm", f"Done: ctl delete pod/{pod}")
-    await show(browser, "jobs/default/once", "ctl delete job/once")
+    await show(browser, "jobs/default/once", " delete job/once")
     await click(browser, "Delete", "Done: ctl delete job/once")
     await click(browser, "Revert", "Reverted: ctl delete job/once")
     cluster.ctl("delete", "job", "once")
 
-    await show(browser, "customresourcedefinitions.apiextensions.k8s.io//gadgets.example.com", "ctl delete custom")
+    await show(browser, "customresourcedefinitions.apiextensions.k8s.io//gadgets.example.com", " delete custom")
     await click(browser, "Delete", "all of its objects are deleted with it")
     await browser.press("Enter")
     assert await browser.run("toast.hidden") and cluster.get("gadget/kept")
+
+
+async def test_an_action_that_deletes_data_asks_first(cluster: Any, browser: Browser) -> None:
+    def create(kind: str, name: str, version: str = "v1", owners: Any = (), **fields: Any) -> None:
+        obj = {"apiVersion": version, "kind": kind, "metadata": {"name": name, "ownerReferences": owners}, **fields}
+        cluster.ctl("create", "-f", "-", stdin=json.dumps(obj))
+
+    cluster.ctl("apply", "-f", "-", stdin=GADGETS)
+    cluster.ctl("wait", "--for=condition=Established", "crd/gadgets.example.com")
+    create("Gadget", "db", "example.com/v1")
+    uid = cluster.get("gadget/db")["metadata"]["uid"]
+    owners = [{"apiVersion": "example.com/v1", "kind": "Gadget", "name": "db", "uid": uid}]
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}
+    create("Secret", "password", owners=owners)
+    create("PersistentVolumeClaim", "data", owners=owners, spec=claim)
+    pod = {"containers": [{"name": "a", "image": "python:host"}], "nodeSelector": {"no": "node"}}
+    spec = {
+        "selector": {"matchLabels": {"a": "b"}},
+        "template": {"metadata": {"labels": {"a": "b"}}, "spec": pod},
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
+        "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"},
+    }
+    create("StatefulSet", "db", "apps/v1", spec=spec)
+    await sign_in(browser, cluster)
+    await show(browser, "gadgets.example.com/default/db", " delete gadget/db")
+    await click(browser, "Delete", "PersistentVolumeClaim data, Secret password")
+    assert cluster.get("secret/password")
+
+    await show(browser, "statefulsets/default/db", " delete statefulset/db")
+    await click(browser, "Scale to 2", "Done:")
+    await click(browser, "Copy", "--context")
+    await click(browser, "Revert “ctl scale statefulset/db -n default --replicas=2”", "claims of the removed pods")
+    await click(browser, "Confirm", "Reverted:")
+    await click(browser, "Scale to 0", "claims of the removed pods")
+    assert cluster.get("statefulset/db")["spec"]["replicas"] == 1
+    cluster.ctl("delete", "statefulset/db", "gadget/db")
+
+
+async def test_a_copied_command_hits_its_object_in_any_terminal(cluster: Any, browser: Browser) -> None:
+    cluster.ctl("create", "namespace", "dev")
+    for namespace in ("default", "dev"):
+        cluster.ctl("create", "configmap", "twin", "-n", namespace)
+    await sign_in(browser, cluster)
+    await show(browser, "configmaps/default/twin", " delete configmap/twin")
+    _, *words = shlex.split(await browser.run("document.querySelector('[data-key=Delete] code').textContent"))
+    assert str(cluster.state_dir) in words, "without this flag, the command would go to the default cluster"
+    cluster.ctl("config", "set-context", "--current", "--namespace=dev")
+    try:
+        environment = os.environ | {"KNARR_STATE_DIR": str(cluster.state_dir / "other")}
+        subprocess.run([Path(sys.executable).with_name("ctl"), *words], env=environment, check=True)  # noqa: ASYNC221
+    finally:
+        cluster.ctl("config", "set-context", "--current", "--namespace=default")
+    twins = cluster.get("configmaps", "-A", "--field-selector=metadata.name=twin")["items"]
+    assert [twin["metadata"]["namespace"] for twin in twins] == ["dev"]
+
+
+async def test_a_change_whose_response_is_lost_has_not_failed(cluster: Any, browser: Browser) -> None:
+    cluster.ctl("create", "configmap", "unsure")
+    await sign_in(browser, cluster)
+    await show(browser, "configmaps/default/unsure", " delete configmap/unsure")
+    lose = "(response) => options.method === 'DELETE' ? Promise.reject(new TypeError()) : response"
+    await browser.run(f"{{ const send = fetch; window.fetch = (path, options) => send(path, options).then({lose}) }}")
+    await click(browser, "Delete", "may or may not have been made")
 
 
 async def test_services_containers_and_missing_permissions(cluster: Any, browser: Browser) -> None:
@@ -151,8 +218,8 @@ async def test_services_containers_and_missing_permissions(cluster: Any, browser
     cluster.ctl("container", "pause", "nap")
     await sign_in(browser, cluster)
     await show(browser, "filter/is:failing", "lost", "#services:not(:has([data-health=ready]))")
-    await show(browser, "docker//nap", "ctl container unpause nap")
-    await browser.sees("ctl container stop nap", "#details")
+    await show(browser, "docker//nap", " container unpause nap")
+    await browser.sees(" container stop nap", "#details")
     cluster.ctl("container", "stop", "nap")
     await sign_in(browser, cluster, "-n", "kube-system")
     await show(browser, "services/default/shop", "shop.default")
@@ -172,3 +239,14 @@ async def test_services_containers_and_missing_permissions(cluster: Any, browser
     await click(browser, "Revert", "Reverted:")
     assert cluster.get("deployment", "lost")["spec"]["replicas"] == 1
     await click(browser, "Restart", 'cannot patch resource "deployments"')
+
+
+async def test_a_sign_out_reaches_a_cluster_that_was_stopped(cluster: Any, browser: Browser) -> None:
+    await sign_in(browser, cluster)
+    ticket = await browser.run("JSON.parse(sessionStorage['knarr-session']).ticket")
+    cluster.ctl("down")
+    await browser.run("document.getElementById('sign-out').click()")
+    await browser.sees("Keep this tab open", "#notice")
+    cluster.up()
+    await browser.sees("You have signed out.", "#notice")
+    assert await browser.run(f"fetch('/ui/session', {{method: 'POST', body: '{ticket}'}}).then(r => r.status)") == 401

@@ -121,7 +121,7 @@ def test_a_link_gives_access_to_the_engine_only_to_this_user_on_this_host(tmp_pa
     key_file(layout.engine_socket).write_bytes(b"key")
     context = SimpleNamespace(target=lambda: SimpleNamespace(act_as=ActAs(user)))
     response = OpenPageResponse(address="http://127.0.0.1:1/ui/", secret="s", boot_id=boot_id() if is_local else "far")
-    _show_link(context, response, None, layout, "")
+    _show_link(context, response, None, layout, {})
     assert ("engine=" in capsys.readouterr().out) is expected
 
 
@@ -140,7 +140,7 @@ def test_the_printed_link_never_reaches_a_command_line(tmp_path, monkeypatch, ca
     pages = [
         OpenPageResponse(address="http://127.0.0.1:1/ui/", secret=name, boot_id=boot_id()) for name in ("any", "own")
     ]
-    _show_link(context, *pages, None, "")
+    _show_link(context, *pages, None, {})
     assert capsys.readouterr().out.startswith("http://127.0.0.1:1/ui/#any\nOpened")
     arguments = (tmp_path / "arguments").read_text()
     assert "#any" not in arguments and ("#own" in arguments) is not is_wsl

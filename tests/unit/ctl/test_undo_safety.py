@@ -166,3 +166,32 @@ async def test_an_object_that_is_kept_also_keeps_its_namespace():
     )
     await revert(cluster)
     assert cluster.names() == {"shop", "data"}
+
+
+@pytest.mark.parametrize("through", ["", "Secret", "Pod"])
+async def test_the_owner_of_a_bound_claim_is_kept_unless_the_volume_is_ephemeral(through):
+    def owned_by(obj):
+        reference = {"apiVersion": "v1", "kind": obj.DESCRIPTOR.name, "name": obj.metadata.name}
+        return {"ownerReferences": [{**reference, "uid": obj.metadata.uid}]}
+
+    cluster = RecordingCluster()
+    owner, _ = await create(cluster, "apply", new("ConfigMap", "db"), new("Service", "web"))
+    if through:
+        owner = cluster.add(new(through, "between", metadata=owned_by(owner)))
+    cluster.add(new("PersistentVolumeClaim", "data", metadata=owned_by(owner), spec={"volumeName": "a"}))
+    await revert(cluster)
+    assert cluster.names() & {"db", "web"} == (set() if through == "Pod" else {"db"})
+
+
+def test_a_stateful_set_is_not_scaled_down_if_that_deletes_claims(capsys):
+    spec = {"volumeClaimTemplates": [{}], "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}
+    one, two = (new("StatefulSet", "db", "apps/v1", spec={**spec, "replicas": count}) for count in (1, 2))
+    assert reason_to_keep(to_json(two), to_json(one)) and not reason_to_keep(to_json(one), to_json(two))
+    undo.UndoPlan("db", one, two, frozenset()).warn_about_data()
+    assert "does not restore the data" in capsys.readouterr().out
+
+
+def test_an_undo_warns_before_it_deletes_an_ephemeral_volume(capsys):
+    pod = new("Pod", "a", spec={"volumes": [{"name": "a", "ephemeral": {"volumeClaimTemplate": {}}}]})
+    undo.UndoPlan("a", pod, None, frozenset()).warn_about_data()
+    assert "ephemeral volumes" in capsys.readouterr().out

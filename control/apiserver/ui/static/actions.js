@@ -2,9 +2,10 @@
 // only while the user allows changes. The last change can be reverted. A rebuild is a request to `ctl dev`.
 // The server decides what to write (../plans.py), with the same code as ctl.
 
+import { shellWord, withFlags } from "./commands.js";
 import { byId, el } from "./dom.js";
-import { commandNameOf, pathOf, resourceOf } from "./kinds.js";
-import { getJson, request } from "./session.js";
+import { commandNameOf, discovered, pathOf, resourceOf } from "./kinds.js";
+import { clusterFlags, getJson, request } from "./session.js";
 import { moment } from "./timetravel.js";
 
 const REBUILD_TIMEOUT_MS = 8000;
@@ -13,17 +14,21 @@ const SCALING = ["deployments", "statefulsets", "replicationcontrollers"];
 const DOUBLE_CLICK_MS = 500;
 const POLL_MS = 500;
 const TERMINATION_MS = 120_000;
+const REVERTED = "Reverted:";
 const ATTEMPTS = 6;
 const RETRY_MS = 150;
 const HISTORY_LIMITS = [2, 20, 200]; // a request has no room for many versions of a large object
 const [MERGE_PATCH, JSON_PATCH] = ["application/merge-patch+json", "application/json-patch+json"];
+const METADATA = { Accept: "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json" };
 
+let revertButton = null; // for the last change, until it is reverted
 const running = new Set(); // the actions that are in progress, or have just succeeded
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-/** A command, with a button that copies it. */
-export function command(text) {
+/** A command for this cluster, with a button that copies it. `namespace` is added if the command names none. */
+export function command(short, namespace) {
+  const text = withFlags(short, clusterFlags(), namespace);
   const copy = async ({ currentTarget, detail }) => {
     if (detail > 1) return; // after a double click on an action, the message with Revert must stay
     const isCopied = await navigator.clipboard?.writeText(text).then(() => true, () => false);
@@ -37,11 +42,11 @@ export function command(text) {
 export function actions({ plural, namespace, name, object }) {
   if (moment() || !object.metadata.uid || object.metadata.deletionTimestamp) return null; // metrics have no uid
   const title = `${commandNameOf(plural)}/${name}`;
-  const what = `${shellWord(title)}${["", "default"].includes(namespace) ? "" : ` -n ${namespace}`}`;
+  const what = `${shellWord(title)}${namespace && ` -n ${namespace}`}`;
   const list = pathOf(plural, namespace);
   const target = { title, list, path: `${list}/${encodeURIComponent(name)}` };
   const { replicas = 1 } = object.spec ?? {};
-  const scaleTo = (count) => [`Scale to ${count}`, `ctl scale ${what} --replicas=${count}`, () => scale(target, object, count)];
+  const scaleTo = (count) => [`Scale to ${count}`, `ctl scale ${what} --replicas=${count}`, () => scale(target, count)];
   const rows = [
     RESTARTING.includes(plural) && ["Restart", `ctl rollout restart ${what}`, () => restart(target)],
     SCALING.includes(plural) && scaleTo(replicas + 1),
@@ -54,8 +59,6 @@ export function actions({ plural, namespace, name, object }) {
   const items = el("ul", { class: "actions" }, rows.map(row));
   return isOn ? el("div", { "data-key": "actions" }, el("h3", {}, "Actions"), items) : el("details", {}, el("summary", {}, "Commands"), items);
 }
-
-const shellWord = (text) => (/^[\w./:=@,+-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 
 /** Ask `ctl dev` to rebuild a service, or the whole project if none is given. `ctl dev` confirms by deleting the request's key. */
 export async function requestRebuild(project, service) {
@@ -93,11 +96,18 @@ async function run(key, text, work, done) {
   running.add(key);
   try {
     const { revert, remark = "", question, proceed } = (await retryConflicts(work)) ?? {};
-    if (question) ask(question, text, proceed);
-    else report(`${done} ${remark}`, text, revert && actionButton("Revert", text, revert, "Reverted:"));
+    if (question) {
+      ask(question, text, proceed, done);
+    } else {
+      if (revert || done === REVERTED) revertButton = null;
+      const button = revert && actionButton("Revert", text, revert, REVERTED);
+      report(`${done} ${remark}`, text, button);
+      if (revert) revertButton = actionButton(`Revert “${text}”`, text, revert, REVERTED);
+    }
     setTimeout(() => running.delete(key), question ? 0 : DOUBLE_CLICK_MS);
   } catch (err) {
-    report(`Failed: ${err.message}`, text, actionButton("Try again", text, work, done));
+    if (err.mayHaveWritten) report("The cluster did not confirm the change, so it may or may not have been made:", text);
+    else report(`Failed: ${err.message}`, text, actionButton("Try again", text, work, done));
     running.delete(key);
   }
 }
@@ -114,8 +124,8 @@ async function retryConflicts(work) {
   }
 }
 
-function ask(question, text, proceed) {
-  report(question, text, actionButton("Confirm", text, proceed));
+function ask(question, text, proceed, done) {
+  report(question, text, actionButton("Confirm", text, proceed, done));
   const cancel = byId("toast").lastChild;
   cancel.textContent = "Cancel";
   cancel.focus(); // so that pressing Enter twice confirms nothing
@@ -127,7 +137,7 @@ function report(message, text, button = null) {
     box.hidden = true;
     byId("details-title")?.focus();
   };
-  box.replaceChildren(el("span", {}, `${message} `, el("code", {}, text)), button ?? "", el("button", { class: "quiet", onclick: close }, "Close"));
+  box.replaceChildren(el("span", {}, `${message} `, el("code", {}, text)), button ?? revertButton ?? "", el("button", { class: "quiet", onclick: close }, "Close"));
   box.hidden = false;
   button?.focus();
 }
@@ -145,7 +155,11 @@ async function write(method, path, body, type = "application/json") {
   const id = crypto.randomUUID().replaceAll("-", "");
   const headers = { "Content-Type": type, traceparent: `00-${id}-${id.slice(0, 16)}-01` };
   const query = method === "DELETE" ? "" : "?fieldManager=knarr-ui";
-  return parse(await request(path + query, { method, headers, body: JSON.stringify(body) }));
+  try {
+    return await parse(await request(path + query, { method, headers, body: JSON.stringify(body) }));
+  } catch (err) {
+    throw Object.assign(err, { mayHaveWritten: !err.code || err.code === 504 });
+  }
 }
 
 /** Ask the server what to write for an action. ../plans.py lists the `facts` and the answers. */
@@ -160,28 +174,39 @@ function replace({ path }, current, desired) {
   return write("PATCH", path, Object.keys({ ...current, ...desired }).map(operation), JSON_PATCH);
 }
 
+/** Do the work of an action now or, if the server has a `question`, once the user has confirmed it. */
+const confirmed = (question, proceed) => (question ? { question, proceed } : proceed());
+
 /** The result of a change from `before` to `after`. `store(current, desired)` writes the reverted object. */
 function revertible(target, before, after, store = (current, desired) => replace(target, current, desired)) {
   const revert = async () => {
     const object = await read(target.path);
-    await store(object, (await plan("revert", target, { before, after, object })).desired);
+    const { desired, question } = await plan("revert", target, { before, after, object });
+    return confirmed(question, async () => void (await store(object, desired)));
   };
   return { revert };
 }
 
 async function restart(target) {
-  const object = await read(target.path);
-  const { patch } = await plan("restart", target, { object });
-  const metadata = { resourceVersion: object.metadata.resourceVersion };
-  return revertible(target, object, await write("PATCH", target.path, { ...patch, metadata }, MERGE_PATCH));
+  const { patch, question } = await plan("restart", target, { object: await read(target.path) });
+  return confirmed(question, async () => {
+    const object = await read(target.path);
+    const metadata = { resourceVersion: object.metadata.resourceVersion };
+    const after = await write("PATCH", target.path, { ...patch, metadata }, MERGE_PATCH);
+    return question ? {} : revertible(target, object, after);
+  });
 }
 
 /** Scale through the subresource, as `ctl scale` does, because a user may have permission to write only that. */
-async function scale(target, object, replicas) {
+async function scale(target, replicas) {
+  const object = await read(target.path);
+  const { question } = await plan("scale", target, { object, replicas });
   const setReplicas = (metadata, count) => write("PATCH", `${target.path}/scale`, { metadata, spec: { replicas: count } }, MERGE_PATCH);
-  await setReplicas({}, replicas);
   const store = ({ metadata: { resourceVersion } }, { spec }) => setReplicas({ resourceVersion }, spec.replicas);
-  return revertible(target, object, { ...object, spec: { ...object.spec, replicas } }, store);
+  return confirmed(question, async () => {
+    await setReplicas({}, replicas);
+    return question ? {} : revertible(target, object, { ...object, spec: { ...object.spec, replicas } }, store);
+  });
 }
 
 /** Revert the last change by a user. The search for it starts with the newest few versions. */
@@ -191,17 +216,30 @@ async function undo(target, named, [limit, ...larger] = HISTORY_LIMITS) {
   if (!planned) return undo(target, named, larger);
   const { current, desired, question } = planned;
   const proceed = async () => (desired ? revertible(target, current, await replace(target, current, desired)) : remove(target, current.metadata.uid));
-  return question ? { question, proceed } : proceed();
+  return confirmed(question, proceed);
 }
 
 /** Delete the object. If `uid` is given, a newer object with the same name is left alone. */
 async function remove(target, uid) {
   const object = await read(target.path);
-  const { recreated, remark, question } = await plan("delete", target, { object });
+  const { recreated, remark, question } = await plan("delete", target, { object, dependents: await dependentsOf(object) });
   const send = (more) => write("DELETE", target.path, { kind: "DeleteOptions", apiVersion: "v1", propagationPolicy: "Background", preconditions: { uid: uid ?? object.metadata.uid, ...more } });
   if (question) return { question, proceed: async () => void (await send()) };
   await send(recreated && { resourceVersion: object.metadata.resourceVersion });
   return { remark, revert: recreated && (() => recreate(target, object.metadata.uid, recreated)) };
+}
+
+/** The objects that an object owns, as [{kind, name}]. It is null if the user may not list claims or Secrets, which hold data. */
+async function dependentsOf({ metadata: { namespace, uid } }) {
+  const kinds = [...discovered].filter(([, { namespaced, kind, group }]) => (namespaced || !namespace) && kind !== "Event" && !group.endsWith("metrics.k8s.io"));
+  const list = async ([name, { kind, namespaced }]) => {
+    const { items } = await getJson(pathOf(name, namespaced && namespace), { headers: METADATA }).catch((err) => {
+      if ([403, 404, 405].includes(err.code) && !["secrets", "persistentvolumeclaims"].includes(name)) return { items: [] };
+      throw err;
+    });
+    return items.filter(({ metadata }) => metadata.ownerReferences?.some((owner) => owner.uid === uid)).map(({ metadata }) => ({ kind, name: metadata.name }));
+  };
+  return kinds.length ? Promise.all(kinds.map(list)).then((lists) => lists.flat(), () => null) : null;
 }
 
 /** Create a deleted object again. Its name is taken until the object with the old `uid` has terminated. */

@@ -133,7 +133,7 @@ function ofService(context) {
   ].flat();
 }
 
-const namespaceFlag = ({ metadata }) => (metadata.namespace === "default" ? "" : ` -n ${metadata.namespace}`);
+const namespaceFlag = ({ metadata }) => ` -n ${metadata.namespace}`;
 
 /** The command that makes a service reachable. */
 function portForward(service) {

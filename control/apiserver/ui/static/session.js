@@ -14,8 +14,11 @@ const BEARER = "base64url.bearer.authorization.k8s.io.";
 export const session = new EventTarget();
 
 const TABS_MS = 3000;
+const SIGN_OUT_MS = 5000;
+const RETRY_MS = 2000;
 
-let signedIn = null; // {token, ticket, user, engine, namespace}
+let signedIn = null; // {token, ticket, user, engine, namespace, flags, hostFlags}
+let tabs = null; // a new tab asks the others for the session; only this origin receives the messages
 let renewal = null;
 let areChangesAllowed = false;
 
@@ -32,8 +35,11 @@ export class NetworkError extends Error {}
 
 /** Use the secret in the URL, or the session of this or another tab. Returns {user, namespace}; throws ApiError, NetworkError. */
 export async function signIn() {
-  const tabs = new BroadcastChannel(KEY); // a new tab asks the others for the session; only this origin receives it
-  tabs.addEventListener("message", ({ data }) => !data && signedIn && tabs.postMessage(signedIn));
+  tabs = new BroadcastChannel(KEY);
+  tabs.addEventListener("message", ({ data }) => {
+    if (!data && signedIn) tabs.postMessage(signedIn);
+    else if (data?.ended && data.ended === signedIn?.ticket) endSession("You have signed out in another tab.");
+  });
   // A browser does not load the page again for a link that differs only after the "#".
   addEventListener("hashchange", () => hasSecret() && location.reload());
   if (hasSecret()) {
@@ -42,9 +48,10 @@ export async function signIn() {
     history.replaceState(null, "", location.pathname); // out of the address bar and the history
     const options = new URLSearchParams(rest.join("&"));
     const response = await fetchChecked(READ_ONLY_SESSION, { method: "POST", body: secret, headers: { "Knarr-Engine-Proof": options.get("engine") ?? "" } });
-    storeSession({ ...(await response.json()), namespace: options.get("namespace") ?? "" });
+    const settings = ["namespace", "flags", "hostFlags"].map((name) => [name, options.get(name) ?? ""]);
+    storeSession({ ...(await response.json()), ...Object.fromEntries(settings) });
   } else {
-    storeSession(loadSession() ?? (await fromOtherTabs(tabs)));
+    storeSession(loadSession() ?? (await fromOtherTabs()));
   }
   if (!signedIn) throw new ApiError(401, "You are not signed in.");
   return signedIn;
@@ -55,15 +62,33 @@ const hasSecret = () => /^#(?!\/|main$)./.test(location.hash);
 /** Remember the selected namespace, so that `signIn` returns it after a reload. */
 export const rememberNamespace = (namespace) => signedIn && storeSession({ ...signedIn, namespace });
 
-/** End the session here and on the server. */
+/** End the session in all tabs and on the server. Sessions outlive a restart of the cluster, so this retries until the server responds. */
 export async function signOut() {
-  await request("/ui/session", { method: "DELETE" }).catch(() => {});
-  endSession("You have signed out.");
+  const { ticket } = signedIn;
+  tabs.postMessage({ ended: ticket });
+  endSession("Signing out …");
+  while (!(await endOnServer(ticket))) {
+    announceEnd("This browser has forgotten your session, but the cluster is not responding. Keep this tab open to end the session there too.");
+    await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+  }
+  announceEnd("You have signed out.");
 }
 
-function fromOtherTabs(tabs) {
+/** Return whether the server has confirmed that the session is over. */
+async function endOnServer(ticket) {
+  const signal = AbortSignal.timeout(SIGN_OUT_MS);
+  try {
+    const { token } = await (await fetchChecked(READ_ONLY_SESSION, { method: "POST", body: ticket, signal })).json();
+    await fetchChecked("/ui/session", { method: "DELETE", headers: { Authorization: `Bearer ${token}` }, signal });
+    return true;
+  } catch (err) {
+    return err.code === 401;
+  }
+}
+
+function fromOtherTabs() {
   return new Promise((resolve) => {
-    tabs.addEventListener("message", ({ data }) => data && resolve(data));
+    tabs.addEventListener("message", ({ data }) => data?.ticket && resolve(data));
     tabs.postMessage(null);
     setTimeout(resolve, TABS_MS, null);
   });
@@ -99,8 +124,10 @@ function loadSession() {
 function endSession(reason) {
   if (!signedIn) return;
   storeSession(null);
-  session.dispatchEvent(new CustomEvent("ended", { detail: reason }));
+  announceEnd(reason);
 }
+
+const announceEnd = (reason) => session.dispatchEvent(new CustomEvent("ended", { detail: reason }));
 
 async function fetchChecked(path, { isReadOnly, ...options }) {
   let response;
@@ -146,6 +173,9 @@ export async function getJson(path, options) {
 
 /** Whether the user of `ctl ui` has proved that they may open the Docker engine's socket. */
 export const hasEngineAccess = () => Boolean(signedIn?.engine);
+
+/** The flags with which `ctl` selects this cluster, as `withFlags` in commands.js needs them. */
+export const clusterFlags = () => ({ flags: signedIn?.flags, hostFlags: signedIn?.hostFlags });
 
 export const isSignedIn = () => Boolean(signedIn);
 

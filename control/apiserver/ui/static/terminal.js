@@ -42,7 +42,7 @@ export class Terminal {
     this.observer = new ResizeObserver(() => this.#fit());
     this.observer.observe(this.box);
     if (hasSockets()) this.#start();
-    else setText(this.state, "This browser does not support WebSockets, which the terminal needs. In your own terminal, run: ctl exec -it " + pod.metadata.name + " -- sh");
+    else setText(this.state, "This browser does not support WebSockets, which the terminal needs.");
   }
 
   close() {

@@ -72,7 +72,7 @@ export function steps({ why }) {
   const step = ({ command: text, purpose }) => {
     const [label, href] = linkForCommand(text) ?? [];
     if (href) return el("li", { "data-key": text }, el("a", { class: "button", href, title: text }, label), ` ${purpose}`);
-    return el("li", { "data-key": text }, ...command(text), el("br"), purpose);
+    return el("li", { "data-key": text }, ...command(text, "default"), el("br"), purpose);
   };
   const pod = [why.cause, why.object].find((reference) => reference?.kind === "Pod");
   const runs = pod && why.summary.includes(`Pod ${pod.name} is running`);

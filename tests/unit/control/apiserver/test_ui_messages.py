@@ -28,7 +28,7 @@ process.stdout.write(JSON.stringify(results));
 def call_js(*calls: list[Any], module: str) -> list[Any]:
     """Call functions of the module and return their results. Each call is a function name and its arguments."""
     assert NODE is not None
-    argv = [NODE, "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", SCRIPT]
+    argv = [NODE, "--no-warnings", "--input-type=module", "-e", SCRIPT]
     argv.append(str(server.FILES / module))
     result = subprocess.run(argv, input=json.dumps(calls), capture_output=True, text=True, timeout=60)
     assert result.returncode == 0, result.stderr
@@ -120,7 +120,7 @@ def test_a_route_has_a_link_if_a_plain_request_matches_it() -> None:
 def test_every_module_finds_its_imports() -> None:
     """Only linking happens before the first use of the DOM, which Node.js lacks."""
     assert NODE is not None
-    argv = [NODE, "--no-warnings", "--experimental-default-type=module"]
+    argv = [NODE, "--no-warnings"]
     result = subprocess.run([*argv, server.FILES / "main.js"], capture_output=True, text=True, timeout=60)
     assert "ReferenceError: document is not defined" in result.stderr, result.stderr
 
@@ -153,7 +153,7 @@ details.update = () => { // the list calls this once it has loaded
 @pytest.mark.parametrize(("plural", "is_shown"), [("configmaps", True), ("secrets", False)])
 def test_the_yaml_of_a_secret_is_not_shown(plural: str, is_shown: bool) -> None:
     assert NODE is not None
-    argv = [NODE, "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", YAML_TAB]
+    argv = [NODE, "--no-warnings", "--input-type=module", "-e", YAML_TAB]
     module = (server.FILES / "details.js").as_uri()
     result = subprocess.run([*argv, module, plural], capture_output=True, text=True, timeout=60)
     assert result.stdout == json.dumps(is_shown), result.stderr
@@ -232,3 +232,15 @@ def test_a_replacement_is_not_labelled_as_a_second_replica() -> None:
     others = ("47cd701fe9f0_shop-web-1", "shop-web-2")
     calls = (["labelOf", {"name": "web"}, [{"name": "shop-web-1"}, {"name": other}], other] for other in others)
     assert call_js(*calls, module="devlogs.js") == ["web", "web-2"]
+
+
+def test_a_copied_command_names_its_cluster_and_namespace() -> None:
+    commands = {
+        "ctl delete pod/a": "ctl API -n default delete pod/a",
+        "ctl get pods -A": "ctl API get pods -A",
+        "echo 'a | ctl b -n c' | ctl apply -f -": "echo 'a | ctl b -n c' | ctl API -n default apply -f -",
+        "ctl container stop a && ctl why pod/a -n b": "ctl HOST container stop a && ctl API why pod/a -n b",
+        "ctl status": "ctl HOST status",
+    }
+    calls = (["withFlags", text, {"flags": "API", "hostFlags": "HOST"}, "default"] for text in commands)
+    assert call_js(*calls, module="commands.js") == list(commands.values())

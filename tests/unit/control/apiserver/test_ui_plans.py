@@ -12,7 +12,7 @@ IMAGE = "web:dev-0123abcd-0123456789ab"
 
 
 def plan(action: str, **facts: Any) -> dict[str, Any]:
-    return answer(json.dumps({"action": action, "title": "it", **facts}).encode(), 0)
+    return answer(json.dumps({"action": action, "title": "it", "dependents": [], **facts}).encode(), 0)
 
 
 def new(kind: str, api_version: str = "v1", owner: str = "", **fields: Any) -> dict[str, Any]:
@@ -47,6 +47,41 @@ def test_a_deletion_that_cannot_be_reverted_needs_a_confirmation(obj: dict[str, 
     assert list(plan("delete", object=obj)) == ["question"]
 
 
+EPHEMERAL = {"volumes": [{"name": "a", "ephemeral": {}}]}
+SCALED = {"volumeClaimTemplates": [{}], "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"}}
+
+
+@pytest.mark.parametrize(
+    ("obj", "dependents"),
+    [
+        (new("Database", "example.com/v1"), [{"kind": "Secret", "name": "password"}]),
+        (new("Job", "example.com/v1"), [{"kind": "Pod", "name": "a"}]),
+        (new("ConfigMap"), [{"kind": "PersistentVolumeClaim", "name": "data"}]),
+        (new("ConfigMap"), None),
+        (new("Pod", spec=EPHEMERAL, status={}), []),
+        (new("Pod", owner="ReplicaSet", spec=EPHEMERAL, status={"phase": "Running"}), []),
+        (new("Deployment", "apps/v1", spec={"template": {"spec": EPHEMERAL}}), []),
+        (new("CronJob", "batch/v1", spec={"jobTemplate": {"spec": {"template": {"spec": EPHEMERAL}}}}), []),
+    ],
+)
+def test_a_deletion_that_takes_other_objects_along_needs_a_confirmation(obj: dict[str, Any], dependents: Any) -> None:
+    assert list(plan("delete", object=obj, dependents=dependents)) == ["question"]
+
+
+def test_dependents_that_come_back_need_no_confirmation() -> None:
+    dependents = [{"kind": "ReplicaSet", "name": "a"}]
+    assert list(plan("delete", object=new("Deployment", "apps/v1"), dependents=dependents)) == ["recreated"]
+
+
+@pytest.mark.parametrize(("spec", "asks"), [(SCALED, True), ({"template": {"spec": EPHEMERAL}}, True), ({}, False)])
+def test_scaling_down_asks_if_volumes_are_deleted(spec: dict[str, Any], asks: bool) -> None:
+    one, two = (new("StatefulSet", "apps/v1", spec={**spec, "replicas": count}) for count in (1, 2))
+    assert "question" not in plan("scale", object=one, replicas=2)
+    assert ("question" in plan("scale", object=two, replicas=1)) is asks
+    assert ("question" in plan("revert", before=one, after=two, object=two)) is asks
+    assert ("question" in plan("restart", object=two)) is ("template" in spec)
+
+
 def test_a_running_pod_of_a_replica_set_is_replaced() -> None:
     assert list(plan("delete", object=new("Pod", owner="ReplicaSet", status={"phase": "Running"}))) == ["remark"]
 
@@ -78,7 +113,7 @@ def test_revert_loses_no_later_change() -> None:
         plan("revert", before=before, after=after, object={**after, "metadata": {"uid": "2"}})
 
 
-@pytest.mark.parametrize("action", ["restart", "delete", "undo", "revert", "other"])
+@pytest.mark.parametrize("action", ["restart", "scale", "delete", "undo", "revert", "other"])
 @pytest.mark.parametrize("facts", [{}, {"object": 1, "versions": []}, {"object": {}, "versions": [{"content": 1}]}])
 def test_a_malformed_request_is_refused(action: str, facts: dict[str, Any]) -> None:
     with pytest.raises(errors.BadRequest):

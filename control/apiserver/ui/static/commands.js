@@ -1,0 +1,15 @@
+// Completes commands, so that they act on what the UI shows wherever they are pasted. This module does no I/O.
+
+/** The commands that select a cluster only by its state directory, as in ctl/client/target_flags.py. */
+const HOST_VERBS = "backup clusters compose container cri demo doctor down enter env envtest image join lab leave metrics recover status store trust up upgrade".split(" ");
+const QUOTED = /'[^']*'|"[^"]*"/g;
+const INVOCATION = new RegExp(String.raw`${QUOTED.source}|(?:^|^eval "\$\(|[|&] |\$\()ctl(?= ([\w-]+))`, "g");
+
+export const shellWord = (text) => (/^[\w./:=@,+-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+
+/** Add the flags that select the cluster to each `ctl` in a line of shell commands. If the line names no namespace, also add `namespace`. */
+export function withFlags(text, { flags, hostFlags }, namespace = "") {
+  const needsNamespace = namespace && !/ -[nA]\b/.test(text.replace(QUOTED, ""));
+  const flagsFor = (verb) => (HOST_VERBS.includes(verb) ? [hostFlags] : [flags, needsNamespace && `-n ${namespace}`]);
+  return text.replace(INVOCATION, (match, verb) => [match, ...(verb ? flagsFor(verb) : [])].filter(Boolean).join(" "));
+}
