@@ -4,15 +4,15 @@
   signed-in user may read this endpoint.
 - ``containers``, ``images`` and ``volumes`` return summaries of Docker objects. A container's summary says whether the
   container is healthy. For a failing container, it also quotes the error from the log.
-- ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given. Over a
-  WebSocket, it follows the log until the container stops.
+- ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given. The header
+  ``Knarr-Log-Cut`` then says whether earlier lines were omitted. Over a WebSocket, it follows the log across restarts,
+  and closes normally only if the container was removed and all of its lines were sent.
 
 The Docker endpoints require a session whose user may open the Docker engine's socket (see
 ``knarr.containers.engine_access``). The UI has no other access to the engine, so it cannot change a container or read a
 container's environment variables.
 """
 
-import asyncio
 import hmac
 import json
 import logging
@@ -27,11 +27,14 @@ from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
 
 from knarr.concurrency import offload
 from knarr.concurrency.tasks import race
+from knarr.containers.crilog import stamp_ns
 from knarr.containers.engine_access import key_file, proof_of
 from knarr.control.api import errors
+from knarr.control.apiserver.ui.log_lines import LineReader
 from knarr.linux.port_holder import servers
 from knarr.storage.files import replacing
 
@@ -47,6 +50,7 @@ NODE_PORTS = range(30_000, 32_768)
 ENGINE_URL = "http://engine/v1.45"
 ENGINE_TIMEOUT_S = 30.0
 LOG_LINES, NEW_LOG_LINES = 500, 5000
+TIMED_LOG = "stdout=1&stderr=1&timestamps=1"
 VERDICT_S = 30
 """The maximum number of seconds for which a container's health is cached while its status text is unchanged."""
 BODY_BYTES_MAX = 16 << 20
@@ -102,8 +106,10 @@ class Host:
         if not (match := re.fullmatch(r"images|volumes|containers(?:/([0-9a-f]{64})/log)?", path)):
             raise errors.NotFound("the web UI has no such information about the host")
         _require_access(has_engine_access)
+        if match[1] and since is not None:
+            return await self._timed_log(match[1], _seconds(since))
         if match[1]:
-            return web.Response(text=await self._read_log(match[1], _log_query(since)))
+            return web.Response(text=await self._read_log(match[1], f"stdout=1&stderr=1&tail={LOG_LINES}"))
         containers = await self._get_json("/containers/json?all=1")
         if path == "images":
             items = [summarize_image(image, containers) for image in await self._get_json("/images/json")]
@@ -121,7 +127,7 @@ class Host:
         if not (match := re.fullmatch(r"containers/([0-9a-f]{64})/log", path)):
             raise errors.NotFound("only the log of a container can be followed")
         _require_access(has_engine_access)
-        query = _log_query(request.query.get("since"))
+        since = str(_seconds(request.query.get("since", "0")))
         browser = web.WebSocketResponse(protocols=["binary.k8s.io"])
 
         async def wait_for_browser() -> None:
@@ -129,15 +135,49 @@ class Host:
                 pass
 
         try:
-            async with self._request(f"/containers/{match[1]}/logs?follow=1&{query}", None) as response:
+            async with self._request(_events_path(match[1], "start", "destroy"), None) as events:
                 await browser.prepare(request)
-                await race(_send_log(response, browser), wait_for_browser())
-        except errors.Unavailable:
+                with suppress(ConnectionResetError):  # the browser has left
+                    await race(self._send_runs(match[1], since, events, browser), wait_for_browser())
+        except errors.Unavailable, errors.NotFound:
             if not browser.prepared:
                 raise
             await browser.close(code=WSCloseCode.INTERNAL_ERROR)
         await browser.close()
         return browser
+
+    async def _send_runs(
+        self, container_id: str, since: str, events: ClientResponse, browser: web.WebSocketResponse
+    ) -> None:
+        """Send the log of each run until the container is removed. Raises NotFound if a run was removed unread."""
+        while True:
+            path = f"/containers/{container_id}/logs?{TIMED_LOG}&follow=1&since={since}"
+            async with self._request(path, None) as response:
+                reader = LineReader(response.content_type == MULTIPLEXED)
+                async for chunk in response.content.iter_any():
+                    if lines := reader.feed(chunk):  # a browser needs much longer for a message than for a line
+                        await browser.send_bytes(b"".join(lines))
+            await browser.send_bytes(b"".join(reader.finish()))
+            if reader.last_stamp:
+                seconds, nanoseconds = divmod(stamp_ns(reader.last_stamp) + 1, 10**9)
+                since = f"{seconds}.{nanoseconds:09}"
+            if not (event := await events.content.readline()):
+                raise errors.Unavailable("the Docker engine has stopped")
+            if json.loads(event)["Action"] == "destroy":
+                return
+
+    async def _timed_log(self, container_id: str, since: int) -> web.Response:
+        from aiohttp import web
+
+        limit = NEW_LOG_LINES if since else LOG_LINES
+        body, content_type = await self._get(
+            f"/containers/{container_id}/logs?{TIMED_LOG}&since={since}&tail={limit + 1}"
+        )
+        reader = LineReader(content_type == MULTIPLEXED)
+        lines = reader.feed(body) + reader.finish()
+        is_cut = reader.entry_count > limit
+        text = b"".join(lines[1:] if is_cut else lines).decode(errors="replace")
+        return web.Response(text=text, headers={"Knarr-Log-Cut": json.dumps(is_cut)})
 
     async def _with_verdicts(self, containers: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Return each container's summary and health. The health is cached by status, because the browser polls."""
@@ -216,23 +256,17 @@ def _require_access(has_engine_access: bool) -> None:
         raise errors.Forbidden("containers are shown only if the user of 'ctl ui' may open the engine's socket")
 
 
-async def _send_log(response: ClientResponse, browser: web.WebSocketResponse) -> None:
-    """Copy a Docker log stream to the browser, without its frame headers, until either side closes."""
-    with suppress(asyncio.IncompleteReadError, ConnectionError):
-        while response.content_type == MULTIPLEXED:
-            header = await response.content.readexactly(8)
-            await browser.send_bytes(await response.content.readexactly(int.from_bytes(header[4:])))
-        async for chunk in response.content.iter_any():  # the log of a container with a TTY has no frame headers
-            await browser.send_bytes(chunk)
+def _events_path(container_id: str, *actions: str) -> str:
+    """Return the path of a container's events. If ``actions`` are given, other events are left out."""
+    filters = {"container": [container_id], **({"event": actions} if actions else {})}
+    return f"/events?filters={quote(json.dumps(filters))}"
 
 
-def _log_query(since: str | None) -> str:
-    """Build the query string for a Docker logs request. Raises BadRequest."""
-    if since is None:
-        return f"stdout=1&stderr=1&tail={LOG_LINES}"
+def _seconds(since: str) -> int:
+    """Parse the ``since`` parameter of a log request. Raises BadRequest."""
     if not re.fullmatch("[0-9]{1,12}", since):
         raise errors.BadRequest("since must be a number of seconds since 1970")
-    return f"stdout=1&stderr=1&timestamps=1&since={since}&tail={NEW_LOG_LINES if int(since) else LOG_LINES}"
+    return int(since)
 
 
 def _key_permissions(path: Path) -> tuple[int, int, int]:

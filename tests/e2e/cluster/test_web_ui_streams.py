@@ -236,6 +236,40 @@ async def test_a_hidden_tab_gets_every_line_of_a_project(cluster: Any, browser: 
     cluster.ctl("delete", "configmap", target)
 
 
+LOG_TEXTS = "[...document.querySelectorAll('.log div')].map(row => row.lastChild.data)"
+CHATTY = """
+import os, signal, sys
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+signal.signal(signal.SIGUSR1, lambda *_: print(*range(12000), "x" * 40000, "end", sep="\\n", flush=True))
+runs = len(os.listdir("/runs")) if os.path.exists("/runs") else 0
+os.makedirs(f"/runs/{runs}")
+print(*([f"run {runs}"] if runs else range(1500)), sep="\\n", flush=True)
+while True: signal.pause()
+"""
+
+
+async def test_the_log_of_a_container_has_whole_lines_and_every_run(cluster: Any, browser: Browser) -> None:
+    cluster.ctl("container", "run", "-d", "--name=chatty", "python:host", "python3", "-c", CHATTY)
+    await until_async(lambda: "1499" in cluster.ctl("container", "logs", "chatty"), "the first lines")
+    await browser.run("location.hash = '#/docker//chatty/log'")
+    await browser.sees("1499", ".log")
+    assert (await browser.run(LOG_TEXTS))[:2] == ["earlier lines are not loaded", "1000"]
+
+    cluster.ctl("container", "kill", "--signal=USR1", "chatty")
+    await holds(browser, f"{LOG_TEXTS}.at(-1) === 'end'")
+    texts = await browser.run(LOG_TEXTS)
+    assert (texts[0], *texts[-3:]) == ("earlier lines are not loaded", "11999", "x" * 40000, "end")
+
+    await browser.run("window.fetch = () => Promise.reject(new TypeError())")  # only the stream is left
+    for run in (1, 2):
+        cluster.ctl("container", "restart", "chatty")
+        await until_async(
+            lambda run=run: f"run {run}" in cluster.ctl("container", "logs", "--tail=1", "chatty"), "a run"
+        )
+    cluster.ctl("container", "rm", "--force", "chatty")
+    await holds(browser, f"{LOG_TEXTS}.slice(-3).join() === 'end,run 1,run 2'")
+
+
 async def test_back_reload_and_enter_keep_to_the_list(cluster: Any, browser: Browser) -> None:
     cluster.ctl("create", "deployment", "shelf", "--image=python:host", "--replicas=0")
     await browser.run("location.hash = '#/resources/pods'")

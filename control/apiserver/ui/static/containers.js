@@ -68,7 +68,7 @@ export function followContainerLog(root, find) {
   const firstId = find().id;
   const read = async () => {
     const id = find()?.id;
-    await buffer.read(id ? [{ ...containerSource(id), opening: id !== firstId && "the container was recreated" }] : []);
+    await buffer.read(id ? [{ ...containerSource(id), opening: () => id !== firstId && "the container was recreated" }] : []);
     view.show(buffer.lines, [id ? (buffer.errors[0]?.message ?? (!buffer.lines.length && "The log is empty.")) : "The container was removed."]);
   };
   return new Poller(read, () => buffer.close());

@@ -5,6 +5,7 @@
 
 import { containerSource, runsOf, statusesOf } from "./log.js";
 import { LogBuffer } from "./logbuffer.js";
+import { appOf } from "./model.js";
 import { hasEngineAccess } from "./session.js";
 
 const SHOWN_MS = 700;
@@ -25,7 +26,9 @@ class ServiceLog extends LogBuffer {
   /** Find the sources of a service among all `pods`. */
   follow(service, pods) {
     const isListed = (metadata) => service.pods.some(({ namespace, name }) => metadata.name === name && metadata.namespace === namespace);
-    const own = pods.filter(({ metadata }) => this.#pods.has(metadata.uid) || isListed(metadata)).slice(-MAX_REPLICAS);
+    // A pod that crashes at its start may lose the log of its first run before `ctl dev` has listed it.
+    const isNew = (pod) => pod.status.phase === "Pending" && pod.metadata.namespace === service.workload?.namespace && appOf(pod) === service.workload.name;
+    const own = pods.filter((pod) => this.#pods.has(pod.metadata.uid) || isListed(pod.metadata) || isNew(pod)).slice(-MAX_REPLICAS);
     this.#pods = new Set(own.map(({ metadata }) => metadata.uid));
     for (const { id, name } of hasEngineAccess() ? service.containers.slice(0, MAX_REPLICAS) : []) this.#containers.set(id, name);
     this.#sources = [...own.flatMap((pod) => podSources(service, pod)), ...[...this.#containers].map(([id, name]) => this.#containerSource(service, id, name))];
@@ -41,7 +44,7 @@ class ServiceLog extends LogBuffer {
       throw err;
     };
     const read = (after) => source.read(after).catch(forgetIfRemoved);
-    return { ...source, label: labelOf(service, service.containers, name), title: name, opening: `container ${name} (${id.slice(0, 12)})`, read };
+    return { ...source, label: labelOf(service, service.containers, name), title: name, opening: () => `container ${name} (${id.slice(0, 12)})`, read };
   }
 
   /** Read the new lines, unless that was done recently. */
@@ -70,7 +73,7 @@ function podSources(service, pod) {
   return statusesOf(pod).flatMap(({ name }) => {
     const label = labelOf(service, service.pods, metadata.name) + (name === spec.containers[0].name ? "" : `/${name}`);
     const started = runsOf(pod, name).filter(({ isWaiting }) => !isWaiting);
-    return started.map((source) => ({ ...source, label, opening: `pod ${metadata.name}${source.run ? `, restart ${source.run}` : ""}` }));
+    return started.map((source) => ({ ...source, label, opening: (run) => `pod ${metadata.name}${run ? `, restart ${run}` : ""}` }));
   });
 }
 

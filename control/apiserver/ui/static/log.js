@@ -20,17 +20,20 @@ function logPath({ metadata }, query) {
   return `/api/v1/namespaces/${namespace}/pods/${name}/log?${new URLSearchParams(query)}`;
 }
 
-/** The last `limit` lines of a container's log, up to the time `at`: [{stamp, text}]. Throws ApiError, NetworkError. */
-export async function readLog(pod, container, { limit = LINES, previous = false, after = "", at = moment()?.at } = {}) {
+/** The last lines of a container's log, up to the time `at`, as a `LogBuffer` reads them. Throws ApiError, NetworkError. */
+async function readLog(pod, container, { previous = false, after = "", at = moment()?.at } = {}) {
   const query = { container, timestamps: true, ...since(after) };
-  if (!at) return lines(pod, { ...query, previous, tailLines: after ? MAX_KEPT : limit });
+  const limit = after ? MAX_KEPT : LINES;
+  const endOf = (all) => ({ lines: all.slice(-limit), isCut: all.length > limit });
+  if (!at) return endOf(await lines(pod, { ...query, previous, tailLines: limit + 1 }, limit + 1));
   // The node keeps the logs of a container's last two runs. Either may cover the selected time.
   const until = new Date(at).toISOString().replace("Z", "999999Z");
-  const runs = await Promise.allSettled([true, false].map((previous) => lines(pod, { ...query, previous }, until, limit)));
-  return runs.flatMap((run) => run.value ?? []).slice(-limit);
+  const runs = await Promise.allSettled([true, false].map((previous) => lines(pod, { ...query, previous }, limit + 1, until)));
+  const [earlier, later] = runs.map((run) => run.value ?? []);
+  return endOf([...earlier.filter(({ stamp }) => !later.length || stamp < later[0].stamp), ...later]); // both are the same run while it waits for a restart
 }
 
-async function lines(pod, query, until = "9", limit = MAX_KEPT) {
+async function lines(pod, query, limit, until = "9") {
   const response = await request(logPath(pod, query));
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let [kept, rest] = [[], ""];
@@ -69,7 +72,10 @@ export function containerSource(id) {
   const path = (after) => `/ui/host/containers/${id}/log?since=${Date.parse(`${after.slice(0, 19)}Z`) / 1000 || 0}`;
   return {
     key: id,
-    read: async (after) => (await (await request(path(after))).text()).split("\n").filter(Boolean).map(parseLine),
+    async read(after) {
+      const response = await request(path(after));
+      return { lines: (await response.text()).split("\n").filter(Boolean).map(parseLine), isCut: response.headers.get("Knarr-Log-Cut") === "true" };
+    },
     follow: (after, ...rest) => followLog(path(after), ...rest),
   };
 }
@@ -196,7 +202,7 @@ export class Log {
     if (!this.#firstRuns.has(uid)) this.#firstRuns.set(uid, runs.at(this.previous.checked ? 0 : -1).run);
     const first = this.#firstRuns.get(uid);
     const shown = this.previous.checked ? runs.slice(0, 1) : runs.filter(({ run }) => run >= first);
-    return shown.map((source) => ({ ...source, opening: source.run > first && `restart ${source.run}` }));
+    return shown.map((source) => ({ ...source, opening: (run) => run > first && `restart ${run}` }));
   }
 
   async #read(buffer) {
@@ -205,7 +211,8 @@ export class Log {
     await buffer.read(sources.map((source) => ({ ...source, label: pods.length > 1 ? source.title.split("-").at(-1) : "" })));
     if (buffer !== this.#buffer) return; // another container was selected meanwhile
     const empty = moment() ? "No log lines from that time are available." : "The log is empty.";
-    this.view.show(buffer.lines, [buffer.errors[0]?.message ?? (!buffer.lines.length && empty), pods.length > PODS && `Showing the logs of ${PODS} of ${pods.length} pods.`]);
+    const { lines } = buffer;
+    this.view.show(lines, [buffer.errors[0]?.message ?? (!lines.length && empty), pods.length > PODS && `Showing the logs of ${PODS} of ${pods.length} pods.`]);
   }
 }
 

@@ -2,10 +2,12 @@
 
 import json
 import subprocess
+from pathlib import Path
 
 import pytest
 
 from knarr.control.apiserver.ui import server
+from knarr.control.apiserver.ui.log_lines import PART_BYTES, LineReader
 
 pytestmark = pytest.mark.needs("node")
 
@@ -14,8 +16,8 @@ const { LogBuffer } = await import(process.argv[1]);
 const buffer = new LogBuffer();
 const source = ({ lines, ...fields }) => ({
   key: "app",
-  opening: `run ${fields.run}`,
-  read: async () => lines.map((text) => ({ stamp: text[0], text })),
+  opening: (run) => `run ${run}`,
+  read: async () => ({ lines: lines.map((text) => ({ stamp: text[0], text })), isCut: fields.isCut }),
   ...fields,
 });
 for (const sources of JSON.parse(process.argv[2])) await buffer.read(sources.map(source));
@@ -43,3 +45,29 @@ def test_lines_and_runs_that_could_not_be_read_are_marked() -> None:
         *("run 0", "1", "some lines may be missing here"),
         *("run 2; the runs before it are missing", "5"),
     ]
+
+
+def test_a_log_that_starts_in_the_middle_says_so() -> None:
+    assert log_after([{**run(0, "1", "2"), "isCut": True}], [run(0, "2", "3")]) == [
+        *("run 0; earlier lines are not loaded", "1", "2", "3")
+    ]
+
+
+def test_in_generated_histories_each_line_appears_once_or_its_place_is_marked() -> None:
+    script = Path(__file__).with_name("log_histories.mjs")
+    argv = ["node", "--no-warnings", script, (server.FILES / "logbuffer.js").as_uri(), "400"]
+    result = subprocess.run(argv, capture_output=True, text=True, timeout=60)
+    assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.parametrize("is_multiplexed", [True, False])
+@pytest.mark.parametrize("chunk_bytes", [7, 5000, 10**6])
+@pytest.mark.parametrize("length", [PART_BYTES - 1, PART_BYTES, 40_000])
+def test_a_long_line_of_the_engine_has_one_timestamp(is_multiplexed: bool, chunk_bytes: int, length: int) -> None:
+    stamp = b"2027-01-01T00:00:00.000000001Z "
+    line = b"x" * length + b"\n"
+    entries = [stamp + line[start : start + PART_BYTES] for start in range(0, len(line), PART_BYTES)] + [stamp + b"end"]
+    data = b"".join((b"\1\0\0\0" + len(entry).to_bytes(4)) * is_multiplexed + entry for entry in entries)
+    reader = LineReader(is_multiplexed)
+    lines = [line for at in range(0, len(data), chunk_bytes) for line in reader.feed(data[at : at + chunk_bytes])]
+    assert lines + reader.finish() == [stamp + line, stamp + b"end\n"]
