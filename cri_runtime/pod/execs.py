@@ -9,7 +9,9 @@ import signal
 import socket
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from knarr.concurrency.tasks import background
@@ -410,9 +412,11 @@ class ExecSession(Session):
                 self._release()
 
     def hang_up(self) -> None:
-        """Close the command's terminal now, so that the kernel sends SIGHUP to its processes."""
+        """Close the command's terminal now, and send SIGHUP to its processes."""
         if self.tty and not self._closed:
             self._closed = True
+            if not self._process.ended:
+                _hang_up_jobs(self.pid)
             self._release()
         self.close()
 
@@ -427,6 +431,14 @@ class ExecSession(Session):
     def _release(self) -> None:
         super().close()
         self._process.forget()
+
+
+def _hang_up_jobs(leader: int) -> None:
+    """Send SIGHUP to the other processes in a command's session. Shells such as dash do not pass the signal on."""
+    for pid in (int(path.name) for path in Path("/proc").iterdir() if path.name.isdigit()):
+        with suppress(ProcessLookupError, PermissionError):
+            if pid != leader and os.getsid(pid) == leader:
+                os.kill(pid, signal.SIGHUP)
 
 
 class AttachSession(Session):
