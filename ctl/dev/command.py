@@ -1,6 +1,7 @@
 """Defines the ``ctl dev`` command and runs its top-level steps."""
 
 import errno
+import os
 import signal
 import socket
 from collections.abc import Iterator, Sequence
@@ -212,6 +213,8 @@ def _run(context: Context, flags: Flags) -> None:
     _require_local_cluster(context)
     # SIGTERM needs the same cleanup as Ctrl-C. The dashboard's key q sends it too.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:  # nohup has set it to be ignored
+        signal.signal(signal.SIGHUP, _leave_closed_terminal)
     client = context.client(blocking=True)
     try:
         run_blocking(client.version())  # fail before the build if the cluster is stopped
@@ -221,6 +224,15 @@ def _run(context: Context, flags: Flags) -> None:
         _run_action(context, flags, interview, objects)
     finally:
         run_blocking(client.aclose())
+
+
+def _leave_closed_terminal(*_: object) -> None:
+    """Clean up as after Ctrl-C, so that the web UI does not keep showing the last status."""
+    signal.signal(signal.SIGHUP, lambda *_: None)  # both the shell and the kernel send the signal
+    with Path(os.devnull).open("wb") as nowhere:
+        for descriptor in (1, 2):
+            os.dup2(nowhere.fileno(), descriptor)
+    raise KeyboardInterrupt
 
 
 def _run_action(context: Context, flags: Flags, interview: Interview, objects: Objects) -> None:

@@ -194,17 +194,33 @@ class Host:
     async def _judge(self, container_id: str) -> dict[str, Any]:
         from knarr.control.apiserver.ui.verdicts import to_verdict
         from knarr.control.insight.health.containers import judge_container
+        from knarr.control.insight.health.states import Health, State
         from knarr.control.insight.log_errors import LINES_READ_MAX, find_error
 
         details = await self._get_json(f"/containers/{container_id}/json")
         uptime_s = time.time() - datetime.fromisoformat(details["State"]["StartedAt"]).timestamp()
         health = judge_container(details["State"], details["RestartCount"], uptime_s)
+        if health.state is State.COMPLETED and await self._was_stopped(details):
+            health = Health(State.STOPPED, "Stopped", "it exited with code 0")
         error_line = ""
         if health.is_problem:
             with suppress(errors.Unavailable):  # a container may have no log
                 output = await self._read_log(container_id, f"stdout=1&stderr=1&tail={LINES_READ_MAX}")
                 error_line = await offload.compute(lambda text: find_error(text.splitlines()).text, output)
         return {"verdict": to_verdict(health), "errorLine": error_line}
+
+    async def _was_stopped(self, details: dict[str, Any]) -> bool:
+        """Return whether a container that exited with code 0 was told to stop, as opposed to having done its work."""
+        actions = [event["Action"] for event in await self._past_events(details["Id"], "start", "kill", "stop")]
+        if actions:
+            return bool(actions[-1] != "start")
+        # The engine forgets events when it restarts. A container with these settings is meant to keep running.
+        config = details["HostConfig"]
+        return bool(config["PortBindings"]) or config["RestartPolicy"]["Name"] in ("always", "unless-stopped")
+
+    async def _past_events(self, container_id: str, *actions: str) -> list[dict[str, Any]]:
+        body, _ = await self._get(f"{_events_path(container_id, *actions)}&since=1&until={time.time():.6f}")
+        return [json.loads(line) for line in body.splitlines()]
 
     async def _read_log(self, container_id: str, query: str) -> str:
         body, content_type = await self._get(f"/containers/{container_id}/logs?{query}")
@@ -257,8 +273,8 @@ def _require_access(has_engine_access: bool) -> None:
 
 
 def _events_path(container_id: str, *actions: str) -> str:
-    """Return the path of a container's events. If ``actions`` are given, other events are left out."""
-    filters = {"container": [container_id], **({"event": actions} if actions else {})}
+    """Return the path of a container's events. Only those with one of ``actions`` are included."""
+    filters = {"container": [container_id], "event": actions}
     return f"/events?filters={quote(json.dumps(filters))}"
 
 

@@ -1,7 +1,9 @@
 """A user works on a project of ``ctl dev`` in a real browser."""
 
 import json
+import os
 import re
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -52,7 +54,7 @@ SHOWS_ERROR = """(() => {
 
 @pytest.fixture(params=["pods", "engine"])
 def project(request: pytest.FixtureRequest, cluster: Any, tmp_path: Path) -> Iterator[Path]:
-    """The directory in which ``ctl dev`` runs. Its output is in ../output."""
+    """The directory in which ``ctl dev`` runs. Its output is in ../output, and its process ID in ../pid."""
     (directory := tmp_path / request.param).mkdir()
     (directory / "Dockerfile").write_text(DOCKERFILE)
     (directory / "version").write_text("echo version one")
@@ -61,6 +63,7 @@ def project(request: pytest.FixtureRequest, cluster: Any, tmp_path: Path) -> Ite
     with (tmp_path / "output").open("w") as output:
         options = {"cwd": directory, "env": environment_for(cluster.state_dir), "stdout": output, "stderr": output}
         with subprocess.Popen(command, stdin=subprocess.DEVNULL, **options) as dev:
+            (tmp_path / "pid").write_text(str(dev.pid))
             yield directory
             dev.terminate()
         subprocess.run([*command, "--down", "--volumes"], check=True, **options)
@@ -111,3 +114,24 @@ async def test_logs_builds_and_rebuilds(cluster: Any, project: Path, tmp_path: P
         assert re.findall(r"name \| (\w+) run", log) == ["first", "second"]
         assert "build of web" not in await browser.run("summary.innerText")
         assert not [problem for problem in browser.problems if "Failed to load resource" not in problem]
+
+
+async def test_a_crash_at_the_start_and_a_closed_terminal(cluster: Any, project: Path, tmp_path: Path) -> None:
+    await until_async(lambda: "web is ready" in (tmp_path / "output").read_text(), "the project", 150)
+    async with Browser(tmp_path / "profile") as browser:
+        await browser.sign_in(lambda: cluster.ctl("ui", "--no-browser").split()[0])
+        await browser.sees("http://", "#dev")
+        await browser.choose("Logs of web")
+        await browser.sees("web | version one", "#details .log")
+        if project.name == "pods":
+            (project / "Dockerfile").write_text('FROM python:host\nCMD ["sh", "-c", "echo crashed; exit 1"]\n')
+            await browser.sees("restart 2\n", "#details .log")
+            log = await browser.run("document.querySelector('#details .log').innerText")
+            # The first restart is immediate, so on a busy host the first run may be gone before the browser reads it.
+            runs = " ".join(re.findall(r"crashed|restart \d|missing", log))
+            expected = (
+                r"(crashed (missing )?restart 1|restart 1 missing) crashed restart 2 crashed( restart 3 crashed)?"
+            )
+            assert re.fullmatch(expected, runs), log
+        os.kill(int((tmp_path / "pid").read_text()), signal.SIGHUP)
+        await browser.sees("is not running for this project", "#details")

@@ -114,7 +114,7 @@ export class Details {
     this.title = el("h2", { id: "details-title", tabindex: "-1" }, name);
     this.body = el("div", { class: "part" });
     const kind = plural === DOCKER ? "Docker container" : singularOf(plural);
-    const when = moment() && plural !== DOCKER && el("b", {}, `, as it was at ${new Date(moment().at).toLocaleTimeString("en-GB")}`);
+    const when = moment() && el("b", {}, plural === DOCKER ? ", as it is now" : `, as it was at ${new Date(moment().at).toLocaleTimeString("en-GB")}`);
     this.root.replaceChildren(
       el("a", { class: "close", href: "#", "aria-label": "Close" }, "×"),
       el("p", { class: "kind" }, namespace ? `${kind} in ${namespace}` : kind, when),

@@ -10,6 +10,9 @@ import { hasEngineAccess } from "./session.js";
 
 const SHOWN_MS = 700;
 const BACKGROUND_MS = 9000;
+// The first restart is immediate, and hides the log of a first run that has crashed. So a new container is polled often.
+const STARTING_MS = 50;
+const STARTING_READS = 300;
 const MAX_REPLICAS = 10;
 const MAX_SERVICES = 100;
 
@@ -22,6 +25,7 @@ class ServiceLog extends LogBuffer {
   #state = "";
   #readAt = -Infinity;
   #reading = null;
+  #startingReads = 0;
 
   /** Find the sources of a service among all `pods`. */
   follow(service, pods) {
@@ -54,6 +58,8 @@ class ServiceLog extends LogBuffer {
       this.#reading = this.read(this.#sources).finally(() => {
         this.#reading = null;
         this.refresh(Infinity); // the sources may have changed meanwhile
+        if (!this.#sources.some(({ isWaiting }) => isWaiting)) this.#startingReads = 0;
+        else if (this.#startingReads++ < STARTING_READS) setTimeout(() => this.refresh(STARTING_MS / 2), STARTING_MS);
       });
     }
     return this.#reading;
@@ -70,10 +76,10 @@ export function labelOf(service, replicas, name) {
 /** Return the log sources of all containers of a pod. */
 function podSources(service, pod) {
   const { metadata, spec } = pod;
-  return statusesOf(pod).flatMap(({ name }) => {
+  const containers = statusesOf(pod).length || !spec.nodeName ? statusesOf(pod) : spec.containers;
+  return containers.flatMap(({ name }) => {
     const label = labelOf(service, service.pods, metadata.name) + (name === spec.containers[0].name ? "" : `/${name}`);
-    const started = runsOf(pod, name).filter(({ isWaiting }) => !isWaiting);
-    return started.map((source) => ({ ...source, label, opening: (run) => `pod ${metadata.name}${run ? `, restart ${run}` : ""}` }));
+    return runsOf(pod, name).map((source) => ({ ...source, label, opening: (run) => `pod ${metadata.name}${run ? `, restart ${run}` : ""}` }));
   });
 }
 

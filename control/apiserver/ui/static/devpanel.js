@@ -8,6 +8,7 @@ import { linkTo, linkToContainer, linkToProject } from "./links.js";
 import { LogView, Poller } from "./log.js";
 import { merge, stripControls } from "./logbuffer.js";
 import { hasEngineAccess } from "./session.js";
+import { moment } from "./timetravel.js";
 
 /** The HTTP status codes that are expected while a container is being created or removed. */
 const TRANSIENT_CODES = [400, 404];
@@ -39,7 +40,7 @@ export class ProjectPanel {
       return reconcile(this.facts, [el("span", { class: "remark" }, project ? "The project has no such service." : "“ctl dev” is not running for this project.")]);
     }
     Object.assign(this, { project, services: service ? [service] : project.services });
-    reconcile(this.kind, [el("span", {}, `${service ? "service of " : ""}project ${project.name}`)]);
+    reconcile(this.kind, [el("span", {}, `${service ? "service of " : ""}project ${project.name}`, moment() && el("b", {}, ", as it is now"))]);
     reconcile(this.facts, [...(service ? [stateBadge(service), urlOf(service), buildSummary(service)] : []), rebuildButton(project, service)].filter(Boolean));
     reconcile(this.tabs, this.#tabs(project, service));
     reconcile(this.problem, [project.error && errorText(project.error), service && !this.showsBuild && problemOf(project, service)].filter(Boolean));

@@ -61,6 +61,21 @@ function readService(service) {
   };
 }
 
+/** Correct the services that are reported as ready although nothing of them runs, as happens after `ctl dev` was killed.
+ * `pods` and `containers` are all that exist, or null if they are unknown. */
+export function withObservedStates(project, pods, containers) {
+  const isReady = ({ status }) => status.conditions?.some(({ type, status }) => type === "Ready" && status === "True");
+  const hasPod = ({ namespace, name }) => pods.some((pod) => pod.metadata.name === name && pod.metadata.namespace === namespace && isReady(pod));
+  const hasContainer = ({ name }) => containers.some((container) => container.name === name && container.state === "running");
+  const observed = (service) => {
+    if (service.state !== "ready") return service;
+    if (containers && service.containers.length && !service.containers.some(hasContainer)) return { ...service, state: "stopped", health: "stopped" };
+    // The workload may have new pods, which only a running `ctl dev` would list.
+    return pods && service.pods.length && !service.pods.some(hasPod) ? { ...service, state: "unknown", health: "unknown" } : service;
+  };
+  return { ...project, services: project.services.map(observed) };
+}
+
 /** Return the projects' part of the headline, as [{text, health, project, service}]. */
 export function projectHeadline(projects) {
   const all = projects.flatMap((project) => project.services.map((service) => ({ project, service })));

@@ -57,15 +57,18 @@ export class Filter {
     this.changed();
   }
 
-  /** Whether something with this name and state matches. */
-  matches(name, health) {
-    const hasState = (state) => health?.startsWith(state);
+  /** Whether something with this name and one of these states matches. */
+  matches(name, ...states) {
+    const hasState = (prefix) => states.some((state) => state?.startsWith(prefix));
     return this.text.split(/\s+/).every((word) => (word.startsWith("is:") ? hasState(word.slice(3)) : name.includes(word)));
   }
 
   /** Whether an entry of the model matches. */
   pod = ({ pod, state }) => this.matches(pod.metadata.name, state.health);
-  container = ({ name, project, verdict }) => this.matches(`${name} ${project}`.toLowerCase(), verdict.health);
+  container = ({ name, project, image, state, ports, verdict }) => {
+    const text = [name, project, image, state, ...ports.flatMap(({ publicPort, privatePort }) => [publicPort || "", privatePort])].join(" ");
+    return this.matches(text.toLowerCase(), verdict.health, state);
+  };
   service = ({ name, state }) => this.matches(name, state.health);
 
   /** Highlight the matching pods in the node overview, and list them together with the matching containers. */

@@ -25,11 +25,15 @@ export class Host {
 
   async #poll() {
     if (this.#isClosed) return;
+    await this.refresh();
+    setTimeout(() => this.#poll(), POLL_MS);
+  }
+
+  async refresh() {
     if (!document.hidden || !this.network) await this.#fetch().catch(() => {}); // the lists report a lost connection
     const current = JSON.stringify([this.network, this.containers, this.error]);
     if (current !== this.#previous) this.changed();
     this.#previous = current;
-    setTimeout(() => this.#poll(), POLL_MS);
   }
 
   async #fetch() {

@@ -4,6 +4,7 @@ import { ApiError, NetworkError, connect, getJson, hasSockets } from "./session.
 
 const PAGE = 250;
 const POLL_MS = 4000;
+const REFUSED_MS = 5000; // the user may be granted the permission later
 const WAIT_MS = [500, 1000, 2000, 4000, 8000];
 
 /** Keeps `objects` (by uid) in sync with the list at `path`. Calls `changed()` after each change, at most once a frame. */
@@ -55,8 +56,9 @@ export class LiveList {
     } catch (err) {
       if (this.state === "closed") return;
       this.why = err.message;
-      if (err instanceof ApiError && err.code < 500 && ![410, 429].includes(err.code)) this.#setState("refused");
-      else this.#retryLater(err);
+      if (!(err instanceof ApiError) || err.code >= 500 || [410, 429].includes(err.code)) return this.#retryLater(err);
+      if (err.code === 403) this.#schedule(() => this.#list(), REFUSED_MS);
+      this.#setState("refused");
     }
   }
 

@@ -217,7 +217,10 @@ export class Log {
 }
 
 /** A selector for the containers of a pod: {root, value()}. It is hidden if there is only one. */
-export function containerSelector({ spec }, changed, selected = "") {
+export function containerSelector({ spec, status }, changed, selected = "") {
+  // Until the init containers have finished, the others have neither a log nor a process.
+  const isInitialized = status.conditions?.some(({ type, status }) => type === "Initialized" && status === "True");
+  if (!isInitialized) selected ||= status.initContainerStatuses?.findLast(({ state, lastState }) => !state?.waiting || lastState?.terminated)?.name;
   const names = [...spec.containers, ...(spec.initContainers ?? []), ...(spec.ephemeralContainers ?? [])].map((container) => container.name);
   const select = el("select", { onchange: changed }, names.map((name) => el("option", { selected: name === selected }, name)));
   return { root: names.length > 1 && el("label", {}, "Container ", select), value: () => select.value };

@@ -52,17 +52,21 @@ class ContainerLog {
   /** The numbers of the sources that are followed, or need no more reading. */
   busy = new Set();
   streams = new Set();
-  lowest = Infinity;
   highest = -1;
   #dividers = new Map(); // a divider stays the same object, so that its row is not drawn again
+
+  /** `lowest` is the number of the first run that is expected. A listed source can lower it. */
+  constructor(lowest) {
+    this.lowest = lowest;
+  }
 
   list(sources) {
     if (this.sources.length) this.listedAt = new Date().toISOString();
     this.sources = sources;
     this.source = sources.at(-1) ?? this.source;
-    for (const { run = 0 } of sources.filter(({ isWaiting }) => !isWaiting)) {
+    for (const { run = 0, isWaiting } of sources) {
       this.lowest = Math.min(this.lowest, run);
-      this.highest = Math.max(this.highest, run);
+      if (!isWaiting) this.highest = Math.max(this.highest, run);
     }
   }
 
@@ -120,7 +124,7 @@ export class LogBuffer {
   /** Add the new lines of `sources`, and follow them. Calls must not overlap. */
   async read(sources) {
     const errors = [];
-    for (const { key } of sources) if (!this.#logs.has(key)) this.#logs.set(key, new ContainerLog());
+    for (const { key } of sources) if (!this.#logs.has(key)) this.#logs.set(key, new ContainerLog(this.#start ? 0 : Infinity));
     for (const [key, log] of this.#logs) log.list(sources.filter((source) => source.key === key));
     await Promise.all(sources.map((source) => this.#readRun(this.#logs.get(source.key), source).catch((err) => errors.push(err))));
     this.errors = errors;
@@ -158,7 +162,7 @@ export class LogBuffer {
 
   #complete({ log, source, run }) {
     if (run) run.isComplete = true;
-    else log.silent.add(source.run ?? 0);
+    else if (!source.isWaiting) log.silent.add(source.run ?? 0);
   }
 
   /** Add those of `lines` that no other reader has delivered. Several lines can have the same timestamp. */

@@ -6,7 +6,7 @@ import { drawContainers } from "./containers.js";
 import { Details } from "./details.js";
 import { drawProjects } from "./dev.js";
 import { collectLogs } from "./devlogs.js";
-import { STATUS_LABEL, projectHeadline, readProjects } from "./devstatus.js";
+import { STATUS_LABEL, projectHeadline, readProjects, withObservedStates } from "./devstatus.js";
 import { byId, el, reconcile, setText } from "./dom.js";
 import { Filter, linkToFilter } from "./filter.js";
 import { headline } from "./headline.js";
@@ -63,6 +63,7 @@ let resources = null;
 let isDrawing = false;
 let needsDrawing = false;
 let storeError = "";
+let isHung = false; // the server has not answered the last check in time
 let installed = []; // those of OPTIONAL that the cluster has
 
 async function start() {
@@ -74,6 +75,7 @@ async function start() {
   }
   byId("sign-out").hidden = false;
   byId("sign-out").title = `You are ${signedIn.user}`;
+  setText(byId("user"), `Signed in as ${signedIn.user}`);
   byId("sign-out").addEventListener("click", signOut);
   selectNamespace(signedIn.namespace);
   for (const name of Object.keys(SOURCES)) follow(name, "");
@@ -124,16 +126,17 @@ function route() {
   redraw();
 }
 
-/** Poll whether the store accepts writes. No watch can show that, because nothing changes while it does not. */
+/** Poll whether the server responds and the store accepts writes. No watch can show that, because it only stays silent. */
 async function followStore() {
   if (lists.pods.state === "closed") return;
-  const error = await request("/readyz/etcd").then(
+  const signal = AbortSignal.timeout(STORE_MS);
+  storeError = await request("/readyz/etcd", { signal }).then(
     () => "",
     (err) => err.message.match(/failed: (.*disk.*)/)?.[1] ?? "",
   );
-  if (error !== storeError && lists.pods.state !== "closed") redraw();
-  storeError = error;
-  setTimeout(followStore, STORE_MS);
+  isHung = signal.aborted;
+  if (lists.pods.state !== "closed") drawConnectionState();
+  setTimeout(followStore, isHung ? 0 : STORE_MS);
 }
 
 function follow(name, namespace) {
@@ -143,6 +146,7 @@ function follow(name, namespace) {
   const changed = (list) => {
     const selected = scope();
     if (name === "pods" || name === "projects") collectLogs(projects(), lists.pods.items); // drawing is slow in a hidden tab
+    if (name === "projects" && projects().some(({ isOnEngine }) => isOnEngine)) host.refresh(); // a new container must not appear as stopped
     if (list.state === "refused" && !namespace && selected && !CLUSTER_WIDE.includes(name)) follow(name, selected);
     else redraw();
   };
@@ -169,7 +173,10 @@ function selectNamespace(namespace) {
   select.value = namespace;
 }
 
-const projects = () => readProjects(lists.projects.items);
+function projects() {
+  const pods = lists.pods.state === "live" && !lists.pods.namespace ? lists.pods.items : null;
+  return readProjects(lists.projects.items).map((project) => withObservedStates(project, pods, host.containers));
+}
 
 /** Build the model of the moment that is shown, with the server's verdicts on its pods and services.
  * If the details panel shows an object outside the selected namespace, `ofDetails` is the model of its namespace. */
@@ -183,7 +190,8 @@ async function judgedModel() {
   const models = [scope(), ...(isOutside ? [details.namespace] : [])].map(build);
   const refusal = [lists.slices, lists.pods].find((list) => list.state === "refused")?.why;
   await serviceVerdicts.update(models.flatMap(({ services }) => services).map((entry) => ({ ...serviceSubject(entry, objects), refusal })));
-  const [model, ofDetails] = models.map((built) => ({ ...built, warnings, services: built.services.map((entry) => ({ ...entry, state: serviceVerdicts.of(entry.service) })) }));
+  const hasAllPods = lists.pods.state !== "refused" && !lists.pods.namespace;
+  const [model, ofDetails] = models.map((built) => ({ ...built, warnings, hasAllPods, services: built.services.map((entry) => ({ ...entry, state: serviceVerdicts.of(entry.service) })) }));
   return { ...model, ofDetails };
 }
 
@@ -238,6 +246,7 @@ function drawSummary(containers, shown) {
 
 function fillNamespaces() {
   if (lists.namespaces.state === "refused") return useNamespaceInput();
+  if (byId("namespace").matches("input")) replaceNamespaceField(el("select", {}, new Option(scope(), scope())));
   const select = byId("namespace");
   const names = lists.namespaces.items.map((namespace) => namespace.metadata.name).sort();
   const known = [...select.options].map((option) => option.value);
@@ -250,18 +259,18 @@ function fillNamespaces() {
 
 /** Show a text field for the namespace, for users who may not list namespaces. */
 function useNamespaceInput() {
-  const select = byId("namespace");
-  if (select.matches("input")) return;
-  const input = el("input", { id: "namespace", placeholder: "type a name", autocomplete: "off", size: "14" });
-  input.value = select.value;
-  input.addEventListener("change", changeNamespace);
-  select.replaceWith(input);
+  if (!byId("namespace").matches("input")) replaceNamespaceField(el("input", { placeholder: "type a name", autocomplete: "off", size: "14" }));
+}
+
+function replaceNamespaceField(field) {
+  Object.assign(field, { id: "namespace", value: scope(), onchange: changeNamespace });
+  byId("namespace").replaceWith(field);
 }
 
 /** Show the connection state, and the reason if the data is not live. */
 function drawConnectionState() {
   const all = Object.values(lists);
-  const isLost = all.some((list) => list.state === "lost");
+  const isLost = isHung || all.some((list) => list.state === "lost");
   const isPolling = all.some((list) => list.state === "polling");
   const link = byId("connection");
   link.dataset.state = isLost ? "lost" : isPolling ? "polling" : "live";
@@ -270,6 +279,7 @@ function drawConnectionState() {
   if (lists.pods.state === "refused") notices.push(`${lists.pods.why}. Select a namespace in which you may list pods.`);
   else if (lists.nodes.state === "refused") notices.push("You do not have permission to list nodes, so only their pods are shown.");
   if (isPolling) notices.push(`${hasSockets() ? "WebSocket connections to the cluster are blocked" : "This browser does not support WebSockets"}, so updates are delayed and the terminal is unavailable.`);
+  if (past.objects && (host.containers || lists.projects.items.length)) notices.push("Containers, images, Docker volumes and projects have no history. The overview omits them, and the sidebar and their own pages show the present.");
   if (storeError) notices.push(`The cluster cannot store changes: ${storeError}. “ctl status” shows the directory.`);
   if (isLost) notices.push("The cluster is not responding, so this is its last known state. If the cluster was only stopped, this tab reconnects after “ctl up”. If it does not, as after “ctl down --purge”, run “ctl ui” for a new link.");
   showNotice(notices.join(" "));
@@ -287,6 +297,7 @@ function stop(why) {
   host?.close();
   resources?.close();
   byId("sign-out").hidden = true;
+  setText(byId("user"), "");
   setText(byId("connection"), "Signed out");
   byId("connection").dataset.state = "lost";
   if (!lists.pods) setText(byId("summary"), "Run ctl ui");

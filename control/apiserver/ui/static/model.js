@@ -23,6 +23,7 @@ export function buildModel(objects, namespace, network, projects = [], verdictOf
       node.requested.cpu += requests.cpu;
       node.requested.memory += requests.memory;
     }
+    if (node && pod.status.phase === "Running") node.running += 1;
     if (namespace && pod.metadata.namespace !== namespace) continue;
     const entry = { pod, app: appOf(pod), state: verdictOf(pod) };
     shown.push(entry);
@@ -59,13 +60,14 @@ function nodeEntry(node) {
     cpu: parseQuantity(allocatable.cpu),
     memory: parseQuantity(allocatable.memory),
     requested: { cpu: 0, memory: 0 },
+    running: 0, // in all namespaces
     pods: [],
   };
 }
 
 /** A node that is known only from its pods: it was deleted, or the user may not list nodes. */
 function unknownNode(name) {
-  return { name, object: null, ready: true, cordoned: false, cpu: 0, memory: 0, requested: { cpu: 0, memory: 0 }, pods: [] };
+  return { name, object: null, ready: true, cordoned: false, cpu: 0, memory: 0, requested: { cpu: 0, memory: 0 }, running: 0, pods: [] };
 }
 
 /** The name of a pod's workload, such as its Deployment or Job, or else of the pod itself. */

@@ -43,7 +43,7 @@ function nodeCard(node, usage, showsNamespaces) {
       { class: "node", "aria-label": `Node ${node.name}` },
       el("h3", {}, link, " ", parts.state),
       parts.workloads,
-      parts.empty = el("p", { class: "empty" }, "no pods"),
+      parts.empty = el("p", { class: "empty" }),
       parts.load = el("div", { class: "load" }, parts.cpu.root, parts.memory.root),
     );
     parts.workloads.addEventListener("keydown", moveFocus);
@@ -51,6 +51,7 @@ function nodeCard(node, usage, showsNamespaces) {
   }
   parts.root.classList.toggle("not-ready", !node.ready);
   setText(parts.state, nodeState(node));
+  setText(parts.empty, showsNamespaces ? "no pods" : "no pods in this namespace");
   parts.empty.hidden = node.pods.length > 0;
   parts.load.hidden = !node.cpu;
   const used = usage?.nodes.get(node.name)?.at(-1);

@@ -103,7 +103,7 @@ function ofNode({ object, verdict, model, usage, insight }) {
   const marks = (what) => [[node.requested[what], "requested"], [node[what], "allocatable"]];
   const { nodeInfo = {}, addresses = [] } = object.status;
   return [
-    statusBlock({ summary: description ? `The node ${description}.` : `The node is ready and runs ${count(node.pods.length, "pod")}.`, ...verdict }, insight),
+    statusBlock({ summary: description ? `The node ${description}.` : `The node is ready${model.hasAllPods ? ` and runs ${count(node.running, "pod")}` : ""}.`, ...verdict }, insight),
     samples.length > 0 && chart("CPU", samples, "cpu", marks("cpu"), formatCpu),
     samples.length > 0 && chart("Memory", samples, "memory", marks("memory"), formatBytes),
     properties({

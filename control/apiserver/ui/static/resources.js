@@ -119,7 +119,7 @@ export class ResourceList {
     const table = toHostTable?.(response?.items ?? [], this.#view.pods) ?? toTable(response ?? {});
     const { columns, rows } = withOwnColumns(table.columns, this.#judged(table.rows), namespaced && !this.scope());
     const matching = rows.filter(({ metadata, verdict }) => this.filter.matches(metadata.name.toLowerCase(), verdict?.health));
-    const { column, isDescending } = this.#orders.get(this.select.value) ?? {};
+    const { column, isDescending } = this.#order ?? {};
     const sorted = columns.includes(column) ? sortRows(matching, columns.indexOf(column), isDescending) : matching;
     reconcile(this.root.querySelector("h2"), [el("b", {}, kind), el("span", {}, apiVersion)]);
     reconcile(this.root.querySelector("thead"), matching.length ? [el("tr", {}, columns.map((name) => this.#heading(name)))] : []);
@@ -127,9 +127,14 @@ export class ResourceList {
     setText(this.root.querySelector(".remark"), remarkOn(response, rows.length, matching.length));
   }
 
+  /** The order that the user has chosen for this kind. Events start with the newest. */
+  get #order() {
+    return this.#orders.get(this.select.value) ?? (discovered.get(this.select.value)?.kind === "Event" ? { column: "Last Seen", isDescending: false } : null);
+  }
+
   /** A column's heading. Its button sorts the list by that column, or reverses the order if it is already sorted so. */
   #heading(column) {
-    const order = this.#orders.get(this.select.value);
+    const order = this.#order;
     const direction = order?.column === column && (order.isDescending ? "descending" : "ascending");
     const sort = () => {
       this.#orders.set(this.select.value, { column, isDescending: direction === "ascending" });

@@ -1,5 +1,6 @@
 // A shell in a container: Kubernetes' exec over a WebSocket, drawn by screen.js.
 
+import { splitWords } from "./commands.js";
 import { el, setText } from "./dom.js";
 import { keyCode } from "./keys.js";
 import { containerSelector } from "./log.js";
@@ -8,9 +9,13 @@ import { connect, hasSockets } from "./session.js";
 
 const [STDIN, , , STATUS, RESIZE] = [0, 1, 2, 3, 4]; // the first byte of each message
 const PROTOCOL = "v5.channel.k8s.io";
+const HANGUP_MS = 3000; // the time that a request for a hangup gets to reach the node
+
+const frame = (channel, text) => new TextEncoder().encode(String.fromCharCode(channel) + text);
 
 export class Terminal {
   #socket = null;
+  #hasOutput = false;
   #drawing = 0;
 
   constructor(root, pod) {
@@ -47,15 +52,32 @@ export class Terminal {
 
   close() {
     this.observer.disconnect();
-    this.#socket?.close();
+    this.#hangUp();
     cancelAnimationFrame(this.#drawing);
   }
 
+  /** Close the connection. If the program is still starting, it must first learn that it is to end with the connection. */
+  #hangUp() {
+    const socket = this.#socket;
+    this.#socket = null;
+    if (!socket || this.#hasOutput) return socket?.close();
+    const request = () => {
+      socket.send(frame(RESIZE, JSON.stringify({ Width: 80, Height: 24, Hangup: true })));
+      setTimeout(() => socket.close(), HANGUP_MS);
+    };
+    socket.onmessage = null;
+    if (socket.readyState === WebSocket.OPEN) request();
+    else socket.onopen = request;
+  }
+
   #start() {
-    this.#socket?.close();
+    const words = splitWords(this.command.value);
+    if (!words?.length) return setText(this.state, words ? "Enter a command." : "The command has a quote that is not closed.");
+    this.#hangUp();
+    this.#hasOutput = false;
     const { namespace, name } = this.pod.metadata;
     const query = new URLSearchParams({ container: this.container.value(), stdin: true, stdout: true, tty: true });
-    for (const word of this.command.value.trim().split(/\s+/)) query.append("command", word);
+    for (const word of words) query.append("command", word);
     this.screen = new Screen(80, 24, (response) => this.#send(response));
     const path = `/api/v1/namespaces/${encodeURIComponent(namespace)}/pods/${encodeURIComponent(name)}/exec?${query}`;
     const socket = connect(path, PROTOCOL);
@@ -71,6 +93,7 @@ export class Terminal {
       this.keys.focus({ preventScroll: true });
     };
     socket.onmessage = ({ data }) => {
+      this.#hasOutput ||= data.byteLength > 1;
       const bytes = new Uint8Array(typeof data === "string" ? new TextEncoder().encode(data) : data);
       if (bytes[0] === STATUS) exitMessage = describeExit(new TextDecoder().decode(bytes.subarray(1)));
       else this.#show(decoder.decode(bytes.subarray(1), { stream: true }));
@@ -126,12 +149,7 @@ export class Terminal {
   }
 
   #send(text, channel = STDIN) {
-    if (!text || this.#socket?.readyState !== 1) return;
-    const bytes = new TextEncoder().encode(text);
-    const message = new Uint8Array(bytes.length + 1);
-    message[0] = channel;
-    message.set(bytes, 1);
-    this.#socket.send(message);
+    if (text && this.#socket?.readyState === 1) this.#socket.send(frame(channel, text));
   }
 
   /** Send the terminal size to the program. `Hangup` makes the node end the program when the connection closes. */

@@ -1,6 +1,7 @@
 """The web UI's messages and URLs, run under Node.js. Their modules use neither the DOM nor the network."""
 
 import json
+import shlex
 import shutil
 import subprocess
 from typing import Any
@@ -244,3 +245,21 @@ def test_a_copied_command_names_its_cluster_and_namespace() -> None:
     }
     calls = (["withFlags", text, {"flags": "API", "hostFlags": "HOST"}, "default"] for text in commands)
     assert call_js(*calls, module="commands.js") == list(commands.values())
+
+
+def test_the_command_of_a_terminal_is_split_as_by_a_shell() -> None:
+    texts = ["sh", "", """ sh -c 'echo "a  b"' """, r'a\ b "c \" \d" x"y z"' + "''", "a ''"]
+    calls = (["splitWords", text] for text in [*texts, "sh -c 'a", 'a"'])
+    assert call_js(*calls, module="commands.js") == [*map(shlex.split, texts), None, None]
+
+
+def test_a_service_is_ready_only_while_something_of_it_runs() -> None:
+    services = [
+        {"state": "ready", "pods": [], "containers": [{"name": "a"}]},
+        {"state": "ready", "pods": [{"namespace": "n", "name": "a"}], "containers": []},
+    ]
+    pod = {"metadata": {"namespace": "n", "name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+    seen = [(None, None), ([pod], [{"name": "a", "state": "running"}]), ([], [{"name": "a", "state": "exited"}])]
+    projects = call_js(*(["withObservedStates", {"services": services}, *now] for now in seen), module="devstatus.js")
+    states = [[service["state"] for service in project["services"]] for project in projects]
+    assert states == [["ready", "ready"], ["ready", "ready"], ["stopped", "unknown"]]

@@ -1,0 +1,94 @@
+"""What the web UI says about nodes, containers, permissions and its connection is true, in a real browser."""
+
+import json
+import os
+import signal
+from collections.abc import AsyncIterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.browser import PROGRAM, Browser
+from support.waiting import until_async
+
+pytestmark = pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed: make test-long installs it")
+
+SERVER = ("python3", "-c", "import signal, sys; signal.signal(15, lambda *_: sys.exit()); print('up'); signal.pause()")
+COMMANDS = "import glob; print([open(path).read() for path in glob.glob('/proc/[0-9]*/cmdline')])"
+
+
+@pytest.fixture
+async def browser(cluster: Any, tmp_path: Path) -> AsyncIterator[Browser]:
+    async with Browser(tmp_path / "profile") as browser:
+        await browser.sign_in(lambda: cluster.ctl("ui", "--no-browser").split()[0])
+        yield browser
+        assert not [problem for problem in browser.problems if '"source": "network"' not in problem]
+
+
+async def show(browser: Browser, route: str, text: str, selector: str = "#details") -> None:
+    await browser.run(f"location.hash = '#/{route}'")
+    await browser.sees(text, selector)
+
+
+async def closing_ends_background_jobs(browser: Browser, route: str, list_commands: Any) -> None:
+    await show(browser, f"{route}/terminal", "#", ".rows")
+    await browser.press(*"python3 -c 'import signal; print(6*7); signal.pause(); job' &", "Enter")
+    await browser.sees("42", ".rows")
+    assert "; job" in list_commands()
+    await browser.run("location.hash = '#'")
+    await until_async(lambda: "; job" not in list_commands(), "the hangup", retry_on=(Exception,))
+
+
+async def test_nodes_terminals_and_init_containers(cluster: Any, browser: Browser) -> None:
+    cluster.ctl("run", "web", "--image=python:host", "--restart=Never", "--command", "--", *SERVER)
+    cluster.ctl("run", "done", "--image=python:host", "--restart=Never", "--command", "--", "sh", "-c", ":")
+    setup = {"name": "setup", "image": "python:host", "command": ["sh", "-c", "echo no schema; exit 1"]}
+    spec = json.dumps({"spec": {"initContainers": [setup]}})
+    cluster.ctl("run", "init", "--image=python:host", "--restart=Never", f"--overrides={spec}")
+    await browser.sees("3 pods: 1 ready, 1 failing, 1 completed.", "#summary")
+    await show(browser, "pods/default/init/log", "no schema")
+
+    list_commands = partial(cluster.ctl, "exec", "web", "--", "python3", "-c", COMMANDS)
+    await closing_ends_background_jobs(browser, "pods/default/web", list_commands)
+    await show(browser, "pods/default/web/terminal", "#", ".rows")
+    start = "command.value = `sh -c ': >/started; read line; early'`; command.form.requestSubmit()"
+    await browser.run(f"{start}; command.value = `sh -c 'echo \"a  b\"'`; command.form.requestSubmit()")
+    await browser.sees("a  b", ".rows")
+    await until_async(lambda: not cluster.run("exec", "web", "--", "sh", "-c", "test -e /started").returncode, "sh")
+    await until_async(lambda: "early" not in list_commands(), "the hangup", retry_on=(Exception,))
+
+    await show(browser, "resources/events", "Last Seen", "[aria-sort=ascending]")
+    await browser.run("namespace.value = 'kube-system'; namespace.dispatchEvent(new Event('change'))")
+    await show(browser, f"nodes//{cluster.get('nodes')['items'][0]['metadata']['name']}", "runs one pod")
+
+
+async def test_a_stopped_server_has_not_completed(cluster: Any, browser: Browser) -> None:
+    cluster.ctl("container", "run", "--name=task", "python:host", "sh", "-c", ":")
+    cluster.ctl("container", "run", "-dt", "--name=db", "python:host", *SERVER)
+    await show(browser, "docker//db/log", "up", ".log")
+    cluster.ctl("container", "stop", "db")
+    await browser.sees("2 containers: 1 stopped, 1 completed.", "#summary")
+    await show(browser, "filter/is:exited python:host", "2 containers", "#matches")
+    await browser.run("moment.value = -1; moment.dispatchEvent(new Event('input'))")
+    await browser.sees("have no history", "#notice")
+    await show(browser, "docker//db", "as it is now")
+
+
+async def test_rights_that_are_granted_later_need_no_reload(cluster: Any, browser: Browser) -> None:
+    await browser.sign_in(lambda: cluster.ctl("ui", "--no-browser", "--as=ann").split()[0])
+    await browser.sees("Signed in as ann", "header")
+    await browser.sees("Select a namespace in which you may list pods", "#notice")
+    cluster.ctl("create", "clusterrolebinding", "ann", "--clusterrole=cluster-admin", "--user=ann")
+    await until_async(partial(browser.run, "notice.hidden && namespace.length > 2"), "the lists")
+
+
+@pytest.mark.long
+async def test_a_hung_server_is_not_live(cluster: Any, browser: Browser) -> None:
+    await browser.sees("Live", "#connection")
+    os.kill(pid := cluster.pid("apiserver"), signal.SIGSTOP)
+    try:
+        await browser.sees("Connection lost", "#connection")
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    await browser.sees("Live", "#connection")
