@@ -173,7 +173,8 @@ async def serve(args: argparse.Namespace) -> None:
         tls = _server_tls(args)
         server = shared_server(_http_loader(args, kubelet, secure=tls is not None))
         add_NodeServicer_to_server(NodeService(kubelet, shared.http, tls is not None, args.apiservers_file), server)
-        async with running(server, [args.listen], tls, services=[SERVICE]) as health:
+        # Terminals and followed logs do not end by themselves, and 'ctl down' kills a component after five seconds.
+        async with running(server, [args.listen], tls, services=[SERVICE], drain_s=1.0) as health:
             health.refusal = lambda: reporter.refusal
             log.info("kubelet started", extra={"node": args.node_name, "runtime": args.runtime_endpoint})
             async with TaskGroup() as tasks:

@@ -202,11 +202,12 @@ async def running(
     tls: TLS | None = None,
     services: Sequence[str] = (),
     insecure: Iterable[str] = (),
+    drain_s: float = DRAIN_S,
 ) -> AsyncIterator[health.aio.HealthServicer]:
     """Run a gRPC server for the duration of the block, and then shut it down gracefully. Raises AddressInUse.
 
     This adds health checking and reflection for ``services``. ``tls`` applies to the ``listen`` addresses, except for
-    Unix sockets. The ``insecure`` addresses always use plaintext.
+    Unix sockets. The ``insecure`` addresses always use plaintext. Running calls get ``drain_s`` seconds to finish.
     """
     # Imported here: clients do not need them and should start fast.
     from grpc_health.v1 import health, health_pb2, health_pb2_grpc
@@ -227,7 +228,7 @@ async def running(
         yield health_servicer
     finally:
         await health_servicer.enter_graceful_shutdown()
-        await server.stop(DRAIN_S)
+        await server.stop(drain_s)
 
 
 def _bind(server: grpc.aio.Server, address: str, tls: TLS | None) -> None:
