@@ -7,10 +7,12 @@
 - ``containers/ID/log`` returns the end of a container's log, with timestamps if ``?since=SECONDS`` is given. The header
   ``Knarr-Log-Cut`` then says whether earlier lines were omitted. Over a WebSocket, it follows the log across restarts,
   and closes normally only if the container was removed and all of its lines were sent.
+- ``containers/ID/details`` returns a container's networks, mounts, health check output, events and resource usage.
+- ``containers/ID/exec`` is the WebSocket of a terminal.
+- A POST to ``containers/ID/start``, ``stop`` or ``restart`` changes a container, and needs a token that allows writes.
 
 The Docker endpoints require a session whose user may open the Docker engine's socket (see
-``knarr.containers.engine_access``). The UI has no other access to the engine, so it cannot change a container or read a
-container's environment variables.
+``knarr.containers.engine_access``).
 """
 
 import hmac
@@ -22,8 +24,7 @@ import secrets
 import socket
 import stat
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -34,6 +35,7 @@ from knarr.concurrency.tasks import race
 from knarr.containers.crilog import stamp_ns
 from knarr.containers.engine_access import key_file, proof_of
 from knarr.control.api import errors
+from knarr.control.apiserver.ui.engine import Engine
 from knarr.control.apiserver.ui.log_lines import LineReader
 from knarr.linux.port_holder import servers
 from knarr.storage.files import replacing
@@ -47,13 +49,13 @@ HOSTS = Path("/etc/hosts")
 HOSTNAMES_MAX = 1000
 """The maximum number of names to read from /etc/hosts, where ad blockers can add hundreds of thousands."""
 NODE_PORTS = range(30_000, 32_768)
-ENGINE_URL = "http://engine/v1.45"
-ENGINE_TIMEOUT_S = 30.0
 LOG_LINES, NEW_LOG_LINES = 500, 5000
 TIMED_LOG = "stdout=1&stderr=1&timestamps=1"
 VERDICT_S = 30
 """The maximum number of seconds for which a container's health is cached while its status text is unchanged."""
-BODY_BYTES_MAX = 16 << 20
+EVENTS = ("create", "start", "restart", "stop", "die", "oom", "pause", "unpause", "health_status")
+"""The events that the UI shows. Those of exec are left out, because they quote commands."""
+EVENTS_MAX = 20
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
 
 
@@ -66,6 +68,7 @@ class Host:
 
     def __init__(self, engine_socket: Path | None = None, port_report: Path | None = None) -> None:
         self._socket = engine_socket
+        self._engine = Engine(engine_socket)
         self._port_report = port_report
         self._key = b""
         self._key_permissions = (0, 0, 0)
@@ -103,30 +106,46 @@ class Host:
         if path == "network":
             ports = {"forwardedPorts": self._forwarded_ports(), "nodePorts": _open_node_ports()}
             return web.json_response({**ports, "hostnames": _read_hostnames()})
-        if not (match := re.fullmatch(r"images|volumes|containers(?:/([0-9a-f]{64})/log)?", path)):
+        if not (match := re.fullmatch(r"images|volumes|containers(?:/([0-9a-f]{64})/(log|details))?", path)):
             raise errors.NotFound("the web UI has no such information about the host")
         _require_access(has_engine_access)
+        if match[2] == "details":
+            return web.json_response(await self._details(match[1]))
         if match[1] and since is not None:
             return await self._timed_log(match[1], _seconds(since))
         if match[1]:
             return web.Response(text=await self._read_log(match[1], f"stdout=1&stderr=1&tail={LOG_LINES}"))
-        containers = await self._get_json("/containers/json?all=1")
+        containers = await self._engine.get_json("/containers/json?all=1")
         if path == "images":
-            items = [summarize_image(image, containers) for image in await self._get_json("/images/json")]
+            items = [summarize_image(image, containers) for image in await self._engine.get_json("/images/json")]
         elif path == "volumes":
-            volumes = (await self._get_json("/volumes"))["Volumes"] or ()
+            volumes = (await self._engine.get_json("/volumes"))["Volumes"] or ()
             items = [summarize_volume(volume, containers) for volume in volumes]
         else:
             items = sorted(await self._with_verdicts(containers), key=lambda item: item["name"])
         return web.json_response({"items": items})
 
-    async def follow_log(self, request: web.Request, path: str, has_engine_access: bool) -> web.StreamResponse:
-        """Send a container's log over a WebSocket as it grows. Raises the same errors as ``handle``."""
+    async def change(self, path: str, has_engine_access: bool) -> web.Response:
+        """Respond to a POST that starts, stops or restarts a container. Raises the same errors as ``handle``."""
+        from aiohttp import web
+
+        if not re.fullmatch(r"containers/[0-9a-f]{64}/(start|stop|restart)", path):
+            raise errors.NotFound("the web UI can only start, stop and restart containers")
+        _require_access(has_engine_access)
+        await self._engine.post(f"/{path}")
+        return web.json_response({})
+
+    async def stream(self, request: web.Request, path: str, has_engine_access: bool) -> web.StreamResponse:
+        """Serve a container's growing log or a terminal over a WebSocket. Raises the same errors as ``handle``."""
         from aiohttp import WSCloseCode, web
 
-        if not (match := re.fullmatch(r"containers/([0-9a-f]{64})/log", path)):
-            raise errors.NotFound("only the log of a container can be followed")
+        from knarr.control.apiserver.ui.terminal import serve_terminal
+
+        if not (match := re.fullmatch(r"containers/([0-9a-f]{64})/(log|exec)", path)):
+            raise errors.NotFound("only the log and the terminal of a container are streams")
         _require_access(has_engine_access)
+        if match[2] == "exec":
+            return await serve_terminal(request, self._engine, match[1])
         since = str(_seconds(request.query.get("since", "0")))
         browser = web.WebSocketResponse(protocols=["binary.k8s.io"])
 
@@ -135,7 +154,7 @@ class Host:
                 pass
 
         try:
-            async with self._request(_events_path(match[1], "start", "destroy"), None) as events:
+            async with self._engine.request(_events_path(match[1], "start", "destroy"), None) as events:
                 await browser.prepare(request)
                 with suppress(ConnectionResetError):  # the browser has left
                     await race(self._send_runs(match[1], since, events, browser), wait_for_browser())
@@ -152,7 +171,7 @@ class Host:
         """Send the log of each run until the container is removed. Raises NotFound if a run was removed unread."""
         while True:
             path = f"/containers/{container_id}/logs?{TIMED_LOG}&follow=1&since={since}"
-            async with self._request(path, None) as response:
+            async with self._engine.request(path, None) as response:
                 reader = LineReader(response.content_type == MULTIPLEXED)
                 async for chunk in response.content.iter_any():
                     if lines := reader.feed(chunk):  # a browser needs much longer for a message than for a line
@@ -170,7 +189,7 @@ class Host:
         from aiohttp import web
 
         limit = NEW_LOG_LINES if since else LOG_LINES
-        body, content_type = await self._get(
+        body, content_type = await self._engine.get(
             f"/containers/{container_id}/logs?{TIMED_LOG}&since={since}&tail={limit + 1}"
         )
         reader = LineReader(content_type == MULTIPLEXED)
@@ -178,6 +197,11 @@ class Host:
         is_cut = reader.entry_count > limit
         text = b"".join(lines[1:] if is_cut else lines).decode(errors="replace")
         return web.Response(text=text, headers={"Knarr-Log-Cut": json.dumps(is_cut)})
+
+    async def _details(self, container_id: str) -> dict[str, Any]:
+        details = await self._engine.get_json(f"/containers/{container_id}/json")
+        stats = await self._engine.get_json(f"/containers/{container_id}/stats?stream=0&one-shot=1")
+        return summarize_details(details, stats, await self._past_events(container_id, *EVENTS))
 
     async def _with_verdicts(self, containers: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Return each container's summary and health. The health is cached by status, because the browser polls."""
@@ -197,7 +221,7 @@ class Host:
         from knarr.control.insight.health.states import Health, State
         from knarr.control.insight.log_errors import LINES_READ_MAX, find_error
 
-        details = await self._get_json(f"/containers/{container_id}/json")
+        details = await self._engine.get_json(f"/containers/{container_id}/json")
         uptime_s = time.time() - datetime.fromisoformat(details["State"]["StartedAt"]).timestamp()
         health = judge_container(details["State"], details["RestartCount"], uptime_s)
         if health.state is State.COMPLETED and await self._was_stopped(details):
@@ -219,16 +243,13 @@ class Host:
         return bool(config["PortBindings"]) or config["RestartPolicy"]["Name"] in ("always", "unless-stopped")
 
     async def _past_events(self, container_id: str, *actions: str) -> list[dict[str, Any]]:
-        body, _ = await self._get(f"{_events_path(container_id, *actions)}&since=1&until={time.time():.6f}")
+        body, _ = await self._engine.get(f"{_events_path(container_id, *actions)}&since=1&until={time.time():.6f}")
         return [json.loads(line) for line in body.splitlines()]
 
     async def _read_log(self, container_id: str, query: str) -> str:
-        body, content_type = await self._get(f"/containers/{container_id}/logs?{query}")
+        body, content_type = await self._engine.get(f"/containers/{container_id}/logs?{query}")
         output = demultiplex(body) if content_type == MULTIPLEXED else body
         return output.decode(errors="replace")
-
-    async def _get_json(self, path: str) -> Any:
-        return json.loads((await self._get(path))[0])
 
     def _forwarded_ports(self) -> list[dict[str, str]] | None:
         if self._port_report is None:
@@ -237,34 +258,6 @@ class Host:
             ports = json.loads(self._port_report.read_text())["ports"]
             return [{"cluster": port["cluster"], "host": port["machine"]} for port in ports if not port["problem"]]
         return []
-
-    async def _get(self, path: str) -> tuple[bytes, str]:
-        """The body and the media type of the engine's response. Raises NotFound, Unavailable."""
-        body = bytearray()
-        async with self._request(path, ENGINE_TIMEOUT_S) as response:
-            async for chunk in response.content.iter_any():
-                body += chunk
-                if len(body) > BODY_BYTES_MAX:
-                    raise errors.Unavailable("the Docker engine's response is too large: use 'ctl container'")
-            return bytes(body), response.content_type
-
-    @asynccontextmanager
-    async def _request(self, path: str, timeout_s: float | None) -> AsyncIterator[ClientResponse]:
-        """Send a GET to the engine, and yield the response. Raises NotFound, Unavailable."""
-        import aiohttp
-
-        connector = aiohttp.UnixConnector(str(self._socket))
-        timeout = aiohttp.ClientTimeout(timeout_s)
-        try:
-            async with (
-                aiohttp.ClientSession(connector=connector, timeout=timeout, raise_for_status=True) as http,
-                http.get(ENGINE_URL + path) as response,
-            ):
-                yield response
-        except (aiohttp.ClientError, TimeoutError) as err:
-            if getattr(err, "status", 0) == 404:
-                raise errors.NotFound("the container does not exist") from err
-            raise errors.Unavailable(f"the request to the Docker engine failed: {str(err) or 'timeout'}") from err
 
 
 def _require_access(has_engine_access: bool) -> None:
@@ -315,6 +308,38 @@ def summarize(container: dict[str, Any]) -> dict[str, Any]:
                 "protocol": port["Type"],
             }
             for port in container["Ports"]
+        ],
+    }
+
+
+def summarize_details(details: dict[str, Any], stats: dict[str, Any], events: list[dict[str, Any]]) -> dict[str, Any]:
+    """Extract what a container's panel shows. The environment is omitted, because it may contain passwords."""
+    checks = (details["State"].get("Health") or {}).get("Log") or []
+    memory = stats["memory_stats"]
+    counters = memory.get("stats") or {}
+    usage = {
+        "cpuSeconds": stats["cpu_stats"]["cpu_usage"]["total_usage"] / 1e9,
+        "memory": max(
+            memory.get("usage", 0) - counters.get("total_inactive_file", counters.get("inactive_file", 0)), 0
+        ),
+    }
+    return {
+        "addresses": {name: item["IPAddress"] for name, item in details["NetworkSettings"]["Networks"].items()},
+        "mounts": [
+            f"{item.get('Name') or item['Source'] or item['Type']} → {item['Destination']}"
+            for item in details["Mounts"]
+        ],
+        "checkOutput": checks[-1]["Output"] if checks and checks[-1]["ExitCode"] else "",
+        "isAutoRemoved": details["HostConfig"]["AutoRemove"],
+        "limits": {"cpu": details["HostConfig"]["NanoCpus"] / 1e9, "memory": details["HostConfig"]["Memory"]},
+        "usage": usage if memory.get("limit") else None,
+        "events": [
+            {
+                "at": item["timeNano"] // 10**6,
+                "action": item["Action"],
+                "code": item["Actor"]["Attributes"].get("exitCode"),
+            }
+            for item in events[-EVENTS_MAX:]
         ],
     }
 

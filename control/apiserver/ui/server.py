@@ -212,7 +212,7 @@ class WebUI:
         if request.path.startswith(HOST) and request.method == "GET":
             session = self._session_of(token_of(request))
             if "Sec-WebSocket-Key" in request.headers:
-                return await self._host.follow_log(request, request.path.removeprefix(HOST), session.has_engine_access)
+                return await self._host.stream(request, request.path.removeprefix(HOST), session.has_engine_access)
             return await self._host.handle(
                 request.path.removeprefix(HOST), session.has_engine_access, request.query.get("since")
             )
@@ -229,6 +229,9 @@ class WebUI:
         if request.method not in ("GET", "HEAD") and not self._sessions.may_write(token_of(request)):
             self._session_of(token_of(request))  # an expired token gets status 401, so that the browser renews it
             raise errors.Forbidden('the web UI is read-only: turn on "Allow changes"')
+        if request.path.startswith(HOST) and request.method == "POST":
+            has_engine_access = self._session_of(token_of(request)).has_engine_access
+            return await self._host.change(request.path.removeprefix(HOST), has_engine_access)
         return await handler(request)
 
     async def _session(self, request: web.Request) -> web.StreamResponse:

@@ -36,7 +36,7 @@ class Credential:
     """A pending sign-in or an active session.
 
     ``owner`` is the UID of the Linux user whose browser may use it, if known. ``has_engine_access`` allows the session
-    to see the host's Docker containers.
+    to see and control the host's Docker containers.
     """
 
     user: User

@@ -115,6 +115,10 @@ async def start_exec(request: web.Request) -> web.StreamResponse:
             await commands.serve(command, tap, client)
     finally:
         tap.end()
+        if (
+            request.headers.get("Knarr-Hangup") == "true"
+        ):  # the web UI sends this, because Docker leaves a shell running
+            commands.hang_up(command)
     return HijackedResponse()
 
 

@@ -208,6 +208,17 @@ class Execs:
         if command.failure:
             await client.write(STDERR if STDERR in command.streams else STDOUT, f"{command.failure}\r\n".encode())
 
+    def hang_up(self, command: Exec) -> None:
+        """Make the runtime hang up a command's terminal, as soon as the command has started."""
+
+        async def disconnect() -> None:
+            await command.start_attempted.wait()
+            if command.link is not None and command.task is not None:
+                await command.link.resize(80, 24, hangup=True)
+                command.task.cancel()
+
+        self._tasks.start(disconnect(), name="exec-hangup")
+
     async def _listen(self, command: Exec, client: Client, delivery: asyncio.Task[bool]) -> None:
         if await asyncio.shield(delivery):
             return self.publish(command, "exec_detach")

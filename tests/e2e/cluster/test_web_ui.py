@@ -283,6 +283,8 @@ async def test_containers_custom_kinds_and_links_to_the_app(cluster: Any, tmp_pa
         assert len(links) == 3, "shop.test does not resolve, so it has no link"
 
         await browser.run("document.querySelector('#containers li > a').click()")
+        await browser.sees("Commands", "#details")
+        await browser.choose("Commands")
         await browser.sees(" container stop notes-web-1", "#details")
         await browser.screenshot(screenshots / "container.png")
         await browser.choose("Log")

@@ -75,6 +75,53 @@ async def test_a_stopped_server_has_not_completed(cluster: Any, browser: Browser
     await show(browser, "docker//db", "as it is now")
 
 
+async def test_a_container_has_what_a_pod_has(cluster: Any, browser: Browser, tmp_path: Path) -> None:
+    async def click(label: str, message: str) -> None:
+        button = f"[...document.querySelectorAll('button')].find(button => button.textContent === '{label}')"
+        await until_async(partial(browser.run, f"(button => button && !button.click())({button})"), label)
+        await browser.sees(message, "#toast")
+
+    check = {"test": ["CMD", "sh", "-c", "echo no database; exit 1"], "interval": "1s", "retries": 1}
+    web = {"image": "python:host", "command": SERVER, "volumes": ["data:/data"], "healthcheck": check}
+    compose = tmp_path / "compose.yaml"
+    compose.write_text(json.dumps({"name": "shop", "services": {"web": web}, "volumes": {"data": {}}}))
+    cluster.ctl("compose", "-f", str(compose), "up", "-d")
+    [details] = json.loads(cluster.ctl("container", "inspect", "shop-web-1"))
+    address = details["NetworkSettings"]["Networks"]["shop_default"]["IPAddress"]
+    await browser.sees("shop\nweb-1", "#links")
+    await browser.choose("Containers")
+    await browser.sees("shop-web-1", "#resources")
+    await browser.choose("shop-web-1")
+    for text in (
+        address,
+        "shop_default",
+        "shop_data → /data",
+        "no database",
+        "Became unhealthy.",
+        "Memory",
+        "Replicas",
+    ):
+        await browser.sees(text, "#details")
+    if directory := os.environ.get("KNARR_TEST_SCREENSHOTS"):
+        await browser.screenshot(Path(directory, "container-panel.png"))
+
+    list_commands = partial(cluster.ctl, "container", "exec", "shop-web-1", "python3", "-c", COMMANDS)
+    await closing_ends_background_jobs(browser, "docker//shop-web-1", list_commands)
+    await show(browser, "docker//shop-web-1/terminal", "#", ".rows")
+    await browser.press(*"exit 3", "Enter")
+    await browser.sees("exited with code 3", "#details")
+
+    await browser.run("document.getElementById('allow-changes').click()")
+    await show(browser, "docker//shop-web-1", "Actions")
+    await click("Restart", "Done: ctl container restart")
+    await browser.sees("Restarted.", "#details")
+    await click("Stop", "Done: ctl container stop")
+    assert "shop-web-1" not in cluster.ctl("container", "ps")
+    cluster.ctl("container", "run", "-d", "--rm", "--name=once", "python:host", *SERVER)
+    await show(browser, "docker//once", " container stop once")
+    await click("Stop", "cannot be reverted")
+
+
 async def test_rights_that_are_granted_later_need_no_reload(cluster: Any, browser: Browser) -> None:
     await browser.sign_in(lambda: cluster.ctl("ui", "--no-browser", "--as=ann").split()[0])
     await browser.sees("Signed in as ann", "header")

@@ -53,9 +53,14 @@ export function actions({ plural, namespace, name, object }) {
     SCALING.includes(plural) && replicas > 0 && scaleTo(replicas - 1),
     plural !== "pods" && ["Undo", `ctl undo ${what}`, () => undo(target, { kind: resourceOf(plural), namespace, name })],
     ["Delete", `ctl delete ${what}`, () => remove(target)],
-  ].filter(Boolean);
+  ];
+  return actionList(rows.filter(Boolean));
+}
+
+/** Render actions, each of which is [label, command, work]. `run` describes `work`. */
+export function actionList(rows) {
   const isOn = byId("allow-changes").checked;
-  const row = ([label, text, work]) => el("li", { "data-key": label }, isOn && actionButton(label, text, work), ...command(text));
+  const row = ([label, text, work]) => el("li", { "data-key": label }, isOn && work && actionButton(label, text, work), ...command(text));
   const items = el("ul", { class: "actions" }, rows.map(row));
   return isOn ? el("div", { "data-key": "actions" }, el("h3", {}, "Actions"), items) : el("details", {}, el("summary", {}, "Commands"), items);
 }
@@ -151,7 +156,7 @@ async function parse(response) {
 const read = async (path) => parse(await request(path));
 
 /** Send a write request with a trace ID, so that `ctl undo` can revert it. */
-async function write(method, path, body, type = "application/json") {
+export async function write(method, path, body, type = "application/json") {
   const id = crypto.randomUUID().replaceAll("-", "");
   const headers = { "Content-Type": type, traceparent: `00-${id}-${id.slice(0, 16)}-01` };
   const query = method === "DELETE" ? "" : "?fieldManager=knarr-ui";
@@ -175,7 +180,7 @@ function replace({ path }, current, desired) {
 }
 
 /** Do the work of an action now or, if the server has a `question`, once the user has confirmed it. */
-const confirmed = (question, proceed) => (question ? { question, proceed } : proceed());
+export const confirmed = (question, proceed) => (question ? { question, proceed } : proceed());
 
 /** The result of a change from `before` to `after`. `store(current, desired)` writes the reverted object. */
 function revertible(target, before, after, store = (current, desired) => replace(target, current, desired)) {

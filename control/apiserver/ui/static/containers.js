@@ -1,16 +1,22 @@
-// The host's Docker containers, grouped by Compose project, and the content of their details panel. Read-only.
+// The host's Docker containers, grouped by Compose project, and the content of their details panel.
 
-import { command } from "./actions.js";
+import { actionList, confirmed, write } from "./actions.js";
+import { chart } from "./charts.js";
 import { byId, el, properties, reconcile, setText } from "./dom.js";
 import { linkToContainer } from "./links.js";
 import { LogView, Poller, containerSource } from "./log.js";
 import { LogBuffer } from "./logbuffer.js";
+import { formatBytes, formatCpu, formatDuration } from "./quantities.js";
 import { appLinks } from "./services.js";
+import { getJson } from "./session.js";
 import { HEALTH, reasonOf } from "./status.js";
 import { containerUrls } from "./urls.js";
 
 /** The commands that work on a container in each state, apart from the states of a stopped container. */
 const VERBS = { running: ["exec", "restart", "stop"], paused: ["unpause", "stop"], restarting: ["stop"], removing: [], dead: ["rm"] };
+const BUTTONS = { start: "Start", restart: "Restart", stop: "Stop" };
+const EVENTS = { create: "Created.", start: "Started.", restart: "Restarted.", stop: "Stopped.", oom: "Ran out of memory.", pause: "Paused.", unpause: "Resumed." };
+const MAX_SAMPLES = 300;
 
 /** Draw the containers of `host` that match `filter`, except those that `devProjects` already show. */
 export function drawContainers({ containers, network, error }, filter, devProjects) {
@@ -38,28 +44,89 @@ export function drawContainers({ containers, network, error }, filter, devProjec
   reconcile(section.querySelector(".projects"), projects.flatMap(group));
 }
 
-/** Render the overview tab of a container into `body`. */
-export function renderContainer(body, container, network) {
-  const { name, project, service, ports } = container;
-  const describe = ({ address, publicPort, privatePort, protocol }) => `${publicPort ? `${address}:${publicPort} → ` : ""}${privatePort}/${protocol}`;
-  const urls = containerUrls(container, network);
-  const verbs = (VERBS[container.state] ?? ["start", "rm"]).map((verb) => (verb === "exec" ? `exec -it ${name} sh` : `${verb} ${name}`));
-  reconcile(body, [
-    el("p", { class: "summary", "data-health": container.verdict.health }, container.status),
-    properties({
-      Problem: container.verdict.isProblem && reasonOf(container.verdict),
-      Log: container.errorLine,
-      URL: urls.length > 0 && appLinks(urls),
-      Image: container.image,
-      Command: container.command,
-      Ports: ports.map(describe).join(", "),
-      Project: project,
-      Service: service,
-      ID: container.id.slice(0, 12),
-    }),
-    el("h3", {}, "Commands"),
-    el("ul", { class: "actions" }, verbs.map((verb) => el("li", {}, ...command(`ctl container ${verb}`)))),
-  ]);
+/** The overview tab of the container that `find()` returns. It polls the details that the list of containers lacks. */
+export class ContainerOverview {
+  #details = null; // as ../host.py returns them, with the container's `id` and the time `at`
+  #samples = [];
+
+  constructor(body, find, host) {
+    Object.assign(this, { body, find, host });
+    this.update();
+    this.poller = new Poller(() => document.hidden || this.#fetch());
+  }
+
+  close() {
+    this.poller.close();
+    this.body = null;
+  }
+
+  async #fetch() {
+    const id = this.find()?.id;
+    const details = id && (await getJson(`/ui/host/containers/${id}/details`).catch(() => null)); // main.js reports a lost connection
+    if (!details) return;
+    const [before, at] = [this.#details, Date.now()];
+    if (before?.id !== id || !details.usage) {
+      this.#samples = [];
+    } else if (before.usage) {
+      const cpu = Math.max(0, details.usage.cpuSeconds - before.usage.cpuSeconds) / ((at - before.at) / 1000);
+      this.#samples = [...this.#samples, { at, cpu, memory: details.usage.memory }].slice(-MAX_SAMPLES);
+    }
+    this.#details = { ...details, id, at };
+    this.update();
+  }
+
+  update() {
+    const container = this.find();
+    if (this.body) reconcile(this.body, container ? this.#content(container).filter(Boolean) : [el("p", { class: "remark" }, "The container was removed.")]);
+  }
+
+  #content(container) {
+    const { id, project, service, ports } = container;
+    const { addresses = {}, mounts = [], events = [], limits = {}, checkOutput } = this.#details?.id === id ? this.#details : {};
+    const describe = ({ address, publicPort, privatePort, protocol }) => `${publicPort ? `${address}:${publicPort} → ` : ""}${privatePort}/${protocol}`;
+    const urls = containerUrls(container, this.host.network);
+    const replicas = this.host.containers.filter((other) => service && other.project === project && other.service === service);
+    const usage = (title, name, format) => this.#samples.length > 0 && chart(title, this.#samples, name, [[limits[name], "limit"]], format);
+    return [
+      el("p", { class: "summary", "data-health": container.verdict.health }, container.status),
+      usage("CPU", "cpu", formatCpu),
+      usage("Memory", "memory", formatBytes),
+      properties({
+        Problem: container.verdict.isProblem && reasonOf(container.verdict),
+        "Health check": checkOutput,
+        Log: container.errorLine,
+        URL: urls.length > 0 && appLinks(urls),
+        Image: container.image,
+        Command: container.command,
+        Address: Object.values(addresses).filter(Boolean).join(", "),
+        Networks: Object.keys(addresses).join(", "),
+        Ports: ports.map(describe).join(", "),
+        Mounts: mounts.join(", "),
+        Project: project,
+        Service: service,
+        Replicas: replicas.length > 0 && replicas.flatMap((replica) => [el("a", { href: linkToContainer(replica) }, replica.name), " "]),
+        ID: id.slice(0, 12),
+      }),
+      actionList((VERBS[container.state] ?? ["start", "rm"]).map((verb) => this.#action(container, verb))),
+      events.length > 0 && el("h3", {}, "Events"),
+      el("ol", { class: "events" }, events.map(eventItem)),
+    ];
+  }
+
+  #action({ id, name }, verb) {
+    const path = `/ui/host/containers/${id}`;
+    const proceed = () => write("POST", `${path}/${verb}`).then(() => this.host.refresh());
+    const work = async () => {
+      const isLost = verb === "stop" && (await getJson(`${path}/details`)).isAutoRemoved;
+      return confirmed(isLost && `Stop ${name}? This cannot be reverted, because it is then removed with its files.`, proceed);
+    };
+    return [BUTTONS[verb] ?? verb, `ctl container ${verb === "exec" ? `exec -it ${name} sh` : `${verb} ${name}`}`, BUTTONS[verb] && work];
+  }
+}
+
+function eventItem({ at, action, code }) {
+  const text = action === "die" ? `Exited with code ${code}.` : (EVENTS[action] ?? `Became ${action.split(" ").at(-1)}.`); // "health_status: healthy"
+  return el("li", { "data-key": `${at} ${action}` }, el("time", {}, `${formatDuration(Math.max(0, Date.now() - at))} ago`), el("span", {}, text));
 }
 
 /** Show the log of the container that `find()` returns, also after it is recreated. Returns an object to close. */

@@ -2,7 +2,7 @@
 // Docker containers have the kind "docker", and the projects of `ctl dev` "dev".
 // If the time slider selects a past moment, the panel shows that moment too.
 
-import { followContainerLog, renderContainer } from "./containers.js";
+import { ContainerOverview, followContainerLog } from "./containers.js";
 import { ProjectPanel } from "./devpanel.js";
 import { el, setText } from "./dom.js";
 import { WORKLOADS, isKnown, pathOf, singularOf } from "./kinds.js";
@@ -30,7 +30,7 @@ export class Details {
   #insight = null;
   #verdicts = new Verdicts();
   #last = null; // the object as it was last seen: it may be gone
-  #part = null; // the open log or terminal view
+  #part = null; // the open log, terminal or container overview
   #yamlVersion = null; // the resource version that the YAML tab shows, or is loading
   #opener = null;
 
@@ -109,7 +109,7 @@ export class Details {
   #drawFrame() {
     const { plural, namespace, name, part } = this.#target;
     const object = { metadata: { name, namespace } };
-    const has = { log: WITH_LOG.includes(plural), yaml: plural !== DOCKER, terminal: plural === "pods" && !moment() };
+    const has = { log: WITH_LOG.includes(plural), yaml: plural !== DOCKER, terminal: plural === DOCKER || (plural === "pods" && !moment()) };
     const parts = Object.entries(TABS).filter(([tab]) => has[tab] ?? true);
     this.title = el("h2", { id: "details-title", tabindex: "-1" }, name);
     this.body = el("div", { class: "part" });
@@ -156,21 +156,22 @@ export class Details {
     this.#insight.follow(this.#last.metadata.resourceVersion);
     if (part === "") this.#overview(this.#last, isGone ? "The object was deleted. This is its last known state." : "", isGone);
     else if (part === "yaml") this.#yaml(object?.metadata.resourceVersion ?? "");
-    else if (part === "terminal" && (moment() || this.#target.plural !== "pods")) this.#remark("A terminal is available only for pods, and not in the past.");
-    else if (part === "terminal") this.#part ??= new Terminal(this.body, this.#last);
+    else if (part === "terminal" && (moment() || this.#target.plural !== "pods")) this.#remark("A terminal is available only for pods and containers, and not in the past.");
+    else if (part === "terminal") this.#part ??= new Terminal(this.body, () => `${pathOf("pods", this.namespace)}/${encodeURIComponent(this.#target.name)}/exec`, this.#last);
     else if (this.#part || this.#pods().length) this.#part ??= new Log(this.body, () => this.#pods(), this.#target);
     else if (this.lists.pods.state === "refused") this.#remark(this.lists.pods.why);
     else this.#remark("There are no pods, so there are no logs.");
   }
 
   #updateContainer() {
-    if (this.#part) return; // a log continues with the next container of that name
+    if (this.#part) return this.#part.update?.(); // a log continues with the next container of that name
     const { name } = this.#target;
     const find = () => this.host.containers?.find((container) => container.name === name);
     const container = find();
     if (!container) this.#remark(this.host.containers ? "No container with this name exists." : this.host.error || (hasEngineAccess() ? "Loading …" : "This session has no access to the Docker engine."));
     else if (this.#target.part === "log") this.#part = followContainerLog(this.body, find);
-    else renderContainer(this.body, container, this.host.network);
+    else if (this.#target.part === "terminal") this.#part = new Terminal(this.body, () => `/ui/host/containers/${find()?.id}/exec`);
+    else this.#part = new ContainerOverview(this.body, find, this.host);
   }
 
   /** Return the object itself if it is a pod, or else the object's pods. */

@@ -57,7 +57,8 @@ export class ProjectPanel {
       (service?.canRebuild || service?.buildLog) && tab("Build", linkToProject(project, service, "build"), this.showsBuild),
       hasWorkload ? tab(workload.kind, linkTo({ metadata: workload }, pluralOf(workload.kind))) : pod && tab("Pod", linkTo({ metadata: pod })),
       pod && tab("Terminal", linkTo({ metadata: pod }, "pods", "terminal")),
-      container && tab("Container", linkToContainer(container)),
+      container && hasEngineAccess() && tab("Terminal", linkToContainer(container, "terminal")),
+      container && hasEngineAccess() && tab("Container", linkToContainer(container)),
     ].filter(Boolean);
   }
 

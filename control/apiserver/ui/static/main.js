@@ -229,7 +229,7 @@ async function draw() {
   drawContainers(host, filter, shown);
   drawProjects(shown, filter);
   resources.update(view);
-  drawSidebar(shown);
+  drawSidebar(shown, host.containers);
   if (!past.objects) recordActivity(view, lists.warnings.items, namespace);
   details.update();
 }

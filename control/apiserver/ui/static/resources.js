@@ -111,19 +111,19 @@ export class ResourceList {
       return rows.map((row) => ({ ...row, verdict: this.#verdicts.has(row) ? this.#verdicts.of(row) : null }));
     }
     const known = new Map([...this.#view.pods, ...this.#view.services].map(({ pod, service, state }) => [(pod ?? service).metadata.uid, state]));
-    return rows.map((row) => ({ ...row, verdict: known.get(row.metadata.uid) }));
+    return rows.map((row) => ({ ...row, verdict: row.verdict ?? known.get(row.metadata.uid) }));
   }
 
   #draw({ kind, apiVersion, namespaced, toTable: toHostTable }) {
     const response = this.#response;
     const table = toHostTable?.(response?.items ?? [], this.#view.pods) ?? toTable(response ?? {});
     const { columns, rows } = withOwnColumns(table.columns, this.#judged(table.rows), namespaced && !this.scope());
-    const matching = rows.filter(({ metadata, verdict }) => this.filter.matches(metadata.name.toLowerCase(), verdict?.health));
+    const matching = rows.filter(({ metadata, verdict, container }) => (container ? this.filter.container(container) : this.filter.matches(metadata.name.toLowerCase(), verdict?.health)));
     const { column, isDescending } = this.#order ?? {};
     const sorted = columns.includes(column) ? sortRows(matching, columns.indexOf(column), isDescending) : matching;
     reconcile(this.root.querySelector("h2"), [el("b", {}, kind), el("span", {}, apiVersion)]);
     reconcile(this.root.querySelector("thead"), matching.length ? [el("tr", {}, columns.map((name) => this.#heading(name)))] : []);
-    reconcile(this.root.querySelector("tbody"), sorted.map((row) => tableRow(row, columns, !toHostTable && linkTo(row, this.select.value))));
+    reconcile(this.root.querySelector("tbody"), sorted.map((row) => tableRow(row, columns, toHostTable ? row.href : linkTo(row, this.select.value))));
     setText(this.root.querySelector(".remark"), remarkOn(response, rows.length, matching.length));
   }
 

@@ -1,15 +1,22 @@
-// The host's images and Docker volumes (../host.py), as tables for resources.js. This module does no I/O.
+// The host's containers, images and Docker volumes (../host.py), as tables for resources.js. This module does no I/O.
 
+import { linkToContainer } from "./links.js";
 import { formatBytes, formatDuration } from "./quantities.js";
 
-/** The menu entries for images and volumes. `toTable` takes the response's items and the model's pods. */
+/** The menu entries for containers, images and volumes. `toTable` takes the response's items and the model's pods. */
 export const HOST_KINDS = new Map([
+  ["host-containers", { kind: "Container", apiVersion: "of docker and Compose", path: "/ui/host/containers", toTable: containerTable }],
   ["host-images", { kind: "Image", apiVersion: "on this host, for pods and containers", path: "/ui/host/images", toTable: imageTable }],
   ["host-volumes", { kind: "Volume", apiVersion: "of docker and Compose; those of pods are under Storage", path: "/ui/host/volumes", toTable: volumeTable }],
 ]);
 
 const age = (time) => (time > 0 ? formatDuration(Math.max(0, Date.now() - time)) : "");
 const sorted = (rows) => rows.sort((a, b) => a.metadata.name.localeCompare(b.metadata.name));
+
+function containerTable(containers) {
+  const toRow = (item) => ({ metadata: { name: item.name }, container: item, verdict: item.verdict, href: linkToContainer(item), cells: [item.project, item.image, item.status] });
+  return { columns: ["Compose project", "Image", "Status"], rows: containers.map(toRow) };
+}
 
 export function imageTable(images, pods) {
   const short = (name) => name.replace(/^docker\.io\/(library\/)?/, "").replace(/:latest$/, "");

@@ -18,9 +18,10 @@ export class Terminal {
   #hasOutput = false;
   #drawing = 0;
 
-  constructor(root, pod) {
-    this.pod = pod;
-    this.container = containerSelector(pod, () => this.#start());
+  /** `pathOf()` returns the path of the exec endpoint. `pod` is omitted for a Docker container. */
+  constructor(root, pathOf, pod) {
+    this.pathOf = pathOf;
+    this.container = pod ? containerSelector(pod, () => this.#start()) : { value: () => "" };
     this.command = el("input", { id: "command", value: "sh", size: "18", autocomplete: "off", spellcheck: "false" });
     const form = el(
       "form",
@@ -75,12 +76,10 @@ export class Terminal {
     if (!words?.length) return setText(this.state, words ? "Enter a command." : "The command has a quote that is not closed.");
     this.#hangUp();
     this.#hasOutput = false;
-    const { namespace, name } = this.pod.metadata;
     const query = new URLSearchParams({ container: this.container.value(), stdin: true, stdout: true, tty: true });
     for (const word of words) query.append("command", word);
     this.screen = new Screen(80, 24, (response) => this.#send(response));
-    const path = `/api/v1/namespaces/${encodeURIComponent(namespace)}/pods/${encodeURIComponent(name)}/exec?${query}`;
-    const socket = connect(path, PROTOCOL);
+    const socket = connect(`${this.pathOf()}?${query}`, PROTOCOL);
     this.#socket = socket;
     socket.binaryType = "arraybuffer";
     setText(this.state, "Connecting …");

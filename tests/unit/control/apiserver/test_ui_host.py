@@ -1,4 +1,4 @@
-"""The web UI shows Docker containers only to those who may open the engine's socket, and only reads."""
+"""The web UI shows Docker containers only to those who may open the engine's socket."""
 
 import os
 import socket
@@ -125,6 +125,11 @@ async def test_containers_need_a_proof_of_engine_access(
             assert not session["engine"] and (await send("network", session))[0] == 200
             assert (await send("containers", session))[0] == (await send(f"containers/{ID}/log", session))[0] == 403
             assert (await send("images", session))[0] == (await send("volumes", session))[0] == 403
+            assert (await send(f"containers/{ID}/details", session))[0] == 403
+            assert (await send(f"containers/{ID}/stop", session, "POST"))[0] == 403
+            with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+                headers = {"Authorization": f"Bearer {session['token']}"}
+                await http.ws_connect(f"/ui/host/containers/{ID}/exec?command=sh", headers=headers)
         assert not engine_requests
 
         session = await sign_in(owner.secret, proof)
@@ -141,4 +146,11 @@ async def test_containers_need_a_proof_of_engine_access(
         for path in ("images", "volumes"):
             status, items = await send(path, session)
             assert status == 200 and '"containers": ["shop-db-1"]' in items and "open-sesame" not in items
+
+        async with http.post("/ui/session?readOnly=true", data=session["ticket"]) as response:
+            read_only = await response.json()
+        assert (await send(f"containers/{ID}/stop", read_only, "POST"))[0] == 403
+        assert (await send(f"containers/{ID}/kill", session, "POST"))[0] == 404
+        assert (await send(f"containers/{ID}/stop", session, "POST"))[0] == 200
+        assert [request for request in engine_requests if "POST" in request] == [f"POST /containers/{ID}/stop"]
     await server.stop()
