@@ -226,16 +226,17 @@ class Network(Router):
 
         return announce
 
-    def require_free(self, ip: str, port: int, scope: int) -> None:
-        """Raise EADDRINUSE if the new TCP server would share a port of the pod's localhost with an existing server.
+    def require_free(self, ip: str, port: int, scope: int, kind: int = socket.SOCK_STREAM) -> None:
+        """Raise EADDRINUSE if a new server would share a port of one of the pod's addresses with an existing server.
 
         An example is one server on 127.0.0.1:80 and another on 0.0.0.0:80. The kernel cannot detect this conflict,
         because the two servers have different addresses on the host.
         """
-        for version in _localhost_versions(ip, scope):
-            other = int(addresses.read_link(self._scope_link(version, port, socket.SOCK_STREAM)) or scope)
-            is_taken = other != scope and _is_taken(addresses.endpoint(self.site, port, other), socket.SOCK_STREAM)
-            require(not is_taken, errno.EADDRINUSE)
+        links = (self._scope_link(version, port, kind) for version in _localhost_versions(ip, scope))
+        others = {int(addresses.read_link(link) or (IPV6 if scope == IPV6 else ANY)) for link in links}
+        specific = set(OWN[: len(addresses.read_link(addresses.bindings_link(self.netns, port, kind)).split())])
+        for other in (others | specific if ip in WILDCARDS and scope == ANY else others - specific) - {scope}:
+            require(not _is_taken(addresses.endpoint(self.site, port, other), kind), errno.EADDRINUSE)
 
     def admits(self, client: Endpoint, server: Endpoint, listens_since: int | None) -> bool:
         """Return whether a TCP client is a container of this node, or a host process of this user or of root.

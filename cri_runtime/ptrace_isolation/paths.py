@@ -24,6 +24,8 @@ _OTHER_DEVICE = 1 << 62
 
 The container sees all of its layers on one device, even if they are stored on different file systems.
 """
+_DELETED = b" (deleted)"
+"""The end of a link in /proc if the file has lost that name. It may still have other names."""
 _ELSEWHERE = Mount(b"", b"/", kind=SHARED)
 """A placeholder mount for files that have no path in the container, such as pipes."""
 
@@ -38,9 +40,11 @@ class UnionPaths:
         # read-only mount takes precedence over a writable one. Otherwise the first does, such as /dev/null itself.
         mounts = sorted(union.mounts.values(), key=lambda mount: not mount.is_readonly)
         self._sources = {host: mount for mount in reversed(mounts) for host in (mount.upper, *mount.lowers) if host}
-        self._removed = Mount(b"", b"", (b"/",))
+        # A directory that has hidden one of the image is removed by way of the workspace, and may still be open.
+        self._sources |= {mount.workspace.directory: mount for mount in mounts if mount.workspace}
+        self.removed = Mount(b"", b"", (b"/",))
         """A placeholder mount for files of the image that the container has removed but still has open."""
-        self._removed.device = union.mounts[b""].device
+        self.removed.device = union.mounts[b""].device
 
     def descriptor(self, thread: Thread, fd: int, who: Credentials | None = None) -> LayerFile:
         fd &= INT
@@ -105,7 +109,7 @@ class UnionPaths:
         path, _, in_upper = found
         node = None if in_upper else self.union.at(path)
         is_removed = not (in_upper or (node and self._is_behind(node, host)))
-        return _shown(thread, path) + (b" (deleted)" if is_removed else b"")
+        return _shown(thread, path) + (_DELETED if is_removed else b"")
 
     def _is_behind(self, node: Node, host: bytes) -> bool:
         return node.host == host or host in node.lowers or self.union.copies.get(host) == node.st.st_ino
@@ -118,7 +122,7 @@ class UnionPaths:
         prefix = host
         while prefix.startswith(b"/"):
             if mount := self._sources.get(prefix):
-                return mount.target + host[len(prefix) :], mount, prefix == mount.upper
+                return mount.target + host[len(prefix) :], mount, prefix not in mount.lowers
             prefix = prefix.rpartition(b"/")[0]
         return None
 
@@ -131,11 +135,11 @@ class UnionPaths:
         path, mount, in_upper = found
         is_directory = stat.S_ISDIR(st.st_mode)
         if in_upper and not (is_directory and mount.lowers and st.st_nlink):
-            return Node(path, mount, host if st.st_nlink else link, True, (), st)
+            return Node(path, mount, host if st.st_nlink and not host.endswith(_DELETED) else link, True, (), st)
         node = self.union.at(path)
         if node and self._is_behind(node, host):
             return node
-        return Node(path, self._removed, b"", False, (host,), st)
+        return Node(path, self.removed, b"", False, (host,), st)
 
 
 def _shown(thread: Thread, path: bytes) -> bytes:
@@ -192,7 +196,8 @@ class LayerFile(File):
     @property
     def mount_flags(self) -> int:
         mount = self.node.mount
-        return mount.flags | (MS_RDONLY if mount.is_readonly else 0) | (0 if mount.device else super().mount_flags)
+        is_readonly = mount.is_readonly and mount is not self._paths.removed
+        return mount.flags | (MS_RDONLY if is_readonly else 0) | (0 if mount.device else super().mount_flags)
 
     @property
     def identity(self) -> tuple[int, int] | None:

@@ -212,8 +212,11 @@ class RoutedSockets:
         if kind == socket.SOCK_STREAM and not (is_loopback or port or known.local):
             known.local, known.is_bind_deferred = pack(data, ip, network.free_port(kind)), True
             return 0
-        if kind == socket.SOCK_STREAM:
-            network.require_free(ip, port, scope)
+        is_shared = False
+        for option in (socket.SO_REUSEADDR, socket.SO_REUSEPORT) if kind == socket.SOCK_DGRAM else ():
+            is_shared |= bool((yield from get_option(thread, fd, option)))
+        if port and not is_shared:
+            network.require_free(ip, port, scope, kind)
         return (yield from self._bind(thread, fd, known, data, ip, port))
 
     def _bind(self, thread: Thread, fd: int, known: Socket, like: bytes, ip: str, requested_port: int) -> Steps:
