@@ -13,8 +13,9 @@ RECORDER = """#!/bin/sh
 echo "${0##*/} $*" >>"$HOME/calls"
 case "${0##*/} $1" in
 "$FAILING") exit 1 ;;
-"python3 -m") mkdir -p "$4/bin" && cp "$0" "$4/bin/pip" ;;
-"pip install") [ -f "$4" ] || (cd "$4" && find . ! -type d | sort >"$HOME/built") ;;
+"python3 -m") mkdir -p "$4/bin" && cp "$0" "$4/bin/pip" && cp "$0" "$4/bin/uv" && touch "$4/bin/python3.15" ;;
+"uv python") echo python3 ;;
+"pip install") [ "$3" = uv ] || [ -f "$4" ] || (cd "$4" && find . ! -type d | sort >"$HOME/built") ;;
 "ctl up") mkdir -p ~/.local/share/knarr && touch ~/.local/share/knarr/up.json ;;
 "ctl config") echo kubeconfig ;;
 esac

@@ -42,8 +42,9 @@ def test_raw_mode_is_undone_even_after_a_failure(terminal: tuple[int, int]) -> N
 def test_raw_mode_is_undone_when_the_program_is_terminated(terminal: tuple[int, int]) -> None:
     _, program = terminal
     before = termios.tcgetattr(program)
-    text = "import signal; from knarr.ctl.lib.console.terminal import *\n"
-    text += "with raw_terminal(0): print(flush=True), signal.pause()"
+    text = "import time; from knarr.ctl.lib.console.terminal import *\n"
+    # pause(2) would never return if the signal arrived just before it, because Python runs its handlers afterwards.
+    text += "with raw_terminal(0):\n print(flush=True)\n while True: time.sleep(0.05)"
     with subprocess.Popen([sys.executable, "-c", text], stdin=program, stdout=subprocess.PIPE) as running:
         assert running.stdout is not None and running.stdout.readline()
         assert termios.tcgetattr(program) != before
