@@ -9,6 +9,7 @@ from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC, SHARED, File, Place
 from knarr.cri_runtime.syscalls.model.credentials import Credentials, require
+from knarr.cri_runtime.syscalls.model.permissions import SEARCHES_ALL
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import CWD, INT, Walk
 from knarr.linux import owner_records
@@ -70,12 +71,25 @@ class UnionPaths:
     ) -> Place:
         require(path, errno.ENOENT)
         who = who or thread.credentials
-        root = root or (self._root(thread, who) if path.startswith(b"/") else None)
-        start = root or self.descriptor(thread, dirfd, who)
+        start = root if root or path.startswith(b"/") else self.descriptor(thread, dirfd, who)
         # Refuse to start from a directory outside the container. The thread may have received a descriptor of such a
         # directory from another process.
-        require(start.node.mount is not _ELSEWHERE, errno.ENOTDIR)
-        return Walk(lambda: root or self._root(thread, who)).run(start, path, follows)
+        require(not start or start.node.mount is not _ELSEWHERE, errno.ENOTDIR)
+        walk = Walk(lambda: root or self._root(thread, who))
+        parents, _, name = path.rpartition(b"/")
+        layers = self.union.mounts[b""]
+        if not parents or name in (b"", b".", b"..") or (start and start.node.mount is not layers):
+            return walk.run(start or self._root(thread, who), path, follows)
+        top = start.node.path if start else thread.directories.root
+        key = None if who.effective & SEARCHES_ALL else who, top, parents
+        if known := self.union.directories.get(key):
+            return walk.run(LayerFile(known, self, thread, who), name, follows)
+        directory = walk.run(start or self._root(thread, who), parents + b"/.", False).directory
+        assert isinstance(directory, LayerFile)
+        # A path that has led through a symbolic link is not cached, because the link may be in a volume.
+        if directory.node.mount is layers and not walk.links and b".." not in parents:
+            self.union.directories.put(key, directory.node)
+        return walk.run(directory, name, follows)
 
     def _root(self, thread: Thread, who: Credentials) -> LayerFile:
         node = self.union.at(thread.directories.root)
@@ -84,7 +98,7 @@ class UnionPaths:
         return LayerFile(node, self, thread, who)
 
     def forget_directories(self) -> None:
-        pass
+        self.union.directories.clear()
 
     def change_root(self, directory: LayerFile) -> int:
         directory.thread.directories.root = directory.node.path

@@ -11,6 +11,7 @@ from contextlib import suppress
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import TRACER_NAME
 from knarr.cri_runtime.ptrace_isolation import container_files, disconnection, netlink
+from knarr.cri_runtime.ptrace_isolation.directory_cache import DirectoryCache
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
 from knarr.cri_runtime.ptrace_isolation.network import Network
@@ -77,6 +78,7 @@ class _Served:
         self._netlink = None if network.is_host else netlink.Server(network.netns)
         if not network.is_host:
             container_files.show_own_interfaces(union, network.netns, spec["work"])
+        union.directories = DirectoryCache(spec["upper"])
         paths, listings = UnionPaths(union), Listings(union)
         unix = UnixNames(network.site, paths)
         self._processes = processes = TracedProcesses(names)

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from knarr.cri_runtime.ptrace_isolation.directory_cache import announce_change
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
 from knarr.cri_runtime.ptrace_isolation.workspace import Workspace, copy_file
 from knarr.cri_runtime.syscalls.files import SHARED, VOLUME
@@ -72,6 +73,7 @@ def _union_of(layout: ContainerLayout, binds: Sequence[tuple[str, str, bool]]) -
             union.mount(Mount(os.fsencode(target), os.fsencode(source), kind=kind, is_readonly=is_readonly))
         yield union, scratch
     finally:
+        announce_change(layout.upper_dir)
         remove_tree(scratch)
 
 

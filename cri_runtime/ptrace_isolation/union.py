@@ -10,6 +10,7 @@ import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from knarr.cri_runtime.ptrace_isolation.directory_cache import DirectoryCache
 from knarr.cri_runtime.ptrace_isolation.tmpfs import Tmpfs
 from knarr.cri_runtime.ptrace_isolation.workspace import RENAME_EXCHANGE, RENAME_NOREPLACE, Workspace, copy_file, rename
 from knarr.cri_runtime.syscalls.files import RECORDED, VOLUME
@@ -107,6 +108,7 @@ class Union:
         """What is told about each file that has just been copied. The node still describes the original."""
         self.watched: set[bytes] = set()
         """The host paths of the directories that have been watched with inotify."""
+        self.directories = DirectoryCache[Node]()
         self._lower_entries: dict[bytes, tuple[tuple[bytes, ...], os.stat_result | None]] = {}
 
     def mount(self, mount: Mount) -> None:
@@ -171,9 +173,16 @@ class Union:
 
     def at(self, path: bytes) -> Node | None:
         """Return the file at ``path``, or None if it does not exist. Symbolic links are not followed."""
-        node: Node | None = self.top(self.mounts[b""])
+        above, _, last = path.rpartition(b"/")
+        if parent := self.directories.get(above) if path else None:
+            return self.child(parent, last)
+        node: Node | None = self.top(root := self.mounts[b""])
         for name in path.split(b"/")[1:]:
-            node = self.child(node, name) if node and stat.S_ISDIR(node.st.st_mode) else None
+            if not (node and stat.S_ISDIR(node.st.st_mode)):
+                return None
+            if node.path == above and node.mount is root:
+                self.directories.put(above, node)
+            node = self.child(node, name)
         return node
 
     def parent_of(self, node: Node) -> Node:
@@ -246,6 +255,8 @@ class Union:
             self.copies[node.lowers[0]] = st.st_ino
             self.originals[st.st_ino] = node.st
             self.on_copy(node)
+        if stat.S_ISDIR(st.st_mode):
+            self.directories.clear()
         node.in_upper = True
         node.st = st
         node.lowers = node.lowers if stat.S_ISDIR(st.st_mode) else ()

@@ -13,7 +13,7 @@ from knarr.cri_runtime.syscalls.files import PROC, File, Place
 from knarr.cri_runtime.syscalls.model import permissions
 from knarr.cri_runtime.syscalls.model.permissions import EXECUTE, Protections
 from knarr.linux import procfs
-from knarr.linux.symlinks import walk_path
+from knarr.linux.symlinks import LINKS_MAX, walk_path
 
 INT = 0xFFFFFFFF
 """The mask that extracts a C ``int`` argument from a 64-bit register, whose upper half may contain garbage."""
@@ -37,10 +37,12 @@ PROTECTIONS = _read_protections()
 class Walk:
     """The resolution of one path. ``root`` returns the thread's root directory."""
 
-    __slots__ = ("_follows", "_has_slash", "_place", "_root")
+    __slots__ = ("_follows", "_has_slash", "_place", "_root", "links")
 
     def __init__(self, root: Callable[[], File]) -> None:
         self._root = root
+        self.links = 0
+        """How many links have been followed."""
 
     def run(self, start: File, path: bytes, follows: bool) -> Place:
         """Return the entry that ``path`` leads to. Raises OSError with the error for the thread's system call."""
@@ -57,6 +59,9 @@ class Walk:
         stays = name == b"." or (name == b".." and self._is_root(directory))
         file = directory if stays else directory.child(name)
         if file and stat.S_ISLNK(file.mode) and (self._follows or not is_last):
+            self.links += 1
+            if self.links > LINKS_MAX:
+                raise OSError(errno.ELOOP, "too many links")
             if is_last:
                 permissions.check_following(directory.who, directory, file, PROTECTIONS)
             if file.kind != PROC or directory.is_top_of_proc:

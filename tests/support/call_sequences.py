@@ -2,6 +2,7 @@
 
 ``python3 - SEED COUNT`` expects the files of ``IMAGE``, and a volume at /volume. It uses only the standard library.
 """
+# ruff: noqa: PTH109, PTH116, PTH123, PTH208, SIM115 -- these are the system calls under test
 
 import errno
 import fcntl
@@ -76,7 +77,7 @@ CALLS = {
         name: getattr(os, name)
         for name in ["unlink", "mkdir", "rmdir", "rename", "link", "symlink", "readlink", "access"]
     },
-    **{name: getattr(os, name) for name in ["chmod", "chown", "truncate", "utime"]},
+    **{name: getattr(os, name) for name in ["access", "chmod", "chown", "truncate", "utime"]},
 }
 
 

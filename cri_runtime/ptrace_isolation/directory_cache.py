@@ -1,0 +1,41 @@
+"""Remembers the directories of a container's root file system, so that a path need not be resolved from its start.
+
+Only the container's tracer and ``staging.py`` change that file system. Volumes and bind mounts are never cached.
+"""
+
+import os
+from collections.abc import Hashable
+
+_NAME = "changes"
+"""The file beside a writable layer that grows by one byte whenever the layer has been changed from outside."""
+_ENTRIES_MAX = 20_000
+
+
+def announce_change(upper: str) -> None:
+    """Make the tracer of the container with this writable layer drop its cache. Raises OSError."""
+    with open(f"{os.path.dirname(upper)}/{_NAME}", "ab") as file:
+        file.write(b"+")
+
+
+class DirectoryCache[T]:
+    """A cache for the writable layer ``upper``. If that is empty, the cache keeps nothing. Raises OSError."""
+
+    def __init__(self, upper: str = "") -> None:
+        self._fd = os.open(f"{os.path.dirname(upper)}/{_NAME}", os.O_RDONLY | os.O_CREAT, 0o600) if upper else -1
+        self._changes = 0
+        self._entries: dict[Hashable, T] = {}
+        self.clear = self._entries.clear
+
+    def get(self, key: Hashable) -> T | None:
+        """Return a remembered directory. Its size, times and number of links may be out of date."""
+        if self._fd >= 0 and (changes := os.lseek(self._fd, 0, os.SEEK_END)) != self._changes:
+            self._changes = changes
+            self.clear()
+        return self._entries.get(key)
+
+    def put(self, key: Hashable, directory: T) -> None:
+        """Remember a directory that has been looked up after :meth:`get` had missed it."""
+        if len(self._entries) > _ENTRIES_MAX:
+            self.clear()
+        if self._fd >= 0:
+            self._entries[key] = directory
