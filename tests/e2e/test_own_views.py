@@ -84,6 +84,17 @@ def test_a_watcher_sees_a_users_new_file_as_created(host):
     assert host.python(program, "--user=1000") == "0x100\n"
 
 
+def test_a_running_container_sees_a_copied_file_in_a_directory_that_it_has_searched(host):
+    host.ctl(*RUN, "-d", "--name=searching", "--network=none", "box", "sleep", "999")
+    try:
+        search = "container", "exec", "searching", "sh", "-c", "cat /data/passwd >/dev/null 2>&1; echo $?"
+        assert host.ctl(*search) == "1\n"
+        host.ctl("container", "cp", "/etc/passwd", "searching:/data")
+        assert host.ctl(*search) == "0\n"
+    finally:
+        host.ctl("container", "rm", "-f", "searching")
+
+
 def test_the_old_call_lists_a_directory(host):
     program = """
         import struct
