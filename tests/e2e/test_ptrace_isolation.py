@@ -28,13 +28,13 @@ COMMANDS = (
 LISTING = "find . | sort | xargs stat -c '%N %F %a %u'; find . -type f | sort | xargs -r cat"
 CALLS = """
 import ctypes, errno, os, resource, sys
-outsider = int(sys.argv[1])
+outsider, supervisor = int(sys.argv[1]), int(open("/proc/self/stat").read().split()[3])
 libc = ctypes.CDLL(None, use_errno=True)
 def raw(number):
     libc.syscall(number, 0, 0, 0, 0)
     raise OSError(ctypes.get_errno(), "")
 for attempt in (
-    lambda: os.kill(outsider, 15), lambda: os.killpg(outsider, 15), lambda: os.kill(os.getppid(), 15),
+    lambda: os.kill(outsider, 15), lambda: os.killpg(outsider, 15), lambda: os.kill(supervisor, 15),
     lambda: os.setpriority(os.PRIO_PROCESS, outsider, 5), lambda: os.sched_setaffinity(outsider, [0]),
     lambda: resource.prlimit(outsider, resource.RLIMIT_CORE), lambda: open(f"/proc/{outsider}/environ"),
     lambda: raw(437), lambda: raw(425),  # openat2, and io_uring_setup, which the default profile denies

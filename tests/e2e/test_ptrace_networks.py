@@ -303,7 +303,7 @@ def test_two_containers_have_the_same_ports_and_only_their_own_localhost(node: N
     assert ask(one, "tcp localhost 5000", "tcp localhost 6000") == ["one 127.0.0.1"] * 2
     other = ip_of(two)
     answers = ask(one, f"tcp {other} 5000", f"bound {other} 5000", f"tcp {other} 6000", f"udp {other} 5000")
-    assert answers == [f"two {ip_of(one)}", f"two {ip_of(one)}", "ECONNREFUSED", f"two {GATEWAY}"]
+    assert answers == [f"two {ip_of(one)}", f"two {ip_of(one)}", "ECONNREFUSED", f"two {ip_of(one)}"]
     taken = one.exec_run(["python", "-Sc", SERVER, "again", "tcp 127.0.0.1 5000", "tcp bad input"])
     assert b"Address already in use" in taken.output
 
@@ -320,9 +320,8 @@ for ip in sys.argv[1:]:
             print(errno.errorcode[err.errno])
 """
     container = node.serve("server")
-    # The container sees the host's interfaces, so a program may choose one of their addresses.
     output = execute(container, "python", "-Sc", script, ip_of(container), ADDRESS, FAR)
-    assert output.split() == [*["bound"] * 4, *["EADDRNOTAVAIL"] * 2]
+    assert output.split() == [*["bound"] * 2, *["EADDRNOTAVAIL"] * 4]
 
 
 def test_another_account_reaches_only_the_published_port(node: Node) -> None:
@@ -410,7 +409,7 @@ def test_networks_are_separate_until_a_container_is_connected(node: Node) -> Non
     app = node.serve("app", "tcp 0.0.0.0 80", network="front")
     assert ask(app, "tcp db 80", f"tcp {ip_of(db, 'back')} 80") == ["unknown", "EHOSTUNREACH"]
     back.connect(app, ipv4_address="172.30.0.77", aliases=["web"])
-    assert ask(app, "tcp db 80", "udp db 80") == ["db 172.30.0.77", "db 172.30.0.1"]
+    assert ask(app, "tcp db 80", "udp db 80") == ["db 172.30.0.77"] * 2
     assert ask(db, "tcp web 80") == [f"app {ip_of(db, 'back')}"]
     outside = f"tcp {FAR} 80", "tcp far.test 80", "tcp 172.30.0.1 5000", f"tcp {GATEWAY} 5000"
     assert ask(db, *outside) == ["ENETUNREACH", "unknown", "EHOSTUNREACH", "ENETUNREACH"]
@@ -443,7 +442,7 @@ def test_a_container_shares_the_network_of_another(node: Node) -> None:
 def test_a_container_without_a_network_reaches_only_itself(node: Node) -> None:
     alone = node.serve("it", "tcp 0.0.0.0 80", "udp 127.0.0.1 80", network="none")
     answers = ask(alone, "tcp localhost 80", "udp localhost 80", f"tcp {FAR} 80", f"tcp {GATEWAY} 5000")
-    assert answers == ["it 127.0.0.1", "it 192.0.2.1", "ENETUNREACH", "ENETUNREACH"]
+    assert answers == ["it 127.0.0.1", "it 127.0.0.1", "ENETUNREACH", "ENETUNREACH"]
 
 
 def test_a_client_that_closes_before_the_server_accepts_keeps_its_data(node: Node) -> None:
