@@ -134,10 +134,10 @@ metadata: {name: shop}
 spec: {selector: {app: shop}, ports: [{name: web, port: 80, targetPort: 8080}, {name: admin, port: 81}]}
 """
 CHANGES = {
-    "Scale to 3": "ctl scale deployment/shop --replicas=3",
-    "Undo": "ctl undo deployment/shop",
-    "Restart": "ctl rollout restart deployment/shop",
-    "Delete": "ctl delete deployment/shop",
+    "Scale to 3": "ctl scale deployment/shop -n default --replicas=3",
+    "Undo": "ctl undo deployment/shop -n default",
+    "Restart": "ctl rollout restart deployment/shop -n default",
+    "Delete": "ctl delete deployment/shop -n default",
 }
 CALLS = """
 import socket, time
