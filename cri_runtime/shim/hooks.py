@@ -11,7 +11,7 @@ import signal
 
 from knarr.concurrency.timeouts import POLL_S_MAX
 from knarr.cri_runtime.linux.namespace import clone3
-from knarr.cri_runtime.linux.process import IGNORED
+from knarr.cri_runtime.linux.process import IGNORED, close_all_but
 from knarr.cri_runtime.shim.failures import Failure
 from knarr.linux import compat
 from knarr.linux.paths import Held
@@ -80,7 +80,7 @@ def _exec_hook(hook: Hook, streams: tuple[int, ...], enter: Callable[[], None] |
             os.dup2(fd, target)
         if enter is not None:
             enter()
-        os.closerange(3, 2**31 - 1)
+        close_all_but([], above=2)
         os.execve(hook["path"], hook["args"], dict(pair.partition("=")[::2] for pair in hook["env"]))
     except (OSError, ValueError) as err:
         os.write(2, str(err).encode())

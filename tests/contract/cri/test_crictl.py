@@ -123,7 +123,7 @@ MOMENTS = (
     (r"\d{4}-\d\d-\d\dT[\d:.]+(Z|[+-]\d\d:\d\d)", "TIME"),
     (r"(Less than a second|\d+ seconds?|About a minute|\d+ minutes?) ago", "AGE"),
     (r"\b\d+(\.\d+)?[kM]?B\b", "SIZE"),
-    (r"\b\d+\.\d\d\b", "N.NN"),
+    (r"\b\d+\.\d\d\b(?!\.\d)", "N.NN"),  # but not a version
     (r"((TimeStamp|Inodes)\[\d\]): \d+", r"\1: N"),
     (r"127\.0\.0\.1:\d+ -> ", "127.0.0.1:PORT -> "),
     (r"sha256:[0-9a-f]{64}", "DIGEST"),
