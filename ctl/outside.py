@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from knarr.cri_runtime.linux.namespace import setns
+from knarr.cri_runtime.linux.process import close_all_but
 from knarr.ctl.local.host.port_forwarder.clients import LocalClients
 from knarr.ctl.local.host.port_forwarder.forwarder import serve
 from knarr.linux import compat
@@ -18,7 +19,7 @@ from knarr.processes import process
 
 def main(keeper_pid: int, report: Path) -> None:
     """Run the port forwarder in the user namespace of ``keeper_pid``, while staying in the host's network."""
-    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # a pipe of the user's shell must not stay open
+    close_all_but([], above=2)  # a pipe of the user's shell must not stay open
     os.chdir("/")
     process.configure_logging("outside")
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -10,6 +10,7 @@ import os
 import select
 from dataclasses import asdict
 
+from knarr.cri_runtime.linux.process import close_all_but
 from knarr.ctl.admin.kind.node_shell import enter_namespaces, mount_proc
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host import processes
@@ -64,7 +65,7 @@ def _start(cluster: LocalCluster, node: Node, runtime_pid: int) -> int:
         umount2(".", linux.MNT_DETACH)
         mount_proc()
         os.dup2(runtime, 0)
-        os.closerange(1, os.sysconf("SC_OPEN_MAX"))  # this ends the caller's wait for the pipe
+        close_all_but([], above=0)  # this ends the caller's wait for the pipe
         select.select([0], [], [])
     finally:
         os._exit(0)

@@ -13,6 +13,7 @@ from pathlib import Path, PurePosixPath
 
 from knarr.containers.node_files import RUNTIME_SOCKET, NodeFiles, NodeMount
 from knarr.cri_runtime.linux.namespace import sethostname, setns, unshare
+from knarr.cri_runtime.linux.process import close_all_but
 from knarr.ctl.admin.kind.node_commands import WRAPPERS
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.rootless.namespaces import inside
@@ -93,8 +94,7 @@ def _call(argv: Sequence[str], environment: Mapping[str, str], reads_input: bool
         mount_proc()
         if not reads_input:
             os.dup2(os.open(os.devnull, os.O_RDWR), 0)
-        os.closerange(3, descriptor)
-        os.closerange(descriptor + 1, os.sysconf("SC_OPEN_MAX"))
+        close_all_but([descriptor], above=2)
         os.set_inheritable(descriptor, True)
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
             signal.signal(number, signal.SIG_DFL)

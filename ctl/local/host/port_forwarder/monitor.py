@@ -107,7 +107,8 @@ class Monitor:
 
 
 if __name__ == "__main__":
-    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # a pipe of the user's shell must not stay open
+    # A pipe of the user's shell must not stay open.
+    os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)  # noqa: PTH208 - pathlib would take memory
     os.chdir("/")
     above = os.path.abspath(f"{__file__}/../../../../..")  # noqa: PTH100 - pathlib would take memory
     is_package = os.access(f"{above}/__init__.py", os.F_OK)  # or else it is a checkout
