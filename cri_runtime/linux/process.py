@@ -123,6 +123,18 @@ def leave_keyring() -> None:
             raise
 
 
+def soft_limit(pid: int, kind: int) -> int:
+    """Return the soft value of a process's resource limit. Not every build of Python has prlimit. Raises OSError."""
+    limits = (ctypes.c_uint64 * 2)()
+    syscall("prlimit64", pid, kind, None, limits)
+    return int(limits[0])
+
+
+def set_soft_limit(pid: int, kind: int, value: int) -> None:
+    """Set the soft value of a process's resource limit, with an unlimited hard value. Raises OSError."""
+    syscall("prlimit64", pid, kind, (ctypes.c_uint64 * 2)(value, 2**64 - 1), None)
+
+
 def close_all_but(keep: Iterable[int], above: int) -> None:
     """Close all descriptors with higher numbers than ``above``, except those in ``keep``. Raises OSError."""
     for end in sorted({fd for fd in keep if fd > above} | {2**31}):  # gVisor rejects descriptors of 2**31 and above

@@ -14,7 +14,7 @@ from contextlib import suppress
 from knarr.cri_runtime.ptrace_isolation import interfaces
 from knarr.cri_runtime.ptrace_isolation.interfaces import Interface
 from knarr.cri_runtime.syscalls.handlers.sockets import UNIX
-from knarr.linux.constants import AF_NETLINK, O_PATH
+from knarr.linux.constants import AF_NETLINK, AF_PACKET, O_PATH
 
 NETLINK = struct.pack("=H", AF_NETLINK)
 """The first bytes of a netlink address."""
@@ -77,7 +77,7 @@ def answer(request: bytes, port: int, own: list[Interface]) -> list[bytes]:
 
 
 def _dump(kind: int, family: int, own: list[Interface]) -> Iterator[bytes]:
-    has_v4 = family in (socket.AF_UNSPEC, socket.AF_INET, socket.AF_PACKET)
+    has_v4 = family in (socket.AF_UNSPEC, socket.AF_INET, AF_PACKET)
     if kind == _GET_LINK:
         yield from map(_link, own)
     if kind == _GET_ADDRESS and has_v4:

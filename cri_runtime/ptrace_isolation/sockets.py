@@ -55,7 +55,7 @@ _NAME = struct.Struct("=QI")
 _BIND_TRIES = 20
 _SENDERS_MAX = 1024
 _HOSTS_MAX = 32
-_SOCKET_TYPE = 0xF
+_SOCKET_TYPE, _SO_REUSEPORT = 0xF, 15
 _MSG_WAITFORONE, _MSG_FASTOPEN = 0x10000, 0x20000000
 
 
@@ -213,7 +213,7 @@ class RoutedSockets:
             known.local, known.is_bind_deferred = pack(data, ip, network.free_port(kind)), True
             return 0
         is_shared = False
-        for option in (socket.SO_REUSEADDR, socket.SO_REUSEPORT) if kind == socket.SOCK_DGRAM else ():
+        for option in (socket.SO_REUSEADDR, _SO_REUSEPORT) if kind == socket.SOCK_DGRAM else ():
             is_shared |= bool((yield from get_option(thread, fd, option)))
         if port and not is_shared:
             network.require_free(ip, port, scope, kind)

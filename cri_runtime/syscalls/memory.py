@@ -75,6 +75,9 @@ def _use_file(tid: int, address: int, size: int, is_writing: bool) -> None:
     is_refused = _read(os.getpid(), _local, _NO_FLAGS, _remote, _NO_FLAGS, _NO_FLAGS) < 0  # this transfers nothing
     require(is_refused and address < 1 << 63, errno.EFAULT)
     with Held(os.open(f"/proc/{tid}/mem", os.O_RDWR)) as fd, suppress(OSError):
-        if (os.pwritev if is_writing else os.preadv)(fd, [_bytes[:size]], address) == size:
+        if not is_writing and len(data := os.pread(fd, size, address)) == size:
+            _bytes[:size] = data
+            return
+        if is_writing and os.pwrite(fd, _bytes[:size], address) == size:
             return
     raise OSError(errno.EFAULT, "cannot access the caller's memory")

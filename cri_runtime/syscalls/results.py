@@ -5,6 +5,7 @@ import os
 import resource
 from collections.abc import Callable, Generator
 
+from knarr.cri_runtime.linux.process import soft_limit
 from knarr.cri_runtime.syscalls.model.credentials import require
 
 type Injection[T] = Generator[tuple[str | int, ...], int, T]
@@ -48,7 +49,7 @@ class NewDescriptor:
 
 def require_free_descriptor(tid: int) -> None:
     """Raise OSError with EMFILE if a thread cannot open another file. Linux checks this before it creates a file."""
-    limit = resource.prlimit(tid, resource.RLIMIT_NOFILE)[0]
+    limit = soft_limit(tid, resource.RLIMIT_NOFILE)
     directory = f"/proc/{tid}/fd"
     # Descriptors are handed out from the lowest number, so the highest is nearly always free.
     if not limit or os.path.lexists(f"{directory}/{limit - 1}"):

@@ -1,11 +1,11 @@
 """The threads of a pod, with their emulated credentials."""
 
 import os
-import resource
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property
 
+from knarr.cri_runtime.linux.process import set_soft_limit, soft_limit
 from knarr.cri_runtime.syscalls.model.credentials import Credentials, Program
 from knarr.cri_runtime.syscalls.peers import Identity, Peers
 from knarr.cri_runtime.syscalls.results import NewDescriptor, Steps
@@ -193,8 +193,8 @@ class Threads:
         fields = vars(thread.credentials)
         index = next((index for index, known in enumerate(self._marked) if vars(known) == fields), len(self._marked))
         self._marked[index : index + 1] = [thread.credentials]
-        with suppress(OSError, ValueError):  # the thread has exited, or has lowered its hard limit
-            resource.prlimit(thread.tid, _RLIMIT_LOCKS, (_FIRST_MARK + index, resource.RLIM_INFINITY))
+        with suppress(OSError):  # the thread has exited, or has lowered its hard limit
+            set_soft_limit(thread.tid, _RLIMIT_LOCKS, _FIRST_MARK + index)
 
     def inherit(self, tid: int, default: Thread) -> Thread:
         """Return the thread ``tid``. If the thread is unknown, first register it with inherited credentials.
@@ -211,7 +211,7 @@ class Threads:
         # container and exec session.
         parent = default if creator in (0, 1, os.getppid()) else self.inherit(creator, default)
         child = parent.child(tid)
-        index = resource.prlimit(tid, _RLIMIT_LOCKS)[0] - _FIRST_MARK
+        index = soft_limit(tid, _RLIMIT_LOCKS) - _FIRST_MARK
         if int(status["Tgid"]) == tid and 0 <= index < len(self._marked):
             child.credentials = self._marked[index]
         return self.add_untraced(child)

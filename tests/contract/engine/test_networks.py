@@ -394,7 +394,7 @@ def test_requested_addresses_are_assigned(client: Any) -> None:
     for part in ("10.9.0.77/24", "169.254.8.8/16", "02:00:00:00:00:77", "default via 10.9.0.254", "martians:1"):
         assert part in output
     assert f"{client.networks.get('bridge').attrs['IPAM']['Config'][0]['Gateway']}\th\n" in web.run("cat /etc/hosts")
-    other = Web(client, "other", mac_address="02:00:00:00:00:78")
+    other = Web(client, "other", "bridge", endpoint={"mac_address": "02:00:00:00:00:78"})
     assert "02:00:00:00:00:78" in other.sh("ip link show eth0")
     assert "Address already in use" in rejection(lambda: network.connect(other.it, ipv4_address="10.9.0.77"))[1]
     assert [*other.settings["Networks"]] == ["bridge"] and not client.networks.prune()["NetworksDeleted"]

@@ -46,13 +46,14 @@ POSIX = {
         IPPROTO_TCP IPPROTO_UDP IPV6_V6ONLY MSG_CMSG_CLOEXEC MSG_NOSIGNAL MSG_PEEK SCM_RIGHTS SHUT_RD SHUT_WR
         SOCK_CLOEXEC SOCK_DGRAM SOCK_NONBLOCK SOCK_RAW SOCK_SEQPACKET SOCK_STREAM SOL_SOCKET SOMAXCONN SO_ERROR
         SO_ACCEPTCONN SO_KEEPALIVE SO_LINGER SO_RCVBUF SO_RCVTIMEO SO_TYPE
-        SO_REUSEADDR TCP_NODELAY getaddrinfo gethostname htons if_indextoname
+        SHUT_RDWR SO_REUSEADDR TCP_NODELAY getaddrinfo gethostname htons if_indextoname
         if_nameindex if_nametoindex inet_ntoa inet_ntop inet_pton socket socketpair""",
 }
 EVERY_LINUX = {
+    "errno": "ESOCKTNOSUPPORT",
     "fcntl": "LOCK_EX LOCK_NB LOCK_SH LOCK_UN flock",
     "os": """chroot getxattr initgroups listxattr major makedev minor removexattr sched_getaffinity sendfile setgroups
-        setxattr XATTR_CREATE""",
+        getgrouplist setxattr XATTR_CREATE""",
     "select": "EPOLLERR EPOLLET EPOLLHUP EPOLLIN EPOLLOUT epoll",
     "signal": "SIGIO",
     "socket": "MSG_DONTWAIT inet_aton",
