@@ -251,7 +251,9 @@ def standard_library() -> tuple[Path, dict[str, Path]]:
     )
     listed = subprocess.run(["python3", "-c", script], stdout=subprocess.PIPE, text=True, check=True)
     executable, *modules = listed.stdout.split()
-    return Path(executable), {path.lstrip("/"): Path(path) for path in (executable, *modules)}
+    # pyenv may start Python through a link to its directory, which the image does not have.
+    paths = (path.parent.resolve() / path.name for path in map(Path, (executable, *modules)))
+    return Path(executable), {str(path).lstrip("/"): path for path in paths}
 
 
 def write_archive(path: Path, layer: bytes, tools: str = TEST_IMAGE) -> None:

@@ -277,6 +277,13 @@ class Authority:
         builder = builder.not_valid_after(now + datetime.timedelta(hours=1))
         builder = builder.add_extension(x509.BasicConstraints(authority, None), critical=True)
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
+        # Python's clients verify strictly, which needs these extensions.
+        builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
+        issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
+        builder = builder.add_extension(issuer, critical=False)
+        if authority:
+            usage = x509.KeyUsage(True, False, False, False, False, True, True, False, False)
+            builder = builder.add_extension(usage, critical=True)
         return builder.sign(self.key, hashes.SHA256())
 
 

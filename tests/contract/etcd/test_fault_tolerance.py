@@ -209,7 +209,7 @@ async def test_a_full_disk_stops_writes_until_space_is_freed(small_disk: Path, s
     ballast = small_disk / "ballast"
     async with Client([server.url], timeout_s=60) as client:
         written = (await client.put(b"first", b"1")).header.revision
-        with ballast.open("wb") as file, contextlib.suppress(OSError):
+        with contextlib.suppress(OSError), ballast.open("wb") as file:
             while True:
                 file.write(bytes(1 << 20))
                 file.flush()

@@ -41,6 +41,7 @@ for module in (os, select, signal, socket, _socket, time):
     for attribute in dir(module):
         if attribute.startswith(LINUX_PREFIXES):
             delattr(module, attribute)
+os.process_cpu_count = os.cpu_count  # as on a system without sched_getaffinity
 selectors.DefaultSelector = selectors.PollSelector
 sys.platform = "darwin"
 sys.addaudithook(refuse_linux_features)

@@ -221,7 +221,7 @@ async def test_fast_path_commands_import_only_these_modules(state: Path) -> None
     out, _ = await process.communicate()
     loaded = out.decode().splitlines()[-1].split()
     assert {name for name in loaded if name.partition(".")[0] != "knarr"} == {
-        *("__future__", "_json", "_socket", "_ssl", "_struct", "gc", "struct", "types")
+        *("_json", "_socket", "_ssl", "_struct", "_types", "gc", "struct", "types")
     }
     others = [name for name in loaded if not name.startswith("knarr.ctl.verbs.fastpath")]
     assert not [name for name in others if name.startswith(("knarr.ctl.verbs.", "knarr.protos.k8s"))]
