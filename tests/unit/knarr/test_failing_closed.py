@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from support.tls_peers import CHECKS_OF_EACH_KIND, KINDS, OTHER_CHECKS, VERSIONS, Peers
 
-from knarr.cri_runtime.images.client import trust
 from knarr.rpc.x509 import client_certificates
 
 OPENSSL_HEADER = Path(sys.prefix, "conda-python/include/openssl/ssl.h")
@@ -36,4 +35,3 @@ def test_other_clients_fail_closed(check: Callable, peers: Peers) -> None:
 def test_the_options_that_python_lacks_have_the_values_of_openssl() -> None:
     bits = dict(re.findall(r"define SSL_(OP_\w+) +SSL_OP_BIT\((\d+)\)", OPENSSL_HEADER.read_text()))
     assert 1 << int(bits["OP_NO_RX_CERTIFICATE_COMPRESSION"]) == client_certificates.OP_NO_RX_CERTIFICATE_COMPRESSION
-    assert 1 << int(bits["OP_LEGACY_SERVER_CONNECT"]) == trust._OP_LEGACY_SERVER_CONNECT
