@@ -44,6 +44,7 @@ START_VARIABLES = (
     b"LANG",
     b"LC_",
     b"PYTHON",
+    b"_PYTHON",
     b"LD_",
     b"GRPC_",
     b"OPENSSL_",
