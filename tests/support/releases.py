@@ -1,5 +1,6 @@
 """Checkouts of released versions, for tests of upgrades. They come from the project's git history."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -30,6 +31,10 @@ def unpack(commit: str, directory: Path) -> Path:
     shutil.copytree(_build_once(commit), directory, symlinks=True, dirs_exist_ok=True)
     if not _has_one_package(directory):
         give_todays_names(directory)
+        calls = Path(__file__).with_name("old_calls.py").read_text()
+        for path in directory.rglob("*.py"):
+            if re.search("pidfd|posix_spawn|RWF_|memfd|SEAL", text := path.read_text()):
+                path.write_text(text.replace("\nimport os\n", f"\nimport os\nexec({calls!r}, {{}})\n", 1))
     return directory
 
 

@@ -122,15 +122,14 @@ def test_the_previous_release_is_upgraded_while_it_runs_and_comes_back_from_a_ba
 @pytest.mark.parametrize(
     "commit",
     [
-        releases.BEFORE_ENFORCED_MODES,
+        releases.WITH_ENGINE,
         *(
-            # The earliest of these start only on a build of Python that has os.pidfd_open and can spawn a session.
             pytest.param(commit, marks=pytest.mark.long)
             for commit in (
-                releases.WITH_ENGINE,
                 releases.WITH_SNAPSHOTS,
                 releases.WITH_KIND,
                 releases.BEFORE_RECORDED_OWNERS,
+                releases.BEFORE_ENFORCED_MODES,
             )
         ),
     ],
