@@ -202,7 +202,21 @@ class Connection(Events):
         out, self._core.out = self._core.out, []
         if out:
             self._apply_deadline()
-            self._socket.sendall(b"".join(out))
+            try:
+                self._socket.sendall(b"".join(out))
+            except OSError as err:
+                raise self._explain(err) from None
+
+    def _explain(self, err: OSError) -> OSError:
+        """Return the error to report if reading or writing has failed with ``err``.
+
+        In TLS 1.3, a server checks the client's certificate only after the client has finished its handshake. Depending
+        on timing, the client sees the rejection as a failed write, a reset, an alert or the end of the stream.
+        """
+        if not self._is_secure or self._core.is_configured or isinstance(err, TimeoutError):
+            return err
+        alert = getattr(err, "reason", None) or ""
+        return ConnectionError(f"{CLOSED_AFTER_HANDSHAKE} ({alert})" if "ALERT" in alert else CLOSED_AFTER_HANDSHAKE)
 
     def _apply_deadline(self) -> None:
         """Set the socket's timeout to the time that the call has left. After that the socket raises TimeoutError."""
@@ -219,8 +233,10 @@ class Connection(Events):
             data = self._socket.recv(READ_BYTES)
         except ConnectionResetError:
             data = b""
+        except OSError as err:
+            raise self._explain(err) from None
         if not data:
-            raise ConnectionError(CLOSED_AFTER_HANDSHAKE if self._is_secure and not self._core.is_configured else LOST)
+            raise self._explain(ConnectionError(LOST))
         try:
             self._core.receive(data)
         except frames.H2ConnectionError as err:

@@ -1,15 +1,20 @@
 """The blocking client handles the same situations as the asynchronous client, and reports the same errors."""
 
 import asyncio
+import select
 import socket
+import ssl
+import struct
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Coroutine
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from knarr.concurrency.tasks import both
 from knarr.control.api.errors import not_found
 from knarr.control.api.kinds import by_name
 from knarr.control.apiserver.rpc.grpc_errors import abort
@@ -18,6 +23,7 @@ from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.protos.knarr import cluster_pb2 as pb
 from knarr.protos.knarr.cluster_pb2_grpc import ClusterServicer, add_ClusterServicer_to_server
 from knarr.rpc.blocking_client import CallFailed, Service, methods_of, run_blocking
+from knarr.rpc.blocking_connection import Connection
 from knarr.rpc.lite_tls import Files
 from knarr.rpc.serving import TLS, new_server
 
@@ -120,6 +126,39 @@ async def test_a_connection_fails_unless_both_sides_trust_each_other(
         with pytest.raises(errors.Unavailable, match=message):
             await complete(blocking, client.version())
         await client.aclose()
+
+
+@pytest.mark.parametrize("is_lite", [True, False], ids=["without ssl", "with ssl"])
+@pytest.mark.parametrize("is_reset", [True, False], ids=["reset", "alert"])
+async def test_a_rejected_certificate_is_reported_if_the_server_closes_before_the_first_request(
+    authority: Any, tmp_path: Path, is_lite: bool, is_reset: bool
+) -> None:
+    served = authority.issue("kube-apiserver")
+    other = type(authority)(tmp_path).issue("mallory")
+    files = (Files if is_lite else TLS)(other.cert, other.key, served.ca)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    served._configure_server(context)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def reject() -> socket.socket:
+            plain, _ = listener.accept()
+            with pytest.raises(ssl.SSLCertVerificationError):
+                context.wrap_socket(plain.dup(), server_side=True)
+            return plain
+
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        plain, connection = await both(
+            asyncio.to_thread(reject), asyncio.to_thread(Connection, address, files.client_context())
+        )
+    with plain, closing(connection):
+        if is_reset:
+            plain.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            plain.close()
+            poller = select.poll()
+            poller.register(connection._socket, select.POLLHUP)
+            assert poller.poll(30_000)
+        with pytest.raises(ConnectionError, match="rejected the client certificate"):
+            list(connection.run("/a/b", [b""], (), 30))
 
 
 def test_an_unusable_certificate_is_reported_with_its_path(authority: Any, tmp_path: Path) -> None:
