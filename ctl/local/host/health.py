@@ -1,7 +1,9 @@
 """Checks the health of components."""
 
 import asyncio
+import ssl
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -12,7 +14,9 @@ from knarr.ctl.local.host.clients import store_tls
 from knarr.ctl.local.state.components import Component, Probe
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
+from knarr.rpc.blocking_connection import CLOSED_AFTER_HANDSHAKE
 from knarr.rpc.health import HEALTH_PROBLEM, HEALTH_REFUSAL
+from knarr.rpc.http2.frames import PREFACE, settings_frame
 from knarr.rpc.serving import TLS, open_channel
 from knarr.streams.transport import send_nowait
 
@@ -75,20 +79,69 @@ async def _watch_until_serving(stub: health_pb2_grpc.HealthStub) -> bool:
 
 
 async def fail_if_refused(component: Component, layout: Layout) -> None:
-    """Monitor a starting component until canceled, and raise LocalClusterError if the API server keeps rejecting it."""
+    """Monitor a starting component until canceled. Raise LocalClusterError if it or a certificate stays rejected."""
     refusals = 0
     while refusals < REFUSALS_MAX:
         await asyncio.sleep(REFUSAL_POLL_S)
-        reason = b""
-        if component.probe not in (Probe.HTTP, Probe.HTTPS):
-            with suppress(grpc.aio.AioRpcError):
-                _, trailers = await _call_check(component, layout, CHECK_TIMEOUT_S)
-                reason = trailers.get(HEALTH_REFUSAL, b"")
-        refusals = refusals + 1 if reason else 0
-    raise LocalClusterError(
-        f"the API server refuses {component.name}: {reason.decode(errors='replace')}\n"
-        f"Correct the role, credentials or admission rule that causes this. The log is {layout.log(component.name)}"
-    )
+        problem = await _refusal(component, layout) or await _certificate_problem(component, layout)
+        refusals = refusals + 1 if problem else 0
+    raise LocalClusterError(f"{problem} The log is {layout.log(component.name)}")
+
+
+async def _refusal(component: Component, layout: Layout) -> str:
+    """If the API server rejects the component's requests, return the reason and a remedy."""
+    if component.probe not in (Probe.HTTP, Probe.HTTPS):
+        with suppress(grpc.aio.AioRpcError):
+            _, trailers = await _call_check(component, layout, CHECK_TIMEOUT_S)
+            if reason := trailers.get(HEALTH_REFUSAL):
+                return (
+                    f"the API server refuses {component.name}: {reason.decode(errors='replace')}\n"
+                    "Correct the role, credentials or admission rule that causes this."
+                )
+    return ""
+
+
+async def _certificate_problem(component: Component, layout: Layout) -> str:
+    """If a certificate keeps the component from its API server, or ctl from the component, return why and a remedy."""
+    flags = dict(word.split("=", 1) for word in component.argv if "=" in word)
+    links = []
+    if "--client-certificate" in flags:
+        cert, key, ca = (
+            Path(flags[f"--{name}"]) for name in ("client-certificate", "client-key", "certificate-authority")
+        )
+        links.append((component.name, "the API server", flags["--server"], TLS(cert, key, ca)))
+    # A kubelet that rotates its certificates may still be waiting for a new serving certificate.
+    if (own := _tls(component, layout)) and "--rotate-certificates" not in component.argv:
+        links.append(("ctl", component.name, component.address, own))
+    for client, server, address, tls in links:
+        if cause := await _handshake_problem(address, tls):
+            return (
+                f"{client} cannot connect to {server} at {address} with {tls.cert}: {cause}\n"
+                "Check the hosts' clocks, then run 'ctl down' and 'ctl up'. If this host has joined a cluster whose "
+                "CA has changed since, run 'ctl join --again' with a new token."
+            )
+    return ""
+
+
+async def _handshake_problem(address: str, tls: TLS) -> str:
+    """Return why a TLS connection to a gRPC server is rejected, or an empty string if it works or nothing responds."""
+    host, _, port = address.rpartition(":")
+    try:
+        async with asyncio.timeout(CHECK_TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=tls.client_context())
+            try:
+                with suppress(OSError):
+                    # In TLS 1.3, only the server's first response shows that it has accepted the client's certificate.
+                    send_nowait(writer, PREFACE + settings_frame({}))
+                    if await reader.read(1):
+                        return ""
+                return CLOSED_AFTER_HANDSHAKE
+            finally:
+                writer.transport.abort()
+    except ssl.SSLCertVerificationError as err:
+        return f"the server's certificate is not trusted by {tls.ca}: {err.verify_message}"
+    except OSError:  # including the timeout
+        return ""
 
 
 async def is_healthy(component: Component, layout: Layout, timeout_s: float = CHECK_TIMEOUT_S) -> bool:
