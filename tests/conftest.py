@@ -112,6 +112,18 @@ def _collect_unclosed_resources(request: pytest.FixtureRequest) -> Iterator[None
         gc.freeze()  # or each collection would scan all that earlier tests have cached, for a minute in total
 
 
+@pytest.fixture(autouse=True)
+def _stop_watchdog() -> Iterator[None]:
+    """Stop the periodic CPU timer that a controller starts for the rest of its process's life.
+
+    Its signals would reach the handler of a later test that uses the same timer. That test would also cancel the
+    timer, and so leave the controllers of all following tests without their limit.
+    """
+    yield
+    if module := sys.modules.get("knarr.control.client.watchdog"):
+        module._watchdog.stop()
+
+
 def _open_descriptors() -> set[str]:
     """What each descriptor refers to, since its number may be reused."""
     targets = set()

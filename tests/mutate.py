@@ -164,8 +164,9 @@ class Campaign:
             expected_s = sum(map(self.seconds.get, indexes))
             signal.alarm(15 + int(10 * expected_s))
             # This timer counts only the child's own CPU time, so other programs cannot make it expire.
-            signal.signal(signal.SIGVTALRM, lambda *_: pytest.fail("the mutant loops endlessly"))
-            signal.setitimer(signal.ITIMER_VIRTUAL, 2 + 3 * expected_s)
+            # The other CPU timer, ITIMER_VIRTUAL, is used by the controllers and by some tests.
+            signal.signal(signal.SIGPROF, lambda *_: pytest.fail("the mutant loops endlessly"))
+            signal.setitimer(signal.ITIMER_PROF, 2 + 3 * expected_s)
             return next(((index, error) for index, error in self.run_tests(indexes) if error), (None, ""))
 
         return run_forked(run)

@@ -42,10 +42,17 @@ class _Watchdog:
         """Start the CPU timer and install its signal handler."""
         if not self.limit_s:
             # A signal that arrives after Python has removed the handler would kill the process.
-            atexit.register(signal.setitimer, signal.ITIMER_VIRTUAL, 0)
+            atexit.register(self.stop)
         self.limit_s = STEP_CPU_S
         signal.signal(signal.SIGVTALRM, self._tick)
         signal.setitimer(signal.ITIMER_VIRTUAL, STEP_CPU_S / TICKS, STEP_CPU_S / TICKS)
+
+    def stop(self) -> None:
+        """Stop the CPU timer. The next time-limited block starts it again."""
+        if self.limit_s:
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+            atexit.unregister(self.stop)
+            self.limit_s = 0.0
 
     def _tick(self, number: int, frame: FrameType | None) -> None:
         if self.ticks is None:

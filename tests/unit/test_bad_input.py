@@ -28,6 +28,7 @@ def interrupt(*_):
 
 @pytest.fixture
 def cpu_timer():
+    assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0, 0), "an earlier test has left the CPU timer running"
     previous = signal.signal(signal.SIGVTALRM, interrupt)
     yield lambda: signal.setitimer(signal.ITIMER_VIRTUAL, HANG_S)
     signal.setitimer(signal.ITIMER_VIRTUAL, 0)
