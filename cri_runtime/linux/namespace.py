@@ -103,4 +103,4 @@ def fork_sibling(wait: bool) -> int:
     With ``wait``, block until the new process calls exec or exits. Raises OSError.
     """
     # clone(2) is used because seccomp filters reject clone3.
-    return check(_syscall(_CLONE, CLONE_PARENT | (CLONE_VFORK if wait else 0), 0, 0, 0, 0), "clone")
+    return check(_syscall(_CLONE, CLONE_PARENT | SIGCHLD | (CLONE_VFORK if wait else 0), 0, 0, 0, 0), "clone")

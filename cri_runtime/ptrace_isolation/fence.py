@@ -1,8 +1,8 @@
-"""Confines a pod's supervisor, tracer and container with Landlock, in case the tracer has a bug. See landlock(7).
+"""Confines a container and its tracer with Landlock, in case the tracer has a bug. See landlock(7).
 
-With Landlock, the kernel itself refuses to open files that the pod does not need. On Linux 6.12 and later, the
-kernel also blocks signals to processes outside the pod. Landlock cannot replace the tracer's own checks, because it
-does not restrict calls such as chmod(2) and stat(2).
+With Landlock, the kernel itself refuses to open files that the container does not need. On Linux 6.12 and later, the
+kernel also blocks signals to processes outside the container. Landlock cannot replace the tracer's own checks, because
+it does not restrict calls such as chmod(2) and stat(2).
 """
 
 import os

@@ -7,22 +7,21 @@ from contextlib import ExitStack, suppress
 
 from knarr.cri_runtime.id_emulation.emulator import Emulator
 from knarr.cri_runtime.linux import process as this
-from knarr.cri_runtime.linux.calls import REPORT_FD
 from knarr.cri_runtime.linux.container_pids import traced_pids
-from knarr.cri_runtime.ptrace_isolation import addresses, container_files, fence, server, tmpfs
+from knarr.cri_runtime.ptrace_isolation import addresses, container_files, fence, tmpfs
 from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
+from knarr.cri_runtime.ptrace_isolation.launcher import Launcher
 from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Network
 from knarr.cri_runtime.ptrace_isolation.server import TracerProcess
 from knarr.cri_runtime.ptrace_isolation.union import Union
-from knarr.cri_runtime.shim import init, messages, reaper, spawn
+from knarr.cri_runtime.shim import reaper, spawn
 from knarr.cri_runtime.shim.container import Container
-from knarr.cri_runtime.shim.failures import ENTER_CWD, Failure, Steps
+from knarr.cri_runtime.shim.failures import Failure, Steps
 from knarr.cri_runtime.shim.loop import Loop
 from knarr.cri_runtime.shim.pod_setup import make_shm, name_of
 from knarr.cri_runtime.shim.supervisor import NETNS, SHARED, SHM, SPARE, Supervisor
 from knarr.linux import compat, procfs
 from knarr.linux import constants as linux
-from knarr.linux.libc import syscall
 from knarr.linux.paths import Held
 
 TYPE_CHECKING = False
@@ -55,7 +54,6 @@ class TracedSupervisor(Supervisor):
     netns = ""
     names: dict[str, str]
     """The pod's "hostname" and "domainname"."""
-    is_fenced = False
 
     @classmethod
     def prepare_zygote(cls) -> None:
@@ -104,22 +102,16 @@ class TracedSupervisor(Supervisor):
             raise Failure("begin", errno.ENOTSUP, "", NEEDS_NAMESPACES.format("sharing the processes of a container"))
         return container
 
-    def fence_in(self, spec: Spec, union: Union) -> None:
-        """Use Landlock to restrict the pod to the files of its first container. Raises OSError."""
-        if self.is_fenced:
-            return
-        mounts = union.mounts.values()
-        readable = [host for mount in mounts for host in (mount.upper, *mount.lowers) if host]
-        # Allow the whole directory of ``oom_file``. The runtime replaces that file, and a Landlock rule for the file
-        # itself would not cover the replacement.
-        if oom_file := spec["cgroup"]["oom_file"]:
-            readable.append(os.fsencode(os.path.dirname(oom_file)))
-        own = os.path.dirname(spec["upper"]), os.path.dirname(spec["log_path"]), self._state, self.netns
-        node = spec["emulation"]["peers"], _table_of(spec)
-        writable = [mount.upper for mount in mounts if not mount.is_readonly]
-        workspaces = [mount.workspace.directory for mount in mounts if mount.workspace]
-        fence.restrict(readable, [*writable, *workspaces, *filter(None, own), *node])
-        self.is_fenced = True
+
+def _fence_in(spec: Spec, union: Union, netns: str) -> None:
+    """Use Landlock to restrict this process and its future children to the files of one container. Raises OSError."""
+    mounts = union.mounts.values()
+    readable = [host for mount in mounts for host in (mount.upper, *mount.lowers) if host]
+    writable = [mount.upper for mount in mounts if not mount.is_readonly]
+    workspaces = [mount.workspace.directory for mount in mounts if mount.workspace]
+    own = os.path.dirname(spec["upper"]), netns
+    node = spec["emulation"]["peers"], _table_of(spec)
+    fence.restrict(readable, [*writable, *workspaces, *filter(None, own), *node])
 
 
 def _table_of(spec: Spec) -> str:
@@ -151,15 +143,15 @@ class _TracedContainer(Container):
     def __init__(self, loop: Loop, directory: str, pod: TracedSupervisor) -> None:
         super().__init__(loop, directory)
         self._pod = pod
-        self._tracer: TracerProcess | None = None
+        self._launcher: Launcher | None = None
 
     def prepare(
         self, host_namespaces: HostNamespaces, user_namespace: int, others: SharedPidNamespace, emulator: Emulator
     ) -> None:
-        spec, pod, step = self.spec, self._pod, Steps()
+        spec, step = self.spec, Steps()
         process = spawn.InitProcess()
         streams: list[int] = []
-        fds = init.InitDescriptors(streams, process.child_socket.fileno())
+        keeper = -1
         try:
             step("make the streams")
             if spec["tty"]:
@@ -169,15 +161,10 @@ class _TracedContainer(Container):
                 spawn.make_pipes(process, streams, spec["stdin"])
             os.umask(0)
             union = container_files.build(spec, os.ttyname(streams[0]) if spec["tty"] else "", step)
-            step("restrict the pod with Landlock")
-            os.makedirs(_table_of(spec), 0o700, exist_ok=True)
-            os.close(os.open(spec["emulation"]["peers"], os.O_CREAT, 0o600))
-            pod.fence_in(spec, union)
-            step("start the tracer")
-            self._tracer = TracerProcess(spec, union, lambda: Network(pod.netns, _table_of(spec)), pod.names)
-            fds.keeper = reaper.executable(spec["process"]) if spec["init"] else -1
             step("begin")
-            process.pid = self._fork(spec, fds)
+            self._launcher = Launcher(lambda step: self._start_tracer(union, step))
+            keeper = reaper.executable(spec["process"]) if spec["init"] else -1
+            process.pid = self._launcher.fork(spec, False, process.child_socket.fileno(), streams, keeper)
             process.pidfd = compat.pidfd_open(process.pid)
             process.child_socket.close()
             process.wait_for_mounts()
@@ -187,71 +174,36 @@ class _TracedContainer(Container):
             raise step.failure(err) from err
         finally:
             os.umask(0o022)
-            for fd in {*streams, fds.keeper} - {-1}:
+            for fd in {*streams, keeper} - {-1}:
                 os.close(fd)
         self._prepared = process
         self.pid, self.pidfd = process.pid, process.pidfd
+
+    def _start_tracer(self, union: Union, step: Steps) -> TracerProcess:
+        """Confine this process, which is the container's launcher, and fork the tracer. Raises OSError."""
+        spec, pod = self.spec, self._pod
+        step("restrict the container with Landlock")
+        os.makedirs(_table_of(spec), 0o700, exist_ok=True)
+        os.close(os.open(spec["emulation"]["peers"], os.O_CREAT, 0o600))
+        _fence_in(spec, union, pod.netns)
+        step("start the tracer")
+        return TracerProcess(spec, union, lambda: Network(pod.netns, _table_of(spec)), pod.names)
 
     def _close_watchdog(self) -> None:
         """Make the tracer exit, which kills all remaining processes of the container.
 
         On a node with namespaces, this method stops a separate watchdog process. Here, the tracer has that role.
         """
-        if self._tracer:
-            self._tracer.socket.close()
+        if self._launcher:
+            self._launcher.close()
 
     def spawn(self, process: Message, streams: tuple[int, ...], tty: bool) -> tuple[int, socket.socket]:
+        assert self._launcher is not None
+        spec = spawn.read_spec(self.directory, process, tty)
         supervisor_end, child_end = spawn.status_socket()
         with child_end:
-            fds = init.InitDescriptors(streams, child_end.fileno())
-            fds.container = self.pidfd
-            return self._fork(spawn.read_spec(self.directory, process, tty), fds), supervisor_end
+            return self._launcher.fork(spec, True, child_end.fileno(), streams), supervisor_end
 
     def open_terminal(self) -> tuple[int, int]:
         with Held(os.open("/dev/ptmx", linux.O_PATH)) as multiplexer:
             return spawn.open_terminal(multiplexer)
-
-    def _fork(self, spec: Spec, fds: init.InitDescriptors) -> int:
-        assert self._tracer is not None
-        tracer_pid = self._tracer.pid
-        fds.emulator = self._tracer.socket.fileno()
-        if (pid := os.fork()) == 0:
-            init.main(spec, fds, lambda spec, fds, step: _set_up(spec, fds, step, tracer_pid))
-        return pid
-
-
-def _set_up(spec: Spec, fds: init.InitDescriptors, step: Steps, tracer_pid: int) -> None:
-    """Set up this newly forked process as a container's first process or as an exec, and execute its command.
-
-    This function replaces ``init.run``, which needs namespaces.
-    """
-    process = spec["process"]
-    is_exec = fds.container >= 0
-    init.detach_from_supervisor(fds)
-    this.close_all_but([fds.keeper, fds.emulator], above=REPORT_FD)
-    # The tracer is unprivileged, so it can read this process's memory only if the process is dumpable.
-    this.prctl(linux.PR_SET_DUMPABLE, 1)
-    warnings = init.set_oom_score(spec["oom_score_adj"])
-    step("set resource limits")
-    for name, soft, hard in process["rlimits"]:
-        init.set_limit(name, soft, hard)
-    if is_exec:  # an exec needs no second fork here, because there is no PID namespace to join
-        os.write(REPORT_FD, messages.BORN)
-    else:  # the first process adopts the container's orphaned processes, as PID 1 would
-        this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
-    if spec["tty"]:
-        step("take the terminal")
-        syscall("ioctl", 0, linux.TIOCSCTTY, 0)
-    step("join the tracer")
-    server.join(spec, fds.emulator, tracer_pid)
-    for program in filter(None, (spec["emulation"]["filter"], process["seccomp"])):
-        this.install_filter(bytes.fromhex(program))
-    step(ENTER_CWD, process["cwd"])
-    if is_exec and not process.get("stays_out"):
-        os.makedirs(process["cwd"], exist_ok=True)
-    os.chdir(process["cwd"])
-    if not is_exec:
-        os.write(REPORT_FD, messages.encode({"seq": 0, "warnings": warnings}))
-        step("wait for the start")
-        init.wait()
-    init.execute(process, fds, step)

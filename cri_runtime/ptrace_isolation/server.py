@@ -1,6 +1,6 @@
 """Runs the process that traces a container, and lets new processes ask this tracer to attach to them.
 
-The pod's supervisor forks the tracer. If the tracer exits or dies, the kernel kills all processes of the container.
+The container's launcher forks the tracer. If the tracer exits or dies, the kernel kills all processes of the container.
 """
 
 import os
@@ -44,7 +44,7 @@ _FORBIDDEN = "this host forbids ptrace(2), which containers need where namespace
 
 
 class TracerProcess:
-    """The object through which the pod's supervisor controls a container's tracer process."""
+    """The object through which a container's launcher controls the tracer process."""
 
     def __init__(self, spec: Spec, union: Union, network: Callable[[], Network], names: Mapping[str, str]) -> None:
         """Fork the tracer process. ``names`` holds the pod's "hostname" and "domainname". Raises OSError."""

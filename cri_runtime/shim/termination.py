@@ -19,6 +19,7 @@ from knarr.cri_runtime.linux.namespace import clone3
 from knarr.cri_runtime.linux.process import close_all_but, prctl
 from knarr.cri_runtime.shim.container import Container
 from knarr.cri_runtime.shim.execs import Exec
+from knarr.cri_runtime.shim.failures import Failure
 from knarr.cri_runtime.shim.loop import Loop
 from knarr.cri_runtime.shim.spawn import kill
 from knarr.linux.constants import PR_SET_PDEATHSIG
@@ -56,7 +57,7 @@ class Termination:
             container.thaw()
             if self._grace_s and "hook" in self._plan:
                 self._is_hook_running = self._start_hook(loop, self._plan["hook"], execs)
-        except OSError, ValueError:
+        except OSError, ValueError, Failure:
             pass  # as in Kubernetes, a failed hook does not delay the signal
 
     @property
