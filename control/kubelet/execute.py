@@ -1,6 +1,7 @@
 """Executes the actions of a plan with CRI calls, files and API requests. It makes no decisions."""
 
 import asyncio
+import json
 import logging
 import os
 from collections import defaultdict
@@ -10,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
-from knarr.containers import id_sharing
+from knarr.containers import id_sharing, runtime_limits
 from knarr.containers.stop_plan import MIN_GRACE_S
 from knarr.control.api.pods.resources import has_pod_level
 from knarr.control.client import errors
@@ -47,6 +48,8 @@ from knarr.control.kubelet.resizing import limit_pod, resize_container, resize_p
 from knarr.control.kubelet.shared_state import PodState
 from knarr.control.kubelet.storage.envfiles import read_env_files
 from knarr.control.kubelet.storage.projection import objects_of_variables
+from knarr.linux import owner_records
+from knarr.linux.layer_formats import layer_format
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -117,7 +120,7 @@ class Executor:
         node = self.services.node_now()
         handler = await self._handler(pod.spec.runtimeClassName)
         if userns.is_requested(pod):
-            userns.require_support(await self._features(pod), handler)
+            userns.require_support(await self.services.runtime.status(), handler)
             userns.allocate(self._pod_dir())
         await self.volumes.mount(pod)
         config = sandbox_config(pod, action.attempt, node, userns.namespace_of(self._pod_dir()))
@@ -224,24 +227,28 @@ class Executor:
             pod, spec = with_actual_pod_resources(pod), with_actual_resources(pod, spec)
         inputs = replace(inputs, cycle=action.cycle, pre_stop=describe_pre_stop(spec, self._pod_ip()))
         config = container_config(pod, spec, action.attempt, action.backoff_s, node, inputs)
-        if PRIVILEGES.has_subordinate_ids:
-            claims_root = self.services.volumes.root.parent.absolute() / "claims"
-            sharing = keep_id.sharing(pod, spec, inputs.volumes, self.volumes.claimed, claims_root)
+        claims_root = self.services.volumes.root.parent.absolute() / "claims"
+        sharing = keep_id.sharing(pod, spec, inputs.volumes, self.volumes.claimed, claims_root)
+        if PRIVILEGES.has_subordinate_ids or any(map(_has_foreign_owners, sharing.volumes)):
             config.annotations[id_sharing.ANNOTATION] = sharing.encode()
         attempt = runtime.sandbox.attempt if runtime is not None and runtime.sandbox is not None else 0
         sandbox = sandbox_config(pod, attempt, node, inputs.userns)
         request = cri.CreateContainerRequest(pod_sandbox_id=action.sandbox_id, config=config, sandbox_config=sandbox)
         response = await self.services.runtime.call("CreateContainer", request)
         self.subject.event("Normal", "Created", f"Created container: {spec.name}", spec.name)
-        if (node.keeps_id or PRIVILEGES.has_subordinate_ids) and keep_id.may_be_mapped(pod):
-            await self._report_id_warnings(response.container_id, spec.name)
+        is_mapped = (node.keeps_id or PRIVILEGES.has_subordinate_ids) and keep_id.may_be_mapped(pod)
+        if is_mapped or sandbox.linux.sysctls or spec.securityContext.capabilities.add or inputs.target_id:
+            await self._report_warnings(response.container_id, spec.name)
         return str(response.container_id)
 
-    async def _report_id_warnings(self, container_id: str, name: str) -> None:
+    async def _report_warnings(self, container_id: str, name: str) -> None:
+        """Record the runtime's warnings about a new container as events."""
         request = cri.ContainerStatusRequest(container_id=container_id, verbose=True)
         response = await self.services.runtime.call("ContainerStatus", request)
         for warning in keep_id.warnings(response.info):
             self.subject.event("Warning", "IDMapping", warning, name)
+        for warning in json.loads(response.info.get(runtime_limits.IGNORED_SETTINGS, "[]")):
+            self.subject.event("Warning", "SettingIgnored", warning, name)
 
     def _inputs(
         self,
@@ -472,3 +479,8 @@ async def _wait_within_grace(events: list[asyncio.Event], grace_s: int) -> int:
             for event in events:
                 await event.wait()
     return max(grace_s - round(clock() - started), min(grace_s, MIN_GRACE_S))
+
+
+def _has_foreign_owners(volume: id_sharing.SharedVolume) -> bool:
+    """Return whether a volume has emulated owners from a time with ptrace, which the runtime must make real."""
+    return volume.is_owned and not layer_format().emulates_owners and owner_records.is_volume(volume.path)

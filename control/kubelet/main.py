@@ -48,10 +48,12 @@ from knarr.control.kubelet.probing.http import Http
 from knarr.control.kubelet.shared_state import Services
 from knarr.control.kubelet.storage.csi.mounter import Mounter
 from knarr.control.kubelet.storage.csi.plugins import Plugins
+from knarr.control.kubelet.storage.emulated_mounts import EmulatedMounts
+from knarr.control.kubelet.storage.node_mounts import KernelMounts, NodeMounts
 from knarr.control.kubelet.storage.provisioner import Provisioner
 from knarr.control.kubelet.storage.volumes import Volumes
 from knarr.installation.release import release
-from knarr.linux import bridges, procfs, resolver
+from knarr.linux import bridges, procfs, ptrace_mode, resolver
 from knarr.linux.layer_formats import layer_format
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
@@ -234,6 +236,14 @@ def _settings(args: argparse.Namespace) -> Settings:
     return settings
 
 
+def _install_isolation() -> NodeMounts:
+    """Install the objects for the node's isolation, namespaces or ptrace, and return the mounts that suit it."""
+    if not ptrace_mode.is_requested():
+        return KernelMounts()
+    ptrace_mode.enter()
+    return EmulatedMounts()
+
+
 def prepare(root: Path) -> None:
     """Create the kubelet's directories. The ``pods`` directory is private because it holds secrets."""
     # The manifests of CSI drivers and device plugins expect the plugin directories to exist.
@@ -257,7 +267,9 @@ async def services(
 ) -> AsyncIterator[tuple[Services, Informer[core.Service]]]:
     """Wait for the container runtime, and yield the clients and managers that all pod workers share."""
     root: Path = args.root_dir.absolute()
+    mounts = _install_isolation()
     prepare(root)
+    mounts.recover(root / "pods")
     files = _node_files(args, root) if args.node_files else None
     default_logs = files.locate(POD_LOGS).host_path if files else root / "logs"
     cgroup_root = args.cgroup_root or own_cgroup(root)
@@ -266,7 +278,8 @@ async def services(
         version, systemd_cgroups = await _wait_for_runtime(runtime)
         machine = with_capacity(read_machine(root), args.capacity)
         hugepages: tuple[str, ...] = ()
-        if limits_hugepages():
+        has_cgroups = not ptrace_mode.is_requested()
+        if has_cgroups and limits_hugepages():
             hugepages = tuple(size for size, total in machine.hugepages if total)
         node = Node(
             name=args.node_name,
@@ -275,6 +288,7 @@ async def services(
             memory_bytes=machine.memory_bytes,
             hugepages=hugepages,
             systemd_cgroups=systemd_cgroups,
+            manages_cgroups=has_cgroups and not systemd_cgroups,
             unified_cgroups=procfs.cgroup_version() == 2,
             keeps_id=args.keep_id,
             cgroup_root=cgroup_root,
@@ -295,7 +309,7 @@ async def services(
                 client=client,
                 runtime=runtime,
                 images=Images(runtime, fetch=peers.fetch, records=records, is_pinned=is_pinned),
-                volumes=Volumes(root / "pods", files, args.host_paths_dir, MovedPaths(args.moved_paths)),
+                volumes=Volumes(root / "pods", files, args.host_paths_dir, MovedPaths(args.moved_paths), mounts),
                 node=node,
                 read_dns=functools.partial(read_dns, args),
                 recorder=EventRecorder(client, "kubelet", args.node_name),
@@ -303,7 +317,7 @@ async def services(
                 mounter=Mounter(client, args.node_name, plugins, root / "pods", stages),
                 devices=Devices(client, plugins, root / "pods"),
                 device_plugins=DevicePlugins(root / "device-plugins", root / "pods"),
-                cpu_weights=None if node.systemd_cgroups else CpuWeights(cgroup_root, hierarchies()),
+                cpu_weights=CpuWeights(cgroup_root, hierarchies()) if node.manages_cgroups else None,
                 service_list=informer.list,
                 runtime_name=version.runtime_name,
                 dead=settings.dead,

@@ -223,6 +223,7 @@ class PodVolumes:
     async def _set_up(self, pod: core.Pod, volume: core.Volume, sources: Sources) -> str:
         """Set up one volume, and return its path."""
         services = self._services
+        services.volumes.check_mounts(pod, volume, sources)
         narrowed = _with_volumes(pod, [volume])
         mounted = await nfs.mount(narrowed, sources.claimed, self._pod_dir() / "volumes")
         if services.mounter is not None:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from knarr.control.kubelet.storage.projection import File
+from knarr.linux import owner_records
 from knarr.linux.layer_formats import layer_format
 
 DATA = "..data"
@@ -47,8 +48,8 @@ class Ownership:
 
     def apply(self, path: Path, mode: int, user: int = -1) -> None:
         """Set the owner and the mode of a file."""
+        path.chmod(mode)  # first, because a node without namespaces moves some modes into the owner record
         layer_format().chown(path, *self.ids(user))
-        path.chmod(mode)
 
 
 def write_files(path: Path, files: Iterable[File], ownership: Ownership) -> None:
@@ -92,6 +93,8 @@ def _has_content(data: Path, files: dict[str, File]) -> bool:
     existing = {str(entry.relative_to(data)): entry for entry in data.rglob("*") if entry.is_file()}
     if existing.keys() != files.keys():
         return False
+    if not layer_format().emulates_owners and owner_records.is_volume(data):
+        return False  # the node has written the files with emulated owners and modes, which it now ignores
     return all(existing[name].read_bytes() == file.content for name, file in files.items())
 
 

@@ -16,7 +16,7 @@ from knarr.control.kubelet.storage.mounts import bind
 from knarr.linux import owner_records
 from knarr.linux.constants import O_PATH, RESOLVE_BENEATH, RESOLVE_NO_MAGICLINKS
 from knarr.linux.layer_formats import layer_format
-from knarr.linux.paths import openat2
+from knarr.linux.paths import Held, openat2
 from knarr.linux.unmounting import unmount
 
 
@@ -27,17 +27,16 @@ def bind_subpath(volume: str, path: str, target: Path) -> None:
         ConfigError: a link in the path leads out of the volume.
         OSError: the path cannot be created or mounted, for example on a read-only volume.
     """
-    top = os.open(volume, O_PATH | os.O_CLOEXEC)
-    try:
-        source_fd = _ensure(top, path)
-        try:
-            _release(target)
-            _create_mount_point(source_fd, target)
-            bind(f"/proc/self/fd/{source_fd}", target, path)
-        finally:
-            os.close(source_fd)
-    finally:
-        os.close(top)
+    with Held(open_subpath(volume, path)) as source_fd:
+        _release(target)
+        _create_mount_point(source_fd, target)
+        bind(f"/proc/self/fd/{source_fd}", target, path)
+
+
+def open_subpath(volume: str, path: str) -> int:
+    """Open ``path`` of ``volume`` with O_PATH, creating missing directories. Raises ConfigError, OSError."""
+    with Held(os.open(volume, O_PATH | os.O_CLOEXEC)) as top:
+        return _ensure(top, path)
 
 
 def release_subpaths(directory: Path) -> None:
@@ -70,7 +69,8 @@ def _create_mount_point(source_fd: int, target: Path) -> None:
 
 def _ensure(top: int, path: str) -> int:
     """Open ``path`` beneath ``top`` and return its descriptor. Missing directories are created."""
-    mode = stat.S_IMODE(os.fstat(top).st_mode)
+    info = os.fstat(top)
+    mode = stat.S_IMODE(layer_format().mode_from_disk(".", top, info) if stat.S_ISDIR(info.st_mode) else info.st_mode)
     parts = [part for part in path.split("/") if part not in ("", ".")]
     for depth in range(1, len(parts)):
         os.close(_open_or_create(top, parts[:depth], mode))

@@ -12,6 +12,7 @@ from contextlib import suppress
 from ipaddress import IPv4Network
 from pathlib import Path
 
+from knarr.containers.emulated_mounts import emulated_mounts_in, remove_emulated_mounts
 from knarr.cri_runtime.cgroups.detect import NO_CGROUPS
 from knarr.cri_runtime.linux import links
 from knarr.ctl.local.host.ports import network_owner
@@ -77,7 +78,11 @@ def _pod_cgroups(layout: Layout) -> list[Path]:
 
 
 def unmount_volumes(layout: Layout) -> None:
-    """Unmount everything below the directories of the kubelet, the Docker volumes and the Docker containers."""
+    """Unmount everything below the directories of the kubelet, the Docker volumes and the Docker containers.
+
+    A node that uses ptrace has the Secrets of its pods on the disk instead of in mounts, so they are deleted.
+    """
+    remove_emulated_mounts(layout.kubelet / "pods")
     with suppress(OSError):  # leftovers() reports the rest, which may be below the mount that has failed
         for point in unmounting.mounts_below(layout.kubelet, layout.volumes, layout.containers):
             unmounting.unmount(point)
@@ -104,6 +109,8 @@ def _hierarchies() -> list[Path]:
 def leftovers(cluster: LocalCluster) -> Iterator[str]:
     """Yield a description of each mount, cgroup, route and bridge that the cluster has left behind."""
     yield from (f"mount {point}" for point in leftover_mounts(cluster))
+    for node in nodes(cluster.settings):
+        yield from (f"directory {path}" for path in emulated_mounts_in(node.files(cluster.layout).kubelet / "pods"))
     if isolation.is_active():  # a node that uses ptrace creates no cgroups, routes or bridges
         return
     all_nodes = nodes(cluster.settings)

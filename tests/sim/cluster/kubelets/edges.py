@@ -8,7 +8,7 @@ from knarr.control.kubelet.decisions.eviction.pressure import Level
 from knarr.control.kubelet.devices.device_plugins import DevicePlugins
 from knarr.control.kubelet.housekeeping import signals, usage_meter
 from knarr.control.kubelet.node.machine import Machine
-from knarr.control.kubelet.storage import volumes
+from knarr.control.kubelet.storage import node_mounts, volumes
 from knarr.control.kubelet.storage.csi.plugins import Plugins
 
 GIB = 1 << 30
@@ -34,10 +34,10 @@ def install(world, current_node):
     world.patch(signals, "read_processes", lambda: (30_000, 32_768))
     world.patch(signals, "_disk", lambda name, path: [(f"{name}.available", Level(90 * GIB, 100 * GIB))])
     world.patch(usage_meter, "disk_usage", lambda paths: {})
-    world.patch(volumes, "mount_tmpfs", lambda path, *options: current_node().mounts.add(path))
-    world.patch(volumes, "unmount", lambda path: current_node().mounts.discard(path))
-    world.patch(volumes, "is_mounted", lambda path: path in current_node().mounts)
-    world.patch(volumes, "mount_points_in", mount_points_in)
+    world.patch(node_mounts, "mount_tmpfs", lambda path, *options: current_node().mounts.add(path))
+    world.patch(node_mounts, "unmount", lambda path: current_node().mounts.discard(path))
+    world.patch(node_mounts, "is_mounted", lambda path: path in current_node().mounts)
+    world.patch(node_mounts, "mount_points_in", mount_points_in)
     _check_volume_order(world)
     world.patch(Plugins, "run", _find_nothing)
     world.patch(DevicePlugins, "run", _find_nothing)

@@ -11,6 +11,7 @@ from knarr.control.api import errors
 from knarr.control.api.storage.claims import DataSourceError, clone_source
 from knarr.control.kubelet import kubelet as kubelet_module
 from knarr.control.kubelet.logs.paths import remove_log, remove_logs
+from knarr.control.kubelet.storage import node_mounts
 from knarr.control.kubelet.storage import volumes as volumes_module
 from knarr.control.kubelet.storage.cloning import clone_directory
 from knarr.control.kubelet.storage.provisioner import Provisioner, volume_for
@@ -90,11 +91,11 @@ def test_a_pods_directory_is_kept_while_a_volume_may_be_mounted_in_it(tmp_path, 
     name = f"volumes/kubernetes.io~{'csi' if obstacle == 'csi' else 'nfs'}/v/db"
     for uid in ("u1", "u10"):
         create(volumes.pod_dir(uid), name)
-    monkeypatch.setattr(volumes_module, "unmount", refuse)
+    monkeypatch.setattr(node_mounts, "unmount", refuse)
     if obstacle == "mount":
-        monkeypatch.setattr(volumes_module, "mount_points_in", lambda directory: [directory / "kubernetes.io~nfs/v"])
+        monkeypatch.setattr(node_mounts, "mount_points_in", lambda directory: [directory / "kubernetes.io~nfs/v"])
     if obstacle == "subpath":
-        monkeypatch.setattr(volumes_module, "release_subpaths", refuse)
+        monkeypatch.setattr(node_mounts, "release_subpaths", refuse)
     volumes.remove("u1")
     assert files(volumes.pod_dir("u1")) == ([name] if obstacle else [])
     assert files(volumes.pod_dir("u10")) == [name]

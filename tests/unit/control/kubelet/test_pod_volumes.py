@@ -20,6 +20,7 @@ from knarr.control.kubelet.storage.volumes import Volumes
 from knarr.linux import procfs
 from knarr.protos.k8s import core_v1_pb2 as core
 
+MOUNT_TMPFS = "knarr.control.kubelet.storage.node_mounts.mount_tmpfs"
 NOTE = {"path": "note", "fieldRef": {"fieldPath": "metadata.annotations['note']"}}
 
 
@@ -193,7 +194,7 @@ def test_credentials_are_written_only_after_a_tmpfs_is_mounted(source, pod, tmp_
     """The mount is only recorded, so that the test needs no root."""
     module = Volumes.__module__
     contents = {}
-    monkeypatch.setattr(f"{module}.mount_tmpfs", lambda path, *_: contents.update({path: [*path.iterdir()]}))
+    monkeypatch.setattr(MOUNT_TMPFS, lambda path, *_: contents.update({path: [*path.iterdir()]}))
     monkeypatch.setattr(f"{module}.files_of", lambda *_: [File("token", b"secret", 0o600)])
     web = pod(mounting(a="/a"), volumes=[{"name": "a", **source}])
     path = Volumes(tmp_path).mount(web, web.spec.volumes[0], Sources())
@@ -202,7 +203,7 @@ def test_credentials_are_written_only_after_a_tmpfs_is_mounted(source, pod, tmp_
 
 
 async def test_a_slow_start_does_not_bring_back_an_old_annotation(node, pod, monkeypatch):
-    monkeypatch.setattr("knarr.control.kubelet.storage.volumes.mount_tmpfs", lambda *args: None)
+    monkeypatch.setattr(MOUNT_TMPFS, lambda *args: None)
     before_the_pull = pod(mounting(a="/a"), volumes=[{"name": "a", "downwardAPI": {"items": [NOTE]}}])
     latest = meta.copy_of(before_the_pull)
     latest.metadata.annotations["note"] = "new"
