@@ -248,6 +248,12 @@ def _missing_volume_data(stuck: PodSubject, path: str) -> Finding:
     return text, [(copy, purpose), (f"mkdir -p -m 777 {quote(path)}", "or start with an empty volume")]
 
 
+def _needs_namespaces(stuck: PodSubject, feature: str) -> Finding:
+    text = f"{feature} needs namespaces, but node {stuck.pod.spec.nodeName} isolates containers with ptrace"
+    allow = "ctl doctor", "find out why this host denies namespaces, and how to allow them"
+    return text, [stuck.edit("remove that setting, if the pod works without it"), allow]
+
+
 CAUSES: tuple[tuple[str, Callable[..., Finding]], ...] = (
     (r"InvalidImageName|invalid image name", _invalid_name),
     (r"ErrImageNeverPull", _absent_image),
@@ -255,6 +261,7 @@ CAUSES: tuple[tuple[str, Callable[..., Finding]], ...] = (
     (r"ImagePull.*(?:pull secret|unauthorized|access denied|authorization failed)", _denied_pull),
     (r"ImagePull.*(?<!host )not found", _unknown_image),
     (r"ImagePull", _failed_pull),
+    (r"([^: ][^:]{0,99}) needs namespaces, but this node isolates containers with ptrace", _needs_namespaces),
     (r"runAsNonRoot and image will run as root", _runs_as_root),
     (r"runAsUser breaks non-root policy", _root_requested),
     (r"runAsNonRoot and image has non-numeric user", _named_user),

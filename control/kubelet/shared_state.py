@@ -47,7 +47,7 @@ class Services:
     """The manager that prepares pods' devices through Dynamic Resource Allocation (DRA) drivers."""
     device_plugins: DevicePlugins | None = None
     cpu_weights: CpuWeights | None = None
-    """The manager of the pods' CPU weights, or None if systemd manages the pods' cgroups."""
+    """The manager of the pods' CPU weights, or None if the kubelet does not manage the pods' cgroups."""
     read_dns: Callable[[], DNS] | None = None
     """A callback that reads the node's current resolver settings, or None if the settings are fixed."""
     logins_file: Path | None = None

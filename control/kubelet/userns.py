@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.containers import runtime_limits
 from knarr.linux import procfs
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
@@ -33,9 +34,12 @@ def is_requested(pod: core.Pod) -> bool:
     return pod.spec.HasField("hostUsers") and not pod.spec.hostUsers
 
 
-def require_support(features: cri.RuntimeHandlerFeatures, handler: str) -> None:
+def require_support(status: cri.StatusResponse, handler: str) -> None:
     """Raise OSError if the runtime lacks user namespaces, because such a runtime would silently ignore the request."""
-    if not features.user_namespaces:
+    for condition in status.status.conditions:
+        if condition.type == runtime_limits.USER_NAMESPACES and not condition.status:
+            raise OSError(f"hostUsers: false: {condition.message}")
+    if not any(known.features.user_namespaces for known in status.runtime_handlers if known.name == handler):
         which = f'the runtime handler "{handler}"' if handler else "the container runtime"
         raise OSError(
             f"{which} of this node does not support user namespaces, which hostUsers: false needs: "

@@ -469,7 +469,7 @@ class PodWorker:
         node = self.services.node
         # The second directory has the logs from before --pod-logs-dir was set.
         remove_logs({Path(node.log_root), volumes.root.parent / "logs"}, self.uid)
-        if not self.services.node.systemd_cgroups:
+        if self.services.node.manages_cgroups:
             for parent in qos.cgroups_of(self.uid, self.services.node.cgroup_root):
                 cgroups.remove(parent, cgroups.hierarchies())
         # The directory is removed last, because a restarted kubelet uses it to find unfinished cleanups.

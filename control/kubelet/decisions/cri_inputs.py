@@ -19,6 +19,8 @@ class Node:
     log_root: str = ""
     memory_bytes: int = 0
     systemd_cgroups: bool = False
+    manages_cgroups: bool = True
+    """Whether the kubelet may change the host's cgroups. It may not if they are systemd's, or if pods use none."""
     unified_cgroups: bool = False
     """True if the host has cgroup v2, even if knarr cannot use it and emulates its memory limits."""
     keeps_id: bool = False

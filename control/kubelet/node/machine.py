@@ -80,8 +80,8 @@ def read_memory() -> tuple[int, int]:
 
 
 def read_processes() -> tuple[int, int]:
-    """Return the number of free process IDs, and the maximum number of process IDs."""
-    limit = int(_text("/proc/sys/kernel/pid_max"))
+    """Return the number of free process IDs, and the maximum number of process IDs, or zeros if it is unknown."""
+    limit = int(_text("/proc/sys/kernel/pid_max") or 0)
     return max(limit - procfs.thread_count(), 0), limit
 
 
