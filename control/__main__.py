@@ -17,6 +17,7 @@ if __name__ == "__main__":  # before the imports below
     gc.disable()  # imports create no garbage, and the collections would take a tenth of the start time
 
 from knarr.installation.portable import exit_unless_linux
+from knarr.network import cluster_addresses
 from knarr.rpc.serving import add_flags, configure_logging, run
 
 POLL_S = 0.01
@@ -35,6 +36,7 @@ def main(argv: list[str] | None = None) -> None:
     arguments = sys.argv[1:] if argv is None else argv
     groups = [[*group] for is_separator, group in groupby(arguments, "+".__eq__) if not is_separator]
     first, *others = map(_parse, groups or [[]])
+    cluster_addresses.install(first.address_table)
     gc.freeze()
     gc.enable()
     configure_logging(first.component, first.log_format, first.log_level)
@@ -70,6 +72,7 @@ def _parse(arguments: list[str]) -> argparse.Namespace:
             module = importlib.import_module(f"knarr.control.{name}.main")
             module.add_arguments(command)
             add_flags(command)
+            cluster_addresses.add_flag(command)
             command.set_defaults(serve=module.serve)
     return parser.parse_args(arguments)
 

@@ -16,6 +16,7 @@ from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
 from knarr.concurrency.tasks import TaskSet
+from knarr.network.cluster_addresses import addresses
 from knarr.streams import bearer
 from knarr.streams.transport import LosslessProtocol, flush, in_background, log_stream_error, send, send_nowait
 
@@ -56,8 +57,8 @@ async def tunnel(
     secure = target.scheme == "https"
     port = target.port or (443 if secure else 80)
     try:
-        options: Any = {"ssl": tls, "server_hostname": certified} if secure else {}
-        reader, writer = await asyncio.open_connection(target.hostname, port, **options)
+        options: Any = {"ssl": tls, "server_hostname": certified or target.hostname} if secure else {}
+        reader, writer = await asyncio.open_connection(**await addresses().dial(target.hostname or "", port), **options)
     except OSError as err:
         raise Unreachable(f"cannot connect to {target.netloc}: {err}") from err
     try:

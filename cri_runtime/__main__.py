@@ -22,6 +22,8 @@ from knarr.cri_runtime.pod.isolation import use_ptrace
 from knarr.cri_runtime.teardown import teardown
 from knarr.formats.units import parse_size
 from knarr.linux import ptrace_mode
+from knarr.network import cluster_addresses
+from knarr.network.loopback.addresses import TABLE
 from knarr.rpc.serving import add_flags, configure_logging, require_root, run
 from knarr.storage import full_disk
 
@@ -83,6 +85,7 @@ def parser() -> argparse.ArgumentParser:
         metavar="CIDR,...",
         help="ranges of all pods and services, which are reached without masquerading (%(default)s)",
     )
+    cluster_addresses.add_flag(flags)
     flags.add_argument(
         "--cluster-dns",
         default=Config.cluster_dns,
@@ -201,6 +204,7 @@ def main() -> None:
         flags.error("--node-ip and --node-name need --host-netns")
     if ptrace_mode.is_requested():
         use_ptrace()
+        cluster_addresses.install(str(args.state / TABLE))
         args.id_emulation = True  # the tracer always emulates users
     else:
         require_root("knarr.cri_runtime")

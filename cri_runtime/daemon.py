@@ -90,6 +90,7 @@ class Config:
     node_name: str = ""
     kubelet_port: int = 10250
     node_api_server: str = ""
+    address_table: str = ""
     stream_listen: str = "127.0.0.1:0"
     nri_socket: Path | None = None
     cdi_spec_dirs: str = DIRECTORIES
@@ -240,7 +241,9 @@ def make_network(config: Config) -> Network:
 
     def bridge(pod_cidr: str) -> Network:
         cluster = config.cluster_cidr.split(",")
-        return isolation().pod_network(config.state, pod_cidr, config.bridge, cluster, config.host_network)
+        return isolation().pod_network(
+            config.state, pod_cidr, config.bridge, cluster, config.host_network, config.address_table
+        )
 
     return bridge(config.pod_cidr) if config.pod_cidr else AssignedNetwork(config.root / "pod-cidr", bridge)
 

@@ -10,12 +10,15 @@ if __name__ == "__main__":  # the imports below need Linux
 
     exit_unless_linux("the service proxy")
 
+from knarr.network import cluster_addresses
 from knarr.network.published_ports import PublishedPort
 from knarr.proxy.hosts.wireguard import Key
+from knarr.proxy.isolation import Isolation
 from knarr.proxy.planning.manifests import ManifestError
 from knarr.proxy.planning.node_networks import NodeNetworks
 from knarr.proxy.serve import DRAIN_S, ClusterDNS, serve
 from knarr.rpc.serving import TLS, add_flags, configure_logging, require_root, run
+lazy from knarr.proxy.loopback.isolation import LoopbackIsolation
 
 
 def borrowed_port(text: str) -> tuple[int, int]:
@@ -216,6 +219,7 @@ def parser() -> argparse.ArgumentParser:
         default=DRAIN_S,
         help="grace period for open connections after SIGTERM (%(default)s)",
     )
+    cluster_addresses.add_flag(p)
     add_flags(p)
     return p
 
@@ -238,7 +242,14 @@ def main() -> None:
         if options.cluster_dns
         else None
     )
-    require_root("knarr.proxy")
+    if options.address_table and not options.forwarded_ports_file:
+        p.error("--address-table needs --forwarded-ports-file, in which the proxy lists the ports that it opens")
+    cluster_addresses.install(options.address_table)
+    if options.address_table:
+        isolation: Isolation = LoopbackIsolation(networks, options.address_table, options.forwarded_ports_file)
+    else:
+        require_root("knarr.proxy")
+        isolation = Isolation(networks)
     configure_logging("proxy", options.log_format, options.log_level)
     try:
         tls = TLS(*files) if all(files) else None
@@ -251,7 +262,7 @@ def main() -> None:
         serving = serve(
             listen=options.listen,
             node=options.node_name,
-            networks=networks,
+            isolation=isolation,
             server=options.server or "",
             services=options.services,
             tls=tls,

@@ -18,14 +18,12 @@ from knarr.proxy.dns.kind_names import KindUpstream
 from knarr.proxy.dns.server import Resolver
 from knarr.proxy.dns.server import serve as serve_dns
 from knarr.proxy.executors import Executors
-from knarr.proxy.firewall import ServiceFilter, table_of
+from knarr.proxy.firewall import ServiceFilter
 from knarr.proxy.hosts.lan import LanAddresses
 from knarr.proxy.hosts.nodes import NodeRoutes, is_local
 from knarr.proxy.hosts.offline import OfflineAddress
-from knarr.proxy.hosts.routes import AnyIPRoutes
-from knarr.proxy.hosts.routes import follow as follow_routes
 from knarr.proxy.hosts.wireguard import Key
-from knarr.proxy.kernel.table import KernelTable
+from knarr.proxy.isolation import Isolation
 from knarr.proxy.planning import manifests
 from knarr.proxy.planning.node_networks import NodeNetworks
 from knarr.proxy.planning.services import Listener
@@ -33,7 +31,6 @@ from knarr.proxy.policy.enforcer import Enforcer
 from knarr.proxy.status_api import SERVICE, Proxy, describe
 from knarr.proxy.userspace import dataplane
 from knarr.proxy.userspace.dataplane import DataPlane
-from knarr.proxy.userspace.redirects import Redirects
 from knarr.proxy.watch import ServiceWatch
 from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import TLS
@@ -68,7 +65,7 @@ Plans = dict[str, list[Listener]]
 async def serve(
     listen: str,
     node: str,
-    networks: Sequence[str],
+    isolation: Isolation,
     server: str = "",
     services: Path | None = None,
     tls: TLS | None = None,
@@ -95,7 +92,7 @@ async def serve(
     Args:
         listen: address of the gRPC server. Its health is SERVING once every known service has its listeners.
         node: this node's name, for the ``Local`` traffic policies.
-        networks: the CIDRs of service addresses, made local to the node.
+        isolation: creates the parts that depend on the node's isolation, and has the CIDRs of service addresses.
         server: the address of the API server to watch.
         services: a manifest file to serve instead of watching an API server.
         tls: the proxy's identity for the apiserver; None for plaintext.
@@ -125,10 +122,11 @@ async def serve(
     except (ValueError, OSError) as err:
         raise SystemExit(f"error: --kubeconfig: {err}") from err
     first = manifests.read_listeners(services, node) if services is not None else {}
-    kernel = KernelTable(table_of(networks, "pods"), kernel_path, near)
+    networks = isolation.networks
+    kernel = isolation.kernel_table(kernel_path, near)
     kernel.keep_forwarding()  # before the first pod: its CNI plugin would enable forwarding without a guard
-    redirects = Redirects(table_of(networks, "redirects"), [*networks, *filter(None, [lan])])
-    with AnyIPRoutes(networks) as routes, ServiceFilter(networks) as firewall, redirects:
+    redirects = isolation.redirects(lan)
+    with isolation.local_routes() as routes, isolation.service_filter() as firewall, redirects:
         addresses = LanAddresses(lan, routes, is_local, ",".join(networks))
         async with dataplane.running(drain_s, addresses.cover, redirects=redirects) as plane:
             plane.kernel_counts = kernel.counts
@@ -147,7 +145,7 @@ async def serve(
                 else:
                     client = selected or Client(server, tls=tls, field_manager="kube-proxy", more_servers=more_servers)
                     source = _watch_apiserver(
-                        client, node, plane, ready, dns, networks, firewall, addresses, key, executors, host_ports,
+                        client, node, plane, ready, dns, isolation, firewall, addresses, key, executors, host_ports,
                         OfflineAddress(routes), forwarded_ports, localhost, local_ca, dev_ports, node_networks,
                         borrowed_ports, engine_socket,
                     )  # fmt: skip
@@ -157,8 +155,11 @@ async def serve(
                         await ready.wait()
                         tasks.create_task(redirects.keep(), name="redirects")
                         tasks.create_task(firewall.keep(), name="packet filters")
-                        tasks.create_task(follow_routes(routes.renew), name="routes of services")
+                        tasks.create_task(isolation.follow_routes(routes.renew), name="routes of services")
                         tasks.create_task(kernel.listen(plane), name="kernel's log")
+                        are_ports_open = asyncio.Event()
+                        tasks.create_task(isolation.forward_ports(are_ports_open.set), name="ports on the host")
+                        await are_ports_open.wait()
                         await plane.status()  # responses come in order: each listener is open or has failed
                         if not plane.workers.is_working:
                             raise SystemExit("error: the data plane has exited during its start; its output is above")
@@ -176,7 +177,7 @@ async def _watch_apiserver(
     plane: DataPlane,
     ready: asyncio.Event,
     dns: ClusterDNS | None,
-    networks: Sequence[str],
+    isolation: Isolation,
     firewall: ServiceFilter,
     addresses: LanAddresses,
     key: Key | None,
@@ -192,7 +193,7 @@ async def _watch_apiserver(
     engine_socket: str,
 ) -> None:
     async with client, TaskGroup() as tasks:
-        enforcer = Enforcer(client, networks)
+        enforcer = Enforcer(client, isolation.networks, isolation.packet_filter())
         names = dns or ClusterDNS("")
         watch = ServiceWatch(
             client,
@@ -200,6 +201,7 @@ async def _watch_apiserver(
             enforcer,
             node,
             names.address,
+            isolation=isolation,
             executors=executors,
             addresses=addresses,
             zone=names.zone,
@@ -214,8 +216,8 @@ async def _watch_apiserver(
         addresses.on_silent = watch.avoid
         firewall.others[enforcer.table] = watch.renew_policies
         tasks.create_task(watch.run(ready), name="watch")
-        machines = NodeRoutes(client, ",".join(networks), addresses, watch.place, key, node, offline)
-        tasks.create_task(follow_routes(machines.renew, watch.renew_addresses), name="routes and addresses")
+        machines = NodeRoutes(client, isolation.pod_routes(key), addresses, watch.place, node, offline)
+        tasks.create_task(isolation.follow_routes(machines.renew, watch.renew_addresses), name="routes and addresses")
         tasks.create_task(machines.run(), name="machines")
         tasks.create_task(_announce_addresses(addresses, ready), name="addresses")
         if forwarded_ports is not None:

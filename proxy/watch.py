@@ -9,7 +9,6 @@ import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
-from ipaddress import ip_network
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -26,7 +25,6 @@ from knarr.control.api.networking.hostnames import most_specific
 from knarr.control.client import Client, Informer
 from knarr.control.client.events import EventRecorder
 from knarr.linux import host_access
-from knarr.linux.addresses import source_address
 from knarr.linux.redirects import Endpoint
 from knarr.network.ranges import Ranges
 from knarr.protos.k8s.core_v1_pb2 import Endpoints, Service
@@ -42,6 +40,7 @@ from knarr.proxy.ingress.addresses import Addresses
 from knarr.proxy.ingress.dev_names import DevNames, ports_left_by
 from knarr.proxy.ingress.plan import INGRESS_SERVICE, is_http_service
 from knarr.proxy.ingress.watch import IngressWatch
+from knarr.proxy.isolation import Isolation
 from knarr.proxy.localhost import LOCALHOST, LocalhostPorts
 from knarr.proxy.planning.multinode import LocalNode, plan_local_listeners, plan_node_ports
 from knarr.proxy.planning.node_networks import OWNER as PUBLISHED
@@ -91,6 +90,7 @@ class ServiceWatch:
         node: str,
         dns: str = "",
         *,
+        isolation: Isolation,
         executors: Executors,
         addresses: LanAddresses,
         zone: str = "cluster.local",
@@ -102,6 +102,7 @@ class ServiceWatch:
         node_networks: NodeNetworks | None = None,
         borrowed_ports: Mapping[int, int] | None = None,
     ) -> None:
+        self._isolation = isolation
         self._borrowed_ports = borrowed_ports or {}
         self._dev_ports = dev_ports
         self._engine_socket = engine_socket
@@ -233,6 +234,7 @@ class ServiceWatch:
     def place(self, sites: Sequence[LocalNode], others: Collection[str]) -> None:
         """Set this host's nodes and the other hosts' pod CIDRs. The proxy serves nothing until this is called."""
         before, self._sites = self._sites, sorted(sites, key=lambda site: site.node) or [LocalNode(self._node)]
+        self._isolation.add_nodes([site.address for site in sites if site.address])
         self._executors.place([site.pods for site in sites if site.pods], others)
         self._wake.set()
         if self._sites != before:
@@ -263,7 +265,7 @@ class ServiceWatch:
         """Return the ports in ``ports`` that no load balancer is using on 127.0.0.1."""
         left = ports_left_by(self._services.by_index("type", "LoadBalancer"), ports)
         is_contested = len(left) < len(ports)
-        return left if is_contested and (self._localhost is not None or host_access.is_forwarded()) else ports
+        return left if is_contested and (self._localhost is not None or self._isolation.is_forwarded()) else ports
 
     def _keep_localhost(self) -> None:
         ports = self._left_by_load_balancers(list(self._borrowed_ports))
@@ -396,7 +398,7 @@ class ServiceWatch:
         if address := host_access.lima_host_address(name):
             return address
         pods = next((site.pods for site in self._sites if site.pods), "")
-        return host_access.host_address(source_address(str(ip_network(pods)[-2])) if pods and ":" not in pods else "")
+        return self._isolation.host_address(pods) if pods and ":" not in pods else host_access.host_address("")
 
     def node_address(self, name: str) -> str:
         """Return a local node's IP address if each node has its own network. Otherwise return ""."""

@@ -22,6 +22,7 @@ from collections.abc import Callable
 from ipaddress import ip_network
 from typing import Any
 
+from knarr.network import cluster_addresses
 from knarr.processes.process import raise_open_file_limit
 from knarr.proxy.planning.balancer import Backend, Balancer, Policy
 from knarr.proxy.userspace.reactor import Reactor
@@ -257,7 +258,9 @@ def main() -> None:
     """Run the worker, reading commands from the file descriptor given on the command line."""
     parser = argparse.ArgumentParser(prog="python -m knarr.proxy.worker", description=__doc__)
     parser.add_argument("fd", type=int, help="file descriptor of the socket that is connected to the control process")
+    cluster_addresses.add_flag(parser)
     options = parser.parse_args()
+    cluster_addresses.install(options.address_table)
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
     for number in (signal.SIGTERM, signal.SIGINT):  # Ctrl-C signals the whole group; let the parent stop us
         signal.signal(number, signal.SIG_IGN)

@@ -9,7 +9,7 @@ import signal
 import socket
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -33,7 +33,7 @@ from knarr.cri_runtime.session import discard
 from knarr.cri_runtime.shim.spawn import set_size
 from knarr.cri_runtime.shim.supervisor import NETNS
 from knarr.linux.constants import F_GETPIPE_SZ
-from knarr.linux.netns import entered, opened
+from knarr.network.cluster_addresses import addresses
 
 OUTPUT_MAX = 16 << 20
 """The maximum number of bytes that ExecSync keeps from each output stream. The rest is discarded."""
@@ -274,14 +274,18 @@ class Execs:
             raise OSError(errno.EACCES, f"the pod is intercepted, and port {port} is not one of its workload's ports")
         netns = self._runtime.sandbox_state(sandbox.record.id) / NETNS
         is_on_host = sandbox.record.host_network and self._runtime.host_network is None
-        path = "/proc/self/ns/net" if is_on_host else str(netns)
+        path = None if is_on_host else netns
         loop = asyncio.get_running_loop()
         failure: OSError | None = None
         for family, address in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
             try:
-                connection = await loop.run_in_executor(self._namespaces, _socket_in, path, family)
-                connection.setblocking(False)
-                await loop.sock_connect(connection, (address, port))
+                with ExitStack() as on_error:
+                    connection, server = await loop.run_in_executor(
+                        self._namespaces, _socket_in, path, family, address, port
+                    )
+                    on_error.enter_context(connection)
+                    await loop.sock_connect(connection, server)
+                    on_error.pop_all()
                 return connection
             except OSError as err:
                 failure = failure or err
@@ -504,7 +508,14 @@ def _close_all(fds: Iterable[int]) -> None:
         os.close(fd)
 
 
-def _socket_in(netns: str, family: int) -> socket.socket:
-    """Create a socket in another network namespace. Call this in a dedicated thread, as it switches namespaces."""
-    with opened(netns) as descriptor, entered(descriptor):
-        return socket.socket(family, socket.SOCK_STREAM)
+def _socket_in(netns: Path | None, family: int, ip: str, port: int) -> tuple[socket.socket, tuple[str, int]]:
+    """Create a socket in a pod's network or else in the host's, and return it with the address to connect it to.
+
+    Call this in a dedicated thread, as it may switch namespaces.
+    """
+    with addresses().entered(netns) if netns else nullcontext(), ExitStack() as on_error:
+        sock = on_error.enter_context(socket.socket(family, socket.SOCK_STREAM))
+        sock.setblocking(False)
+        server = addresses().route(sock, ip, port)
+        on_error.pop_all()
+    return sock, server

@@ -6,7 +6,7 @@ pod's own processes is not here: see ``shim`` for namespaces, and ``ptrace_isola
 
 import errno
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Protocol
@@ -16,17 +16,19 @@ from knarr.cri_runtime.id_emulation import filters as id_filters
 from knarr.cri_runtime.linux.process import bounding_set
 from knarr.cri_runtime.network import BridgeNetwork
 from knarr.cri_runtime.network.types import HostNetwork, Network
+from knarr.cri_runtime.pod import ptrace_limits
 from knarr.cri_runtime.pod.mounted_root import Bind, mount_root
-from knarr.cri_runtime.ptrace_isolation.addresses import read_addresses
 from knarr.cri_runtime.shim.spec import Mount
 from knarr.cri_runtime.syscalls.model.credentials import ALL_CAPABILITIES
-from knarr.linux import ptrace_mode, resolver
+from knarr.linux import procfs, ptrace_mode, resolver
 from knarr.linux.addresses import source_address
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.directories import remove_tree
 from knarr.linux.mount import mount, umount2
 from knarr.linux.overlay import mount_overlay
 from knarr.linux.privileges import may_isolate
+from knarr.network.loopback.addresses import NEEDS_NAMESPACES, read_addresses
+from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
 lazy from knarr.cri_runtime.ptrace_isolation import filters, loopback_network, staging, tmpfs
 
@@ -42,6 +44,10 @@ class Isolation(Protocol):
     """The directory of the program that forks the pods' supervisors."""
     shows_running_root: bool
     """Whether a running container's files can be accessed through /proc/PID/root."""
+    has_apparmor: bool
+    """Whether containers can get AppArmor profiles, provided that the kernel has AppArmor."""
+    user_namespace_refusal: str
+    """The reason why pods cannot have user namespaces, or "" if the isolation allows them."""
 
     def is_permitted(self) -> bool:
         """Return whether this process has the privileges that it needs to run containers."""
@@ -49,14 +55,25 @@ class Isolation(Protocol):
     def locate_cgroups(self, state: Path) -> None:
         """Prepare ``cgroups.detect`` for a runtime whose state directory is ``state``."""
 
-    def pod_network(self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None) -> Network:
-        """Create the built-in network for pods, without setting it up."""
+    def pod_network(
+        self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None, table: str = ""
+    ) -> Network:
+        """Create the built-in network for pods, without setting it up. ``table`` is the flag ``--address-table``."""
 
     def node_address(self, netns: Path, ip: str) -> str:
         """Return the address at which the pod with this network namespace and IP address reaches the node."""
 
     def resolv_conf(self) -> resolver.PodResolvConf:
         """Return the current DNS configuration for containers that have their own network."""
+
+    def check_container(self, config: cri.ContainerConfig) -> None:
+        """Raise InvalidConfig if a container of a Kubernetes pod has a setting that the isolation cannot provide."""
+
+    def warnings(self, sysctls: Mapping[str, str], security: cri.LinuxContainerSecurityContext) -> list[str]:
+        """Return a warning for each sysctl or security setting that is accepted, but has no effect."""
+
+    def network_devices(self, supervisor: int) -> list[procfs.Device]:
+        """Return the traffic counters of the pod whose supervisor has this pid, if the pod's traffic is counted."""
 
     def check_may_mount(self) -> None:
         """Raise OSError if the node cannot mount the file system of a volume."""
@@ -93,13 +110,16 @@ class Isolation(Protocol):
 class _Namespaces:
     name = "namespaces"
     zygote = _RUNTIME / "shim"
-    shows_running_root = True
+    shows_running_root = has_apparmor = True
+    user_namespace_refusal = ""
     is_permitted = staticmethod(may_isolate)
 
     def locate_cgroups(self, state: Path) -> None:
         pass
 
-    def pod_network(self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None) -> Network:
+    def pod_network(
+        self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None, table: str = ""
+    ) -> Network:
         return BridgeNetwork(bridge, cidr, state / "network", cluster_cidrs=cluster, host=host)
 
     def node_address(self, netns: Path, ip: str) -> str:
@@ -107,6 +127,15 @@ class _Namespaces:
 
     def resolv_conf(self) -> resolver.PodResolvConf:
         return resolver.read_for_pods()
+
+    def check_container(self, config: cri.ContainerConfig) -> None:
+        pass
+
+    def warnings(self, sysctls: Mapping[str, str], security: cri.LinuxContainerSecurityContext) -> list[str]:
+        return []
+
+    def network_devices(self, supervisor: int) -> list[procfs.Device]:
+        return procfs.network_devices(supervisor)
 
     def check_may_mount(self) -> None:
         pass
@@ -140,14 +169,19 @@ class _Namespaces:
 class _Ptrace:
     name = "ptrace"
     zygote = _RUNTIME / "ptrace_isolation"
-    shows_running_root = False
+    shows_running_root = has_apparmor = False
+    user_namespace_refusal = NEEDS_NAMESPACES.format("a pod with its own users")
+    check_container = staticmethod(ptrace_limits.check_container)
+    warnings = staticmethod(ptrace_limits.warnings)
     locate_cgroups = staticmethod(emulate_in)
 
     def is_permitted(self) -> bool:
         return True
 
-    def pod_network(self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None) -> Network:
-        return loopback_network.PodNetwork(state, cidr)
+    def pod_network(
+        self, state: Path, cidr: str, bridge: str, cluster: list[str], host: HostNetwork | None, table: str = ""
+    ) -> Network:
+        return loopback_network.PodNetwork(state, cidr, cluster, host, Path(table) if table else None)
 
     def node_address(self, netns: Path, ip: str) -> str:
         return read_addresses(netns)[0].gateway
@@ -157,6 +191,9 @@ class _Ptrace:
             return resolver.is_local(server) and (server == "127.0.0.1" or not server.startswith("127."))
 
         return resolver.read_for_pods(is_unreachable=is_unreachable)
+
+    def network_devices(self, supervisor: int) -> list[procfs.Device]:
+        return []
 
     def check_may_mount(self) -> None:
         raise OSError(errno.ENOTSUP, "this node isolates containers with ptrace, so it cannot mount file systems")

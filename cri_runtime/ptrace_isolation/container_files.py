@@ -5,16 +5,16 @@ import os
 import re
 import stat
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from knarr.cri_runtime.ptrace_isolation import interfaces, terminals, tmpfs
-from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Union
 from knarr.cri_runtime.ptrace_isolation.workspace import Workspace, discard
 from knarr.cri_runtime.shim.rootfs import LINKS, NODES, find_device
 from knarr.cri_runtime.syscalls.files import PROC, SHARED
 from knarr.linux.constants import MS_NODEV, MS_NOEXEC, MS_NOSUID
+from knarr.network.loopback.addresses import NEEDS_NAMESPACES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -34,7 +34,8 @@ def _real(path: str) -> bytes:
 def build(spec: Spec, terminal: str, step: Steps) -> Union:
     """Create the container's mount points and its /dev, and return its merged file tree.
 
-    ``terminal`` is the host path of the container's terminal, or "" if the container has no terminal.
+    ``terminal`` is the host path of the container's terminal, or "" if the container has no terminal. A process
+    must call ``hold_sources`` before it uses the result.
     """
     workspace = _workspace_in(spec["work"], spec.get("durable", False))
     root = Mount(b"", _real(spec["upper"]), tuple(map(_real, spec["lower"])), workspace=workspace)
@@ -42,9 +43,21 @@ def build(spec: Spec, terminal: str, step: Steps) -> Union:
     rows = sorted(spec["mounts"], key=lambda row: row["target"].rstrip("/").count("/"))
     kinds = spec["emulation"]["mounts"]
     mounts = [*_system_mounts(spec, terminal), *(_mount_of(row, kinds[row["target"]]) for row in rows)]
-    for mount in mounts:
-        step(f"bind {os.fsdecode(mount.upper or mount.lowers[0])} on {os.fsdecode(mount.target)}")
-        union.mount(mount)
+    with ExitStack() as held:
+        for mount in mounts:
+            step(f"bind {os.fsdecode(mount.upper or mount.lowers[0])} on {os.fsdecode(mount.target)}")
+            if mount.is_pinned:
+                held.callback(os.close, mount.hold())
+            union.mount(mount)
+        _complete(union, spec, step)
+    root.is_readonly = spec["readonly_rootfs"]
+    for number, mount in enumerate(mount for mount in union.mounts.values() if _has_own_device(mount)):
+        mount.device = os.makedev(0, _FIRST_MINOR + number)
+    return union
+
+
+def _complete(union: Union, spec: Spec, step: Steps) -> None:
+    """Create /etc/mtab and the working directory, and protect the paths that the spec lists."""
     if spec.get("mtab"):
         with suppress(OSError):  # the container can start without /etc/mtab
             etc = union.resolve(b"/etc", creates=stat.S_IFDIR)
@@ -56,10 +69,6 @@ def build(spec: Spec, terminal: str, step: Steps) -> Union:
         union.resolve(os.fsencode(spec["process"]["cwd"]), creates=stat.S_IFDIR)
     step("protect paths")
     _seal(union, spec)
-    root.is_readonly = spec["readonly_rootfs"]
-    for number, mount in enumerate(mount for mount in union.mounts.values() if _has_own_device(mount)):
-        mount.device = os.makedev(0, _FIRST_MINOR + number)
-    return union
 
 
 def _has_own_device(mount: Mount) -> bool:
@@ -116,9 +125,11 @@ def _system_mounts(spec: Spec, terminal: str) -> list[Mount]:
     ]
 
 
-def _bind(target: bytes, source: str, kind: str, is_readonly: bool) -> Mount:
-    mount = Mount(target, _real(source), kind=kind, is_readonly=is_readonly)
-    mount.tmpfs = tmpfs.read(mount.upper)
+def _bind(target: bytes, source: str, kind: str, is_readonly: bool, is_pinned: bool = False) -> Mount:
+    mount = Mount(target, os.fsencode(source) if is_pinned else _real(source), kind=kind, is_readonly=is_readonly)
+    mount.source = mount.upper
+    mount.is_pinned = is_pinned
+    mount.tmpfs = tmpfs.read_around(mount.source) if is_pinned else tmpfs.read(mount.source)
     return mount
 
 
@@ -156,7 +167,7 @@ def _mount_of(row: Row, kind: str) -> Mount:
     if not row.get("recursive", True):
         raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format("a bind mount without its submounts"))
     if "lower" not in row:
-        return _bind(target, row["source"], kind, bool(row["readonly"]))
+        return _bind(target, row["source"], kind, bool(row["readonly"]), row.get("is_pinned", False))
     upper = b"" if row["readonly"] else _real(row["source"])
     workspace = _workspace_in(os.path.dirname(row["source"]), False) if upper else None
     layers = Union(Mount(b"", upper, tuple(map(_real, row["lower"])), workspace=workspace))

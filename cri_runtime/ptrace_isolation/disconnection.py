@@ -10,14 +10,14 @@ import socket
 import struct
 from collections.abc import Iterator
 
-from knarr.cri_runtime.ptrace_isolation.addresses import TRACER_PREFIX
 from knarr.cri_runtime.ptrace_isolation.descriptors import by_process, link_of, socket_inode
-from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Network, Socket
+from knarr.cri_runtime.ptrace_isolation.network import Network, Socket
 from knarr.cri_runtime.syscalls.results import Steps
 from knarr.cri_runtime.syscalls.threads import Thread, Threads
 from knarr.linux import compat
 from knarr.linux.constants import O_PATH
 from knarr.linux.paths import Held
+from knarr.network.loopback.addresses import LOCALHOST, TRACER_PREFIX
 
 _TCP_MD5SIG = 14
 _SIGNATURE_KEY = struct.Struct("=128s2xH4x80s")
@@ -62,7 +62,10 @@ class _Waiting:
 
 
 def _is_outdated(network: Network, known: Socket) -> bool:
-    return known.link is not None and known.is_silenced == network.is_up(known.link)
+    if known.link is None:
+        return False
+    is_allowed = not known.destination or network.is_allowed(*known.destination, known.type)
+    return known.is_silenced == (is_allowed and network.is_up(known.link))
 
 
 def _update(thread: Thread, network: Network, sockets: dict[int, Socket], waiting: _Waiting) -> Steps:

@@ -8,10 +8,10 @@ import os
 import socket
 import struct
 
-from knarr.cri_runtime.ptrace_isolation import addresses
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.threads import Thread
+from knarr.network.loopback import addresses
 
 _NAME, _LIST, _FLAGS, _ADDRESS, _PEER, _BROADCAST, _NETMASK = 0x8910, 0x8912, 0x8913, 0x8915, 0x8917, 0x8919, 0x891B
 _METRIC, _MTU, _HARDWARE, _INDEX, _QUEUE = 0x891D, 0x8921, 0x8927, 0x8933, 0x8942

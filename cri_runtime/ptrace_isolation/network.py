@@ -7,46 +7,40 @@ encodes the IP address to which a server is bound, or to which a client connects
 import errno
 import os
 import socket
-import struct
-import time
-import zlib
 
-from knarr.cri_runtime.ptrace_isolation import accounts, addresses
-from knarr.cri_runtime.ptrace_isolation.addresses import ANY, CLIENTS, DNS, IPV6, LOOPBACK, NOWHERE, OWN, Endpoint
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.linux import compat
-from knarr.linux.paths import Held
+from knarr.network.loopback import accounts, addresses
+from knarr.network.loopback.addresses import (
+    ALIAS,
+    ANY,
+    CLIENTS,
+    DNS,
+    EPHEMERAL,
+    FROM_LOCALHOST,
+    FROM_LOCALHOST_6,
+    FROM_NETWORK,
+    IPV6,
+    LOCALHOST,
+    LOOPBACK,
+    OWN,
+    Endpoint,
+)
+from knarr.network.loopback.cluster import HOST_PREFIX, Cluster
+from knarr.network.loopback.connections import Connections
+from knarr.network.loopback.policies import Policies
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Container
 
-LOCALHOST, LOCALHOST_6, DNS_ADDRESS = "127.0.0.1", "::1", "127.0.0.11"
-_HOST_ADDRESS = "127.0.254.1"
-"""The address to which traffic for a gateway goes. It reaches the host's servers on 0.0.0.0, but not on 127.0.0.1."""
+LOCALHOST_6, DNS_ADDRESS = "::1", "127.0.0.11"
+_HOST_ADDRESS = f"{HOST_PREFIX}1"
+"""The address to which traffic for the gateway of a Docker network goes."""
 WILDCARDS = ("0.0.0.0", "::")
-_EPHEMERAL = range(32768, 61000)
-_FROM_NETWORK, _FROM_LOCALHOST, _FROM_LOCALHOST_6 = 0, 1, 3
-"""Codes for where a client has connected to: a remote address, its container's 127.0.0.1, or its container's ::1.
-
-The second byte of the client's source address on the host is a multiple of four plus this code.
-"""
 _SOCKETS_MAX = 20_000
-
-_CONNECTION = struct.Struct("=4sH4sHI")
-"""An entry in the file ``connections``, in which containers register the TCP connections that they are about to make.
-
-The fields are the source address and port, the destination address and port, and the time of the registration.
-"""
-_SLOTS = 1 << 17
-_CONNECTION_S = 30
-_SENDER = struct.Struct("=QH4s")
-"""An entry in the file ``senders``: a UDP socket's inode number, its pod's site, and its latest peer's IP address.
-
-The file has two tables, which are indexed by the inode number and by the socket's port on the host.
-"""
 _PEER_6 = "0.0.0.1"
-"""What stands for the peer ::1 in such an entry."""
+"""What stands for the peer ::1 when a UDP socket is registered."""
 Link = tuple[str, str, int]
 """What a connection depends on: the pod's IP address, and the peer's IP address and site if the peer is a pod."""
 
@@ -55,8 +49,18 @@ class Socket:
     """The addresses and options of one socket, as the container sees them."""
 
     __slots__ = (
-        *("hosts", "inode", "is_bind_deferred", "is_silenced", "is_v6_only", "link", "listens_since", "local"),
-        *("on_host", "options", "peer", "real_port", "senders", "source", "target", "type"),
+        *(
+            "destination",
+            "hosts",
+            "inode",
+            "is_bind_deferred",
+            "is_silenced",
+            "is_v6_only",
+            "link",
+            "listens_since",
+            "local",
+        ),
+        *("on_host", "options", "peer", "real_port", "recipients", "senders", "source", "target", "type"),
     )
 
     def __init__(self, inode: int) -> None:
@@ -72,6 +76,8 @@ class Socket:
         self.target = b""
         """The real address of the peer."""
         self.link: Link | None = None
+        self.destination: Endpoint | None = None
+        """The address to which the container has connected the socket, which a NetworkPolicy may forbid later."""
         self.is_silenced = False
         """Whether the tracer has cut the connection, because one end has left the network."""
         self.listens_since: int | None = None
@@ -86,6 +92,8 @@ class Socket:
         """
         self.senders: dict[bytes, bytes] = {}
         """Maps the address that the container saw for each recent datagram sender to the real address on the host."""
+        self.recipients: dict[Endpoint, Endpoint] = {}
+        """Maps the real address of each redirected port to which a UDP socket has sent to the address that it used."""
         self.hosts: list[Endpoint] = []
         """The addresses on the host to which a bound UDP socket has recently sent. Their replies are accepted."""
         self.options: bytes | None = None
@@ -104,24 +112,27 @@ class Router:
         self._table = table
         self.site = addresses.read_site(netns) if netns else 0
         self.password = accounts.read_password(table)
+        self.cluster = Cluster(table)
+        self._policies = Policies(self.cluster)
 
     def route(self, ip: str, port: int, kind: int) -> Endpoint | None:
         """Translate a container's destination into an address on the host. Return None if it needs no translation.
 
         ``kind`` is the type of the socket.
         """
+        if self.is_host:
+            return self.cluster.locate(ip, port, kind)
         if ip == DNS_ADDRESS and port == 53 and os.path.exists(f"{self.netns}/{addresses.HAS_DNS}"):
             return addresses.endpoint(self.site, port, DNS)
         if _is_resolver(ip, port) and not self.is_isolated():
             return None
+        if _is_local(ip) and (target := self.cluster.target_of((kind, f"{ip}@{self.site}", port))):
+            return self.cluster.find_server(*target, kind)  # a host port on the localhost of an additional node
         if _is_local(ip):
-            version, scope = (6, IPV6) if ":" in ip else (4, ANY)
-            scope = int(addresses.read_link(self._scope_link(version, port, kind)) or scope)
-            bound = addresses.read_link(addresses.bindings_link(self.netns, port, kind)).split()
-            is_elsewhere = (scope == ANY and bound) or (scope == LOOPBACK and _is_other_loopback(ip))
-            scope = OWN[bound.index(ip)] if ip in bound else NOWHERE if is_elsewhere else scope
-            return addresses.endpoint(self.site, port, scope)
+            return addresses.find_local_server(self.netns, self.site, ip, port, kind)
         own = addresses.read_addresses(self.netns)
+        if in_cluster := self._route_in_cluster(own, ip, port, kind):
+            return in_cluster
         for address in own if ":" not in ip else ():
             if ip == address.gateway and not address.is_internal:
                 return _on_host(port, kind)
@@ -133,20 +144,40 @@ class Router:
         if ip == addresses.read_link(f"{self._table}/{addresses.HOST}"):
             return _on_host(port, kind)
         # If the address belongs to a pod, that pod is on another network and is unreachable.
-        require(not addresses.site_of(self._table, ip), errno.EHOSTUNREACH)
+        require(not (addresses.site_of(self._table, ip) or self.cluster.contains(ip)), errno.EHOSTUNREACH)
         return None
+
+    def _route_in_cluster(self, own: list[addresses.Address], ip: str, port: int, kind: int) -> Endpoint | None:
+        """Return the real address of a pod or a Service, if this pod is on the cluster's network."""
+        if ":" in ip or not (member := self._in_cluster(own)):
+            return None
+        target = self.cluster.follow(ip, port, kind)
+        is_inside = self.cluster.contains(ip) and not self.cluster.is_gateway(ip)
+        require(is_inside or target == (ip, port) or not member.is_internal, errno.ENETUNREACH)
+        if target[0].startswith("127."):
+            return target
+        if target[0] == member.gateway and kind == socket.SOCK_DGRAM:
+            return None
+        is_reachable = self.cluster.contains(target[0]) and (is_inside or not member.is_internal)
+        return self.cluster.find_server(*target, kind) if is_reachable else None
+
+    def _in_cluster(self, own: list[addresses.Address]) -> addresses.Address | None:
+        return next((address for address in own if self.cluster.contains(address.ip)), None)
+
+    def is_redirected(self, ip: str, port: int) -> bool:
+        """Return whether a UDP port is that of a Service or a host port, whose replies come from another address."""
+        return not _is_local(ip) and ":" not in ip and self.cluster.follow(ip, port, socket.SOCK_DGRAM) != (ip, port)
+
+    def is_allowed(self, ip: str, port: int, kind: int) -> bool:
+        """Return whether the cluster's NetworkPolicies let this pod connect or send to an address."""
+        if self.is_host or (_is_local(ip) and not _is_resolver(ip, port)) or not self._policies.exist():
+            return True
+        member = self._in_cluster(addresses.read_addresses(self.netns))
+        return not member or ip == DNS_ADDRESS or self._policies.allow(member.ip, ip, port, kind)
 
     def is_isolated(self) -> bool:
         """Return whether the pod has no network, or only internal networks."""
         return all(address.is_internal for address in addresses.read_addresses(self.netns))
-
-    def _scope_link(self, version: int, port: int, kind: int) -> str:
-        """Return the path of a symbolic link that is used to find the server on ``port`` of the pod's localhost.
-
-        The link's target is the server's scope, which is the second byte of the server's address on the host. There is
-        a separate link for each IP version and socket type.
-        """
-        return f"{self.netns}/v{version}-{kind:d}-{port}"
 
 
 class Network(Router):
@@ -157,8 +188,7 @@ class Network(Router):
         self.sockets: dict[int, Socket] = {}
         self._sockets_max = _SOCKETS_MAX
         self._counter = int.from_bytes(os.urandom(3))
-        self._connections = _open_connections(table)
-        self._senders = os.open(f"{table}/senders", os.O_RDWR | os.O_CREAT, 0o600)
+        self.connections = Connections(table)
 
     def socket_of(self, inode: int, find_open: Callable[[], Container[int]]) -> Socket:
         """Return what the tracer knows about the socket with this inode number. An unknown socket gets an empty entry.
@@ -181,11 +211,11 @@ class Network(Router):
     def ephemeral_port(self) -> int:
         """Return an ephemeral port number that is probably not in use in the container."""
         self._counter += 1
-        return _EPHEMERAL[self._counter % len(_EPHEMERAL)]
+        return EPHEMERAL[self._counter % len(EPHEMERAL)]
 
     def free_port(self, kind: int) -> int:
         """Return an ephemeral port number that no server of the container uses."""
-        for _ in _EPHEMERAL:
+        for _ in EPHEMERAL:
             port = self.ephemeral_port()
             if not any(_is_taken(addresses.endpoint(self.site, port, scope), kind) for scope in (ANY, LOOPBACK, IPV6)):
                 return port
@@ -201,7 +231,7 @@ class Network(Router):
 
     def _bindings_with(self, ip: str, port: int, kind: int) -> list[str]:
         """Return what ``addresses.bindings_link`` must list once a socket is bound to ``ip``."""
-        if not _is_other_loopback(ip) and all(ip != own.ip for own in addresses.read_addresses(self.netns)):
+        if not addresses.is_other_loopback(ip) and all(ip != own.ip for own in addresses.read_addresses(self.netns)):
             return []
         bound = addresses.read_link(addresses.bindings_link(self.netns, port, kind)).split()
         if not bound and _is_taken(addresses.endpoint(self.site, port), kind):
@@ -222,7 +252,9 @@ class Network(Router):
                 addresses.write_link(addresses.bindings_link(self.netns, port, kind), " ".join(bound))
             for version in _localhost_versions(ip, scope):
                 is_default = kind == socket.SOCK_DGRAM and (version, scope) == (4, ANY)
-                addresses.write_link(self._scope_link(version, port, kind), "" if is_default else str(scope))
+                addresses.write_link(
+                    addresses.scope_link(self.netns, version, port, kind), "" if is_default else str(scope)
+                )
 
         return announce
 
@@ -232,59 +264,33 @@ class Network(Router):
         An example is one server on 127.0.0.1:80 and another on 0.0.0.0:80. The kernel cannot detect this conflict,
         because the two servers have different addresses on the host.
         """
-        links = (self._scope_link(version, port, kind) for version in _localhost_versions(ip, scope))
+        links = (addresses.scope_link(self.netns, version, port, kind) for version in _localhost_versions(ip, scope))
         others = {int(addresses.read_link(link) or (IPV6 if scope == IPV6 else ANY)) for link in links}
         specific = set(OWN[: len(addresses.read_link(addresses.bindings_link(self.netns, port, kind)).split())])
         for other in (others | specific if ip in WILDCARDS and scope == ANY else others - specific) - {scope}:
             require(not _is_taken(addresses.endpoint(self.site, port, other), kind), errno.EADDRINUSE)
 
-    def admits(self, client: Endpoint, server: Endpoint, listens_since: int | None) -> bool:
-        """Return whether a TCP client is a container of this node, or a host process of this user or of root.
-
-        ``listens_since`` is the time at which the server began to listen. A connection that was registered after that
-        time is admitted however long it has waited.
-        """
-        return _admits(self._connections, client, server, listens_since)
-
     # --- clients
 
     def source_for(self, ip: str, port: int = 0) -> Endpoint:
         """Choose the source address on the host for a TCP connection to ``ip`` from ``port``, or from any port."""
-        origin = _FROM_NETWORK if not _is_local(ip) else _FROM_LOCALHOST_6 if ":" in ip else _FROM_LOCALHOST
-        port = port or self.ephemeral_port()
-        # A source address stays in TIME_WAIT for a minute after its connection is closed, and must not be reused so
-        # soon. The address's second byte therefore changes each time that all ephemeral ports have been used.
-        scope = CLIENTS[self._counter // len(_EPHEMERAL) * 4 % len(CLIENTS)] + origin
-        return addresses.endpoint(self.site, port, scope)
-
-    def vouch(self, source: Endpoint, destination: Endpoint) -> None:
-        """Register a TCP connection in a shared file, so that the tracer of the server's container accepts it."""
-        _record(self._connections, source, destination)
+        if self.is_host:
+            return addresses.host_source()
+        origin = FROM_NETWORK if not _is_local(ip) else FROM_LOCALHOST_6 if ":" in ip else FROM_LOCALHOST
+        self._counter += 1
+        return addresses.pod_source(self.site, self._counter, origin, port)
 
     def claim(self, known: Socket, peer: str = "0.0.0.0") -> None:
         """Register a UDP socket in a shared file, so that pods on other networks do not send to it."""
         peer = _PEER_6 if peer == LOCALHOST_6 else "0.0.0.0" if ":" in peer else peer
-        entry = _SENDER.pack(known.inode, self.site, socket.inet_aton(peer))
-        os.pwrite(self._senders, entry, known.inode % _SLOTS * _SENDER.size)
-        if known.real_port:
-            os.pwrite(self._senders, entry, (_SLOTS + known.real_port) * _SENDER.size)
-
-    def _claim_of_port(self, port: int) -> tuple[int, str, bool]:
-        """Return the site and the peer of the UDP client with this port on the host, and whether it is still open.
-
-        The site is 0 if the port belongs to a socket of another program.
-        """
-        entry = os.pread(self._senders, _SENDER.size, (_SLOTS + port) * _SENDER.size)
-        claimed, site, peer = _SENDER.unpack(entry.ljust(_SENDER.size, b"\0"))
-        inode = accounts.find_receiver((LOCALHOST, port))[0] if site else 0
-        return site if inode in (0, claimed) else 0, socket.inet_ntoa(peer), bool(inode)
+        self.connections.claim(known.inode, known.real_port, self.site, peer)
 
     def find_client(self, on_host: Endpoint, port: int) -> Endpoint | None:
         """Return the real address for a pod's UDP ``port``, if the host has chosen that port for one of its clients.
 
         ``on_host`` is the address that a server on that port would have.
         """
-        site, _, is_open = self._claim_of_port(port)
+        site, _, is_open = self.connections.claim_of_port(port)
         is_client = is_open and site == on_host[1] and not _is_taken(on_host, socket.SOCK_DGRAM)
         return (LOCALHOST, port) if is_client else None
 
@@ -295,9 +301,8 @@ class Network(Router):
         """
         ip, port = destination
         inode, _ = accounts.find_receiver((LOCALHOST if ":" in ip else ip, port), known.on_host)
-        entry = os.pread(self._senders, _SENDER.size, inode % _SLOTS * _SENDER.size)
-        claimed, site, peer = _SENDER.unpack(entry.ljust(_SENDER.size, b"\0"))
-        return (site, socket.inet_ntoa(peer)) if inode and claimed == inode and _is_on_host(ip) else (0, "")
+        claim = self.connections.claim_of_inode(inode)
+        return claim if claim[0] and _is_on_host(ip) else (0, "")
 
     def may_send(self, known: Socket, destination: Endpoint) -> bool:
         """Return False if a datagram for this real address would reach a pod that shares no network with this pod."""
@@ -305,7 +310,7 @@ class Network(Router):
         return site in (0, self.site) or bool(self._links_to(site))
 
     def _is_bound_by_pod(self, on_host: Endpoint) -> bool:
-        if not addresses.scope_of(on_host) or _is_resolver(*on_host):
+        if addresses.scope_of(on_host) in (0, ALIAS) or _is_resolver(*on_host):
             return False
         # gVisor gives an unbound client its server's IP address, so check that the port is reserved for a pod.
         return not compat.IS_GVISOR or _is_taken((LOCALHOST, on_host[1]), socket.SOCK_STREAM)
@@ -325,14 +330,14 @@ class Network(Router):
                 return next((link for link in links if link[0] == own_ip), links[0])
         site = addresses.site_of(self._table, ip)
         own = addresses.read_addresses(self.netns)
-        return (_nearest(own, ip), ip if site else "", site) if own else None
+        return (self.own_address(ip), ip if site else "", site) if own else None
 
     def link_from(self, client: Endpoint) -> Link | None:
         """Return what an accepted connection depends on, given the real address of its client.
 
         Return None if the two pods share several networks. Only the client's tracer then knows which one is in use.
         """
-        if not addresses.scope_of(client):
+        if addresses.scope_of(client) in (0, ALIAS):
             own = addresses.read_addresses(self.netns)
             return (own[0].ip, "", 0) if own else None
         links = self._links_to(client[1]) if client[1] != self.site else []
@@ -340,7 +345,12 @@ class Network(Router):
 
     def _links_to(self, site: int) -> list[Link]:
         own = addresses.read_addresses(self.netns)
-        return [(row.ip, ip, site) for row in own if (ip := addresses.ip_of(self._table, site, row.gateway))]
+        return [(row.ip, ip, site) for row in own if (ip := self._peer_on(row, site))]
+
+    def _peer_on(self, own: addresses.Address, site: int) -> str:
+        """Return the IP address of the pod ``site`` on the network of the address ``own``, or "" if it has none."""
+        ip = addresses.ip_of(self._table, site, own.gateway)
+        return ip or (self.cluster.ip_of(site) if self.cluster.contains(own.ip) else "")
 
     def is_up(self, link: Link) -> bool:
         """Return whether both ends of a connection still have their addresses."""
@@ -360,20 +370,26 @@ class Network(Router):
             return ip, port
         _, scope, high, low = socket.inet_aton(ip)
         inner_port = high << 8 | low
-        if scope and port == self.site and not (scope in CLIENTS and scope % 4 == _FROM_NETWORK):
-            is_v6 = scope == IPV6 or (scope in CLIENTS and scope % 4 == _FROM_LOCALHOST_6)
+        if self.is_host:
+            return (pod, inner_port) if scope and (pod := self.cluster.ip_of(port)) else (ip, port)
+        if scope == ALIAS and (client := self.cluster.client_behind(ip)):
+            return client, port
+        if scope and port == self.site and not (scope in CLIENTS and scope % 4 == FROM_NETWORK):
+            is_v6 = scope == IPV6 or (scope in CLIENTS and scope % 4 == FROM_LOCALHOST_6)
             return DNS_ADDRESS if scope == DNS else LOCALHOST_6 if is_v6 else LOCALHOST, inner_port
-        if _is_resolver(ip, port) and ip != _HOST_ADDRESS:
+        if _is_resolver(ip, port) and not ip.startswith(HOST_PREFIX):
             return ip, port
         own = addresses.read_addresses(self.netns)
-        for address in own if scope else ():
-            if neighbor := addresses.ip_of(self._table, port, address.gateway):
+        for address in own if scope not in (0, ALIAS) else ():
+            if neighbor := self._peer_on(address, port):
                 return neighbor, inner_port
         return own[0].gateway if own else "192.0.2.1", port
 
     def shown_sender(self, ip: str, port: int) -> Endpoint:
         """Like :meth:`shown`, but for the sender of a datagram, which may be a pod's client with a real port."""
-        site, peer, _ = self._claim_of_port(port) if ip == LOCALHOST else (0, "", False)
+        site, peer, _ = self.connections.claim_of_port(port) if ip == LOCALHOST else (0, "", False)
+        if self.is_host:
+            return self.shown(ip, port)
         if site == self.site:
             return LOCALHOST_6 if peer == _PEER_6 else self.own_address(peer), port
         if links := self._links_to(site) if site else []:
@@ -384,8 +400,11 @@ class Network(Router):
         """Return the container's IP address on the network that connects the container to ``peer``."""
         if _is_local(peer):
             return peer if peer == LOCALHOST_6 else LOCALHOST
+        if self.is_host:
+            return addresses.read_link(f"{self._table}/{addresses.HOST}")
         own = addresses.read_addresses(self.netns)
-        return _nearest(own, peer) if own else LOCALHOST
+        is_in_cluster = self.cluster.contains(peer) and (member := self._in_cluster(own))
+        return member.ip if is_in_cluster and member else _nearest(own, peer) if own else LOCALHOST
 
 
 def _nearest(own: list[addresses.Address], peer: str) -> str:
@@ -422,44 +441,6 @@ def _bind_error(address: Endpoint, kind: int) -> int | None:
     return None
 
 
-def vouch(table: str, source: Endpoint, destination: Endpoint) -> None:
-    """Register a TCP connection that this process is about to make, so that a container accepts it. Raises OSError."""
-    with Held(_open_connections(table)) as connections:
-        _record(connections, source, destination)
-
-
-def admits(table: str, client: Endpoint, server: Endpoint) -> bool:
-    """Return whether a TCP client is a container of this node, or a host process of this user or of root.
-
-    Raises OSError.
-    """
-    with Held(_open_connections(table)) as connections:
-        return _admits(connections, client, server)
-
-
-def _admits(connections: int, client: Endpoint, server: Endpoint, listens_since: int | None = None) -> bool:
-    pair = socket.inet_aton(client[0]), client[1], socket.inet_aton(server[0]), server[1]
-    is_registered = False
-    for slot in _slots_of(client, server):
-        *known, started_s = _CONNECTION.unpack(os.pread(connections, _CONNECTION.size, slot).ljust(_CONNECTION.size))
-        is_waiting = listens_since is not None and started_s >= listens_since
-        if tuple(known) == pair and (is_waiting or time.monotonic() - started_s < _CONNECTION_S):
-            # Erase the registration, because another user could later connect from the same source address.
-            os.pwrite(connections, bytes(_CONNECTION.size), slot)
-            is_registered = True
-    return is_registered or accounts.is_own_client(client, server)
-
-
-def _open_connections(table: str) -> int:
-    return os.open(f"{table}/connections", os.O_RDWR | os.O_CREAT, 0o600)
-
-
-def _record(connections: int, source: Endpoint, destination: Endpoint) -> None:
-    pair = socket.inet_aton(source[0]), source[1], socket.inet_aton(destination[0]), destination[1]
-    for slot in _slots_of(source, destination):
-        os.pwrite(connections, _CONNECTION.pack(*pair, int(time.monotonic())), slot)
-
-
 def _localhost_versions(ip: str, scope: int) -> list[int]:
     """Return the IP versions over which a socket that is bound to ``ip`` is reachable as localhost.
 
@@ -470,15 +451,3 @@ def _localhost_versions(ip: str, scope: int) -> list[int]:
 
 def _is_local(ip: str) -> bool:
     return ip.startswith("127.") or ip == LOCALHOST_6 or ip in WILDCARDS
-
-
-def _is_other_loopback(ip: str) -> bool:
-    """Return whether this is an address such as 127.0.0.2, which has its own ports like any address of the pod."""
-    return ip.startswith("127.") and ip != LOCALHOST
-
-
-def _slots_of(source: Endpoint, destination: Endpoint) -> tuple[int, int]:
-    """Return the two offsets at which a connection is registered, so that a later one is unlikely to overwrite both."""
-    first = (int.from_bytes(socket.inet_aton(source[0])) + source[1] * 7919) % _SLOTS
-    second = _SLOTS + zlib.crc32(repr((source, destination)).encode()) % _SLOTS
-    return first * _CONNECTION.size, second * _CONNECTION.size

@@ -3,15 +3,13 @@
 import errno
 import os
 import socket
-from contextlib import ExitStack, suppress
 
 from knarr.cri_runtime.id_emulation.emulator import Emulator
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import traced_pids
-from knarr.cri_runtime.ptrace_isolation import addresses, container_files, fence, tmpfs
-from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
+from knarr.cri_runtime.ptrace_isolation import container_files, fence, ipc, sysctls, tmpfs
 from knarr.cri_runtime.ptrace_isolation.launcher import Launcher
-from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Network
+from knarr.cri_runtime.ptrace_isolation.network import Network, Router
 from knarr.cri_runtime.ptrace_isolation.server import TracerProcess
 from knarr.cri_runtime.ptrace_isolation.union import Union
 from knarr.cri_runtime.shim import reaper, spawn
@@ -23,6 +21,8 @@ from knarr.cri_runtime.shim.supervisor import NETNS, SHARED, SHM, SPARE, Supervi
 from knarr.linux import compat, procfs
 from knarr.linux import constants as linux
 from knarr.linux.paths import Held
+from knarr.network.loopback import addresses
+from knarr.network.loopback.addresses import NEEDS_NAMESPACES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -36,12 +36,6 @@ _KEPT_CAPABILITIES = 0b1010
 
 If knarr runs as root, these capabilities let a container use bind mounts that belong to other users.
 """
-_SITE_TRIES = 100
-_TUNING_SYSCTLS = (
-    *("net.core.", "net.unix.", "net.ipv4.tcp_", "net.ipv4.udp_", "net.ipv4.ip_local_port_range"),
-    *("net.ipv4.ip_unprivileged_port_start", "kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."),
-)
-"""The prefixes of the sysctls that only adjust limits and timeouts. A container starts, but gets the host's values."""
 
 
 class TracedSupervisor(Supervisor):
@@ -52,8 +46,9 @@ class TracedSupervisor(Supervisor):
     """
 
     netns = ""
-    names: dict[str, str]
-    """The pod's "hostname" and "domainname"."""
+    sysctls: dict[str, str]
+    """The values that the pod sees in /proc/sys, including its hostname."""
+    _ipc_objects = -1
 
     @classmethod
     def prepare_zygote(cls) -> None:
@@ -65,7 +60,8 @@ class TracedSupervisor(Supervisor):
         kept = int(procfs.status("self")["CapPrm"], 16) & _KEPT_CAPABILITIES
         this.set_capabilities(kept, kept, 0)
         if kind["userns"] or kind["pid"] == "pod":
-            raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format("a pod with its own users or with shared processes"))
+            feature = "a pod with its own users" if kind["userns"] else "shareProcessNamespace"
+            raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format(feature))
         self._listen_to_signals()
 
     def take(self, pod: Message, step: Steps) -> None:
@@ -77,9 +73,7 @@ class TracedSupervisor(Supervisor):
         elif pod["network"] == "pod":
             self.netns = f"{self._state}/{NETNS}"
             os.mkdir(self.netns)
-            self._site = _reserve_site()
-            with open(f"{self.netns}/{addresses.SITE}", "wb") as file:
-                file.write(b"%d" % self._site[0].getsockname()[1])
+            self._site = addresses.reserve_site(self.netns)
         os.mkdir(f"{self._state}/{SHARED}")
         make_shm(shm := f"{self._state}/{SHARED}/{SHM}", None)
         tmpfs.mark(shm, linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC, {"size": str(pod["shm_bytes"])})
@@ -89,52 +83,41 @@ class TracedSupervisor(Supervisor):
 
     def _apply_settings(self, pod: Message, step: Steps) -> None:
         this.set_name(name_of(pod["id"]))
-        sysctls = dict(pod["sysctls"])
-        domainname = sysctls.pop("kernel.domainname", "(none)")
-        self.names = {"hostname": pod["hostname"] or os.uname().nodename, "domainname": domainname}
-        for name in sysctls:
-            if not name.replace("/", ".").startswith(_TUNING_SYSCTLS):
-                raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format(f"the sysctl {name}"))
+        for name in sysctls.refused(pod["sysctls"]):
+            raise OSError(errno.ENOTSUP, NEEDS_NAMESPACES.format(f"the sysctl {name}"))
+        self.sysctls = sysctls.shown(pod["sysctls"], pod["hostname"] or os.uname().nodename, bool(self.netns))
+
+    def tear_down(self) -> None:
+        if self._ipc_objects >= 0:
+            ipc.release(self._ipc_objects)
+            self._ipc_objects = -1
 
     def _new_container(self, directory: str, lease: Lease | None) -> Container:
         container = _TracedContainer(self._loop, directory, self)
-        if container.spec["pid"] != "container" or lease:
+        spec = container.spec
+        if spec["pid"] == "target" and "target_process" not in spec:  # an ephemeral container, which gets a warning
+            spec["pid"] = "container"
+        if spec["pid"] != "container" or lease:
             raise Failure("begin", errno.ENOTSUP, "", NEEDS_NAMESPACES.format("sharing the processes of a container"))
+        if self._ipc_objects < 0 and (objects := ipc.directory_for(spec["shm"])):
+            self._ipc_objects = ipc.hold(objects)
         return container
 
 
 def _fence_in(spec: Spec, union: Union, netns: str) -> None:
     """Use Landlock to restrict this process and its future children to the files of one container. Raises OSError."""
+    union.hold_sources()
     mounts = union.mounts.values()
     readable = [host for mount in mounts for host in (mount.upper, *mount.lowers) if host]
     writable = [mount.upper for mount in mounts if not mount.is_readonly]
     workspaces = [mount.workspace.directory for mount in mounts if mount.workspace]
-    own = os.path.dirname(spec["upper"]), netns
+    own = os.path.dirname(spec["upper"]), netns, ipc.directory_for(spec["shm"])
     node = spec["emulation"]["peers"], _table_of(spec)
     fence.restrict(readable, [*writable, *workspaces, *filter(None, own), *node])
 
 
 def _table_of(spec: Spec) -> str:
     return f"{os.path.dirname(spec['emulation']['peers'])}/{addresses.TABLE}"
-
-
-def _reserve_site() -> tuple[socket.socket, socket.socket]:
-    """Reserve a port number for the pod (its *site*), by binding a TCP and a UDP socket to that port of 127.0.0.1.
-
-    Raises OSError.
-    """
-    for _ in range(_SITE_TRIES):
-        with ExitStack() as stack, suppress(OSError):
-            with socket.socket() as probe:
-                probe.bind(("0.0.0.0", 0))  # let the kernel pick a port that is free on all addresses
-                port = probe.getsockname()[1]
-            stack.callback((stream := socket.socket()).close)
-            stack.callback((datagrams := socket.socket(type=socket.SOCK_DGRAM)).close)
-            stream.bind((LOCALHOST, port))
-            datagrams.bind((LOCALHOST, port))
-            stack.pop_all()
-            return stream, datagrams
-    raise OSError(errno.EADDRINUSE, "the host has no free port on 127.0.0.1")
 
 
 class _TracedContainer(Container):
@@ -187,7 +170,7 @@ class _TracedContainer(Container):
         os.close(os.open(spec["emulation"]["peers"], os.O_CREAT, 0o600))
         _fence_in(spec, union, pod.netns)
         step("start the tracer")
-        return TracerProcess(spec, union, lambda: Network(pod.netns, _table_of(spec)), pod.names)
+        return TracerProcess(spec, union, lambda: Network(pod.netns, _table_of(spec)), pod.sysctls)
 
     def _close_watchdog(self) -> None:
         """Make the tracer exit, which kills all remaining processes of the container.
@@ -203,6 +186,10 @@ class _TracedContainer(Container):
         supervisor_end, child_end = spawn.status_socket()
         with child_end:
             return self._launcher.fork(spec, True, child_end.fileno(), streams), supervisor_end
+
+    def locate(self, host: str, port: int) -> tuple[str, int]:
+        router = Router(self._pod.netns, _table_of(self.spec))
+        return router.route(socket.gethostbyname(host), port, socket.SOCK_STREAM) or (host, port)
 
     def open_terminal(self) -> tuple[int, int]:
         with Held(os.open("/dev/ptmx", linux.O_PATH)) as multiplexer:

@@ -6,8 +6,7 @@ import socket
 import struct
 from collections.abc import Mapping
 
-from knarr.cri_runtime.ptrace_isolation import addresses, container_files, interfaces
-from knarr.cri_runtime.ptrace_isolation.addresses import Endpoint
+from knarr.cri_runtime.ptrace_isolation import container_files, interfaces
 from knarr.cri_runtime.ptrace_isolation.descriptors import open_sockets
 from knarr.cri_runtime.ptrace_isolation.network import Network, Socket
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile, UnionPaths
@@ -16,6 +15,8 @@ from knarr.cri_runtime.ptrace_isolation.socket_calls import INET, INET6, pack, p
 from knarr.cri_runtime.ptrace_isolation.unix_names import UnixNames
 from knarr.cri_runtime.syscalls.handlers.sockets import UNIX
 from knarr.cri_runtime.syscalls.proc_files import auxiliary_vector
+from knarr.network.loopback import addresses
+from knarr.network.loopback.addresses import Endpoint
 
 _EMPTY_TABLES = ("raw", "raw6", "icmp", "icmp6", "udplite", "udplite6", "packet", "netlink", "arp")
 _EMPTY_FILES = ("fib_trie", "ipv6_route", "dev_mcast", "igmp", "igmp6")
@@ -23,13 +24,18 @@ _UID_COLUMN, _INODE_COLUMN = 7, 9
 
 
 class ProcViews:
-    """The container's versions of files in /proc. ``names`` holds its "hostname" and "domainname"."""
+    """The container's versions of files in /proc. ``sysctls`` has the values that it must see in /proc/sys."""
 
     def __init__(
-        self, paths: UnionPaths, names: Mapping[str, str], processes: TracedProcesses, network: Network, unix: UnixNames
+        self,
+        paths: UnionPaths,
+        sysctls: Mapping[str, str],
+        processes: TracedProcesses,
+        network: Network,
+        unix: UnixNames,
     ) -> None:
         self._paths = paths
-        self._names = names
+        self._sysctls = sysctls
         self._processes = processes
         self._network = network
         self._unix = unix
@@ -38,16 +44,16 @@ class ProcViews:
         """Return the container's version of a file, or None if the real file is right. Raises OSError."""
         directory, _, name = file.location().rpartition("/")
         parent = directory.rpartition("/")[2]
+        if sysctl := file.location().partition("/proc/sys/")[2].replace("/", "."):
+            return os.fsencode(f"{self._sysctls[sysctl]}\n") if sysctl in self._sysctls else None
         if parent.isdigit():
             return self._of_process(file, name)
         if parent == "net" and not self._network.is_host:
             return self._of_network(file, name)
         if parent == "sysvipc":
             header, *lines = _content(file).splitlines(keepends=True)
-            own = self._processes.ipc_objects
-            return header + b"".join(line for line in lines if (f"{name}get", int(line.split()[1])) in own)
-        if directory.endswith("/sys/kernel") and name in self._names:
-            return os.fsencode(f"{self._names[name]}\n")
+            shows = self._processes.ipc.shows
+            return header + b"".join(line for line in lines if shows(f"{name}get", int(line.split()[1])))
         return None
 
     def _of_process(self, file: LayerFile, name: str) -> bytes | None:

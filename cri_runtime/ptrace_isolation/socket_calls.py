@@ -6,14 +6,14 @@ import socket
 import struct
 from contextlib import ExitStack
 
-from knarr.cri_runtime.ptrace_isolation.addresses import Endpoint
-from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, LOCALHOST_6, Socket
+from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, Socket
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.handlers.sockets import ADDRESS_BYTES, LENGTH, UNIX
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.results import Injection, Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.linux.constants import O_PATH, SO_DOMAIN
+from knarr.network.loopback.addresses import LOCALHOST, Endpoint
 
 INET, INET6 = (struct.pack("=H", family) for family in (socket.AF_INET, socket.AF_INET6))
 MESSAGE_BYTES = 56

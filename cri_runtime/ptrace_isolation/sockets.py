@@ -9,9 +9,9 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
-from knarr.cri_runtime.ptrace_isolation import accounts, addresses, interfaces, netlink
+from knarr.cri_runtime.ptrace_isolation import interfaces, netlink
 from knarr.cri_runtime.ptrace_isolation.descriptors import open_sockets
-from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, LOCALHOST_6, WILDCARDS, Network, Socket
+from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, WILDCARDS, Network, Socket
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile
 from knarr.cri_runtime.ptrace_isolation.socket_calls import (
     INET,
@@ -49,6 +49,9 @@ from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
 from knarr.linux import compat
 from knarr.linux.constants import SO_DOMAIN, SO_PEERCRED
+from knarr.network.loopback import accounts, addresses
+from knarr.network.loopback.addresses import LOCALHOST, Endpoint
+from knarr.network.loopback.cluster import REFUSED
 
 _NAME = struct.Struct("=QI")
 """The first two fields of ``struct msghdr``: a pointer to a socket address, and the length of that socket address."""
@@ -79,10 +82,11 @@ class RoutedSockets:
         network = self._network
         if data.startswith(UNIX):
             return self._unix.shown(data)
-        endpoint = None if network.is_host else parse(data)
+        endpoint = parse(data)
         if not (endpoint and endpoint[0].startswith("127.")):
             return data
-        return pack(data, *(network.shown_sender if is_sender else network.shown)(*endpoint))
+        shown = (network.shown_sender if is_sender else network.shown)(*endpoint)
+        return data if shown == endpoint else pack(data, *shown)
 
     def open_netlink(self, thread: Thread, kind: int) -> Steps | None:
         return None if self._network.is_host else self._open_netlink(thread, kind)
@@ -118,14 +122,22 @@ class RoutedSockets:
         if data.startswith(UNIX):
             return self._unix.abstract(data)
         network = self._network
-        endpoint = None if network.is_host else parse(data)
-        if endpoint is None:
+        if (endpoint := parse(data)) is None:
             return data
         known = self._known(thread, fd)
         kind = yield from type_of(thread, fd, known)
+        if network.is_host:
+            return (yield from self._destination_of_host(thread, fd, known, data, endpoint))
         # If this is a reply to a recent sender, use that sender's real address. network.route() could refuse the
         # reply: a sender on the host appears to have the gateway's address, which an internal network lacks.
-        on_host = parse(known.senders.get(pack(data, *endpoint), b"")) or network.route(*endpoint, kind)
+        sender = parse(known.senders.get(pack(data, *endpoint), b""))
+        if not (sender or network.is_allowed(*endpoint, kind)):
+            # A packet filter would drop the packets, so that a connection would time out in the end.
+            require(kind == socket.SOCK_DGRAM, errno.ETIMEDOUT)
+            return pack(data, LOCALHOST, network.site)
+        on_host = sender or network.route(*endpoint, kind)
+        if kind == socket.SOCK_DGRAM and on_host and not sender and network.is_redirected(*endpoint):
+            _remember(known.recipients, on_host, endpoint)
         if kind == socket.SOCK_DGRAM and on_host and addresses.scope_of(on_host):
             yield from self._learn_port(thread, fd, known)
             on_host = network.find_client(on_host, endpoint[1]) or on_host
@@ -147,6 +159,21 @@ class RoutedSockets:
         if kind == socket.SOCK_DGRAM and known.on_host and not scope and ":" not in host[0] and host not in known.hosts:
             known.hosts = [host, *known.hosts][:_HOSTS_MAX]
             yield from self._require_password(thread, fd, known)
+        return pack(data, *on_host) if on_host else data
+
+    def _destination_of_host(
+        self, thread: Thread, fd: int, known: Socket, data: bytes, endpoint: Endpoint
+    ) -> Injection[bytes]:
+        """Translate a destination for a process on the host's network, which changes only the cluster's addresses."""
+        on_host = self._network.route(*endpoint, known.type)
+        is_private = on_host is not None and bool(addresses.scope_of(on_host))
+        if on_host and is_private and not accounts.may_reach(on_host, known.type):
+            on_host = REFUSED
+        if known.type == socket.SOCK_DGRAM and is_private != bool(known.options):
+            known.options = self._network.password if is_private else b""
+            yield from set_option(thread, fd, socket.IPPROTO_IP, accounts.IP_OPTIONS, known.options)
+        if known.type == socket.SOCK_DGRAM and on_host:
+            _remember(known.recipients, on_host, endpoint)
         return pack(data, *on_host) if on_host else data
 
     def _learn_port(self, thread: Thread, fd: int, known: Socket) -> Injection[None]:
@@ -255,6 +282,7 @@ class RoutedSockets:
 
     def accept4(self, thread: Thread, fd: int, address: int, size: int, flags: int, *_: int) -> Steps:
         network = self._network
+        admits = network.connections.admits
         listener = self._known(thread, fd)
         buffer = thread.scratch.put(bytes(ADDRESS_BYTES))
         while True:
@@ -263,7 +291,7 @@ class RoutedSockets:
                 return result
             data = memory.read(thread.tid, buffer, LENGTH.unpack(memory.read(thread.tid, length, LENGTH.size))[0])
             client = parse(data)
-            if not (client and listener.on_host) or network.admits(client, listener.on_host, listener.listens_since):
+            if not (client and listener.on_host) or admits(client, listener.on_host, listener.listens_since):
                 break
             yield "close", result  # the client is another user of the host, so reject the connection
         accepted = self._known(thread, result)
@@ -314,14 +342,19 @@ class RoutedSockets:
         known.link = (
             network.link_to(known, requested, on_host) if requested and on_host and not network.is_host else None
         )
+        known.destination = None if requested and pack(data, *requested) in known.senders else requested
         if not (requested and on_host and translated != data):
             known.peer = data if data.startswith(UNIX) else b""
             return 0
         known.peer = pack(data, LOCALHOST if requested[0] in WILDCARDS else requested[0], requested[1])
-        if is_stream and (known.is_bind_deferred or not known.local):
+        if (
+            is_stream
+            and (known.is_bind_deferred or not known.local)
+            and (addresses.scope_of(on_host) or not network.is_host)
+        ):
             yield from self._bind_source(thread, fd, known, data, requested[0])
         if is_stream and (source := known.on_host or known.source):
-            network.vouch(source, on_host)
+            network.connections.vouch(source, on_host)
         return 0
 
     def _bind_source(self, thread: Thread, fd: int, known: Socket, like: bytes, ip: str) -> Steps:
@@ -336,7 +369,10 @@ class RoutedSockets:
             result = yield from call_with(thread, "bind", fd, pack(like, *source))
             if result != -errno.EADDRINUSE:
                 break
-        if result == 0:
+        if result == 0 and network.is_host:
+            known.source = parse((yield from real_name(thread, fd)))
+            known.local = pack(like, network.own_address(ip), known.source[1] if known.source else 0)
+        elif result == 0:
             known.source, known.is_bind_deferred = source, False
             known.local = pack(like, network.own_address(ip), int.from_bytes(socket.inet_aton(source[0])[2:]))
         return result
@@ -447,12 +483,17 @@ class RoutedSockets:
             if not (parse(data) or data.startswith(UNIX)):
                 return
             known = self._known(thread, fd)
-            shown = known.peer or self._shown(data, is_sender=True)
-            if parse(data) and not (known.peer or self._network.is_host):
-                known.senders.pop(shown, None)
-                known.senders[shown] = data
-                if len(known.senders) > _SENDERS_MAX:
-                    del known.senders[next(iter(known.senders))]
+            recipient = known.recipients.get(parse(data) or REFUSED)
+            shown = known.peer or (pack(data, *recipient) if recipient else self._shown(data, is_sender=True))
+            if parse(data) and not (known.peer or recipient or self._network.is_host):
+                _remember(known.senders, shown, data)
             if shown != data:
                 memory.write(thread.tid, address, shown[:room])
                 memory.write(thread.tid, size, LENGTH.pack(len(shown)))
+
+
+def _remember[K, V](recent: dict[K, V], key: K, value: V) -> None:
+    recent.pop(key, None)
+    recent[key] = value
+    if len(recent) > _SENDERS_MAX:
+        del recent[next(iter(recent))]

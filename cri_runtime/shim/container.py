@@ -171,6 +171,10 @@ class Container:
         os.close(pidfd)
         return pid, supervisor_end
 
+    def locate(self, host: str, port: int) -> tuple[str, int]:
+        """Return the real address at which the pod's supervisor reaches a TCP server. Raises OSError."""
+        return host, port
+
     def open_terminal(self) -> tuple[int, int]:
         """Open a terminal for an exec process, from the container's own devpts: (master, slave). Raises OSError."""
         with (

@@ -93,14 +93,14 @@ class Termination:
             execs.append(command)
             return lambda: command in execs
         if "url" in hook:
-            pidfd = _request_in_child(hook, self._grace_s)
+            pidfd = _request_in_child(hook, self._grace_s, self._container)
             exits = select.poll()
             exits.register(pidfd, select.POLLIN)
             return lambda: not exits.poll(0)
         return lambda: time.monotonic() - self._started_at < hook.get("sleep_s", 0)
 
 
-def _request_in_child(hook: PreStop, timeout_s: int) -> int:
+def _request_in_child(hook: PreStop, timeout_s: int, container: Container) -> int:
     """Fork a process that sends the request of a hook, from the pod's network. Returns its pidfd. Raises OSError."""
     pid, pidfd = clone3(0)
     if pid == 0:
@@ -109,7 +109,7 @@ def _request_in_child(hook: PreStop, timeout_s: int) -> int:
             signal.set_wakeup_fd(-1)
             close_all_but((), above=2)
             prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-            stop_plan.send_request(hook, timeout_s)
+            stop_plan.send_request(hook, timeout_s, container.locate)
         finally:
             os._exit(0)
     return pidfd

@@ -54,11 +54,12 @@ def check_host(cluster: LocalCluster, starts_node: bool) -> None:
     or whose pods use an external runtime, only gets warnings.
     """
     from knarr.ctl.local.doctor import report
-    from knarr.ctl.local.doctor.checks import AT_STARTUP, examine, is_obstacle
+    from knarr.ctl.local.doctor.checks import AT_STARTUP, OF_NAMESPACES, examine, is_obstacle
     from knarr.ctl.local.host.rootless.isolation import alternative
     from knarr.ctl.local.state.errors import LocalClusterError
 
-    results = examine(AT_STARTUP, cluster.layout, cluster.settings)
+    skipped = OF_NAMESPACES if cluster.settings.uses_ptrace else ()
+    results = examine([check for check in AT_STARTUP if check.name not in skipped], cluster.layout, cluster.settings)
     obstacles = list(filter(is_obstacle, results))
     if obstacles and starts_node and not cluster.settings.runtime:
         lines = [report.obstacles(obstacles), "To start the cluster anyway, set KNARR_CHECK_HOST=no."]

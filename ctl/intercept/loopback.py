@@ -16,9 +16,9 @@ from collections.abc import Collection
 from pathlib import Path
 from socket import IPPROTO_UDP
 
-from knarr.ctl.local.host.port_forwarder.plan import Port
 from knarr.linux import conntrack, nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
+from knarr.network.forwarded_ports import Port
 
 TABLE = "knarr_intercept"
 RAW = -300

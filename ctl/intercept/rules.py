@@ -13,8 +13,8 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from knarr.containers.interception import DEBUGGER_PORTS
-from knarr.ctl.local.host.port_forwarder.plan import Port
 from knarr.ctl.local.host.port_forwarder.sockets import FIRST_EPHEMERAL
+from knarr.network.forwarded_ports import Port
 from knarr.network.http_proxy import is_loopback, normalize_proxy
 
 SESSION_VARIABLES = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "PWD", "TERM", "TMPDIR", "DISPLAY", "XDG_*")

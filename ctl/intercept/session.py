@@ -19,9 +19,9 @@ from knarr.ctl.intercept.workloads import Workload
 from knarr.ctl.lib.defaults import INTERCEPT_LOST_CODE
 from knarr.ctl.lib.errors import CtlError, fail
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.local.host.port_forwarder.plan import Port
 from knarr.linux import compat
 from knarr.linux.paths import Held
+from knarr.network.forwarded_ports import Port
 from knarr.protos.knarr.pods_pb2 import InterceptResponse
 from knarr.rpc.blocking_client import CallFailed, run_blocking
 

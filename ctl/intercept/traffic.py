@@ -17,11 +17,11 @@ from knarr.cri_runtime.network.relay import Endpoint, Hop, Relay, Side
 from knarr.ctl.intercept.loopback import Redirects
 from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
-from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, LOCALHOST6, Port, is_loopback
 from knarr.ctl.local.host.port_forwarder.sockets import FIRST_EPHEMERAL, Listeners, NetworkNamespace
 from knarr.ctl.local.state.addresses import interfaces
 from knarr.linux import netns, procfs
 from knarr.linux.constants import CLONE_NEWNET
+from knarr.network.forwarded_ports import ANY, LOCALHOST, LOCALHOST6, Port, is_loopback
 
 
 class Plan(NamedTuple):

@@ -40,7 +40,7 @@ def with_lab(command: Callable[..., None]) -> Callable[..., None]:
             raise NotRoot("ctl lab")
         for warning in unfinished.warnings(lab.directory):
             cli.echo(warning, err=True)
-        with inside(own, "ctl lab", is_used=lambda: lab.exists, need=Need.PODS):
+        with inside(own, "ctl lab", is_used=lambda: lab.exists, need=Need.NAMESPACES):
             command(lab, **values)
 
     return call

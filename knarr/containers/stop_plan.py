@@ -18,7 +18,7 @@ from knarr.linux import procfs
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from typing import NotRequired, TypedDict
 
     class PreStop(TypedDict, total=False):
@@ -68,10 +68,10 @@ def remaining_grace_s(grace_s: float, elapsed_s: float) -> float:
     return max(grace_s - elapsed_s, min(grace_s, MIN_GRACE_S))
 
 
-def send_request(hook: PreStop, timeout_s: float) -> None:
+def send_request(hook: PreStop, timeout_s: float, locate: Callable[[str, int], tuple[str, int]]) -> None:
     """Send a preStop hook's GET request, and block until the response arrives. Raises OSError.
 
-    As in the kubelet, TLS certificates are not verified.
+    ``locate`` returns the real address for a host and a port. As in the kubelet, TLS certificates are not verified.
     """
     import http.client
     import ssl
@@ -80,15 +80,18 @@ def send_request(hook: PreStop, timeout_s: float) -> None:
     timeout_s = min(timeout_s, POLL_S_MAX)
     try:
         url = urlsplit(hook["url"])
-        connection = http.client.HTTPConnection(url.netloc, timeout=timeout_s)
+        server = locate(url.hostname or "", url.port or (443 if url.scheme == "https" else 80))
+        connection = http.client.HTTPConnection(*server, timeout=timeout_s)
         if url.scheme == "https":
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
-            connection = http.client.HTTPSConnection(url.netloc, timeout=timeout_s, context=context)
+            connection = http.client.HTTPSConnection(*server, timeout=timeout_s, context=context)
         try:
             target = quote(f"{url.path}?{url.query}" if url.query else url.path, safe="%/?:@!$&'()*+,;=")
-            connection.request("GET", target, headers=hook.get("headers", {}))
+            headers = hook.get("headers", {})
+            has_host = any(name.lower() == "host" for name in headers)
+            connection.request("GET", target, headers=headers if has_host else {"Host": url.netloc, **headers})
             status = connection.getresponse().status
         finally:
             connection.close()

@@ -30,8 +30,11 @@ ALIASES_MAX = 10
 PENDING_MAX = 1000
 """The maximum number of queries that may wait for upstream servers. Further queries are refused."""
 
-AdmitFunc = Callable[[tuple[str, int]], bool]
-"""A function that takes the address of a TCP client, and returns whether to serve that client."""
+IdentifyFunc = Callable[[socket.socket, tuple[str, int]], str]
+"""A function that takes the server's socket and a client's address, and returns the client's IP address.
+
+A TCP client is not served if the result is empty.
+"""
 
 
 @dataclass(frozen=True)
@@ -191,8 +194,9 @@ def _format_error_response(message: bytes) -> bytes:
 
 
 class _UdpProtocol(asyncio.DatagramProtocol):
-    def __init__(self, resolver: Resolver, tasks: TaskSet) -> None:
+    def __init__(self, resolver: Resolver, tasks: TaskSet, identify: Callable[[tuple[str, int]], str]) -> None:
         self.resolver = resolver
+        self.identify = identify
         self.tasks = tasks
 
     def connection_made(self, transport: Any) -> None:
@@ -206,16 +210,16 @@ class _UdpProtocol(asyncio.DatagramProtocol):
             self.transport.sendto(response, addr)
 
     async def _forward(self, data: bytes, addr: tuple[str, int]) -> None:
-        self.transport.sendto(await self.resolver.resolve(data, client=addr[0]), addr)
+        self.transport.sendto(await self.resolver.resolve(data, client=self.identify(addr)), addr)
 
 
 async def _serve_stream(
-    resolver: Resolver, admits: AdmitFunc | None, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    resolver: Resolver, identify: IdentifyFunc, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Serve the queries of one connection sequentially (RFC 7766)."""
     try:
-        client = writer.get_extra_info("peername") or ("0.0.0.0", 0)
-        if admits and not admits(client):
+        peer = writer.get_extra_info("peername") or ("0.0.0.0", 0)
+        if not (client := identify(writer.get_extra_info("socket"), peer)):
             return
         while True:
             async with asyncio.timeout(IDLE_S):
@@ -223,7 +227,7 @@ async def _serve_stream(
                 query = await reader.readexactly(length)
             response = resolver.resolve_locally(query, tcp=True)
             if response is None:
-                response = await resolver.resolve(query, tcp=True, client=client[0])
+                response = await resolver.resolve(query, tcp=True, client=client)
             if not response:
                 return
             async with asyncio.timeout(IDLE_S):
@@ -234,15 +238,18 @@ async def _serve_stream(
 
 @asynccontextmanager
 async def serving(
-    resolver: Resolver, tcp: socket.socket, udp: socket.socket, admits: AdmitFunc | None = None
+    resolver: Resolver, tcp: socket.socket, udp: socket.socket, identify: IdentifyFunc | None = None
 ) -> AsyncIterator[None]:
     """Serve on two bound sockets for the duration of the block, and close them afterwards."""
+    identify = identify or (lambda _, client: client[0])
     async with TaskSet() as tasks:
         with closing(
-            await asyncio.start_server(accept_into(tasks, partial(_serve_stream, resolver, admits)), sock=tcp)
+            await asyncio.start_server(accept_into(tasks, partial(_serve_stream, resolver, identify)), sock=tcp)
         ):
             loop = asyncio.get_running_loop()
-            transport, _ = await loop.create_datagram_endpoint(lambda: _UdpProtocol(resolver, tasks), sock=udp)
+            transport, _ = await loop.create_datagram_endpoint(
+                partial(_UdpProtocol, resolver, tasks, partial(identify, udp)), sock=udp
+            )
             with closing(transport):
                 yield
 

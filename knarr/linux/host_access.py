@@ -8,6 +8,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from knarr.linux import procfs
 from knarr.linux.addresses import source_address
 
 HOST_NAMES = ("host.docker.internal", "host.knarr.internal")
@@ -22,6 +23,7 @@ LIMA_DATA = Path("/mnt/lima-cidata")
 HOSTS = Path("/etc/hosts")
 SHIFT = 20_000
 """The offset added to privileged ports without root, so that port 80 is published as 20080."""
+_CAP_NET_BIND_SERVICE = 10
 
 
 def is_forwarded() -> bool:
@@ -62,6 +64,15 @@ def host_address(gateway: str) -> str:
 def lowest_host_port() -> int:
     """Return the lowest port that can be published without being shifted to an unprivileged port. Raises OSError."""
     return int(LOWEST_PORT.read_text()) if is_forwarded() else 0
+
+
+def lowest_bindable_port() -> int:
+    """Return the lowest port that this process may bind."""
+    if int(procfs.status("self")["CapEff"], 16) >> _CAP_NET_BIND_SERVICE & 1:
+        return 0
+    with suppress(OSError):
+        return int(LOWEST_PORT.read_text())
+    return 1024
 
 
 def shift_port(number: int, lowest: int) -> int:

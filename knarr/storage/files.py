@@ -3,6 +3,7 @@
 import errno
 import os
 import stat
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -130,3 +131,13 @@ def is_at(descriptor: int, path: Path) -> bool:
         return os.path.samestat(os.fstat(descriptor), path.stat())
     except FileNotFoundError:
         return False
+
+
+def version_of(path: str | os.PathLike[str]) -> object:
+    """Return a value that changes whenever the file, or the list of entries in the directory, changes."""
+    try:
+        status = os.stat(path)  # noqa: PTH116 - pathlib takes longer than the system call
+    except OSError:
+        return None
+    # Timestamps are coarse, so a file that has just changed may change again without getting a new one.
+    return object() if abs(time.time() - status.st_ctime) < 1 else (status.st_ino, status.st_ctime_ns)

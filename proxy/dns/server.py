@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from knarr.dns import server
 from knarr.dns.upstream import PORT, Upstream
 from knarr.linux.host_access import HOST_NAMES
+from knarr.network.cluster_addresses import addresses
 from knarr.proxy.dns.records import Directory, authority, resolve, resolve_route
 from knarr.proxy.userspace.redirects import PROTOCOLS, Redirects
 from knarr.proxy.userspace.sockets import mark_for_firewall
@@ -46,7 +47,8 @@ async def serve(resolver: Resolver, address: str, redirects: Redirects) -> None:
     """Run the DNS server until canceled. If it cannot listen, keep retrying so that the proxy stays up."""
     while True:
         try:
-            async with serving(resolver, address, redirects.claim(resolver, address, PORT, PROTOCOLS)):
+            port = redirects.claim(resolver, address, PORT, PROTOCOLS)
+            async with serving(resolver, redirects.to_bind(address), port):
                 log.info("cluster DNS is up", extra={"address": address})
                 await asyncio.Event().wait()
         except OSError as err:
@@ -62,5 +64,6 @@ async def serving(resolver: Resolver, address: str, port: int = PORT) -> AsyncIt
     tcp, udp = server.bind_sockets(address, port)
     mark_for_firewall(tcp)
     mark_for_firewall(udp)
-    async with server.serving(resolver, tcp, udp):
+    addresses().protect(udp)
+    async with server.serving(resolver, tcp, udp, addresses().client_of):
         yield tcp.getsockname()[1]

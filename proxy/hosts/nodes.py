@@ -15,7 +15,6 @@ from knarr.protos.k8s.core_v1_pb2 import Node
 from knarr.proxy.hosts.lan import LanAddresses
 from knarr.proxy.hosts.offline import OfflineAddress
 from knarr.proxy.hosts.pod_routes import Host, PodRoutes
-from knarr.proxy.hosts.wireguard import Key
 from knarr.proxy.planning.multinode import LocalNode
 
 log = logging.getLogger(__name__)
@@ -59,18 +58,16 @@ def is_local(address: str) -> bool:
 class NodeRoutes:
     """Watches the nodes, maintains routes to the pods on other hosts, and tells ``addresses`` which hosts are ready.
 
-    ``cluster`` is an ID from which the tunnel devices are named. The callback ``place`` receives this host's nodes and
-    the pod CIDRs of all other nodes. ``key`` is the WireGuard key, if traffic is encrypted. ``node`` is the name of
-    this host's first node.
+    The callback ``place`` receives this host's nodes and the pod CIDRs of all other nodes. ``node`` is the name of this
+    host's first node.
     """
 
     def __init__(
         self,
         client: Client,
-        cluster: str,
+        routes: PodRoutes,
         addresses: LanAddresses,
         place: Callable[[Sequence[LocalNode], Collection[str]], None] = lambda *_: None,
-        key: Key | None = None,
         node: str = "",
         offline: OfflineAddress | None = None,
     ) -> None:
@@ -80,7 +77,7 @@ class NodeRoutes:
         self._addresses = addresses
         self._nodes = Informer(client, Node)
         self._wake = asyncio.Event()
-        self._routes = PodRoutes(cluster, key)
+        self._routes = routes
         self._thread = ThreadPoolExecutor(1, "routes")  # a single thread, so that route changes never overlap
         self._matched: tuple[list[Host], list[Host]] | None = None
 

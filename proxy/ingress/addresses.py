@@ -63,8 +63,16 @@ class Addresses:
             else:
                 if key in self._errors:
                     self._report_listener(key, "")
-        assigned = [{**entry, "port": self._ports[key]} for key, entry in listeners.items() if key in self._ports]
+        assigned = [
+            {**entry, "port": self._ports[key], **self._bind_entry(key[1])}
+            for key, entry in listeners.items()
+            if key in self._ports
+        ]
         return {**plan, "listeners": assigned}
+
+    def _bind_entry(self, address: str) -> Plan:
+        real = self._redirects.to_bind(address)
+        return {} if real == address else {"bind": real}
 
     def bound_ports(self) -> Mapping[Key, int]:
         """Return the port that the server binds for each listener."""
@@ -73,7 +81,8 @@ class Addresses:
     def on_unavailable(self, router: str, address: str, cause: str) -> None:
         """Handle the HTTP server's report that it cannot listen on ``address``. An empty ``cause`` means recovery."""
         for key, port in list(self._ports.items()):
-            if key[0] == router and address in (host_port(key[1], port), f"{key[1]}:{port}"):
+            host = self._redirects.to_bind(key[1])
+            if key[0] == router and address in (host_port(host, port), f"{host}:{port}"):
                 if port == key[2]:
                     self._report_listener(key, cause)
                 elif cause:  # a program took the port after it was chosen; the next plan has another

@@ -8,6 +8,7 @@ from typing import Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
+from knarr.network.cluster_addresses import addresses
 from knarr.proxy.ingress.certificates import server_name_of
 from knarr.proxy.ingress.exchange import Exchange
 from knarr.proxy.ingress.headers import RequestHeaders, extract_block
@@ -86,8 +87,9 @@ class ClientConnection(asyncio.Protocol):
         """Register the new client, and abort the connection if its source address is not allowed."""
         self.transport = transport
         keep_alive(transport.get_extra_info("socket"))
-        self.address = (transport.get_extra_info("peername") or ("",))[0]
-        if not self.listener.admits(self.address):
+        peer = transport.get_extra_info("peername")
+        self.address = addresses().client_of(transport.get_extra_info("socket"), peer) if peer else ""
+        if (peer and not self.address) or not self.listener.admits(self.address):
             self._is_read_closed = True
             transport.abort()
         self.server_name = server_name_of(transport.get_extra_info("ssl_object"))
@@ -121,6 +123,7 @@ class ClientConnection(asyncio.Protocol):
         from knarr.proxy.ingress.http2_client import ClientSession
 
         session = ClientSession(self.state, self.listener, self.server_name)
+        session.address = self.address
         self.state.clients.discard(self)
         self.transport.set_protocol(session)
         session.connection_made(self.transport)

@@ -47,7 +47,6 @@ class ClientSession(Session):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the HTTP/2 session, and register the client with the server."""
         super().connection_made(transport)
-        self.address = (transport.get_extra_info("peername") or ("",))[0]
         self.state.clients.add(self)
 
     def connection_lost(self, err: Exception | None) -> None:

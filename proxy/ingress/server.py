@@ -29,6 +29,7 @@ import uvloop
 
 from knarr.concurrency.tasks import background
 from knarr.linux.constants import SO_REUSEPORT
+from knarr.network import cluster_addresses
 from knarr.processes.process import raise_open_file_limit
 from knarr.proxy.ingress.certificates import Certificates
 from knarr.proxy.ingress.client import ClientConnection
@@ -82,7 +83,7 @@ class Listeners:
             scheme = b"https" if name in self._certificates else b"http"
             is_private = entry.get("private") or entry["address"] == "127.0.0.1"
             listener = Listener(name, scheme, routers[name]["port"], tuple(entry.get("sources", ())), is_private)
-            self._desired.add((entry["address"], entry["port"], listener))
+            self._desired.add((entry.get("bind", entry["address"]), entry["port"], listener))
 
     async def reconcile(self) -> bool:
         """Open and close sockets to match the configuration. Return False if any could not be opened."""
@@ -177,7 +178,9 @@ def main() -> None:
     """Run the HTTP server, reading its configuration from the file descriptor given on the command line."""
     parser = argparse.ArgumentParser(prog="python -m knarr.proxy.ingress.server", description=__doc__)
     parser.add_argument("fd", type=int, help="file descriptor of the socket that is connected to the control process")
+    cluster_addresses.add_flag(parser)
     options = parser.parse_args()
+    cluster_addresses.install(options.address_table)
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
     for number in (signal.SIGTERM, signal.SIGINT):  # Ctrl-C signals the whole group; let the parent stop us
         signal.signal(number, signal.SIG_IGN)

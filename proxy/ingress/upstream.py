@@ -15,6 +15,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from knarr.concurrency.tasks import TaskSet
 from knarr.containers import container_hosts
+from knarr.network.cluster_addresses import addresses
 from knarr.network.host_names import is_ip
 from knarr.proxy.ingress.headers import ResponseHeaders, extract_block
 from knarr.proxy.ingress.messages import CHUNKED, LAST_CHUNK, SWITCHING, WITHOUT_BODY, Response, chunk, request_head
@@ -286,8 +287,8 @@ async def _open(address: Address, protocol: Any, engine_socket: str) -> Any:
         connect = partial(asyncio.get_running_loop().create_connection, protocol, ssl=secure, server_hostname=name)
         for candidate in others:
             with suppress(OSError):
-                return (await connect(candidate, port))[1]
-        return (await connect(last, port))[1]
+                return (await connect(**await addresses().dial(candidate, port)))[1]
+        return (await connect(**await addresses().dial(last, port)))[1]
 
 
 async def _resolve(host: str, engine_socket: str) -> list[str]:
@@ -297,8 +298,8 @@ async def _resolve(host: str, engine_socket: str) -> list[str]:
     if engine_socket and host.endswith(container_hosts.SUFFIX):
         return [await container_hosts.resolve_container(Path(engine_socket), host)]
     entries = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    if addresses := [str(entry[4][0]) for entry in entries if not is_host_local(str(entry[4][0]))]:
-        return addresses
+    if found := [str(entry[4][0]) for entry in entries if not is_host_local(str(entry[4][0]))]:
+        return found
     raise OSError(f"{host} has no address that ingresses are allowed to use")
 
 

@@ -18,7 +18,6 @@ from knarr.control.client.events import EventRecorder
 from knarr.network import ranges
 from knarr.protos.k8s.core_v1_pb2 import Namespace, Node, Pod
 from knarr.protos.k8s.networking_v1_pb2 import NetworkPolicy
-from knarr.proxy.firewall import table_of
 from knarr.proxy.planning.balancer import Backend
 from knarr.proxy.planning.services import Listener
 from knarr.proxy.policy.packetfilter import PacketFilter
@@ -49,9 +48,9 @@ class Enforcer:
     Service, and finally ``enforce``.
     """
 
-    def __init__(self, client: Client, services: Sequence[str]) -> None:
-        """``services`` lists the Service CIDRs. The nftables table is named after the first one."""
-        self._filter = PacketFilter(table_of(services, "policy"), table_of(services, "detour"))
+    def __init__(self, client: Client, services: Sequence[str], packet_filter: PacketFilter) -> None:
+        """``services`` lists the Service CIDRs."""
+        self._filter = packet_filter
         # The source addresses of a node's connections to its own services.
         self._own = ranges.union(span for cidr in (*services, LOOPBACK) for span in ranges.network(cidr))
         self._client = client

@@ -183,7 +183,7 @@ class DataPlane:
             "op": "open",
             "id": entry.key,
             "protocol": listener.protocol,
-            "address": listener.address,
+            "address": self.redirects.to_bind(listener.address),
             "port": port,
             "backends": listener.backends,
             "policy": listener.policy.value,

@@ -166,6 +166,10 @@ class Redirects:
                 return target
         raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
 
+    def to_bind(self, address: str) -> str:
+        """Return the IP address to bind with the port that :meth:`claim` has returned for ``address``."""
+        return address
+
     def release(self, owner: Hashable) -> None:
         """Remove the redirect that ``owner`` holds, if any."""
         if (claim := self._claims.pop(owner, None)) is None:

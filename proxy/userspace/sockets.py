@@ -55,7 +55,7 @@ def host_port(address: str, port: int) -> str:
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
-def accept(listener: socket.socket) -> tuple[socket.socket, str]:
+def accept(listener: socket.socket) -> tuple[socket.socket, tuple[str, int]]:
     """Accept a connection; return its non-blocking socket and the client's address. Raises BlockingIOError, OSError.
 
     ``listener.accept()`` does the same, but queries the kernel for socket properties that are already known. That would
@@ -64,7 +64,7 @@ def accept(listener: socket.socket) -> tuple[socket.socket, str]:
     fd, address = listener._accept()  # type: ignore[attr-defined]
     sock = socket.socket(listener.family, socket.SOCK_STREAM, 0, fd)
     sock.setblocking(False)
-    return sock, address[0]
+    return sock, address
 
 
 def open_socket(address: str) -> socket.socket:

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Any
 
 from knarr.linux.constants import EPOLLRDHUP, SO_REUSEPORT
+from knarr.network.cluster_addresses import addresses
 from knarr.proxy.planning.balancer import Balancer, Slot
 from knarr.proxy.userspace.reactor import Reactor, Timer
 from knarr.proxy.userspace.sockets import Networks, accept, admits, open_socket, reset, reset_on_close
@@ -55,6 +56,7 @@ class DataPath:
     def __init__(self, reactor: Reactor, connections_max: int) -> None:
         """When ``connections_max`` connections are open, new ones wait in the kernel's backlog."""
         self.reactor = reactor
+        self.addresses = addresses()
         self.buffer = bytearray(BUFFER_BYTES)
         self.view = memoryview(self.buffer)
         self.pipes = PipePool()
@@ -149,11 +151,11 @@ class Listener:
                     return self._pause()
                 continue  # that client has already disconnected (such as ECONNABORTED, accept(2))
             self.accepted += 1
-            self._admit(sock, client)
+            self._admit(sock, self.path.addresses.client_of(sock, client))
         return None
 
     def _admit(self, sock: socket.socket, client: str) -> None:
-        if not admits(self.sources, client):
+        if not (client and admits(self.sources, client)):
             return reset(sock)
         connection = Connection(self, sock, client)
         self.path.connections.add(connection)
@@ -391,7 +393,10 @@ class Connection:
                 self.listener.balancer.closed(self.slot)
                 self.slot = None
                 return self.reset()
-            error = sock.connect_ex((self.slot.backend.address, self.slot.backend.port))
+            try:
+                error = sock.connect_ex(self.path.addresses.route(sock, *self.slot.backend[:2], self.client_address))
+            except OSError as err:
+                error = err.errno or errno.EIO
             if error in (0, errno.EINPROGRESS):
                 self.upstream = End(self, sock)
                 self.path.reactor.add(sock.fileno(), WATCHED, self._on_connecting)

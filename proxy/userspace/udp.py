@@ -14,6 +14,7 @@ from collections import OrderedDict
 from typing import Any
 
 from knarr.linux.constants import IP_FREEBIND, IP_PKTINFO
+from knarr.network.cluster_addresses import addresses
 from knarr.network.datagrams import make_room_for_bursts
 from knarr.proxy.planning.balancer import Balancer, Slot
 from knarr.proxy.userspace.reactor import Timer
@@ -70,14 +71,15 @@ class DatagramListener:
 
     def _open(self, client: tuple[Any, ...], local: bytes, tried: tuple[Slot, ...]) -> Flow | None:
         """Create a UDP flow for a client. Return None if the client is not allowed or no backend is available."""
-        if not admits(self.sources, client[0]):
+        source = self.path.addresses.client_of(self._sock, client)
+        if not admits(self.sources, source):
             return None
-        slot = self.balancer.pick(client[0], tried)
+        slot = self.balancer.pick(source, tried)
         if slot is None:
             return None
         self._evict_flow()
         try:
-            flow = Flow(self, client, local, slot)
+            flow = Flow(self, client, local, slot, source)
         except OSError:
             self.balancer.closed(slot)
             return None
@@ -158,8 +160,13 @@ class Flow:
 
     __slots__ = ("_fd", "_send", "_sock", "client", "last_active_at", "listener", "local", "slot")
 
-    def __init__(self, listener: DatagramListener, client: tuple[Any, ...], local: bytes, slot: Slot) -> None:
-        """Open a socket to the backend. Raises OSError if there are no file descriptors left or there is no route."""
+    def __init__(
+        self, listener: DatagramListener, client: tuple[Any, ...], local: bytes, slot: Slot, source: str
+    ) -> None:
+        """Open a socket to the backend, for the client whose IP address in the cluster is ``source``.
+
+        Raises OSError if there are no file descriptors left or there is no route.
+        """
         self.listener = listener
         self.client = client
         self.local = local
@@ -167,7 +174,7 @@ class Flow:
         self.last_active_at = listener.path.reactor.clock()
         self._sock = socket.socket(family_of(slot.backend.address), socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
-            self._sock.connect((slot.backend.address, slot.backend.port))
+            self._sock.connect(listener.path.addresses.route(self._sock, *slot.backend[:2], source))
         except OSError:
             self._sock.close()
             raise
@@ -217,6 +224,7 @@ def bind(address: str, port: int) -> socket.socket:
         mark_for_firewall(sock)
         make_room_for_bursts(sock)
         sock.bind((address, port))
+        addresses().protect(sock)
     except OSError:
         sock.close()
         raise

@@ -18,6 +18,7 @@ from typing import Any
 
 from knarr.concurrency.tasks import TaskGroup, gather, run_all
 from knarr.linux import procfs
+from knarr.network.cluster_addresses import addresses
 from knarr.processes.child import Child
 from knarr.processes.subprocesses import stop, wait_for_exit
 from knarr.streams.transport import send_nowait
@@ -64,7 +65,7 @@ def start_worker(module: str) -> tuple[Child, socket.socket]:
     """Start ``python -m MODULE FD`` with one end of a socket pair, and return the other end. Raises OSError."""
     parent_end, child_end = socket.socketpair()
     with child_end:
-        command = (sys.executable, "-P", "-m", module, str(child_end.fileno()))
+        command = (sys.executable, "-P", "-m", module, str(child_end.fileno()), *addresses().flags)
         return Child(command, pass_fds=(child_end.fileno(),)), parent_end
 
 

@@ -17,8 +17,8 @@ from docker.types import IPAMConfig, IPAMPool
 from support.rootless_host import ADDRESS, FAR, Computer
 from support.waiting import until
 
-from knarr.cri_runtime.ptrace_isolation import addresses
 from knarr.linux.ptrace_mode import PTRACE_VARIABLE
+from knarr.network.loopback import addresses
 
 pytestmark = [
     pytest.mark.root,

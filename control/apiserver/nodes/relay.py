@@ -14,6 +14,7 @@ from knarr.control.api.kinds import by_name
 from knarr.control.apiserver.kubelets import GrpcKubelet, HttpKubelet, Kubelet
 from knarr.control.apiserver.objects.registry import Registry
 from knarr.control.relay import deliver
+from knarr.network.cluster_addresses import addresses
 from knarr.protos.k8s.core_v1_pb2 import Node, Pod
 from knarr.protos.knarr import stream_pb2 as stream
 from knarr.protos.knarr.insight_pb2 import Span
@@ -161,8 +162,11 @@ def kubelet_address(node: Node) -> str:
     for type_ in ADDRESS_TYPES:
         for address in node.status.addresses:
             if address.type == type_ and port:
-                host = f"[{address.address}]" if ":" in address.address else address.address
-                return f"{host}:{port}"
+                try:
+                    host, port = addresses().locate(address.address, port)
+                except OSError as err:
+                    raise errors.Unavailable(f"the kubelet is not responding: {err}") from err
+                return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     raise errors.Unavailable(f"node {node.metadata.name} has not reported the address of its kubelet: is it running?")
 
 

@@ -43,6 +43,7 @@ from knarr.control.apiserver.store.backends import (
 from knarr.control.apiserver.store.storage import key_of, prefix_of
 from knarr.control.client.http.messages import JSON, Reply
 from knarr.control.tunnel import Unreachable, tunnel, wants_upgrade
+from knarr.network.cluster_addresses import addresses
 from knarr.network.http_client import create_session
 from knarr.protos.k8s.apiregistration_v1_pb2 import APIService
 from knarr.rpc.tls import TLS
@@ -157,7 +158,7 @@ class Aggregator:
         url, context, name = self._resolve(service, path)
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
-            connector = aiohttp.TCPConnector(limit=0)
+            connector = aiohttp.TCPConnector(limit=0, socket_factory=addresses().open_socket)
             self._session = create_session(
                 connector=connector, timeout=timeout, auto_decompress=False, skip_auto_headers=AUTO_HEADERS
             )

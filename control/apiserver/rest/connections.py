@@ -11,6 +11,7 @@ from aiohttp import web
 
 from knarr.control.api import errors
 from knarr.control.apiserver.rest.responses import error_response
+from knarr.network.cluster_addresses import addresses
 from knarr.rpc.client_trust import guard_http
 
 HEAD_S, BODY_S = 30.0, 60.0
@@ -105,7 +106,7 @@ async def serving(app: web.Application, listen: str, tls: SSLContext | None) -> 
             host, _, port = address.rpartition(":")
             listener = await loop.create_server(
                 lambda: _Connection(server),
-                host.strip("[]"),
+                addresses().to_bind(host.strip("[]")),
                 int(port),
                 backlog=128,
                 ssl=tls,

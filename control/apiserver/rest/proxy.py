@@ -21,6 +21,7 @@ from knarr.control.apiserver.rest.paths import Target
 from knarr.control.apiserver.store.backends import SERVICES, ready_endpoint
 from knarr.control.tunnel import Unreachable, tunnel, wants_upgrade
 from knarr.formats.units import is_number
+from knarr.network.cluster_addresses import addresses
 from knarr.network.http_client import create_session
 from knarr.protos.k8s import core_v1_pb2 as core
 
@@ -108,8 +109,8 @@ def _pod_endpoint(pod: core.Pod, port: str) -> tuple[str, int]:
 
 
 def _node_endpoint(node: core.Node, port: str) -> tuple[str, int]:
-    addresses = {entry.type: entry.address for entry in node.status.addresses}
-    address = next((addresses[type_] for type_ in ADDRESS_TYPES if type_ in addresses), "")
+    by_type = {entry.type: entry.address for entry in node.status.addresses}
+    address = next((by_type[type_] for type_ in ADDRESS_TYPES if type_ in by_type), "")
     if not address:
         raise errors.Unavailable(f"node {node.metadata.name} has not reported an address: is its kubelet running?")
     if port and not is_number(port, 65535):
@@ -132,7 +133,7 @@ class Proxy:
 
     def _client(self) -> aiohttp.ClientSession:
         if self._session is None:
-            connector = aiohttp.TCPConnector(limit=0)
+            connector = aiohttp.TCPConnector(limit=0, socket_factory=addresses().open_socket)
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
             self._session = create_session(
                 connector=connector, timeout=timeout, auto_decompress=False, skip_auto_headers=AUTO_HEADERS

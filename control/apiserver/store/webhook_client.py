@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from knarr.control.api.serialization.scalars import JSON
 from knarr.control.apiserver.store.backends import load_ca_bundle, service_address
 from knarr.control.apiserver.store.feed import Feed
+from knarr.network.cluster_addresses import addresses
 from knarr.protos.k8s import apiextensions_v1_pb2 as apiextensions
 
 if TYPE_CHECKING:
@@ -54,7 +55,9 @@ class WebhookClient:
         url, name = self._address(client)
         display_url = f"{url if not name else url.replace(url.split('/')[2], name, 1)}?timeout={timeout}s"
         if self._session is None:
-            self._session = create_session(connector=aiohttp.TCPConnector(limit=0))
+            self._session = create_session(
+                connector=aiohttp.TCPConnector(limit=0, socket_factory=addresses().open_socket)
+            )
         options = {
             "json": document,
             "params": {"timeout": f"{timeout}s"},

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import NamedTuple
 from urllib.parse import quote
 
+from knarr.network.cluster_addresses import addresses
 from knarr.protos.knarr import node_pb2 as pb
 from knarr.streams.transport import send_eof, send_nowait
 
@@ -62,7 +63,7 @@ async def probe(address: str, request: pb.ProbeRequest) -> pb.ProbeResponse:
 async def _attempt(address: str, request: pb.ProbeRequest, protocol: str, timeout_s: float) -> Attempt:
     try:
         async with asyncio.timeout(CONNECT_S):
-            reader, writer = await asyncio.open_connection(address, request.port)
+            reader, writer = await asyncio.open_connection(**await addresses().dial(address, request.port))
     except OSError as err:
         error = os.strerror(err.errno) if err.errno else f"no response in {CONNECT_S:g} s"
         return Attempt(pb.ProbeResponse(error=error))

@@ -7,6 +7,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+from knarr.network.cluster_addresses import addresses
+
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
@@ -49,7 +51,7 @@ class Http:
         from knarr.network.http_client import create_session
 
         if self._session is None:
-            connector = aiohttp.TCPConnector(limit=0, force_close=True)
+            connector = aiohttp.TCPConnector(limit=0, force_close=True, socket_factory=addresses().open_socket)
             self._session = create_session(connector=connector, auto_decompress=False)
         return self._session
 

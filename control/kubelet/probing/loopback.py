@@ -12,7 +12,8 @@ from pathlib import Path
 
 from knarr.concurrency.tasks import race
 from knarr.control.kubelet.probing.http import Http
-from knarr.linux import netns, resolver
+from knarr.linux import resolver
+from knarr.network.cluster_addresses import addresses
 
 
 async def from_node[T](http: Http, host: str, request: Callable[[Http], Awaitable[T]]) -> T:
@@ -35,11 +36,7 @@ async def _run_in[T](path: Path, request: Callable[[Http], Awaitable[T]]) -> T:
         raise asyncio.CancelledError
 
     def run() -> T:
-        with (
-            asyncio.Runner(loop_factory=lambda: loop) as runner,
-            netns.opened(path) as namespace,
-            netns.entered(namespace),
-        ):
+        with addresses().entered(path), asyncio.Runner(loop_factory=lambda: loop) as runner:
             return runner.run(race(send(), abort()))
 
     thread = ThreadPoolExecutor(1, "loopback")

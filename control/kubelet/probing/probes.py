@@ -29,6 +29,7 @@ from knarr.control.kubelet.probing.loopback import from_node
 from knarr.control.relay import http_error
 from knarr.formats.units import is_number
 from knarr.installation.release import KUBERNETES_MINOR
+from knarr.network.cluster_addresses import addresses
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.intstr_pb2 import IntOrString
@@ -293,7 +294,7 @@ def port_number(spec: core.Container, port: IntOrString) -> int:
 
 
 async def _tcp(host: str, port: int) -> ProbeResult:
-    _, writer = await asyncio.open_connection(host, port)
+    _, writer = await asyncio.open_connection(**await addresses().dial(host, port))
     writer.close()
     with suppress(OSError):
         await writer.wait_closed()
@@ -301,8 +302,9 @@ async def _tcp(host: str, port: int) -> ProbeResult:
 
 
 async def _grpc_health(ip: str, action: core.GRPCAction) -> ProbeResult:
+    ip, port = addresses().locate(ip, action.port)
     host = f"[{ip}]" if ":" in ip else ip
-    async with grpc.aio.insecure_channel(f"{host}:{action.port}", [("grpc.enable_http_proxy", 0)]) as channel:
+    async with grpc.aio.insecure_channel(f"{host}:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
         try:
             response = await health_pb2_grpc.HealthStub(channel).Check(
                 health_pb2.HealthCheckRequest(service=action.service)

@@ -173,10 +173,10 @@ def serving(
     upstream: MakeUpstream,
     view: Callable[[], View],
     sockets: tuple[socket.socket, socket.socket],
-    admits: server.AdmitFunc | None = None,
+    identify: server.IdentifyFunc | None = None,
 ) -> AbstractAsyncContextManager[None]:
     """Return a context manager that serves one container's DNS queries on a TCP socket and a UDP socket."""
-    return server.serving(_Resolver(upstream, view), *sockets, admits)
+    return server.serving(_Resolver(upstream, view), *sockets, identify)
 
 
 async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:

@@ -1,16 +1,15 @@
 """Implements Docker networks and published ports on a node without namespaces.
 
-On such a node, containers listen on the host's loopback interface. ``cri_runtime/ptrace_isolation/addresses.py``
+On such a node, containers listen on the host's loopback interface. ``knarr/network/loopback/addresses.py``
 explains how a container's address is mapped to a loopback address. The classes here extend the regular networking
 classes, and override every method that needs network devices or nftables.
 """
 
 import asyncio
-import os
-import random
 import socket
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, nullcontext, suppress
+from contextlib import AsyncExitStack, ExitStack, closing, nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -24,21 +23,25 @@ from knarr.cri_runtime.engine.networks.bridges import Bridge, Bridges
 from knarr.cri_runtime.engine.networks.definition import HOST, ICC, MASQUERADE, Network
 from knarr.cri_runtime.engine.networks.member import Member
 from knarr.cri_runtime.engine.networks.networks import Networks
+from knarr.cri_runtime.engine.runtime import Runtime
 from knarr.cri_runtime.linux.links import Prefix
 from knarr.cri_runtime.network.hostports import HostPort
 from knarr.cri_runtime.network.relay import Hop, Side
-from knarr.cri_runtime.ptrace_isolation import accounts, addresses
-from knarr.cri_runtime.ptrace_isolation.addresses import NEEDS_NAMESPACES
 from knarr.cri_runtime.ptrace_isolation.loopback_network import LoopbackNetwork, set_default_route
-from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST, Router, admits, vouch
+from knarr.cri_runtime.ptrace_isolation.network import Router
 from knarr.dns.server import bind_sockets
 from knarr.dns.upstream import PORT
-from knarr.linux import host_access, procfs
-from knarr.linux.constants import O_PATH
+from knarr.linux import host_access
 from knarr.linux.directories import remove_tree
-from knarr.linux.paths import Held
+from knarr.linux.port_holder import is_free
+from knarr.network.loopback import accounts, addresses
+from knarr.network.loopback.addresses import LOCALHOST, NEEDS_NAMESPACES
+from knarr.network.loopback.cluster import REFUSED, WANTED, Cluster
+from knarr.network.loopback.connections import Connections
+from knarr.network.loopback.host_sockets import HostSockets, notify_tracers
 
-_CAP_NET_BIND_SERVICE = 10
+_YIELD_S = 2
+"""How long the engine waits for the proxy to give up an optional port."""
 _TRACERS_S = 3
 """How long a change of networks waits for the tracers. A paused container updates its sockets only when it resumes."""
 
@@ -154,13 +157,14 @@ class LoopbackMember(Member):
         _, datagrams = sockets = bind_sockets(*server)
         accounts.require_password(datagrams, router.password)
         stack = AsyncExitStack()
-        # Do not forward queries to the cluster's DNS server. If this node runs inside another cluster, that address
-        # could reach the outer cluster's server.
+        connections = stack.enter_context(closing(Connections(self._table)))
         serving = dns.serving(
             partial(_RoutedUpstream, router),
-            lambda: replace(view(), cluster_dns="", localhost_dns=""),
+            lambda: replace(view(), localhost_dns=""),
             sockets,
-            partial(admits, self._table, server=server),
+            lambda sock, client: (
+                client[0] if sock.type != socket.SOCK_STREAM or connections.admits(client, server) else ""
+            ),
         )
         await stack.enter_async_context(serving)
         self.dns = stack
@@ -182,14 +186,8 @@ class LoopbackMember(Member):
 
 async def _notify_tracers(pods: list[Path]) -> None:
     """Make the tracers of the pods with these ``netns`` directories check their connections, and wait for them."""
-    paths = [path for pod in set(map(Path.resolve, pods)) for path in pod.glob(f"{addresses.TRACER_PREFIX}*")]
     with ExitStack() as stack, suppress(TimeoutError):
-        notifications = []
-        for path in paths:
-            sock = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
-            with suppress(OSError), Held(os.open(path.parent, O_PATH)) as directory:  # the tracer may have exited
-                sock.connect(f"/proc/self/fd/{directory:d}/{path.name}")
-                notifications.append(sock)
+        notifications = [stack.enter_context(sock) for sock in notify_tracers(pods)]
         async with asyncio.timeout(_TRACERS_S):
             for sock in notifications:
                 with suppress(ConnectionError):
@@ -218,7 +216,7 @@ class _RoutedUpstream(dns.ContainerUpstream):
     def open_socket(self, family: int, kind: int) -> socket.socket:
         """Open a socket for the DNS server that :meth:`locate` has just looked up.
 
-        Containers drop UDP datagrams that lack a per-node secret (see ``ptrace_isolation/accounts.py``). If the server
+        Containers drop UDP datagrams that lack a per-node secret (see ``loopback/accounts.py``). If the server
         is a container, a UDP socket is therefore configured to send that secret.
         """
         sock = super().open_socket(family, kind)
@@ -240,15 +238,8 @@ class _VouchingSide(Side):
     def open(self, protocol: int, address: str = "") -> socket.socket:
         with ExitStack() as on_error:
             sock = on_error.enter_context(super().open(protocol, address))
-            if not accounts.may_reach(self.server, sock.type):
-                raise ConnectionRefusedError
-            if protocol == socket.IPPROTO_TCP:
-                # Use a random source address. A closed connection keeps its source port in TIME_WAIT for a minute, so a
-                # single address would run out of ports.
-                sock.bind((f"127.0.255.{random.randrange(1, 255)}", 0))
-                vouch(self.table, sock.getsockname(), self.server)
-            else:
-                sock.setsockopt(socket.IPPROTO_IP, accounts.IP_OPTIONS, accounts.read_password(self.table))
+            with closing(HostSockets(self.table)) as sockets:
+                sockets.introduce(sock, self.server)
             on_error.pop_all()
         return sock
 
@@ -256,13 +247,13 @@ class _VouchingSide(Side):
 class RelayedPorts(ports.Reservations):
     """Publishes ports by relaying all their traffic through the engine, instead of using NAT in the kernel."""
 
+    def __init__(self, hop_to: Callable[[str, Port], Hop], cluster: Cluster) -> None:
+        super().__init__(hop_to)
+        self._cluster = cluster
+
     def lowest_port(self) -> int:
         """Return the lowest port that this process may bind."""
-        if int(procfs.status("self")["CapEff"], 16) >> _CAP_NET_BIND_SERVICE & 1:
-            return 0
-        with suppress(OSError):
-            return int(host_access.LOWEST_PORT.read_text())
-        return 1024
+        return host_access.lowest_bindable_port()
 
     def _forwarded(self) -> Iterable[HostPort]:
         return ()
@@ -277,7 +268,20 @@ class RelayedPorts(ports.Reservations):
         return super()._reserve(owner, port)
 
     def _open_ipv4(self, owner: str, port: Port, sockets: ExitStack) -> int:
+        if port.protocol == "tcp":
+            _take_optional_port(self._cluster, port.host_port, sockets)
         return self._relay(owner, port, sockets, port.host_ip or ports.ANYWHERE)
+
+
+def _take_optional_port(cluster: Cluster, number: int, until: ExitStack) -> None:
+    """Make the proxy close a port such as the registry's 5000, until ``until`` is closed. Raises OSError."""
+    target = cluster.target_of((socket.SOCK_STREAM, LOCALHOST, number))
+    if target and target[0] == LOCALHOST:
+        cluster.redirect(wanted := (socket.SOCK_STREAM, WANTED, number), REFUSED)
+        until.callback(cluster.redirect, wanted, None)
+        deadline = time.monotonic() + _YIELD_S
+        while not is_free(socket.IPPROTO_TCP, LOCALHOST, number) and time.monotonic() < deadline:
+            time.sleep(0.02)
 
 
 class LoopbackNetworks(Networks):
@@ -285,4 +289,6 @@ class LoopbackNetworks(Networks):
 
     _bridges_type = LoopbackBridges
     _member_type = LoopbackMember
-    _reservations_type = RelayedPorts
+
+    def _make_reservations(self, runtime: Runtime) -> ports.Reservations:
+        return RelayedPorts(self._hop_to, Cluster(f"{runtime.config['state']}/{addresses.TABLE}"))

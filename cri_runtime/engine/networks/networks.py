@@ -58,7 +58,6 @@ class Networks:
 
     _bridges_type: type[Bridges] = Bridges
     _member_type: type[Member] = Member
-    _reservations_type: type[ports.Reservations] = ports.Reservations
 
     def __init__(
         self, runtime: Runtime, state_dir: Path, table: dict[str, Container], events: Events, tasks: TaskSet
@@ -72,7 +71,7 @@ class Networks:
         self._names = Names(runtime, self.catalog, table, self._members)
         self.members = self._names.members
         self.host_gateway = self._names.host_gateway
-        self._reserved = self._reservations_type(self._hop_to)
+        self._reserved = self._make_reservations(runtime)
         self._retries = Retries(self._restore, tasks)
         # CNI plugins cannot change a sandbox's network, so its ports are set when it is created.
         self._uses_cni = bool(runtime.config["cni_conf_dir"])
@@ -276,6 +275,9 @@ class Networks:
             raise EngineError(f"{text}: {cause}") from err
         if requested:
             container.save_state()
+
+    def _make_reservations(self, runtime: Runtime) -> ports.Reservations:
+        return ports.Reservations(self._hop_to)
 
     def _hop_to(self, container_id: str, port: Port) -> Hop:
         """Return the route by which the engine connects to a container's port. Raises OSError."""

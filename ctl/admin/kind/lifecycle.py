@@ -36,7 +36,7 @@ from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 from knarr.ctl.local.state.lock import claim_cluster, exclusive
 from knarr.ctl.local.state.owned_files import check_unused
 from knarr.ctl.local.state.ranges import FIRST_NETWORKS, NETWORKS
-from knarr.ctl.local.state.resolution import free_network, node_address
+from knarr.ctl.local.state.resolution import free_network, needed_addresses, node_address
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings, write_settings
 from knarr.formats.text import decode_text, reason
@@ -163,7 +163,9 @@ def _place(name: str, layout: Layout, plan: Plan, docker_socket: str) -> Setting
     used_offsets = {0, *reservations.offsets(), *(other.port_offset for other in others)}
     offsets = sorted(set(PORT_OFFSETS) - used_offsets, key=lambda offset: abs(offset - PREFERRED_OFFSET))
     networks = sorted(set(range(FIRST_NETWORKS, NETWORKS)) - {other.network for other in others})
-    network = free_network(networks=networks, avoided=[*topology.host_networks(), *plan.subnets])
+    network = free_network(
+        needed=needed_addresses(), networks=networks, avoided=[*topology.host_networks(), *plan.subnets]
+    )
     offset = free_offset(layout, offsets)
     return Settings(plan.node_names[0], node_address(), offset, network, cluster_name=name, docker_socket=docker_socket)
 

@@ -9,8 +9,8 @@ from dataclasses import replace
 from functools import lru_cache
 
 from knarr.ctl.client.urls.model import DEFAULT_PORTS, Socket, Url
-from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, LOCALHOST6
 from knarr.linux.port_holder import Server, process_of, servers
+from knarr.network.forwarded_ports import ANY, LOCALHOST, LOCALHOST6
 
 
 class HttpUrl(str):

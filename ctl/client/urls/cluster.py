@@ -17,8 +17,8 @@ from knarr.ctl.client.urls import targets
 from knarr.ctl.client.urls.listeners import is_listening
 from knarr.ctl.client.urls.model import DEFAULT_PORTS, NotReady, Target
 from knarr.ctl.client.urls.published import service_name
-from knarr.ctl.local.host.port_forwarder import service_ports
 from knarr.ctl.local.state.layout import Layout
+from knarr.network import service_ports
 from knarr.protos.k8s.core_v1_pb2 import Node, Pod, Service
 from knarr.protos.k8s.discovery_v1_pb2 import EndpointSlice
 

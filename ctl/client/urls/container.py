@@ -6,7 +6,7 @@ from typing import Any
 from knarr.ctl.client.docker.engine import Client, path_of
 from knarr.ctl.client.urls.model import NotReady, Socket, Target, scheme_of, speaks_http
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.host.port_forwarder.plan import ANY
+from knarr.network.forwarded_ports import ANY
 
 
 def published_targets(details: Mapping[str, Any]) -> dict[int, Target]:

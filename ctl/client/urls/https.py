@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.client.urls.model import Socket, Target, Url
 from knarr.ctl.client.urls.reach import CONNECT_S, Unreachable
-from knarr.ctl.local.host.port_forwarder.plan import LOCALHOST
 from knarr.ctl.local.host.port_forwarder.start import forwarded_ports
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.local_https import ca_directory, dev_ports
 from knarr.ctl.local.state.settings_file import read_settings
+from knarr.network.forwarded_ports import LOCALHOST
 
 SETTLE_S = 1.0
 """How long to keep waiting for the preferred HTTPS port once the fallback port is open."""

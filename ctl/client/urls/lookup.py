@@ -110,7 +110,8 @@ def forwarder_report_dir(state_dir: Path) -> Path | None:
     from knarr.ctl.local.state.layout import Layout
 
     layout = Layout(state_dir)
-    return layout.logs if os.geteuid() != 0 and os.path.exists(layout.rootless) else None  # noqa: PTH110 - never raises
+    is_rootless = os.geteuid() != 0 and os.access(layout.rootless, os.F_OK)
+    return layout.logs if is_rootless or os.access(layout.ptrace, os.F_OK) else None
 
 
 async def find_type(context: Context, name: str) -> str:

@@ -10,14 +10,14 @@ from functools import cache
 from pathlib import Path
 
 from knarr.ctl.client.urls.model import NeedsPortForwardError, Socket, Target, Url
-from knarr.ctl.local.host.port_forwarder import service_ports
-from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port, is_loopback
 from knarr.ctl.local.host.port_forwarder.start import accepts_requests, forwarded_ports, wait_for_request
 from knarr.ctl.local.host.ports import find_node_port_conflict, find_other_cluster, have_same_listener, is_shadowed
 from knarr.ctl.local.state.layout import Layout
 from knarr.linux.addresses import source_address
 from knarr.linux.host_access import is_localhost_exported
 from knarr.linux.port_holder import servers
+from knarr.network import service_ports
+from knarr.network.forwarded_ports import ANY, LOCALHOST, Port, is_loopback
 
 CONNECT_S = 1.0
 RESET_S = 0.05

@@ -17,7 +17,7 @@ from enum import Enum, auto
 from urllib.parse import urlsplit
 
 from knarr.ctl.client.urls.model import DEFAULT_PORTS
-from knarr.ctl.local.host.port_forwarder.plan import LOCALHOST
+from knarr.network.forwarded_ports import LOCALHOST
 
 GREETING_S = 0.2
 """How long to wait for the server to speak first, which would show that its protocol is not HTTP."""

@@ -13,7 +13,7 @@ from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.client.urls.model import NotReady, Socket, Target, Url
 from knarr.ctl.client.urls.reach import Shell, Unreachable
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.host.port_forwarder.plan import LOCALHOST, Port, plan_inward
+from knarr.network.forwarded_ports import LOCALHOST, Port, plan_inward
 
 UNPRIVILEGED_PORTS = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 

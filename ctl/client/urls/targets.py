@@ -26,8 +26,8 @@ from knarr.ctl.client.urls.model import (
 )
 from knarr.ctl.client.urls.published import HOST_PORTS
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.host.port_forwarder.plan import ANY
 from knarr.formats.patterns import PatternError, fullmatch
+from knarr.network.forwarded_ports import ANY
 from knarr.network.local_domains import is_local_pattern
 from knarr.protos.k8s.core_v1_pb2 import Node, Service
 from knarr.protos.k8s.networking_v1_pb2 import Ingress, IngressBackend

@@ -137,3 +137,9 @@ QUICK = tuple(check for check in CHECKS if check.is_quick)
 
 AT_STARTUP = (*(_if_restricted(check) for check in CHECKS if check.name in ESSENTIAL and not check.is_quick), *QUICK)
 """The checks of ``ctl up``. Essential checks that start a process are slow, so only restricted hosts run them."""
+
+OF_NAMESPACES = (
+    *("place-kind", "place-rights", "kernel-version", "kernel-overlay", "kernel-namespaces", "kernel-network"),
+    *("kernel-modules", "cgroup-version", "cgroup-controllers", "disk-overlay", "limit-connections"),
+)
+"""The checks that do not concern a node that isolates its pods with ptrace."""

@@ -31,6 +31,7 @@ from knarr.ctl.local.state.mirror import write_registries
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.reservations import reserve
 from knarr.ctl.local.state.settings_file import write_settings
+from knarr.network.loopback.cluster import Cluster
 from knarr.processes import subprocesses
 from knarr.storage.files import replace_file
 
@@ -59,6 +60,8 @@ def prepare(cluster: LocalCluster) -> None:
         layout.stopping.unlink(missing_ok=True)  # what starts now is not part of an earlier stop
         write_settings(layout, settings)
         isolation.record(layout)
+        if cluster.address_table:  # before any component starts, so that none sends the cluster's traffic elsewhere
+            Cluster(cluster.address_table).create(settings.ranges)
         relocate(layout)
         reserve(settings.bridge, layout.settings)
         write_registries(cluster)
@@ -105,7 +108,9 @@ def _write_borrowed_port(cluster: LocalCluster) -> None:
     """
     settings = cluster.settings
     # Inside a user namespace, the listeners of root and of other users cannot be told apart.
-    is_restricted = settings.borrowed_port and settings.pushes != "everybody" and not rootless_user()
+    is_restricted = (
+        settings.borrowed_port and settings.pushes != "everybody" and not (rootless_user() or settings.uses_ptrace)
+    )
     if is_restricted:
         ports = f"{settings.borrowed_port}={settings.port('registry')}\n"
         replace_file(cluster.layout.run / BORROWED_PORT_FILE, ports, 0o644, durable=False, shared=True)

@@ -23,7 +23,9 @@ from knarr.concurrency.tasks import gather, race
 from knarr.concurrency.timeouts import finite_or_none
 from knarr.containers import stop_plan
 from knarr.ctl.local.host.converge import Reporter
-from knarr.linux import netns, resolver
+from knarr.linux import resolver
+from knarr.network.cluster_addresses import addresses_for
+from knarr.network.kernel_addresses import Addresses
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 from knarr.rpc.serving import open_channel
@@ -47,6 +49,7 @@ class NodeRuntime:
 
     stub: RuntimeServiceStub
     host_netns: Path | None
+    addresses: Addresses
 
     async def running_pods(self, report: Reporter) -> list[RunningPod]:
         """Return the pods that have running containers. If the runtime fails, report that and return an empty list."""
@@ -63,9 +66,11 @@ class NodeRuntime:
         return [RunningPod(self, item, containers[item.id]) for item in sandboxes.items if item.id in containers]
 
 
-async def connect(stack: AsyncExitStack, endpoint: str, host_netns: Path | None = None) -> NodeRuntime:
+async def connect(stack: AsyncExitStack, endpoint: str, host_netns: Path | None = None, table: str = "") -> NodeRuntime:
     """Connect to a runtime until ``stack`` closes."""
-    return NodeRuntime(RuntimeServiceStub(await stack.enter_async_context(open_channel(endpoint))), host_netns)
+    return NodeRuntime(
+        RuntimeServiceStub(await stack.enter_async_context(open_channel(endpoint))), host_netns, addresses_for(table)
+    )
 
 
 class RunningPod:
@@ -147,8 +152,8 @@ class RunningPod:
         with ExitStack() as stack:
             host = urlsplit(hook["url"]).hostname or ""
             if self._runtime.host_netns and (host == "localhost" or resolver.is_local(host)):
-                stack.enter_context(netns.entered(stack.enter_context(netns.opened(self._runtime.host_netns))))
-            stop_plan.send_request(hook, timeout_s)
+                stack.enter_context(self._runtime.addresses.entered(self._runtime.host_netns))
+            stop_plan.send_request(hook, timeout_s, self._runtime.addresses.locate)
 
     async def _status(self, container: cri.Container) -> cri.ContainerStatusResponse:
         request = cri.ContainerStatusRequest(container_id=container.id, verbose=True)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
+from knarr.network.loopback.addresses import TABLE
 
 
 @dataclass(frozen=True)
@@ -13,6 +14,11 @@ class LocalCluster:
 
     layout: Layout
     settings: Settings
+
+    @property
+    def address_table(self) -> str:
+        """The directory through which the components find pods and Services, or "" if the pods have namespaces."""
+        return str(self.layout.runtime_state / TABLE) if self.settings.uses_ptrace else ""
 
     @classmethod
     def load(cls, layout: Layout) -> LocalCluster:

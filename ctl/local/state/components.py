@@ -190,8 +190,9 @@ def _own_apiserver(cluster: LocalCluster) -> Component:
         f"--kubelet-certificate-authority={client.ca}",
         f"--service-cluster-ip-range={settings.service_cidr}",
         f"--ui-engine-socket={layout.engine_socket}",
+        *_address_table(cluster),
     ]
-    if rootless_user():
+    if rootless_user() or settings.uses_ptrace:
         argv.append(f"--forwarded-ports-file={layout.logs / PORT_REPORT}")
     if settings.store:
         argv += ["--store-apart", f"--store-prefix={settings.store_prefix}"]
@@ -203,7 +204,7 @@ def _own_apiserver(cluster: LocalCluster) -> Component:
             listens += rest
         else:  # that address comes with the runtime's bridge
             listens += rest[:1]
-            needs.append("cri_runtime")
+            needs += [] if settings.uses_ptrace else ["cri_runtime"]
     if settings.tokens:
         argv.append(f"--service-account-signing-key-file={layout.signing_key}")
     if settings.encrypt is not None:
@@ -273,6 +274,7 @@ def kubelet(cluster: LocalCluster, node: Node) -> Component:
         f"--cluster-dns={settings.cluster_dns}",
         f"--pod-cidr={node.pod_cidr}",
         "--shared-machine",
+        *_address_table(cluster),
     ]
     spec = settings.spec_of(node.number)
     if spec.capacity:
@@ -362,6 +364,8 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
             f"--node-name={node.name}",
             f"--kubelet-port={settings.port('kubelet')}",
         ]
+    if node.number > 1:  # the first node's runtime has the table in its own directory
+        argv += _address_table(cluster)
     if settings.cluster_name and node.number == 1:
         argv.append(f"--node-api-server={settings.at(settings.ip_for_pods, 'rest')}")
     listens = [settings.docker_tcp] if settings.docker_tcp and not node.mark else []
@@ -384,6 +388,7 @@ def proxy(cluster: LocalCluster) -> Component:
         f"--engine-socket={cluster.layout.engine_socket}",
         f"--node-ports={settings.node_ports}",
         *(f"--dev-port={port}" for port in dev_ports(settings)),
+        *_address_table(cluster),
     ]
     published = [(node, port) for node in nodes(settings) for port in settings.spec_of(node.number).ports]
     if settings.node_networks:
@@ -394,12 +399,12 @@ def proxy(cluster: LocalCluster) -> Component:
         argv.append(f"--borrow-port={settings.borrowed_port}={settings.port('registry')}")
     if settings.lan:
         argv.append(f"--lan-cidr={settings.lan}")
-    elif not settings.port_offset and not settings.node_networks:
+    elif not (settings.port_offset or settings.node_networks or settings.uses_ptrace):
         # The ports belong to the host: additional clusters leave them alone.
         argv.append("--ingress-host-ports")
         if not rootless_user() and is_localhost_exported():  # without root, the port forwarder does that
             argv += ["--localhost-ports", f"--localhost-requests={cluster.layout.proxy_reports / 'service-ports'}"]
-    if rootless_user():
+    if rootless_user() or settings.uses_ptrace:
         argv.append(f"--forwarded-ports-file={cluster.layout.logs / PORT_REPORT}")
     if not settings.kernel_path:
         argv.append("--no-kernel-path")
@@ -407,7 +412,8 @@ def proxy(cluster: LocalCluster) -> Component:
         argv.append(f"--pods-masqueraded-beyond={','.join(settings.ranges)}")
     argv += _encryption(cluster)
     listens = [address, *(f"{port.address}:{port.host_port}" for _, port in published if port.protocol == "TCP")]
-    return Component("proxy", argv, address, Probe.GRPC, listens, needs=["apiserver"])
+    needs = ["apiserver", "cri_runtime"] if settings.uses_ptrace else ["apiserver"]
+    return Component("proxy", argv, address, Probe.GRPC, listens, needs=needs)
 
 
 def registry(cluster: LocalCluster) -> Component:
@@ -422,6 +428,10 @@ def registry(cluster: LocalCluster) -> Component:
     argv.append(f"--pulls={'everybody' if cluster.settings.shared_registry else 'owner'}")
     argv += [f"--pushes={cluster.settings.pushes}", *mirror.flags(cluster)]
     return Component("registry", argv, address, Probe.HTTP, [address])
+
+
+def _address_table(cluster: LocalCluster) -> list[str]:
+    return [f"--address-table={cluster.address_table}"] if cluster.address_table else []
 
 
 def _encryption(cluster: LocalCluster) -> list[str]:

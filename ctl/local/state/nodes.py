@@ -12,6 +12,7 @@ from knarr.containers.node_files import NodeFiles
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.ranges import address_in
 from knarr.ctl.local.state.settings import Settings
+from knarr.network.loopback.cluster import gateway_on_host
 
 NODE_ADDRESS = 254
 """The last octet of a simulated node's own IP address within its pod CIDR."""
@@ -33,6 +34,7 @@ class Node:
     has_own_network: bool = False
     directory: str = ""
     """The node's subdirectory in ``nodes/``. It is empty for the first node, which uses the state directory itself."""
+    uses_ptrace: bool = False
 
     @property
     def number(self) -> int:
@@ -58,9 +60,12 @@ class Node:
     def listen_ip(self) -> str:
         """The IP address on which the kubelet listens.
 
-        For a node with its own network, this is the bridge's address.
+        For a node with its own network, this is the bridge's address, or with ptrace the address that stands for it.
         """
-        return address_in(self.pod_cidr, 1) if self.has_own_network else self.ip
+        if not self.has_own_network:
+            return self.ip
+        gateway = address_in(self.pod_cidr, 1)
+        return gateway_on_host(gateway) if self.uses_ptrace else gateway
 
     def files(self, layout: Layout) -> Layout:
         """The paths of this node's files in the cluster of ``layout``."""
@@ -73,10 +78,12 @@ def nodes(settings: Settings) -> list[Node]:
     # These nodes get their range from the API server. However, on a host without a network, the API server listens on
     # the bridge of that range, so the node cannot wait for it.
     is_assigned = (settings.restored or not settings.is_founding_host) and settings.ip_for_pods == settings.node_ip
-    if is_assigned and not settings.node_networks:
+    if is_assigned and not (settings.node_networks or settings.uses_ptrace):
         cidr = ""
     address = address_in(cidr, NODE_ADDRESS) if settings.node_networks else settings.node_ip
-    first = Node(settings.node_name, address, "", settings.bridge, cidr, settings.node_networks)
+    first = Node(
+        settings.node_name, address, "", settings.bridge, cidr, settings.node_networks, "", settings.uses_ptrace
+    )
     return [first, *(_additional_node(settings, number) for number in range(2, settings.nodes + 1))]
 
 
@@ -93,6 +100,7 @@ def _additional_node(settings: Settings, number: int) -> Node:
         pod_cidr=pod_cidr,
         has_own_network=True,
         directory=str(number) if chosen_name else default_name,  # a long name may not fit into the path of a socket
+        uses_ptrace=settings.uses_ptrace,
     )
 
 

@@ -21,9 +21,12 @@ from knarr.ctl.local.state.ranges import NETWORKS, find_overlap
 from knarr.ctl.local.state.reservations import is_reserved, offsets, reserving_clusters
 from knarr.ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NODES_MAX, PORTS, Settings
 from knarr.ctl.local.state.settings_file import read_settings
-from knarr.linux import ptrace_mode
+from knarr.linux import ptrace_mode, resolver
 from knarr.linux.port_holder import servers
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
+from knarr.network.loopback.addresses import NEEDS_NAMESPACES
+
+ISOLATION_VARIABLE = "KNARR_ISOLATION"
 
 
 def resolve_settings(layout: Layout, **requested: Any) -> Settings:
@@ -55,9 +58,14 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
         settings = avoid_port_collisions(settings, offsets(exclude=layout.settings) | _running_offsets())
     if settings.rest:  # never turned off again, because existing pods need their tokens
         settings = replace(settings, tokens=True)
-    has_running_node = is_stored and settings.has_node and layout.run.exists()
-    if os.geteuid() == 0 and not has_running_node:  # root in an unprivileged container cannot run pods
-        settings = replace(settings, has_node=may_isolate() and not ptrace_mode.is_requested())
+    # The runtime may have been started alone. It then has the isolation of this command, if the command has chosen one.
+    is_running = (
+        layout.pid_file("apiserver").exists()
+        if ptrace_mode.is_requested()
+        else settings.has_node and layout.run.exists()
+    )
+    if not (is_stored and is_running):
+        settings = _with_isolation(layout, settings)
 
     check(settings)
     if settings.borrowed_port:
@@ -67,6 +75,22 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
     if not settings.is_guest and not layout.run.exists():  # a running cluster occupies its ranges itself
         topology.check_free_ranges(layout, settings)
     return settings
+
+
+def _with_isolation(layout: Layout, settings: Settings) -> Settings:
+    """Return the settings of a stopped cluster, adapted to the isolation that the command has chosen."""
+    if not ptrace_mode.is_requested():
+        has_node = may_isolate() if os.geteuid() == 0 else settings.has_node  # root in a container cannot run pods
+        return replace(settings, has_node=has_node, uses_ptrace=False)
+    if needs_namespaces(layout) and os.environ.get(ISOLATION_VARIABLE) != "ptrace":
+        return settings  # only containers will run, and the pods wait for their namespaces
+    return replace(settings, has_node=True, uses_ptrace=True)
+
+
+def needs_namespaces(layout: Layout) -> bool:
+    """Return whether a cluster has run its pods with namespaces when it was last up. Raises LocalClusterError."""
+    settings, is_stored = _stored_or_default(layout)
+    return is_stored and settings.has_node and not settings.uses_ptrace and layout.config.exists()
 
 
 def _stored_or_default(layout: Layout) -> tuple[Settings, bool]:
@@ -195,6 +219,8 @@ def check(settings: Settings) -> Settings:
         raise LocalClusterError("--store-prefix is for an external etcd cluster: specify it with --store-endpoints")
     if not settings.has_node and (settings.nodes > 1 or not settings.is_founding_host):
         raise LocalClusterError(NO_CONTAINERS)
+    if settings.uses_ptrace:
+        _check_without_namespaces(settings)
     if settings.joined and settings.rest:
         raise LocalClusterError(f"this host is a node of the cluster of {settings.joined}: --rest is not supported")
     if settings.joined and settings.audit:
@@ -223,6 +249,18 @@ def check(settings: Settings) -> Settings:
     if not 0 <= settings.network < NETWORKS:
         raise LocalClusterError(f"--network {settings.network} is out of range: 0 to {NETWORKS - 1}")
     return settings
+
+
+def _check_without_namespaces(settings: Settings) -> None:
+    features = {
+        "a cluster with several hosts": not settings.is_founding_host or settings.members,
+        "--kubernetes": settings.kubernetes_dir,
+        "--runtime-endpoint": settings.runtime,
+        "--load-balancer-range": settings.lan,
+        "--encrypt": settings.wireguard,
+    }
+    if feature := next(filter(features.get, features), None):
+        raise LocalClusterError(f"{NEEDS_NAMESPACES.format(feature)}: 'ctl doctor' shows how to get namespaces")
 
 
 def _check_load_balancer_range(cidr: str) -> None:
@@ -280,9 +318,20 @@ def _check_registry_port_is_unique(layout: Layout, settings: Settings) -> None:
 
 
 def _default_settings() -> Settings:
-    # In a pod or a container of another cluster, the host's own address may be in the default ranges.
-    network = free_network(needed=[address.ip for address in interfaces()])
+    network = free_network(needed=needed_addresses())
     return Settings(node_name=node_name_of(socket.gethostname()), node_ip=node_address(), network=network)
+
+
+def needed_addresses() -> list[IPv4Address]:
+    """Return the addresses that must stay reachable, which a new cluster's ranges must therefore avoid.
+
+    In a pod of another cluster, the host's own address, its resolver and its API server may be in the default ranges.
+    """
+    needed = [address.ip for address in interfaces()]
+    for text in (*resolver.servers(resolver.read()), os.environ.get("KUBERNETES_SERVICE_HOST", "")):
+        with suppress(ValueError):  # an IPv6 address or a name
+            needed.append(IPv4Address(text))
+    return needed
 
 
 def node_name_of(hostname: str) -> str:

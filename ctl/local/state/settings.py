@@ -314,6 +314,8 @@ class Settings:
     """The URL of an external runtime's CRI socket, or an empty string for the built-in runtime."""
     has_node: bool = True
     """Whether pods can run on this host. In a container that is not privileged, only the control plane runs."""
+    uses_ptrace: bool = False
+    """Whether the pods are isolated with ptrace. This stays false for a cluster that is waiting for its namespaces."""
 
     @property
     def control_plane(self) -> ControlPlane:

@@ -22,11 +22,12 @@ from support.rootless_host import ADDRESS, FAR, ROUTER, USER, Computer
 from support.waiting import until
 
 from knarr.cri_runtime.linux.namespace import setns
-from knarr.ctl.local.host.port_forwarder import service_ports, start
-from knarr.ctl.local.host.port_forwarder.plan import Port
+from knarr.ctl.local.host.port_forwarder import start
 from knarr.ctl.local.host.port_forwarder.sockets import Listeners, NetworkNamespace
 from knarr.linux.host_access import FORWARDED_HOST, LIMA_DATA, is_localhost_exported
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS
+from knarr.network import service_ports
+from knarr.network.forwarded_ports import Port
 
 pytestmark = pytest.mark.root
 

@@ -17,7 +17,7 @@ from knarr.ctl.intercept.program import id_map
 from knarr.ctl.intercept.traffic import plan_ports
 from knarr.ctl.intercept.workloads import JOB_INDEX, choose_identity, identity_of, is_replica, ports_of
 from knarr.ctl.lib.errors import CtlError
-from knarr.ctl.local.host.port_forwarder.plan import Port
+from knarr.network.forwarded_ports import Port
 from knarr.protos.k8s import apps_v1_pb2 as apps
 from knarr.protos.k8s import batch_v1_pb2 as batch
 from knarr.protos.k8s import core_v1_pb2 as core

@@ -1,6 +1,6 @@
 """The ports that are forwarded between a rootless cluster and the host, in both directions."""
 
-from knarr.ctl.local.host.port_forwarder.plan import Port, plan_borrowed, plan_inward, plan_ipv6_aliases, plan_outward
+from knarr.network.forwarded_ports import Port, plan_borrowed, plan_inward, plan_ipv6_aliases, plan_outward
 
 OWN = ["192.0.2.5"]
 

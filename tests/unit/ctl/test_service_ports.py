@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from knarr.ctl.local.host.port_forwarder import service_ports
-from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port
-from knarr.ctl.local.host.port_forwarder.service_ports import DIRECTORY, ServicePorts, request, requested, withdraw
+from knarr.network import service_ports
+from knarr.network.forwarded_ports import ANY, LOCALHOST, Port
+from knarr.network.service_ports import DIRECTORY, ServicePorts, request, requested, withdraw
 
 WEB = Port(socket.IPPROTO_TCP, "10.96.0.7", 80)
 DB = Port(socket.IPPROTO_TCP, "10.96.0.8", 5432)

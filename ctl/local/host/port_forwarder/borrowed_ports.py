@@ -18,10 +18,10 @@ from collections.abc import Collection, Mapping
 from contextlib import ExitStack, suppress
 
 from knarr.ctl.lib.defaults import rootless_user
-from knarr.ctl.local.host.port_forwarder.plan import Port
 from knarr.linux import nft, redirects
 from knarr.linux.constants import SO_PEERCRED
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+from knarr.network.forwarded_ports import Port
 
 BORROWED = "borrowed"
 REQUESTED = "requested"

@@ -1,6 +1,7 @@
 """Forwards ports between the host's network and a rootless cluster's network.
 
-The forwarder watches the listening ports in both networks, and relays only the ports that :mod:`.plan` selects.
+The forwarder watches the listening ports in both networks, and relays only the ports that
+``knarr/network/forwarded_ports.py`` selects.
 """
 
 import asyncio
@@ -25,7 +26,14 @@ from knarr.ctl.local.host.port_forwarder import gateway, sockets
 from knarr.ctl.local.host.port_forwarder.borrowed_ports import BORROWED, REQUESTED, MirrorRedirects, Signals
 from knarr.ctl.local.host.port_forwarder.clients import LocalClients
 from knarr.ctl.local.host.port_forwarder.gateway import Gateway
-from knarr.ctl.local.host.port_forwarder.plan import (
+from knarr.ctl.local.host.port_forwarder.sockets import NetworkNamespace
+from knarr.ctl.local.state.addresses import interfaces, source_for
+from knarr.linux import resolver
+from knarr.linux.addresses import source_address
+from knarr.linux.constants import CLONE_NEWNET
+from knarr.linux.host_access import FORWARDED_HOST, LOWEST_PORT
+from knarr.linux.socket_owner import OTHER_USER_ADDRESS
+from knarr.network.forwarded_ports import (
     ANY,
     LOCALHOST,
     LOCALHOST6,
@@ -37,15 +45,8 @@ from knarr.ctl.local.host.port_forwarder.plan import (
     plan_ipv6_aliases,
     plan_outward,
 )
-from knarr.ctl.local.host.port_forwarder.service_ports import DIRECTORY, ServicePorts
-from knarr.ctl.local.host.port_forwarder.sockets import NetworkNamespace
-from knarr.ctl.local.state.addresses import interfaces, source_for
-from knarr.linux import resolver
-from knarr.linux.addresses import source_address
-from knarr.linux.constants import CLONE_NEWNET
-from knarr.linux.host_access import FORWARDED_HOST, LOWEST_PORT
-from knarr.linux.socket_owner import OTHER_USER_ADDRESS
-from knarr.storage.files import replace_file
+from knarr.network.service_ports import DIRECTORY, ServicePorts
+from knarr.storage.files import replace_file, version_of
 
 log = logging.getLogger(__name__)
 
@@ -78,16 +79,6 @@ async def serve(
                 forwarder.poll()
             except OSError as err:
                 log.warning("cannot list the ports", extra={"cause": str(err)})
-
-
-def _version_of(path: str) -> object:
-    """Return a value that changes whenever the file, or the list of entries in the directory, changes."""
-    try:
-        status = os.stat(path)  # noqa: PTH116 - pathlib takes longer than the system call
-    except OSError:
-        return None
-    # Timestamps are coarse, so a file that has just changed may change again without getting a new one.
-    return object() if abs(time.time() - status.st_ctime) < 1 else (status.st_ino, status.st_ctime_ns)
 
 
 class Relays:
@@ -189,7 +180,7 @@ class Forwarder:
         now = time.monotonic()
         gateway_state = (self._gateway.program, self._gateway.uplink)
         requested = self._requested_signals.from_others(self._borrowed)
-        inputs = *map(_version_of, self._files), os.pread(self._lowest_port, 16, 0), gateway_state, requested
+        inputs = *map(version_of, self._files), os.pread(self._lowest_port, 16, 0), gateway_state, requested
         if (
             inputs != self._reconciled
             or self._translated.have_changed()

@@ -21,7 +21,6 @@ from typing import Any
 from knarr.cri_runtime.linux import links
 from knarr.cri_runtime.linux.namespace import unshare
 from knarr.cri_runtime.network.relay import Endpoint
-from knarr.ctl.local.host.port_forwarder.plan import Port
 from knarr.ctl.local.host.port_forwarder.sockets import NetworkNamespace
 from knarr.ctl.local.state.addresses import routes
 from knarr.ctl.supervisor.policy import BACKOFF_SHORT_S, backoff_s, failures_after
@@ -30,6 +29,7 @@ from knarr.linux import conntrack, nft
 from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.host_access import FORWARDED_HOST
 from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_CREATE, Netlink, Request, attr
+from knarr.network.forwarded_ports import Port
 from knarr.processes.child import ChildGroup
 from knarr.processes.subprocesses import wait_for_exit
 

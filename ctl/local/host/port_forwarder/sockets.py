@@ -16,11 +16,11 @@ from socket import IPPROTO_TCP, IPPROTO_UDP
 
 from knarr.cri_runtime.network.hostports import list_host_ports
 from knarr.cri_runtime.network.relay import Side
-from knarr.ctl.local.host.port_forwarder.plan import ANY, FIRST_HIDDEN, LOCALHOST, LOCALHOST6, Port
 from knarr.linux import redirects
 from knarr.linux.constants import AF_NETLINK
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
 from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Message, Netlink, Request, parse_attrs
+from knarr.network.forwarded_ports import ANY, FIRST_HIDDEN, LOCALHOST, LOCALHOST6, Port
 
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, INET_DIAG_SKV6ONLY = 4, 20, 11
 STATES = {IPPROTO_TCP: 1 << 10, IPPROTO_UDP: 1 << 7}

@@ -17,24 +17,28 @@ from knarr.ctl.local.host.rootless import sandbox
 from knarr.ctl.local.state.errors import LocalClusterError
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.own_disk import is_on_overlayfs
+from knarr.ctl.local.state.resolution import ISOLATION_VARIABLE, needs_namespaces
 from knarr.linux import compat
 from knarr.linux.privileges import may_isolate
 from knarr.linux.ptrace_mode import PTRACE_VARIABLE, is_requested
+from knarr.network.loopback.addresses import NEEDS_NAMESPACES
 from knarr.storage.files import replace_file
 
-SETTING = "KNARR_ISOLATION"
+SETTING = ISOLATION_VARIABLE
 NAMESPACES, PTRACE = "namespaces", "ptrace"
 NOT_A_SANDBOX = "does not contain hostile images"
 WITHOUT_PODS = "'ctl container', 'ctl compose', 'ctl image' and 'pytest --knarr-docker'"
 
 
 class Need(Enum):
-    """The kind of workload that a command will run. Containers work with ptrace, but pods require namespaces."""
+    """The kind of workload that a command will run."""
 
     NOTHING = auto()
     """The command does not start the node, and keeps the isolation method that the node last used."""
     CONTAINERS = auto()
     PODS = auto()
+    NAMESPACES = auto()
+    """The command does not work with ptrace, as it creates network namespaces."""
 
 
 def requested() -> str:
@@ -58,20 +62,35 @@ def uses_ptrace(layout: Layout, need: Need) -> bool:
         return is_active() or was_ptrace(layout)
     forced = requested()
     is_running = _runs_with_ptrace(layout)
-    # Skip this check for a root user who may not create namespaces, because that user's cluster will have no node.
-    if need is Need.PODS and (os.geteuid() or may_isolate()):
-        if is_running or forced == PTRACE:
-            steps = ["run 'ctl down'"] * is_running + [f"unset {SETTING}"] * (forced == PTRACE)
-            raise LocalClusterError(
-                f"pods need namespaces, but this node isolates its containers with ptrace. {WITHOUT_PODS} work "
-                f"with it. If 'ctl doctor' finds that this host allows namespaces, {' and '.join(steps)} first"
-            )
-        return False
     if is_running or is_active():
-        return True
-    if any(processes.read_pid_file(file) for file in layout.run.glob("*.pid")):
-        return False
-    return forced == PTRACE if forced else _is_only_choice(layout)
+        is_chosen = True
+    elif any(processes.read_pid_file(file) for file in layout.run.glob("*.pid")):
+        is_chosen = False
+    else:
+        is_chosen = forced == PTRACE if forced else _is_only_choice(layout)
+    if not is_chosen or need is Need.CONTAINERS:
+        return is_chosen
+    if need is Need.NAMESPACES:
+        return _refuse_if_chosen(is_running, forced)
+    if needs_namespaces(layout) and (is_running or forced != PTRACE):
+        first = "run 'ctl down', and then " if is_running else ""
+        raise LocalClusterError(
+            f"the cluster in {layout.state_dir} has run its pods with namespaces, but its node would now isolate them "
+            f"with ptrace, which {NOT_A_SANDBOX}. To get namespaces back, {first}follow the advice of 'ctl doctor'. "
+            f"To use ptrace, {first}run '{SETTING}={PTRACE} ctl up'"
+        )
+    # If the host forbids ptrace too, root still gets a cluster, but without a node.
+    return is_running or bool(forced) or not sandbox.ptrace_refusal()
+
+
+def _refuse_if_chosen(is_running: bool, forced: str) -> bool:
+    """Raise LocalClusterError if ptrace is in use or was asked for. Otherwise return False, so namespaces are tried."""
+    if steps := ["run 'ctl down'"] * is_running + [f"unset {SETTING}"] * (forced == PTRACE):
+        raise LocalClusterError(
+            f"{NEEDS_NAMESPACES.format('this command')}. If 'ctl doctor' finds that this host allows namespaces, "
+            f"{' and '.join(steps)} first"
+        )
+    return False
 
 
 def was_ptrace(layout: Layout) -> bool:

@@ -10,8 +10,9 @@ from types import SimpleNamespace
 import pytest
 
 from knarr.cri_runtime.network.types import PodIdentity
-from knarr.cri_runtime.ptrace_isolation import addresses, network
+from knarr.cri_runtime.ptrace_isolation import network
 from knarr.cri_runtime.ptrace_isolation.loopback_network import PodNetwork
+from knarr.network.loopback import addresses
 
 
 async def attach(state: Path, name: str, site: int) -> str:

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from knarr.cri_runtime.ptrace_isolation import addresses
-from knarr.cri_runtime.ptrace_isolation.addresses import Address
 from knarr.cri_runtime.ptrace_isolation.network import Network, Socket
+from knarr.network.loopback import addresses
+from knarr.network.loopback.addresses import Address
 
 TCP = socket.SOCK_STREAM
 OUTSIDE = "192.0.2.9"

@@ -21,12 +21,12 @@ from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.client.urls.published import HOST_PORTS, service_name, service_port_name
 from knarr.ctl.client.urls.reach import is_local
 from knarr.ctl.dev.project.documents import PROJECT, key_of, template_of
-from knarr.ctl.local.host.port_forwarder.plan import ANY, LOAD_BALANCERS, LOCALHOST, LOCALHOST6
 from knarr.ctl.local.host.port_forwarder.start import borrowed_ports, forwarded_ports
 from knarr.ctl.local.state.local_https import HTTPS_PORT
 from knarr.ctl.local.state.lock import claim
 from knarr.linux.host_access import LOWEST_PORT, shift_port
 from knarr.linux.port_holder import servers
+from knarr.network.forwarded_ports import ANY, LOAD_BALANCERS, LOCALHOST, LOCALHOST6
 from knarr.protos.k8s.apps_v1_pb2 import Deployment
 from knarr.protos.k8s.core_v1_pb2 import Pod
 

@@ -13,10 +13,10 @@ import struct
 from collections.abc import Sequence
 from contextlib import suppress
 
-from knarr.cri_runtime.ptrace_isolation import addresses
-from knarr.cri_runtime.ptrace_isolation.addresses import Endpoint
 from knarr.linux import procfs
 from knarr.linux.constants import AF_NETLINK
+from knarr.network.loopback import addresses
+from knarr.network.loopback.addresses import Endpoint
 
 SO_ATTACH_FILTER, IP_OPTIONS = 26, 4
 PASSWORD_BYTES = 16

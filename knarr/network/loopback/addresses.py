@@ -14,16 +14,18 @@ bound the socket, such as localhost or 0.0.0.0.
 Each pod has a directory, called ``netns``, with two main files. The file ``site`` contains the pod's reserved port, and
 the file ``addresses`` has a line for each network that the pod is on.
 
-The node's *address table* is a directory that serves as a key-value store. Each entry is a symbolic link, whose name is
-the key and whose target is the value.
+The cluster's *address table* is a directory that serves as a key-value store. Each entry is a symbolic link, whose name
+is the key and whose target is the value.
 """
 
+import errno
 import os
 import socket
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 Endpoint = tuple[str, int]
-ANY, LOOPBACK, IPV6, DNS, NOWHERE = 1, 2, 3, 4, 5
+LOCALHOST = "127.0.0.1"
+ANY, LOOPBACK, IPV6, DNS, NOWHERE, ALIAS = 1, 2, 3, 4, 5, 7
 """The values for the second byte of a server's address on the host (its *scope*).
 
 - ANY: the container has bound the socket to all addresses, or to the container's own IP address.
@@ -31,6 +33,7 @@ ANY, LOOPBACK, IPV6, DNS, NOWHERE = 1, 2, 3, 4, 5
 - IPV6: the container has bound the socket only to IPv6.
 - DNS: the socket belongs to the embedded DNS server.
 - NOWHERE: no socket has this scope, so the kernel refuses all traffic to it.
+- ALIAS: the socket belongs to the proxy, and stands for a Service or for a client on another host.
 """
 OWN = (ANY, *range(6, 256, 4))
 """The scopes of the servers that a pod has bound to the same port on its different IP addresses."""
@@ -39,6 +42,12 @@ CLIENTS = range(8, 256)
 
 The value is odd if the client has connected to its own container's localhost. Clients skip the values in ``OWN``.
 """
+FROM_NETWORK, FROM_LOCALHOST, FROM_LOCALHOST_6 = 0, 1, 3
+"""Codes for where a client has connected to: a remote address, its container's 127.0.0.1, or its container's ::1.
+
+The second byte of the client's source address on the host is a multiple of four plus this code.
+"""
+EPHEMERAL = range(32768, 61000)
 SITE, ADDRESSES = "site", "addresses"
 HAS_DNS = "dns"
 """The name of a file in a pod's ``netns`` directory, which exists if the pod uses Docker's embedded DNS server.
@@ -51,9 +60,12 @@ TABLE = "network/table"
 """The path of the node's address table, relative to the runtime's state directory."""
 HOST = "host"
 """The key in the address table for the pod network's gateway address, at which containers can reach the host."""
+PODS = "pods"
+"""What stands for the gateway in the keys of the address table that span the pod networks of all nodes."""
 PASSWORD = "password"
 """The key in the address table for the secret that authenticates UDP datagrams (see ``accounts.py``)."""
 NEEDS_NAMESPACES = "{} needs namespaces, but this node isolates containers with ptrace"
+_SITE_TRIES = 100
 
 
 def endpoint(site: int, port: int, scope: int = ANY) -> Endpoint:
@@ -64,6 +76,50 @@ def endpoint(site: int, port: int, scope: int = ANY) -> Endpoint:
 def scope_of(on_host: Endpoint) -> int:
     """Return the *scope* (the second byte) of a loopback address, or 0 if the address is not a loopback address."""
     return int(on_host[0].split(".")[1]) if on_host[0].startswith("127.") else 0
+
+
+def pod_source(site: int, counter: int, origin: int, port: int = 0) -> Endpoint:
+    """Return the real source address for a pod's client, given a number that differs for each connection.
+
+    ``origin`` is one of the codes ``FROM_*``. ``port`` is the client's port in the pod, or 0 for an ephemeral one.
+    """
+    # A source address stays in TIME_WAIT for a minute after its connection is closed, and must not be reused so soon.
+    # The address's second byte therefore changes each time that all ephemeral ports have been used.
+    rounds, index = divmod(counter, len(EPHEMERAL))
+    return endpoint(site, port or EPHEMERAL[index], CLIENTS[rounds * 4 % len(CLIENTS)] + origin)
+
+
+def host_source() -> Endpoint:
+    """Return the source address for a client on the host. It is random, so that TIME_WAIT does not use up the ports."""
+    return f"127.0.255.{os.urandom(1)[0] % 254 + 1}", 0
+
+
+def reserve_site(netns: str | os.PathLike[str], port: int = 0) -> tuple[socket.socket, socket.socket]:
+    """Reserve a pod's port on the host (its *site*), by binding a TCP and a UDP socket to it on 127.0.0.1.
+
+    The number is ``port``, or any free one if ``port`` is 0. It is stored in the pod's directory. Raises OSError.
+    """
+    for _ in range(_SITE_TRIES):
+        with ExitStack() as stack:
+            stack.callback((stream := socket.socket()).close)
+            stack.callback((datagrams := socket.socket(type=socket.SOCK_DGRAM)).close)
+            try:
+                stream.bind((LOCALHOST, port or _unused_port()))
+                datagrams.bind(stream.getsockname())
+            except OSError:
+                continue
+            if not port:
+                with open(f"{netns}/{SITE}", "wb") as file:
+                    file.write(b"%d" % stream.getsockname()[1])
+            stack.pop_all()
+            return stream, datagrams
+    raise OSError(errno.EADDRINUSE, "the host has no free port on 127.0.0.1")
+
+
+def _unused_port() -> int:
+    with socket.socket() as probe:
+        probe.bind(("0.0.0.0", 0))  # let the kernel pick a port that is free on all addresses
+        return int(probe.getsockname()[1])
 
 
 def read_site(netns: str | os.PathLike[str]) -> int:
@@ -104,13 +160,14 @@ def format_addresses(addresses: list[Address]) -> str:
     return "".join(f"{row.ip} {row.prefix_length} {row.gateway} {kinds[row.is_internal]}\n" for row in addresses)
 
 
-def table_entries(site: int, netns: str, address: Address) -> dict[str, str]:
+def table_entries(site: int, netns: str, address: Address, is_in_cluster: bool = False) -> dict[str, str]:
     """Return the entries that the node's address table needs for one address of a pod.
 
     They map the IP address to the pod's reserved port (``site``), that port back to the IP address, and the IP address
-    to the pod's directory.
+    to the pod's directory. ``is_in_cluster`` means that the pods of other nodes can reach the address too.
     """
-    return {address.ip: str(site), f"{site}@{address.gateway}": address.ip, f"{address.ip}@netns": netns}
+    entries = {address.ip: str(site), f"{site}@{address.gateway}": address.ip, f"{address.ip}@netns": netns}
+    return entries | {f"{site}@{PODS}": address.ip} if is_in_cluster else entries
 
 
 def bindings_link(netns: str | os.PathLike[str], port: int, kind: int) -> str:
@@ -128,6 +185,28 @@ def find_server(table: str, ip: str, port: int, kind: int) -> Endpoint | None:
         return None
     bound = read_link(bindings_link(f"{table}/{ip}@netns", port, kind)).split() or [ip]
     return endpoint(site, port, OWN[bound.index(ip)] if ip in bound else NOWHERE)
+
+
+def scope_link(netns: str | os.PathLike[str], version: int, port: int, kind: int) -> str:
+    """Return the path of a symbolic link that is used to find the server on ``port`` of a pod's localhost.
+
+    The link's target is the server's scope. There is a separate link for each IP version and socket type.
+    """
+    return f"{netns}/v{version}-{kind:d}-{port}"
+
+
+def is_other_loopback(ip: str) -> bool:
+    """Return whether this is an address such as 127.0.0.2, which has its own ports like any address of the pod."""
+    return ip.startswith("127.") and ip != LOCALHOST
+
+
+def find_local_server(netns: str | os.PathLike[str], site: int, ip: str, port: int, kind: int) -> Endpoint:
+    """Return the address on the host for a port on one of a pod's loopback addresses."""
+    version, scope = (6, IPV6) if ":" in ip else (4, ANY)
+    scope = int(read_link(scope_link(netns, version, port, kind)) or scope)
+    bound = read_link(bindings_link(netns, port, kind)).split()
+    is_elsewhere = (scope == ANY and bound) or (scope == LOOPBACK and is_other_loopback(ip))
+    return endpoint(site, port, OWN[bound.index(ip)] if ip in bound else NOWHERE if is_elsewhere else scope)
 
 
 def site_of(table: str, ip: str) -> int:

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from knarr.ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port
+from knarr.network.forwarded_ports import ANY, LOCALHOST, Port
 
 DIRECTORY = "service-ports"
 """The name of the directory that contains one file for each Service port to forward."""
