@@ -98,9 +98,16 @@ def install_filter(program: bytes, flags: int = 0) -> int:
     return syscall("seccomp", SECCOMP_SET_MODE_FILTER, flags, struct.pack("<QQ", len(program) // 8, address))
 
 
-def set_limit(which: int, soft: int, hard: int) -> None:
-    """prlimit(2). Unlike ``resource.setrlimit``, it reports the kernel's errno. Raises OSError."""
-    syscall("prlimit64", 0, which, struct.pack("<QQ", soft % 2**64, hard % 2**64), 0)
+def set_limit(which: int, soft: int, hard: int, pid: int = 0) -> None:
+    """prlimit(2), by default for this process. Unlike ``resource.setrlimit``, it reports the errno. Raises OSError."""
+    syscall("prlimit64", pid, which, struct.pack("<QQ", soft % 2**64, hard % 2**64), 0)
+
+
+def soft_limit(which: int, pid: int) -> int:
+    """Return the soft value of a process's resource limit. Not every build of Python has prlimit. Raises OSError."""
+    limits = (ctypes.c_uint64 * 2)()
+    syscall("prlimit64", pid, which, None, limits)
+    return int(limits[0])
 
 
 def reset_signals() -> None:
@@ -121,18 +128,6 @@ def leave_keyring() -> None:
         # These errors are harmless, because if keyctl(2) is missing or blocked, containers cannot use keys either.
         if err.errno not in (errno.ENOSYS, errno.EPERM):
             raise
-
-
-def soft_limit(pid: int, kind: int) -> int:
-    """Return the soft value of a process's resource limit. Not every build of Python has prlimit. Raises OSError."""
-    limits = (ctypes.c_uint64 * 2)()
-    syscall("prlimit64", pid, kind, None, limits)
-    return int(limits[0])
-
-
-def set_soft_limit(pid: int, kind: int, value: int) -> None:
-    """Set the soft value of a process's resource limit, with an unlimited hard value. Raises OSError."""
-    syscall("prlimit64", pid, kind, (ctypes.c_uint64 * 2)(value, 2**64 - 1), None)
 
 
 def close_all_but(keep: Iterable[int], above: int) -> None:

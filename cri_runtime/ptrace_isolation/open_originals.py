@@ -18,6 +18,8 @@ from knarr.cri_runtime.syscalls.walk import INT
 from knarr.linux import procfs
 from knarr.linux.constants import AT_FDCWD, O_PATH
 
+_SLOTS = 65521
+
 
 class OpenOriginals:
     """The files that a container has opened in its image. ``send_on_errand`` makes a thread execute calls."""
@@ -26,8 +28,11 @@ class OpenOriginals:
         self._paths = paths
         self._threads = threads
         self._send_on_errand = send_on_errand
-        self._opened: set[int] = set()
-        """The inode numbers of the originals that have ever been opened. Copying another file needs no search."""
+        self._opened = bytearray(_SLOTS)
+        """A flag for each original that has ever been opened, indexed by its inode number modulo the size.
+
+        Copying a file without the flag needs no search. If two files share a flag, that only costs a needless search.
+        """
         self._moving: set[tuple[int, int]] = set()
         """The pid and the number of each descriptor that one of the process's threads is moving."""
         paths.union.on_copy = self._on_copy
@@ -35,7 +40,7 @@ class OpenOriginals:
     def open(self, thread: Thread, node: Node, opening: Steps) -> Steps:
         """Run the steps that open an original, and move the new descriptor if the file is copied in the meantime."""
         original = node.host
-        self._opened.add(node.st.st_ino)
+        self._opened[node.st.st_ino % _SLOTS] = True
         if (fd := (yield from opening)) >= 0 and original in self._paths.union.copies:
             with suppress(OSError):  # the copy has already been removed
                 yield from self._move(thread, fd, original, _hold(node.upper))
@@ -59,7 +64,7 @@ class OpenOriginals:
         return (yield call, fd, *args)
 
     def _on_copy(self, node: Node) -> None:
-        if node.st.st_ino not in self._opened or not stat.S_ISREG(node.st.st_mode):
+        if not self._opened[node.st.st_ino % _SLOTS] or not stat.S_ISREG(node.st.st_mode):
             return
         original, copy = node.lowers[0], _hold(node.upper)
         for members, links in by_process(self._threads):

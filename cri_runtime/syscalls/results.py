@@ -49,7 +49,7 @@ class NewDescriptor:
 
 def require_free_descriptor(tid: int) -> None:
     """Raise OSError with EMFILE if a thread cannot open another file. Linux checks this before it creates a file."""
-    limit = soft_limit(tid, resource.RLIMIT_NOFILE)
+    limit = soft_limit(resource.RLIMIT_NOFILE, tid)
     directory = f"/proc/{tid}/fd"
     # Descriptors are handed out from the lowest number, so the highest is nearly always free.
     if not limit or os.path.lexists(f"{directory}/{limit - 1}"):

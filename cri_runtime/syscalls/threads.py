@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property
 
-from knarr.cri_runtime.linux.process import set_soft_limit, soft_limit
+from knarr.cri_runtime.linux.process import set_limit, soft_limit
 from knarr.cri_runtime.syscalls.model.credentials import Credentials, Program
 from knarr.cri_runtime.syscalls.peers import Identity, Peers
 from knarr.cri_runtime.syscalls.results import NewDescriptor, Steps
@@ -44,9 +44,11 @@ class Container:
 class Directories:
     """The root directory and the umask of a process without namespaces. All its threads share this object."""
 
-    def __init__(self, root: bytes = b"", umask: int = 0o022) -> None:
+    def __init__(self, root: bytes = b"", umask: int = 0o022, working_mount: bytes = b"") -> None:
         self.root = root
         self.umask = umask
+        self.working_mount = working_mount
+        """The target of the mount through which the process has entered its working directory."""
 
 
 class Thread:
@@ -111,7 +113,7 @@ class Thread:
         """Return a Thread for ``tid``, a new thread or child process that inherits this thread's credentials."""
         child = Thread(tid, self.credentials, self.container, self.table)
         child.is_set_up = self.is_set_up
-        child.directories = Directories(self.directories.root, self.directories.umask)
+        child.directories = Directories(self.directories.root, self.directories.umask, self.directories.working_mount)
         child.scratch.address = self.scratch.address
         child.program, child.auxiliary = self.program, self.auxiliary
         return child
@@ -194,7 +196,7 @@ class Threads:
         index = next((index for index, known in enumerate(self._marked) if vars(known) == fields), len(self._marked))
         self._marked[index : index + 1] = [thread.credentials]
         with suppress(OSError):  # the thread has exited, or has lowered its hard limit
-            set_soft_limit(thread.tid, _RLIMIT_LOCKS, _FIRST_MARK + index)
+            set_limit(_RLIMIT_LOCKS, _FIRST_MARK + index, -1, thread.tid)
 
     def inherit(self, tid: int, default: Thread) -> Thread:
         """Return the thread ``tid``. If the thread is unknown, first register it with inherited credentials.
@@ -211,7 +213,7 @@ class Threads:
         # container and exec session.
         parent = default if creator in (0, 1, os.getppid()) else self.inherit(creator, default)
         child = parent.child(tid)
-        index = soft_limit(tid, _RLIMIT_LOCKS) - _FIRST_MARK
+        index = soft_limit(_RLIMIT_LOCKS, tid) - _FIRST_MARK
         if int(status["Tgid"]) == tid and 0 <= index < len(self._marked):
             child.credentials = self._marked[index]
         return self.add_untraced(child)
