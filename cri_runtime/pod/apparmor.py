@@ -12,6 +12,7 @@ from pathlib import Path
 
 from knarr.cri_runtime.linux import apparmor
 from knarr.cri_runtime.pod.errors import InvalidConfig
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.processes import subprocesses
 from knarr.protos.cri import runtime_pb2 as cri
 
@@ -81,7 +82,7 @@ class AppArmor:
     """Selects AppArmor profiles for containers, and loads the default profile on first use."""
 
     def __init__(self) -> None:
-        self._enabled = apparmor.is_enabled()
+        self._enabled = isolation().has_apparmor and apparmor.is_enabled()
         self._parser = shutil.which("apparmor_parser", path="/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin")
         self._lock = asyncio.Lock()
         self._default: str | None = None

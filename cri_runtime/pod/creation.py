@@ -6,11 +6,13 @@ import secrets
 import stat
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
 from knarr.concurrency.tasks import in_thread
 from knarr.containers import stop_plan
+from knarr.containers.emulated_mounts import pinned_path
 from knarr.cri_runtime.cgroups.base import CgroupError
 from knarr.cri_runtime.cgroups.removal import remove_cgroup
 from knarr.cri_runtime.id_emulation.image_owners import record_owners
@@ -21,11 +23,13 @@ from knarr.cri_runtime.pod.extensions import (
     DEFERRED_ROOTFS,
     FILL_VOLUMES,
     IPC,
+    KUBELET_LABEL,
     has_writable_cgroups,
     is_restartable,
     trusted_annotation,
 )
 from knarr.cri_runtime.pod.id_shifting import copy_with_shifted_ids, swapped_layer
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.keep_id import accounts, mapping
 from knarr.cri_runtime.pod.records import ContainerRecord
 from knarr.cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
@@ -38,6 +42,8 @@ from knarr.cri_runtime.shim.supervisor import SHARED, SHM
 from knarr.linux import procfs
 from knarr.linux.directories import remove_tree
 from knarr.linux.id_swap import IdSwap
+from knarr.linux.owner_records import fd_path
+from knarr.linux.paths import Held, open_plain
 from knarr.linux.privileges import PRIVILEGES
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr.pods_pb2 import ContainerLayout
@@ -52,6 +58,8 @@ async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri
     """
     sandbox = runtime.sandbox(sandbox_name)
     lifecycle.require_ready(sandbox.record)
+    if KUBELET_LABEL in sandbox.record.message.labels:
+        isolation().check_container(config)
     device_hooks = cdi.inject(config, runtime.cdi_directories)
     validate_container(config)
     validate_user_namespace_of(config, sandbox.record.message)
@@ -203,18 +211,25 @@ def _fill_new_volumes(config: cri.ContainerConfig, paths: spec.HostPaths) -> Non
     from knarr.cri_runtime.pod.rootfs import fill_volumes, settle_volume  # few pods need it
 
     targets = config.annotations[FILL_VOLUMES].split("\n")
-    sources = {Path(mount.host_path): mount for mount in config.mounts if mount.container_path in targets}
-    for path in sources:
-        if path.is_absolute() and os.access(path, os.W_OK | os.X_OK):
-            settle_volume(path)
-    volumes = [
-        (mount.container_path, mount.host_path)
-        for path, mount in sources.items()
-        if path.is_absolute() and path.is_dir() and path.stat().st_mode & stat.S_IWOTH and not any(path.iterdir())
-    ]
-    if volumes:
-        layout = ContainerLayout(upper_dir=str(paths.container / "upper"), lower_dirs=map(str, paths.lower))
-        fill_volumes(layout, volumes)
+    with ExitStack() as stack:
+        sources = {}
+        for mount in (mount for mount in config.mounts if mount.container_path in targets):
+            path = Path(mount.host_path)
+            if pinned := pinned_path(path):
+                path = Path(fd_path(stack.enter_context(Held(open_plain(str(pinned))))))
+            if path.is_absolute():
+                sources[path] = mount.container_path
+        for path in sources:
+            if os.access(path, os.W_OK | os.X_OK):
+                settle_volume(path)
+        volumes = [
+            (target, str(path))
+            for path, target in sources.items()
+            if path.is_dir() and path.stat().st_mode & stat.S_IWOTH and not any(path.iterdir())
+        ]
+        if volumes:
+            layout = ContainerLayout(upper_dir=str(paths.container / "upper"), lower_dirs=map(str, paths.lower))
+            fill_volumes(layout, volumes)
 
 
 def ipc_donor(runtime: RuntimeState, pod: cri.PodSandboxConfig) -> Sandbox | None:

@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.cri_runtime.cgroups import Usage
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.layer_usage import LayerUsage
 from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from knarr.linux import procfs
@@ -191,7 +192,7 @@ def spec_rows(resources: cri.LinuxContainerResources) -> Iterator[Row]:
 
 def _network_rows(pid: int) -> Iterator[Row]:
     with suppress(OSError):
-        for device in procfs.network_devices(pid):
+        for device in isolation().network_devices(pid):
             yield "container_network_receive_bytes_total", device.rx_bytes, (device.name,)
             yield "container_network_receive_packets_total", device.rx_packets, (device.name,)
             yield "container_network_receive_errors_total", device.rx_errors, (device.name,)

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from knarr.concurrency.tasks import gather
 from knarr.cri_runtime.cgroups import Usage
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.layer_usage import LayerUsage
 from knarr.cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from knarr.linux import procfs
@@ -93,7 +94,7 @@ def fill_usage(
 
 def _devices(pid: int) -> list[procfs.Device]:
     try:
-        return procfs.network_devices(pid)
+        return isolation().network_devices(pid)
     except OSError:
         return []
 

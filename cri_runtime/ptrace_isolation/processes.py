@@ -6,18 +6,17 @@ import stat
 from collections.abc import Mapping
 from contextlib import suppress
 
+from knarr.cri_runtime.ptrace_isolation.ipc import IpcObjects
+from knarr.cri_runtime.ptrace_isolation.sysctls import DOMAINNAME, HOSTNAME
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.handlers.arguments import signed
 from knarr.cri_runtime.syscalls.handlers.processes import about_process
-from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.results import Steps
 from knarr.cri_runtime.syscalls.threads import Thread
 from knarr.cri_runtime.syscalls.walk import INT
 from knarr.linux import procfs
-from knarr.linux.libc import syscall
 from knarr.linux.paths import Held
 
-_IPC_CREAT = 0o1000
 _NAME_BYTES = 65
 _ONLY_LOOKING = ("pidfd_open", "getpgid", "getsid")
 _UNSUPPORTED = (
@@ -26,14 +25,13 @@ _UNSUPPORTED = (
 
 
 class TracedProcesses:
-    """Implements the protocol ``Processes``. ``names`` holds the container's "hostname" and "domainname"."""
+    """Implements the protocol ``Processes``. ``sysctls`` includes the hostname and the domain name."""
 
-    def __init__(self, names: Mapping[str, str]) -> None:
-        self._names = names
+    def __init__(self, sysctls: Mapping[str, str], ipc: IpcObjects) -> None:
+        self._sysctls = sysctls
+        self.ipc = ipc
         self.main_pid = 0
         """The pid of the container's first process. For kill(2) and in /proc, the pid 1 also means this process."""
-        self.ipc_objects: set[tuple[str, int]] = set()
-        """The System V IPC objects that the container has created, by the call that has returned their ID."""
         self._reported: set[str] = set()
         """The unsupported calls that have already been reported in the container's log."""
 
@@ -66,38 +64,18 @@ class TracedProcesses:
         return parent if parent in thread.table.traced else 0
 
     def uname(self, thread: Thread, address: int, *_: int) -> int:
-        host, names = os.uname(), self._names
-        fields = host.sysname, names["hostname"], host.release, host.version, host.machine, names["domainname"]
+        host, names = os.uname(), self._sysctls
+        fields = host.sysname, names[HOSTNAME], host.release, host.version, host.machine, names[DOMAINNAME]
         memory.write(thread.tid, address, b"".join(os.fsencode(field).ljust(_NAME_BYTES, b"\0") for field in fields))
         return 0
 
-    def get_ipc_object(self, thread: Thread, call: str, key: int, *args: int) -> Steps:
-        """Handle shmget(2), semget(2) or msgget(2).
-
-        The key is translated, so that each container has its own set of keys. A new IPC object is remembered, so that
-        it can be removed when the container exits.
-        """
-        own_key = (key ^ self.main_pid * 0x9E3779B1) & INT if key & INT else 0
-        flags = args[0 if call == "msgget" else 1]
-        # Mode 0600 is enough, because all of the container's users are the same user on the host.
-        private = flags & ~0o777 | 0o600
-        result = yield (call, own_key, private) if call == "msgget" else (call, own_key, args[0], private)
-        if result >= 0 and (flags & _IPC_CREAT or not own_key):
-            self.ipc_objects.add((call, result))
-        return result
+    def get_ipc_object(self, thread: Thread, call: str, key: int, *args: int) -> Steps | None:
+        """Handle shmget(2), semget(2) or msgget(2)."""
+        return self.ipc.get(call, key, *args)
 
     def remove_ipc_object(self, thread: Thread, call: str, number: int, *_: int) -> None:
-        """Handle the IPC_RMID command. A container may remove only the IPC objects that it has created itself."""
-        require((call, number & INT) in self.ipc_objects, errno.EINVAL)
-        self.ipc_objects.remove((call, number & INT))
-
-    def remove_ipc_objects(self) -> None:
-        """Remove the System V IPC objects that the container has left behind."""
-        for call, number in self.ipc_objects:
-            with suppress(OSError):
-                # The command is the third argument of semctl(2), but the second of shmctl(2) and msgctl(2). IPC_RMID is
-                # 0, so passing 0 for both arguments works for all three calls.
-                syscall(call.replace("get", "ctl"), number, 0, 0)
+        """Handle the IPC_RMID command. A container may remove only the IPC objects of its own pod."""
+        self.ipc.forget(call, number & INT)
 
     def refuse(self, thread: Thread, call: str, *_: int) -> int:
         """Fail a call with EPERM. The first time, also write an explanation to the caller's stderr."""

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from knarr.cri_runtime.linux import process as this
 from knarr.cri_runtime.linux.container_pids import TRACER_NAME
-from knarr.cri_runtime.ptrace_isolation import container_files, disconnection, netlink
+from knarr.cri_runtime.ptrace_isolation import container_files, disconnection, ipc, netlink
 from knarr.cri_runtime.ptrace_isolation.directory_cache import DirectoryCache
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
@@ -46,9 +46,11 @@ _FORBIDDEN = "this host forbids ptrace(2), which containers need where namespace
 class TracerProcess:
     """The object through which a container's launcher controls the tracer process."""
 
-    def __init__(self, spec: Spec, union: Union, network: Callable[[], Network], names: Mapping[str, str]) -> None:
-        """Fork the tracer process. ``names`` holds the pod's "hostname" and "domainname". Raises OSError."""
-        self.pid, self.socket = server.start(TRACER_NAME, lambda sock: _Served(spec, union, network(), names).run(sock))
+    def __init__(self, spec: Spec, union: Union, network: Callable[[], Network], sysctls: Mapping[str, str]) -> None:
+        """Fork the tracer process. ``sysctls`` has the values that the pod sees in /proc/sys. Raises OSError."""
+        self.pid, self.socket = server.start(
+            TRACER_NAME, lambda sock: _Served(spec, union, network(), sysctls).run(sock)
+        )
 
 
 def join(spec: Spec, sock: int, tracer_pid: int) -> None:
@@ -67,7 +69,7 @@ def join(spec: Spec, sock: int, tracer_pid: int) -> None:
 class _Served:
     """A container as its tracer process sees it."""
 
-    def __init__(self, spec: Spec, union: Union, network: Network, names: Mapping[str, str]) -> None:
+    def __init__(self, spec: Spec, union: Union, network: Network, sysctls: Mapping[str, str]) -> None:
         # Open the container's directory as stdin. container_pids.py reads this descriptor's link in /proc to find out
         # which container the tracer belongs to.
         os.dup2(os.open(os.path.dirname(spec["upper"]), O_PATH), 0)
@@ -78,30 +80,35 @@ class _Served:
         self._netlink = None if network.is_host else netlink.Server(network.netns)
         if not network.is_host:
             container_files.show_own_interfaces(union, network.netns, spec["work"])
+        union.hold_sources()
         union.directories = DirectoryCache(spec["upper"])
         paths, listings = UnionPaths(union), Listings(union)
         unix = UnixNames(network.site, paths)
-        self._processes = processes = TracedProcesses(names)
+        self._processes = processes = TracedProcesses(sysctls, ipc.IpcObjects(ipc.directory_for(spec["shm"])))
         self._threads = Threads(Peers(spec["emulation"]["peers"]))
         self._tracer = ContainerTracer(self._threads, paths, listings, processes)
         originals = OpenOriginals(paths, self._threads, self._tracer.send_on_errand)
-        self._files = UnionFiles(paths, listings, originals, ProcViews(paths, names, processes, network, unix))
+        self._files = UnionFiles(paths, listings, originals, ProcViews(paths, sysctls, processes, network, unix))
         sockets = RoutedSockets(network, unix, self._netlink.address if self._netlink else b"")
         self._container = Container(paths, self._files, processes, sockets, is_native=False)
 
     def run(self, sock: socket.socket) -> None:
         loop = server.Server(sock, self._tracer, self._admit)
+        own_sockets = []
         if self._netlink:
             loop.watch(self._netlink.socket.fileno(), self._netlink.serve)
             changes = disconnection.listen(self._network.netns)
             loop.watch(changes.fileno(), lambda _: self._on_changed_networks(changes))
+            own_sockets = [self._netlink.socket, changes]
         try:
             loop.run()
         finally:
             for tid in self._threads.traced:
                 with suppress(ProcessLookupError):
                     os.kill(tid, signal.SIGKILL)
-            self._processes.remove_ipc_objects()
+            for own in own_sockets:  # the pod's directory outlives its containers
+                with suppress(FileNotFoundError):
+                    os.unlink(f"{self._network.netns}/{os.path.basename(own.getsockname())}")
 
     def _on_changed_networks(self, changes: socket.socket) -> None:
         for thread, steps in disconnection.errands(changes, self._network, self._threads):

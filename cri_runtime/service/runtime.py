@@ -12,7 +12,7 @@ from typing import Any
 import grpc
 
 from knarr.concurrency.tasks import gather
-from knarr.containers import id_sharing
+from knarr.containers import id_sharing, runtime_limits
 from knarr.cri_runtime.pod import metrics
 from knarr.cri_runtime.pod.containers import Containers
 from knarr.cri_runtime.pod.creation import create_container
@@ -20,6 +20,7 @@ from knarr.cri_runtime.pod.errors import InvalidConfig
 from knarr.cri_runtime.pod.events import Kind
 from knarr.cri_runtime.pod.execs import Execs, ExecSession
 from knarr.cri_runtime.pod.extensions import exec_options, exit_handler_args, opens_immediately, terminal_size
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.cri_runtime.pod.layer_usage import LayerUsage
 from knarr.cri_runtime.pod.lifecycle import require_ready
 from knarr.cri_runtime.pod.resources import update_resources
@@ -94,10 +95,12 @@ class RuntimeService(RuntimeServiceServicer):
         response.status.conditions.add(type="RuntimeReady", status=not failure, reason=reason, message=failure)
         ready, reason, message = self._runtime.network.ready()
         response.status.conditions.add(type="NetworkReady", status=ready, reason=reason, message=message)
+        if refusal := isolation().user_namespace_refusal:
+            response.status.conditions.add(type=runtime_limits.USER_NAMESPACES, reason="Isolation", message=refusal)
         for name in HANDLERS:
             handler = response.runtime_handlers.add(name=name)
             handler.features.recursive_read_only_mounts = True
-            handler.features.user_namespaces = USER_NAMESPACES
+            handler.features.user_namespaces = USER_NAMESPACES and not refusal
         response.features.supplemental_groups_policy = True
         if request.verbose:
             details = {"cgroups": self._runtime.cgroups.version, "apparmor": self._runtime.apparmor.describe()}
@@ -260,6 +263,9 @@ class RuntimeService(RuntimeServiceServicer):
             response.info["info"] = json.dumps({**info, "status": asdict(record.status)})
             if spec and "id_warnings" in spec:
                 response.info[id_sharing.WARNINGS] = json.dumps(spec["id_warnings"])
+            sysctls = self._runtime.sandbox(record.sandbox_id).record.message.linux.sysctls
+            if ignored := isolation().warnings(sysctls, record.message.linux.security_context):
+                response.info[runtime_limits.IGNORED_SETTINGS] = json.dumps(ignored)
         return response
 
     @translate_errors

@@ -44,5 +44,6 @@ def _status_lines(who: Credentials) -> dict[bytes, bytes]:
         "CapEff": f"{who.effective:016x}",
         "CapBnd": f"{who.bounding:016x}",
         "CapAmb": f"{who.ambient:016x}",
+        "NoNewPrivs": f"{who.no_new_privs:d}",
     }
     return {name.encode(): f"{name}:\t{value}".encode() for name, value in values.items()}

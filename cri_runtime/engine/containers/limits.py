@@ -6,9 +6,11 @@ from dataclasses import dataclass
 from typing import Any, Self
 
 from knarr.cri_runtime.cgroups.detect import TOP
+from knarr.cri_runtime.pod.isolation import isolation
 from knarr.linux import procfs
 from knarr.linux.constants import RLIMITS
 from knarr.linux.privileges import PRIVILEGES
+from knarr.protos.cri import runtime_pb2 as cri
 
 CGROUP_LIMITS = {
     "NanoCpus": ("--cpus", "cpu"),
@@ -59,6 +61,7 @@ class NodeLimits:
         ]
         if host.get("CgroupParent") and not self.controllers:
             warnings.append("--cgroup-parent (CgroupParent) has no effect, because no cgroups are available.")
+        warnings += isolation().warnings(host.get("Sysctls") or {}, cri.LinuxContainerSecurityContext())
         if not self.is_rootless:
             return warnings
         for ulimit in host.get("Ulimits") or ():
