@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -90,15 +91,20 @@ def test_a_container_of_root_is_not_started_with_other_files_when_root_loses_nam
 
 @pytest.mark.parametrize(("prefix", "isolation"), [((), "namespaces"), (WITHOUT_CAPABILITIES, "ptrace")])
 def test_a_test_run_works_if_every_temporary_directory_is_on_overlayfs(state_dir, prefix, isolation):
+    # The overlay would hide the checkout and its Python if they were in /tmp or /var/tmp, so they are mounted again.
+    kept = list(enumerate(shlex.quote(str(path)) for path in (Path(__file__).resolve().parents[2], sys.prefix)))
+    save = "".join(f"mkdir /run/{number}; mount --rbind {path} /run/{number}; " for number, path in kept)
+    restore = "".join(f"mkdir -p {path}; mount --rbind /run/{number} {path}; " for number, path in kept)
     overlays = (
         "mkdir /run/l /run/u /run/w; mount -t overlay -o lowerdir=/run/l,upperdir=/run/u,workdir=/run/w x /var/tmp; "
-        f"mount --bind /var/tmp /tmp; export TMPDIR=/tmp; cd /; {IN_CONTAINER}"
+        "mount --bind /var/tmp /tmp; export TMPDIR=/tmp; cd /; "
     )
     script = (
         "ctl image from-host sleep --tag sleep:host; ctl container run --rm --pull=never sleep:host sleep 0; "
         "ctl container system info --format '{{json .DriverStatus}}'"
     ).replace("ctl ", f"{sys.executable} -m knarr.ctl ")
-    result = ctl([*new_host(overlays), *prefix], state_dir, "test-cluster", "--docker-only", "--", "sh", "-ec", script)
+    host = new_host(save + overlays + restore + IN_CONTAINER)
+    result = ctl([*host, *prefix], state_dir, "test-cluster", "--docker-only", "--", "sh", "-ec", script)
     assert result.returncode == 0 and f'"{isolation}"' in result.stdout, result.stderr
 
 

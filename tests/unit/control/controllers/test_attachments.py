@@ -26,7 +26,7 @@ from knarr.control.kubelet.storage.mounts import is_mounted
 from knarr.control.scheduler.provisioning import provisioning_of
 from knarr.control.scheduler.scheduler import Scheduler
 from knarr.control.scheduler.volumelimits import has_room
-from knarr.linux.unmounting import unmount
+from knarr.linux.unmounting import mounts_below, unmount
 from knarr.protos.k8s import core_v1_pb2 as core
 from knarr.protos.k8s.storage_v1_pb2 import CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment
 
@@ -147,6 +147,8 @@ async def driver(client: Client, tmp_path: Path) -> AsyncIterator[HostPath]:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
+    for target in mounts_below(tmp_path):  # a test that fails leaves its volume published
+        unmount(target)
 
 
 @pytest.mark.root
