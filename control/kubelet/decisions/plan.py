@@ -15,6 +15,7 @@ import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
+from knarr.control.api.pods.restarts import should_restart
 from knarr.control.kubelet.decisions.actions import (
     Action,
     FinishPod,
@@ -241,7 +242,7 @@ class _Planner:
         self.runtime = runtime
         self.view = view
         self.now = now
-        self.restarts = Restarts(pod, runtime, view.replaced)
+        self.restarts = Restarts(pod, runtime, due_replacements(pod, runtime, view))
         self.is_resizing_pod = view.refusal is None and pod_needs_resize(pod, runtime, view.pod_limits)
         self.actions: list[Action] = []
         self.wakes: list[float] = []
@@ -414,6 +415,23 @@ def is_outdated(pod: core.Pod, spec: core.Container, container: Container, view:
     if container.limits is None or view.refusal is not None:  # a successor would get the old resources again
         return False
     return container.limits != limits_of(spec, pod.spec.resources.limits)
+
+
+def due_replacements(pod: core.Pod, runtime: PodRuntime, view: View) -> set[str]:
+    """Return the IDs of the containers in ``view.replaced`` that restart whatever their exit code is.
+
+    Kubernetes tries only once to start the successor of a container that a probe has killed. If the back-off prevents
+    that start, the restart policy decides later, so a container that has exited with 0 under OnFailure stays stopped.
+    """
+    due = set(view.replaced)
+    for spec in specs(pod) if due else ():
+        last = runtime.newest(spec.name)
+        if last is None or not last.over or is_outdated(pod, spec, last, view) or has_outdated_request(spec, last):
+            continue
+        is_delayed = Restarts(pod, runtime).is_replacement_delayed(last)
+        if is_delayed and not should_restart(spec, pod.spec, last.exit_code):
+            due.discard(last.id)
+    return due
 
 
 def spec_hash(spec: core.Container) -> str:

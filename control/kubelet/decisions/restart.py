@@ -76,13 +76,16 @@ class Restarts:
 
     def is_backing_off(self, container: Container, now: float) -> bool:
         """Return whether the newest instance of a container has exited, and is still in its restart back-off."""
-        if container.id in self._replaced:
-            # Kubernetes decides this before it has seen the exit, so it measures from the exit of the earlier instance.
-            earlier = self._earlier_exit(container)
-            if earlier is None or container.finished_s - earlier.finished_s >= container.backoff_s:
-                return False
+        if container.id in self._replaced and not self.is_replacement_delayed(container):
+            return False
         # A wait far beyond the longest back-off means that the clock was set back.
         return 0 < restart_at(container) - now <= RESET_AFTER_S
+
+    def is_replacement_delayed(self, container: Container) -> bool:
+        """Return whether the back-off prevents the immediate restart of a container that the kubelet has stopped."""
+        # Kubernetes decides this before it has seen the exit, so it measures from the exit of the earlier instance.
+        earlier = self._earlier_exit(container)
+        return earlier is not None and container.finished_s - earlier.finished_s < container.backoff_s
 
     def successor_backoff_s(self, container: Container) -> float:
         """Return the back-off delay that applies if the container exits again after its restart."""

@@ -1,6 +1,6 @@
 """The inputs from which a pod's status is computed. This module is pure (it does no I/O)."""
 
-from knarr.control.kubelet.decisions.plan import View, deadline_passed, is_terminal
+from knarr.control.kubelet.decisions.plan import View, deadline_passed, due_replacements, is_terminal
 from knarr.control.kubelet.decisions.resize import applied_limits, has_outdated_request, in_effect, pod_needs_resize
 from knarr.control.kubelet.decisions.restart import Restarts
 from knarr.control.kubelet.decisions.state import Container, PodRuntime
@@ -21,7 +21,7 @@ class Observed:
         """The status that was last reported."""
         is_deleted = pod.metadata.HasField("deletionTimestamp")
         is_stopped = is_deleted or is_terminal(pod) or view.eviction is not None or deadline_passed(pod, now)
-        self.restarts = Restarts(pod, runtime, view.replaced, is_stopped)
+        self.restarts = Restarts(pod, runtime, due_replacements(pod, runtime, view), is_stopped)
         self.is_ending = is_stopped or self.restarts.pod_finished()
         """Whether none of the pod's containers will start again."""
 

@@ -14,6 +14,7 @@ from knarr.control.kubelet.decisions.actions import (
 )
 from knarr.control.kubelet.decisions.plan import Failure, Plan, ProbeState, View, plan_pod
 from knarr.control.kubelet.decisions.qos import limits_of
+from knarr.control.kubelet.decisions.status_inputs import Observed
 from knarr.protos.k8s import core_v1_pb2 as core
 
 EMPTY_VIEW = View()
@@ -187,6 +188,24 @@ def test_the_back_off_of_a_container_that_a_probe_has_killed_counts_from_the_pre
         instances = [container("main", "exited", attempt, code=137, ago=26)]
     killed = container("main", "exited", 4, code=137, backoff_s=40)
     assert plan_pod(pod(), state(sandbox(), killed, *instances), view, now) == Plan(wake_at=now + 40)
+
+
+def test_a_container_that_a_probe_kills_during_its_back_off_stays_stopped_if_it_succeeds_under_on_failure(
+    pod: Any, state: Any, sandbox: Any, container: Any, now: float
+) -> None:
+    job = pod(restartPolicy="OnFailure")
+    view = View(replaced=["main-3"])
+    earlier = container("main", "exited", 2, code=137, ago=26)
+
+    def after_kill(**fields: Any) -> Any:
+        return state(sandbox(), container("main", "exited", 3, **fields), earlier)
+
+    succeeded = after_kill(code=0, backoff_s=40)
+    assert plan_pod(job, succeeded, view, now).actions == (StopSandbox("s0"),)
+    assert Observed(job, succeeded, view, now, "knarr").is_ending
+    assert plan_pod(job, after_kill(code=1, backoff_s=40), view, now) == Plan(wake_at=now + 40)
+    assert starts(plan_pod(job, after_kill(code=0, backoff_s=20), view, now)) == [("main", 4)]
+    assert starts(plan_pod(job, after_kill(code=0, backoff_s=40, spec_hash="old"), view, now)) == [("main", 4)]
 
 
 def test_a_forced_deletion_does_not_wait_for_the_stop_of_a_failed_probe(
