@@ -43,6 +43,7 @@ def _layers_of(row: Mount) -> list[str]:
 def _kind_of(row: Mount, pods: Path) -> str:
     if _layers_of(row):
         return RECORDED
-    if owner_records.is_volume(row["source"]):
+    source = Path(row["source"])
+    if any(map(owner_records.is_volume, (source, *source.parents) if row.get("is_pinned") else (source,))):
         return VOLUME
-    return RECORDED if Path(row["source"]).is_relative_to(pods) else SHARED
+    return RECORDED if source.is_relative_to(pods) else SHARED

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
+from knarr.containers.emulated_mounts import pinned_path
 from knarr.cri_runtime.cgroups import DeviceRule, Limits
 from knarr.cri_runtime.cgroups.base import CgroupError, Join
 from knarr.cri_runtime.images.oci.manifest import ImageConfig
@@ -301,7 +302,8 @@ def _image_mount(mount: cri.Mount, index: int, paths: HostPaths) -> Mount:
 
 def _mount(mount: cri.Mount, index: int, submounts: str) -> Mount:
     try:
-        source = Path(mount.host_path).resolve(strict=True)
+        pinned = pinned_path(Path(mount.host_path))
+        source = pinned or Path(mount.host_path).resolve(strict=True)
     except (OSError, RuntimeError) as err:
         text = f'"{mount.host_path}" does not exist on this node; create it'
         raise InvalidConfig(f"config.mounts[{index}].host_path", text) from err
@@ -320,6 +322,7 @@ def _mount(mount: cri.Mount, index: int, submounts: str) -> Mount:
         "recursive": submounts != "disabled",
         "propagation": PROPAGATION[mount.propagation],
         "idmap": bool(mount.uidMappings),
+        "is_pinned": pinned is not None,
     }
 
 

@@ -4,6 +4,7 @@ import errno
 import os
 import stat
 import sys
+from contextlib import suppress
 
 from knarr.cri_runtime.ptrace_isolation import container_files, programs, space, terminals
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
@@ -13,6 +14,7 @@ from knarr.cri_runtime.ptrace_isolation.proc_views import ProcViews
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC
 from knarr.cri_runtime.syscalls.handlers.entries import AT_SYMLINK_FOLLOW
+from knarr.cri_runtime.syscalls.handlers.status import IN_DONT_FOLLOW
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.cri_runtime.syscalls.proc_files import open_text
 from knarr.cri_runtime.syscalls.results import NewDescriptor, Result, Steps
@@ -43,6 +45,8 @@ class UnionFiles:
         return (yield call, *(thread.scratch.put(arg) if isinstance(arg, bytes) else arg for arg in data))
 
     def open(self, file: LayerFile, flags: int) -> Result:
+        if file.node.mount in self._paths.overlaps.mounts:
+            self._paths.overlaps.note(file.node.mount, file.st)
         if stat.S_ISREG(file.mode) and not flags & O_PATH:
             if flags & _WRITING:
                 file = file.writable()
@@ -58,7 +62,21 @@ class UnionFiles:
                 return NewDescriptor(os.open(file.node.host, O_PATH), flags)
         flags &= ~(0 if stat.S_ISLNK(file.mode) else os.O_NOFOLLOW) & ~os.O_CREAT
         steps = self.forward(file.thread, "openat", AT_FDCWD, file, flags, 0)
+        if stat.S_ISDIR(file.mode) and file.node.mount in self._paths.overlaps.mounts:
+            return self._note_mount(file, steps, is_directory=True)
         return self._add_terminal(file.thread, steps) if file.st.st_rdev == _MULTIPLEXER else steps
+
+    def _note_mount(self, place: LayerFile, opening: Steps, is_directory: bool) -> Steps:
+        """Record that the new descriptor belongs to the mount of ``place``.
+
+        A directory is recorded with its descriptor's number, because a program may walk two mounts side by side.
+        """
+        thread = place.thread
+        if (fd := (yield from opening)) >= 0:
+            with suppress(FileNotFoundError):  # another thread has already closed the descriptor
+                st = os.stat(b"/proc/%d/fd/%d" % (thread.tid, fd))
+                self._paths.overlaps.note(place.node.mount, st, (thread.identity.pid, fd) if is_directory else ())
+        return fd
 
     def _add_terminal(self, thread: Thread, opening: Steps) -> Steps:
         if (fd := (yield from opening)) >= 0:
@@ -72,7 +90,9 @@ class UnionFiles:
         _expect_writes(directory)
         host = directory.writable().node.upper + b"/" + name
         # If a symbolic link appears at this name in the meantime, the kernel would follow it on the host.
-        return self.forward(directory.thread, "openat", AT_FDCWD, host, flags | os.O_NOFOLLOW, mode)
+        steps = self.forward(directory.thread, "openat", AT_FDCWD, host, flags | os.O_NOFOLLOW, mode)
+        overlaps = directory.node.mount in self._paths.overlaps.mounts
+        return self._note_mount(directory, steps, is_directory=False) if overlaps else steps
 
     def make_regular(self, path: bytes, flags: int, mode: int) -> int:
         os.mknod(path, mode)  # unlike open(2), this shows no extra events to programs that watch the directory
@@ -117,6 +137,8 @@ class UnionFiles:
         if file.node.mount.lowers and not file.node.mount.is_readonly:
             file = file.writable()
             self._union.watched.add(file.node.upper)
+        if not stat.S_ISLNK(file.mode):  # the host path of a pinned file is a link in /proc
+            mask &= ~IN_DONT_FOLLOW
         return self.forward(file.thread, "inotify_add_watch", fd, file, mask)
 
     def use_xattr(self, file: LayerFile, call: str, name: bytes, args: tuple[int, ...]) -> Steps:

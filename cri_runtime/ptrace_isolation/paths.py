@@ -5,6 +5,7 @@ import os
 import stat
 from contextlib import AbstractContextManager, nullcontext, suppress
 
+from knarr.cri_runtime.ptrace_isolation.overlaps import Overlaps
 from knarr.cri_runtime.ptrace_isolation.union import Mount, Node, Union
 from knarr.cri_runtime.syscalls import memory
 from knarr.cri_runtime.syscalls.files import PROC, SHARED, File, Place
@@ -37,10 +38,12 @@ class UnionPaths:
     def __init__(self, union: Union) -> None:
         self.union = union
         self.root_device = os.stat(union.mounts[b""].upper).st_dev
-        # If a directory is mounted twice, the tracer cannot tell through which mount a file was opened. To be safe, a
+        self.overlaps = Overlaps(union.mounts.values())
+        # If a directory is mounted twice, the tracer may not know through which mount a file was opened. To be safe, a
         # read-only mount takes precedence over a writable one. Otherwise the first does, such as /dev/null itself.
         mounts = sorted(union.mounts.values(), key=lambda mount: not mount.is_readonly)
         self._sources = {host: mount for mount in reversed(mounts) for host in (mount.upper, *mount.lowers) if host}
+        self._pinned = [mount for mount in reversed(mounts) if mount.is_pinned]
         # A directory that has hidden one of the image is removed by way of the workspace, and may still be open.
         self._sources |= {mount.workspace.directory: mount for mount in mounts if mount.workspace}
         self.removed = Mount(b"", b"", (b"/",))
@@ -49,8 +52,9 @@ class UnionPaths:
 
     def descriptor(self, thread: Thread, fd: int, who: Credentials | None = None) -> LayerFile:
         fd &= INT
+        link = b"/proc/%d/cwd" % thread.tid if fd == CWD else b"/proc/%d/fd/%d" % (thread.tid, fd)
         try:
-            node = self.node_behind(b"/proc/%d/cwd" % thread.tid if fd == CWD else b"/proc/%d/fd/%d" % (thread.tid, fd))
+            node = self.node_behind(link, thread)
         except FileNotFoundError:
             raise OSError(errno.EBADF, "no such descriptor") from None
         return LayerFile(node, self, thread, who or thread.credentials)
@@ -116,9 +120,9 @@ class UnionPaths:
         old, thread.directories.umask = thread.directories.umask, mask & 0o777
         return old
 
-    def shown(self, thread: Thread, host: bytes) -> bytes:
+    def shown(self, thread: Thread, host: bytes, used: Mount | None = None) -> bytes:
         """Return the name that /proc must show to a thread for an open file with this host path."""
-        if (found := self.path_of(host)) is None:
+        if (found := self.path_of(host, used)) is None:
             return host
         path, _, in_upper = found
         node = None if in_upper else self.union.at(path)
@@ -128,23 +132,39 @@ class UnionPaths:
     def _is_behind(self, node: Node, host: bytes) -> bool:
         return node.host == host or host in node.lowers or self.union.copies.get(host) == node.st.st_ino
 
-    def path_of(self, host: bytes) -> tuple[bytes, Mount, bool] | None:
+    def path_of(self, host: bytes, used: Mount | None = None) -> tuple[bytes, Mount, bool] | None:
         """Translate a host path into a path in the container.
 
-        Also return the mount that contains the file, and whether the file is in that mount's writable layer.
+        Also return the mount that contains the file, and whether the file is in that mount's writable layer. ``used``
+        is the bind mount through which the file was opened, if that is known.
         """
+        if used and (host + b"/").startswith((source := used.current_source().rstrip(b"/")) + b"/"):
+            return used.target + host[len(source) :].rstrip(b"/"), used, True
+        sources = self._sources
+        if self._pinned:
+            sources = {mount.current_source(): mount for mount in self._pinned} | sources
         prefix = host
         while prefix.startswith(b"/"):
-            if mount := self._sources.get(prefix):
+            if mount := sources.get(prefix):
                 return mount.target + host[len(prefix) :], mount, prefix not in mount.lowers
             prefix = prefix.rpartition(b"/")[0]
         return None
 
-    def node_behind(self, link: bytes) -> Node:
-        """Return the file to which a link such as /proc/PID/fd/1 leads."""
+    def mount_behind(self, link: bytes, owner: Thread) -> Mount | None:
+        """Return the mount through which ``owner`` has opened the file of a link in /proc, if mounts overlap there."""
+        if not self.overlaps.mounts:
+            return None
+        name = link.rpartition(b"/")[2]
+        if name == b"cwd":
+            mount = self.union.mounts.get(owner.directories.working_mount)
+            return mount if mount in self.overlaps.mounts else None
+        return self.overlaps.find(os.stat(link), (owner.identity.pid, int(name))) if name.isdigit() else None
+
+    def node_behind(self, link: bytes, owner: Thread | None = None) -> Node:
+        """Return the file to which a link such as /proc/PID/fd/1 leads. ``owner`` is the thread that has the link."""
         host = os.readlink(link)
         st = os.stat(link)
-        if (found := self.path_of(host)) is None:
+        if (found := self.path_of(host, self.mount_behind(link, owner) if owner else None)) is None:
             return Node(host, _ELSEWHERE, link, True, (), st)
         path, mount, in_upper = found
         is_directory = stat.S_ISDIR(st.st_mode)
@@ -257,14 +277,15 @@ class LayerFile(File):
         process = self.process()
         if name == b"root":
             return _shown(self.thread, process.directories.root)
-        return self._paths.shown(self.thread, os.readlink(_link(process, name, self.node.host)))
+        link = _link(process, name, self.node.host)
+        return self._paths.shown(self.thread, os.readlink(link), self._paths.mount_behind(link, process))
 
     def jump(self, name: bytes) -> LayerFile:
         process = self.process()
         if name == b"root":
             node = self._paths.union.at(process.directories.root)
         else:
-            node = self._paths.node_behind(_link(process, name, self.node.host + b"/" + name))
+            node = self._paths.node_behind(_link(process, name, self.node.host + b"/" + name), process)
         if node is None or (node.mount is _ELSEWHERE and stat.S_ISDIR(node.st.st_mode)):
             raise OSError(errno.ENOENT, "the file is not in the container")
         return self._other(node)
@@ -284,6 +305,13 @@ class LayerFile(File):
         if stat.S_ISREG(self.mode):
             with suppress(OSError):  # the file has no capabilities
                 os.removexattr(self.path, layer_format().capability_xattr)
+
+    def note_entered(self) -> None:
+        self.thread.directories.working_mount = self.node.mount.target
+
+    def note_created(self, fd: int) -> None:
+        if self.node.mount in self._paths.overlaps.mounts:
+            self._paths.overlaps.note(self.node.mount, os.fstat(fd))
 
     def mode_on_disk(self, mode: int) -> int:
         return owner_records.usable_mode(mode) if self.keeps_owner else mode

@@ -8,9 +8,8 @@ import os
 import time
 from contextlib import suppress
 
-from knarr.linux import owner_records
+from knarr.containers.emulated_mounts import TMPFS_XATTR, mark_tmpfs
 
-_XATTR = f"{owner_records.PREFIX}tmpfs"
 _UNITS = "kmgtpe"
 _PAGE_BYTES = 4096
 _BUSY_S, _IDLE_S = 0.02, 2.0
@@ -22,7 +21,7 @@ _BUSY_SHARE_MAX = 0.1
 def mark(path: str, flags: int, options: dict[str, str]) -> None:
     """Turn an empty directory into a tmpfs. ``flags`` are those of mount(2), and ``options`` those of tmpfs(5)."""
     size_bytes = _parse_size(options["size"]) if "size" in options else _parse_size(options.get("nr_blocks", "0")) << 12
-    os.setxattr(path, _XATTR, b"%d %d" % (flags, size_bytes))
+    mark_tmpfs(path, flags, size_bytes)
 
 
 def _parse_size(text: str) -> int:
@@ -35,15 +34,22 @@ def _parse_size(text: str) -> int:
 def read(directory: bytes) -> Tmpfs | None:
     """Return the tmpfs that ``directory`` stands in for, or None if it is an ordinary directory."""
     with suppress(OSError):
-        return Tmpfs(directory, *map(int, os.getxattr(directory, _XATTR).split()))
+        return Tmpfs(directory, *map(int, os.getxattr(directory, TMPFS_XATTR).split()))
     return None
+
+
+def read_around(path: bytes) -> Tmpfs | None:
+    """Return the tmpfs that is or contains the absolute ``path``, or None."""
+    while path and not (found := read(path)):
+        path = path.rpartition(b"/")[0]
+    return found if path else None
 
 
 class Tmpfs:
     """An emulated tmpfs, with the flags of mount(2). If ``size_bytes`` is 0, its size is not limited."""
 
     def __init__(self, directory: bytes, flags: int, size_bytes: int) -> None:
-        self._directory = directory
+        self.directory = directory
         self.flags = flags
         self.size_bytes = -(-size_bytes // _PAGE_BYTES) * _PAGE_BYTES
         self.used_bytes = 0
@@ -68,7 +74,7 @@ class Tmpfs:
         started_at = time.monotonic()
         if started_at < self._earliest_at:
             return
-        used_bytes = _used_bytes(self._directory)
+        used_bytes = _used_bytes(self.directory)
         self._delay_s = min(2 * self._delay_s, _IDLE_S) if used_bytes == self.used_bytes else _BUSY_S
         self.used_bytes = used_bytes
         self._earliest_at = started_at + (time.monotonic() - started_at) / _BUSY_SHARE_MAX

@@ -17,6 +17,7 @@ from knarr.cri_runtime.syscalls.files import RECORDED, VOLUME
 from knarr.cri_runtime.syscalls.model.credentials import require
 from knarr.linux import owner_records
 from knarr.linux.layer_formats import is_whiteout, layer_format
+from knarr.linux.paths import open_plain
 from knarr.linux.symlinks import walk_path
 
 _CACHED_MAX = 50_000
@@ -50,6 +51,10 @@ class Mount:
         self.workspace = workspace
         self.device = 0
         """The device number that the container sees, or 0 for a bind mount, which shows that of its source."""
+        self.source = b""
+        """For a bind mount in the container's spec, the host path that its source had when the container started."""
+        self.is_pinned = False
+        """Whether the source must be accessed through a descriptor (see :meth:`hold`)."""
         self.tmpfs: Tmpfs | None = None
         self.shows: Callable[[bytes], bool] | None = None
         """A test of whether the container may see an entry, for a directory that also has entries of the host."""
@@ -60,6 +65,22 @@ class Mount:
     def flags(self) -> int:
         """The flags of mount(2) that the tracer must enforce, such as MS_NOEXEC."""
         return self.tmpfs.flags if self.tmpfs else 0
+
+    def hold(self) -> int:
+        """Open the source without following any link, and access it through the returned descriptor from now on.
+
+        Like a real bind mount, this mount then keeps showing the same file if the source is renamed or replaced.
+        """
+        fd = open_plain(os.fsdecode(self.source))
+        # The dot makes calls that do not follow a final link reach the directory too.
+        self.upper = b"/proc/%d/fd/%d" % (os.getpid(), fd) + (b"/." if stat.S_ISDIR(os.fstat(fd).st_mode) else b"")
+        if self.tmpfs:
+            self.tmpfs.directory = self.upper
+        return fd
+
+    def current_source(self) -> bytes:
+        """Return the host path that a bind mount's source has now."""
+        return os.readlink(self.upper.removesuffix(b"/.")) if self.is_pinned else self.source
 
 
 class Node:
@@ -123,6 +144,12 @@ class Union:
         """Add a mount whose target exists and contains no symbolic link. It hides the mounts below that target."""
         self.mounts = {path: known for path, known in self.mounts.items() if not path.startswith(mount.target + b"/")}
         self.mounts[mount.target] = mount
+
+    def hold_sources(self) -> None:
+        """Hold the sources of the pinned mounts until this process exits. Each process that uses them must do so."""
+        for mount in self.mounts.values():
+            if mount.is_pinned:
+                mount.hold()
 
     # --- looking up
 

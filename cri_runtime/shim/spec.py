@@ -38,6 +38,8 @@ class Mount(TypedDict):
     """Whether to include the source's submounts. Defaults to True."""
     idmap: NotRequired[bool]
     """Whether to map file ownership into the pod's user namespace."""
+    is_pinned: NotRequired[bool]
+    """Whether ``source`` is inside a volume, where a container may rename it or replace it with a link."""
     lower: NotRequired[list[str]]
     """The layers of an image volume, topmost first. They are merged in the directory ``source``."""
     sub_path: NotRequired[str]

@@ -208,6 +208,12 @@ class File:
     def drop_capabilities(self) -> None:
         """Remove the file's capabilities after a change, unless the kernel does that."""
 
+    def note_entered(self) -> None:
+        """Record that this directory is becoming the thread's working directory."""
+
+    def note_created(self, fd: int) -> None:
+        """Record that this process has created the open file ``fd`` in this directory, on behalf of the thread."""
+
     def mode_on_disk(self, mode: int) -> int:
         """Return the mode that this file, or a new file in this directory, needs on disk to appear as ``mode``."""
         return mode

@@ -120,6 +120,7 @@ def _create(thread: Thread, place: Place, flags: int, mode: int) -> Result:
         fd = make(path, flags & 0x7FFFFFFF, stat.S_IMODE(creation.mode_on_disk))
         new = NewDescriptor(fd, flags & ~os.O_TRUNC, undo)  # truncating would clear the set-user-ID bit
         creation.finish(path, fd)
+    directory.note_created(fd)
     return new
 
 

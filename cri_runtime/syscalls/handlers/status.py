@@ -127,6 +127,7 @@ def chdir(thread: Thread, dirfd: int, path: int) -> Result:
     if thread.may_skip(DAC_OVERRIDE):
         return None
     directory = _entered(thread, dirfd, path)
+    directory.note_entered()
     return None if path == DESCRIPTOR else thread.files.forward(thread, "chdir", directory)
 
 
