@@ -24,6 +24,9 @@ _MAGIC, _CLASS_64, _MACHINE, _RELOCATABLE = b"\x7fELF", 2, 62 if IS_X86 else 183
 _LOAD, _INTERPRETER, _HEADERS = 1, 3, 6
 _PROT_READ, _PROT_WRITE, _PROT_EXEC = 1, 2, 4
 _PRIVATE, _FIXED, _ANONYMOUS, _NO_RESERVE = 0x2, 0x10, 0x20, 0x4000
+_UNBACKED = _PRIVATE | _ANONYMOUS | _NO_RESERVE
+SCRATCH_CALL = "mmap", 0, REGION_BYTES, _PROT_READ | _PROT_WRITE, _UNBACKED, -1, 0
+"""The system call that maps the tracer's scratch memory into a process."""
 _PAGE_BYTES = os.sysconf("SC_PAGESIZE")
 
 
@@ -65,6 +68,12 @@ def _checked(result: int) -> int:
     return result
 
 
+def map_scratch(scratch: Scratch) -> Steps:
+    """Map the tracer's scratch memory into a process that has a new program."""
+    scratch.address = _checked((yield SCRATCH_CALL))
+    return 0
+
+
 def load(tid: int, scratch: Scratch, image: Image, entry: int, vector: dict[int, int]) -> Steps:
     """Complete an execve(2) by mapping the tracer's scratch memory (see ``syscalls/scratch.py``) into the process.
 
@@ -73,8 +82,7 @@ def load(tid: int, scratch: Scratch, image: Image, entry: int, vector: dict[int,
     ``entry`` is the address of the first instruction that the thread will run. The entries of the auxiliary vector that
     must be changed are added to ``vector``.
     """
-    flags = _PRIVATE | _ANONYMOUS | _NO_RESERVE
-    scratch.address = _checked((yield "mmap", 0, REGION_BYTES, _PROT_READ | _PROT_WRITE, flags, -1, 0))
+    yield from map_scratch(scratch)
     memory.write(tid, scratch.address, image.name + b"\0")
     vector[AT_EXECFN] = scratch.address
     yield "prctl", PR_SET_NAME, scratch.address + image.name.rfind(b"/") + 1
@@ -87,7 +95,7 @@ def load(tid: int, scratch: Scratch, image: Image, entry: int, vector: dict[int,
     if program.is_relocatable:
         start = loads[0][3] & -_PAGE_BYTES
         size = max(address + memory_bytes for _, _, _, address, _, memory_bytes in loads) - start
-        base = _checked((yield "mmap", 0, size, 0, flags, -1, 0)) - start
+        base = _checked((yield "mmap", 0, size, 0, _UNBACKED, -1, 0)) - start
     fd = _checked((yield "openat", AT_FDCWD, scratch.put(program.host), os.O_RDONLY | os.O_CLOEXEC))
     for _, *segment in loads:
         yield from _map_segment(tid, fd, base, *segment)

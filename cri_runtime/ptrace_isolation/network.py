@@ -93,7 +93,7 @@ class Socket:
         self.senders: dict[bytes, bytes] = {}
         """Maps the address that the container saw for each recent datagram sender to the real address on the host."""
         self.recipients: dict[Endpoint, Endpoint] = {}
-        """Maps the real address of each redirected port to which a UDP socket has sent to the address that it used."""
+        """Maps the real address of each server to which a UDP socket has recently sent to the address that it used."""
         self.hosts: list[Endpoint] = []
         """The addresses on the host to which a bound UDP socket has recently sent. Their replies are accepted."""
         self.options: bytes | None = None
@@ -126,9 +126,9 @@ class Router:
             return addresses.endpoint(self.site, port, DNS)
         if _is_resolver(ip, port) and not self.is_isolated():
             return None
-        if _is_local(ip) and (target := self.cluster.target_of((kind, f"{ip}@{self.site}", port))):
+        if is_local(ip) and (target := self.cluster.target_of((kind, f"{ip}@{self.site}", port))):
             return self.cluster.find_server(*target, kind)  # a host port on the localhost of an additional node
-        if _is_local(ip):
+        if is_local(ip):
             return addresses.find_local_server(self.netns, self.site, ip, port, kind)
         own = addresses.read_addresses(self.netns)
         if in_cluster := self._route_in_cluster(own, ip, port, kind):
@@ -164,13 +164,9 @@ class Router:
     def _in_cluster(self, own: list[addresses.Address]) -> addresses.Address | None:
         return next((address for address in own if self.cluster.contains(address.ip)), None)
 
-    def is_redirected(self, ip: str, port: int) -> bool:
-        """Return whether a UDP port is that of a Service or a host port, whose replies come from another address."""
-        return not _is_local(ip) and ":" not in ip and self.cluster.follow(ip, port, socket.SOCK_DGRAM) != (ip, port)
-
     def is_allowed(self, ip: str, port: int, kind: int) -> bool:
         """Return whether the cluster's NetworkPolicies let this pod connect or send to an address."""
-        if self.is_host or (_is_local(ip) and not _is_resolver(ip, port)) or not self._policies.exist():
+        if self.is_host or (is_local(ip) and not _is_resolver(ip, port)) or not self._policies.exist():
             return True
         member = self._in_cluster(addresses.read_addresses(self.netns))
         return not member or ip == DNS_ADDRESS or self._policies.allow(member.ip, ip, port, kind)
@@ -240,7 +236,7 @@ class Network(Router):
 
     def require_own(self, ip: str) -> None:
         """Raise EADDRNOTAVAIL if ``ip`` is an IPv4 address that the pod lacks, and is not a multicast address."""
-        if not (":" in ip or _is_local(ip) or socket.inet_aton(ip)[0] >= 224):
+        if not (":" in ip or is_local(ip) or socket.inet_aton(ip)[0] >= 224):
             require(any(ip == own.ip for own in addresses.read_addresses(self.netns)), errno.EADDRNOTAVAIL)
 
     def prepare_binding(self, ip: str, port: int, kind: int) -> Callable[[int], None]:
@@ -276,7 +272,7 @@ class Network(Router):
         """Choose the source address on the host for a TCP connection to ``ip`` from ``port``, or from any port."""
         if self.is_host:
             return addresses.host_source()
-        origin = FROM_NETWORK if not _is_local(ip) else FROM_LOCALHOST_6 if ":" in ip else FROM_LOCALHOST
+        origin = FROM_NETWORK if not is_local(ip) else FROM_LOCALHOST_6 if ":" in ip else FROM_LOCALHOST
         self._counter += 1
         return addresses.pod_source(self.site, self._counter, origin, port)
 
@@ -320,7 +316,7 @@ class Network(Router):
     def link_to(self, known: Socket, destination: Endpoint, on_host: Endpoint) -> Link | None:
         """Return what a connection to ``destination`` depends on, or None if it stays on the pod's localhost."""
         ip = destination[0]
-        if _is_local(ip) and on_host != destination:
+        if is_local(ip) and on_host != destination:
             return None
         if known.type == socket.SOCK_DGRAM and not self._is_bound_by_pod(on_host):
             site, own_ip = self._find_claim(on_host, known)
@@ -398,7 +394,7 @@ class Network(Router):
 
     def own_address(self, peer: str) -> str:
         """Return the container's IP address on the network that connects the container to ``peer``."""
-        if _is_local(peer):
+        if is_local(peer):
             return peer if peer == LOCALHOST_6 else LOCALHOST
         if self.is_host:
             return addresses.read_link(f"{self._table}/{addresses.HOST}")
@@ -449,5 +445,6 @@ def _localhost_versions(ip: str, scope: int) -> list[int]:
     return [6] if scope == IPV6 else [4, 6] if ip == "::" else [4] if ip in WILDCARDS or scope == LOOPBACK else []
 
 
-def _is_local(ip: str) -> bool:
+def is_local(ip: str) -> bool:
+    """Return whether a destination is on the localhost of the pod that uses it."""
     return ip.startswith("127.") or ip == LOCALHOST_6 or ip in WILDCARDS

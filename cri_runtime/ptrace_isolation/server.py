@@ -14,6 +14,7 @@ from knarr.cri_runtime.ptrace_isolation import container_files, disconnection, i
 from knarr.cri_runtime.ptrace_isolation.directory_cache import DirectoryCache
 from knarr.cri_runtime.ptrace_isolation.files import UnionFiles
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
+from knarr.cri_runtime.ptrace_isolation.loader import SCRATCH_CALL
 from knarr.cri_runtime.ptrace_isolation.network import Network
 from knarr.cri_runtime.ptrace_isolation.open_originals import OpenOriginals
 from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
@@ -26,7 +27,6 @@ from knarr.cri_runtime.ptrace_isolation.unix_names import UnixNames
 from knarr.cri_runtime.syscalls import server
 from knarr.cri_runtime.syscalls.model.credentials import Credentials
 from knarr.cri_runtime.syscalls.peers import Peers
-from knarr.cri_runtime.syscalls.scratch import REGION_BYTES
 from knarr.cri_runtime.syscalls.threads import Container, Thread, Threads
 from knarr.linux.constants import O_PATH, PR_SET_DUMPABLE
 from knarr.linux.libc import syscall
@@ -57,7 +57,7 @@ def join(spec: Spec, sock: int, tracer_pid: int) -> None:
     """Ask the container's tracer to attach to this process, and wait until it has done so. Raises OSError."""
     with suppress(OSError):  # this call fails if the kernel lacks the Yama security module
         this.prctl(PR_SET_PTRACER, tracer_pid)
-    scratch = syscall("mmap", 0, REGION_BYTES, 3, 0x4022, -1, 0)  # readable, writable, private and anonymous
+    scratch = syscall(*SCRATCH_CALL)
     answer, answering = os.pipe()
     with Held(answer), socket.socket(fileno=sock) as connection:
         with Held(answering):

@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 
 from knarr.cri_runtime.ptrace_isolation import interfaces, netlink
 from knarr.cri_runtime.ptrace_isolation.descriptors import open_sockets
-from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, WILDCARDS, Network, Socket
+from knarr.cri_runtime.ptrace_isolation.network import LOCALHOST_6, WILDCARDS, Network, Socket, is_local
 from knarr.cri_runtime.ptrace_isolation.paths import LayerFile
 from knarr.cri_runtime.ptrace_isolation.socket_calls import (
     INET,
@@ -136,8 +136,10 @@ class RoutedSockets:
             require(kind == socket.SOCK_DGRAM, errno.ETIMEDOUT)
             return pack(data, LOCALHOST, network.site)
         on_host = sender or network.route(*endpoint, kind)
-        if kind == socket.SOCK_DGRAM and on_host and not sender and network.is_redirected(*endpoint):
-            _remember(known.recipients, on_host, endpoint)
+        if kind == socket.SOCK_DGRAM and on_host and addresses.scope_of(on_host) and not sender:
+            known.recipients.pop(on_host, None)
+            if not is_local(endpoint[0]):  # the reply must seem to come from there, which may be a Service's address
+                _remember(known.recipients, on_host, endpoint)
         if kind == socket.SOCK_DGRAM and on_host and addresses.scope_of(on_host):
             yield from self._learn_port(thread, fd, known)
             on_host = network.find_client(on_host, endpoint[1]) or on_host

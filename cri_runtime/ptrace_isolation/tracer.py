@@ -1,90 +1,34 @@
-"""Stops a container's threads at their system calls, and runs the handlers."""
+"""The tracer of a container, which adds process 1 and the size of a tmpfs to what ``injection.py`` does."""
 
 import errno
 import os
 import signal
-import sys
 import time
 from contextlib import suppress
 
 from knarr.cri_runtime.linux import ptrace
-from knarr.cri_runtime.linux.syscalls32 import numbers_of
 from knarr.cri_runtime.ptrace_isolation import space
+from knarr.cri_runtime.ptrace_isolation.injection import NUMBERS, InjectingTracer
 from knarr.cri_runtime.ptrace_isolation.listing import Listings
 from knarr.cri_runtime.ptrace_isolation.paths import UnionPaths
 from knarr.cri_runtime.ptrace_isolation.processes import TracedProcesses
 from knarr.cri_runtime.syscalls import signals, table
-from knarr.cri_runtime.syscalls.handlers.opening import O_TMPFILE
-from knarr.cri_runtime.syscalls.results import NewDescriptor, Steps
 from knarr.cri_runtime.syscalls.threads import Thread, Threads
-from knarr.cri_runtime.syscalls.tracer import OPTIONS, Tracer
 from knarr.linux import procfs
-from knarr.linux.constants import AT_FDCWD
 
-_NUMBERS = numbers_of(ptrace.MACHINE)
-_HANDLERS = {_NUMBERS[name]: call.handler for name, call in table.WITH_PTRACE.items() if name in _NUMBERS}
-_WRITES = {_NUMBERS[name]: name for name in space.WRITES}
+_WRITES = {NUMBERS[name]: name for name in space.WRITES}
 _UNCATCHABLE = (*signals.FAULTS, signal.SIGSYS, signal.SIGSTOP)
-_CREATING = os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | O_TMPFILE | os.O_DIRECTORY
 
 
-class _Operation:
-    """The state of a handler that is injecting system calls into a thread, including the thread's saved registers."""
-
-    __slots__ = ("instruction", "is_inside", "mask", "number", "registers", "steps")
-
-    def __init__(self, steps: Steps, registers: ptrace.Registers, is_inside: bool = True) -> None:
-        self.steps = steps
-        self.registers = registers
-        self.is_inside = is_inside
-        """Whether the thread's next stop is at the end of a call, instead of at the start."""
-        self.number: int | None = None
-        """The number of the injected call that the thread is about to make, unless that is the handler's first call."""
-        self.mask: int | None = None
-        """The thread's own signal mask, saved while signals are blocked between the injected calls."""
-        self.instruction: int | None = None
-        """The program's original code at the place where the tracer has put a system call instruction after an exec."""
-
-
-class ContainerTracer(Tracer):
+class ContainerTracer(InjectingTracer):
     """The tracer of one container without namespaces. It ends when the container's first process has exited."""
 
     def __init__(self, threads: Threads, paths: UnionPaths, listings: Listings, processes: TracedProcesses) -> None:
-        super().__init__(threads, signals.Signals({}))
+        super().__init__(threads, {name: call.handler for name, call in table.WITH_PTRACE.items()})
         self._paths = paths
         self._listings = listings
         self._processes = processes
         self._tmpfs = [mount.tmpfs for mount in paths.union.mounts.values() if mount.tmpfs]
-        self._operations: dict[int, _Operation] = {}
-        self._executing: set[int] = set()
-        """The threads that have a new program, and whose next stop is the end of their execve(2)."""
-        self._errands: dict[int, list[Steps]] = {}
-        """The calls that each thread must make before its next own system call."""
-        self._intercepted: set[int] = set()
-        """The threads with an errand that are outside a system call, and will stop at the start of their next one."""
-        self._stops_at_entry: bool | None = None
-        """Whether a thread stops at the start of a call once more after its seccomp stop, as it does in gVisor."""
-        self._checks_writes = False
-        """Whether a tmpfs is full. All threads then stop at every system call, so that their writes can be refused."""
-
-    def attach(self, thread: Thread) -> None:
-        """Start tracing a container's first process, or a process that ``docker exec`` starts. Raises OSError."""
-        ptrace.request(ptrace.SEIZE, thread.tid, OPTIONS | ptrace.O_TRACESECCOMP)
-        self._threads.traced[thread.tid] = thread
-
-    def send_on_errand(self, thread: Thread, steps: Steps) -> None:
-        """Make a thread execute ``steps`` before its next system call. A call that is waiting restarts afterward."""
-        self._errands.setdefault(thread.tid, []).append(steps)
-        with suppress(OSError):  # the thread was killed
-            ptrace.request(ptrace.INTERRUPT, thread.tid)
-
-    def _start_errand(self, thread: Thread, is_inside: bool) -> None:
-        self._intercepted.remove(thread.tid)
-        registers = ptrace.Registers(thread.tid)
-        steps = _before_call(self._errands.pop(thread.tid), registers)
-        name, *args = next(steps)
-        self._operations[thread.tid] = _Operation(steps, registers, is_inside)
-        registers.replace_call(_NUMBERS[name], args)  # type: ignore[index, arg-type]
 
     def run_timers(self) -> float | None:
         for_orphans_ms, for_tmpfs_ms = super().run_timers(), self._measure_tmpfs()
@@ -97,8 +41,10 @@ class ContainerTracer(Tracer):
         for tmpfs in watched:
             if (tmpfs.due_at or 0) <= time.monotonic():
                 tmpfs.measure()
-        was_checking, self._checks_writes = self._checks_writes, any(tmpfs.is_full for tmpfs in watched)
-        if self._checks_writes and not was_checking:
+        was_checking = self._stops_at_every_call
+        # While a tmpfs is full, all threads stop at every system call, so that their writes can be refused.
+        self._stops_at_every_call = any(tmpfs.is_full for tmpfs in watched)
+        if self._stops_at_every_call and not was_checking:
             for tid in self._threads.traced.keys() - self._operations.keys() - self._executing:
                 with suppress(OSError):  # the thread has exited
                     ptrace.request(ptrace.INTERRUPT, tid)
@@ -115,27 +61,8 @@ class ContainerTracer(Tracer):
             self.has_ended = True
 
     def _forget(self, tid: int) -> Thread | None:
-        self._operations.pop(tid, None)
-        self._executing.discard(tid)
-        self._errands.pop(tid, None)
-        self._intercepted.discard(tid)
         self._listings.forget(tid)
-        if thread := super()._forget(tid):
-            thread.scratch.release()
-        return thread
-
-    def _on_call(self, thread: Thread, is_seccomp_stop: bool) -> None:
-        if thread.tid in self._intercepted:
-            self._start_errand(thread, is_inside=not is_seccomp_stop)
-        elif not is_seccomp_stop:
-            self._on_step(thread)
-        elif thread.tid not in self._operations:
-            self._handle(thread)
-
-    def _on_exec(self, thread: Thread) -> None:
-        self._operations.pop(thread.tid, None)
-        thread.scratch.release()
-        self._executing.add(thread.tid)
+        return super()._forget(tid)
 
     def _on_signal(self, thread: Thread, number: int) -> int:
         # The kernel drops a signal for process 1 of a PID namespace if that process has no handler for the signal.
@@ -143,69 +70,7 @@ class ContainerTracer(Tracer):
         is_dropped = is_protected and not signals.may_catch(procfs.status(thread.tid), number)
         return self._signals.deliver(thread, 0 if is_dropped else number)
 
-    def _on_resume(self, thread: Thread, event: int, usual: int) -> int:
-        tid = thread.tid
-        if usual == ptrace.LISTEN:
-            return usual
-        is_stepping = tid in self._operations or tid in self._executing
-        if tid in self._errands and event == ptrace.EVENT_STOP and not is_stepping:
-            self._intercepted.add(tid)
-            self._signals.deliver(thread, 0)  # restarts a call that has failed with EINTR
-        elif tid in self._errands and event != ptrace.EVENT_STOP and tid not in self._intercepted:
-            ptrace.request(ptrace.INTERRUPT, tid)  # any other stop cancels the earlier request
-        return ptrace.SYSCALL if is_stepping or tid in self._intercepted or self._checks_writes else usual
-
-    def _handle(self, thread: Thread) -> None:
-        registers = ptrace.Registers(thread.tid)
-        try:
-            # A call may have no handler, because the program's own seccomp filter can also send calls to the tracer.
-            result = _HANDLERS[registers.number](thread, *registers.args) if registers.number in _HANDLERS else None
-            if result is None:
-                return None
-            if isinstance(result, NewDescriptor):
-                result = _hand_over(thread, result)
-            if not isinstance(result, int):
-                name, *args = next(result)
-                self._operations[thread.tid] = _Operation(result, registers, not self._stops_at_entry)
-                return registers.replace_call(_NUMBERS[name], args)  # type: ignore[index, arg-type]
-        except StopIteration as stop:
-            result = stop.value
-        except Exception as err:
-            result = _result_of(err)
-        thread.scratch.release()
-        return registers.skip_call(result)
-
-    def _on_step(self, thread: Thread) -> None:
-        tid = thread.tid
-        if tid in self._executing:
-            self._executing.remove(tid)
-            registers = ptrace.Registers(tid)
-            assert thread.load is not None
-            operation = self._operations[tid] = _Operation(thread.load(thread, registers.counter), registers)
-            operation.instruction = registers.plant_instruction()
-            return self._advance(thread, operation, None)
-        if tid not in self._operations:
-            return self._check_write(thread)
-        operation = self._operations[tid]
-        if self._stops_at_entry is None:
-            # Find out whether this stop is before or after the call. Before a call runs, the result register contains
-            # -ENOSYS. This check runs only for a container's first rewritten call, which is always chdir(2), and
-            # chdir(2) never really returns -ENOSYS.
-            self._stops_at_entry = ptrace.Registers(tid).result == -errno.ENOSYS
-            operation.is_inside = not self._stops_at_entry
-        if operation.is_inside:
-            return self._advance(thread, operation, ptrace.Registers(tid).result)
-        operation.is_inside = True
-        if self._stops_at_entry and operation.number is not None:
-            # Set the call's number again. gVisor patches a program's system call instruction, so that the instruction
-            # always uses the number with which it was first executed.
-            ptrace.Registers(tid).replace_call(operation.number, ())
-        if operation.mask is not None and operation.instruction is None:
-            ptrace.swap_signal_mask(tid, operation.mask)
-            operation.mask = None
-        return None
-
-    def _check_write(self, thread: Thread) -> None:
+    def _on_any_call(self, thread: Thread) -> None:
         """Refuse the system call at which a thread has stopped, if it is about to write to a tmpfs that is full."""
         registers = ptrace.Registers(thread.tid)
         if registers.number in _WRITES and registers.is_at_entry:
@@ -213,73 +78,4 @@ class ContainerTracer(Tracer):
                 space.check_write(self._paths, thread, _WRITES[registers.number], registers.args)
             except OSError as err:
                 if err.errno == errno.ENOSPC:
-                    steps = _refuse(errno.ENOSPC)
-                    registers.replace_call(_NUMBERS[str(next(steps)[0])], ())
-                    self._operations[thread.tid] = _Operation(steps, registers)
-
-    def _advance(self, thread: Thread, operation: _Operation, result: int | None) -> None:
-        """Pass the result of an injected system call to the handler, and inject the next call that the handler yields.
-
-        If the handler has finished instead, restore the thread's registers and set the result of the original call.
-        """
-        tid = thread.tid
-        is_loading = operation.instruction is not None
-        try:
-            name, *args = next(operation.steps) if result is None else operation.steps.send(result)
-        except StopIteration as stop:
-            result = stop.value
-        except Exception as err:
-            result = _result_of(err)
-            # The exec has failed after the old program was discarded. Kill the process, as the kernel would.
-            if is_loading:
-                with suppress(ProcessLookupError):
-                    os.kill(tid, signal.SIGKILL)
-        else:
-            operation.is_inside = False
-            operation.number = _NUMBERS[name]  # type: ignore[index]
-            if operation.mask is None:
-                operation.mask = ptrace.swap_signal_mask(tid, ptrace.ALL_SIGNALS)
-            return operation.registers.make_call(operation.number, args, is_loading)  # type: ignore[arg-type]
-        del self._operations[tid]
-        thread.scratch.release()
-        if operation.instruction is not None:
-            operation.registers.poke(operation.instruction)
-        if operation.mask is not None:
-            ptrace.swap_signal_mask(tid, operation.mask)
-        return operation.registers.set_result(result or 0)
-
-
-def _refuse(code: int) -> Steps:
-    """Fail a system call at its entry. It cannot simply be skipped, because the seccomp filter has yet to see it."""
-    yield ("getpid",)
-    return -code
-
-
-def _result_of(err: Exception) -> int:
-    """Return the negative error number with which a system call fails because its handler has raised ``err``.
-
-    Any error other than OSError is a bug, which is logged. The call then fails instead of running untranslated.
-    """
-    if isinstance(err, OSError):
-        return -(err.errno or errno.EIO)
-    sys.excepthook(type(err), err, err.__traceback__)
-    return -errno.EIO
-
-
-def _before_call(errands: list[Steps], registers: ptrace.Registers) -> Steps:
-    """Run ``errands`` instead of a thread's system call, and then make the thread repeat that call."""
-    yield ("getpid",)  # takes the place of the thread's call, even if there are no steps
-    for steps in errands:
-        with suppress(OSError):
-            yield from steps
-    registers.rewind()
-    return registers.result
-
-
-def _hand_over(thread: Thread, new: NewDescriptor) -> Steps:
-    """Make the thread open a file that the tracer itself has open."""
-    path = thread.scratch.put(new.path)
-    if (fd := (yield "openat", AT_FDCWD, path, new.flags & ~_CREATING, 0)) == -errno.EMFILE:
-        with suppress(OSError):
-            new.undo()
-    return fd
+                    self._refuse(thread, registers, errno.ENOSPC)

@@ -41,3 +41,16 @@ class UnixNames:
             return UNIX + b"\0" + real.removeprefix(self._prefix)
         found = self._paths.path_of(path_in(real))
         return UNIX + found[0] + b"\0" if found else real
+
+
+class HostUnixNames(UnixNames):
+    """The names of the Unix sockets of a program that is not in a container, which need no translation."""
+
+    def __init__(self) -> None:
+        pass
+
+    def abstract(self, address: bytes) -> bytes:
+        return address
+
+    def shown(self, real: bytes) -> bytes:
+        return real

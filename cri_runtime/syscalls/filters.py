@@ -22,6 +22,10 @@ def rules_for(calls: Mapping[str, Call], action: int) -> Iterator[Rule]:
         for tests in call.when:
             conditions = (Arg(at, Op.NE, 0) if value is None else equals(at, value, mask) for at, value, mask in tests)
             yield Rule((name,), action, tuple(conditions))
-    # Every emulated user may use every System V IPC object, so changing its owner succeeds without doing anything.
-    yield Rule(("shmctl", "msgctl"), bpf.ERRNO, (equals(1, _IPC_SET, IPC_COMMAND),))
-    yield Rule(("semctl",), bpf.ERRNO, (equals(2, _IPC_SET, IPC_COMMAND),))
+
+
+IPC_OWNERS = (
+    Rule(("shmctl", "msgctl"), bpf.ERRNO, (equals(1, _IPC_SET, IPC_COMMAND),)),
+    Rule(("semctl",), bpf.ERRNO, (equals(2, _IPC_SET, IPC_COMMAND),)),
+)
+"""Every emulated user may use every System V IPC object, so changing its owner succeeds without doing anything."""

@@ -49,7 +49,7 @@ class Publisher:
 
     async def run(self, on_ready: Callable[[], None]) -> None:
         """Run until canceled. ``on_ready`` is called once the first report has been written."""
-        directories = f"{self._cluster.table}/{REDIRECTS}", self._report.parent / DIRECTORY
+        directories = f"{self._cluster.table}/{REDIRECTS}", f"{self._report.parent}/{DIRECTORY}"
         seen = None
         async with dataplane.running(0, lambda *_: None) as plane:
             plane.on_conflict = self._note_problem

@@ -19,7 +19,7 @@ from knarr.network.loopback.addresses import ALIAS, LOCALHOST, NOWHERE
 from knarr.network.loopback.cluster import REFUSED, Cluster, Port
 from knarr.proxy.userspace.redirects import PROTOCOLS, Claim, Redirects, candidates
 
-KINDS = {socket.IPPROTO_TCP: socket.SOCK_STREAM, socket.IPPROTO_UDP: socket.SOCK_DGRAM}
+KINDS: dict[int, int] = {socket.IPPROTO_TCP: socket.SOCK_STREAM, socket.IPPROTO_UDP: socket.SOCK_DGRAM}
 
 
 def is_borrowed(port: Port, target: addresses.Endpoint) -> bool:

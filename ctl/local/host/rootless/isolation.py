@@ -27,7 +27,6 @@ from knarr.storage.files import replace_file
 SETTING = ISOLATION_VARIABLE
 NAMESPACES, PTRACE = "namespaces", "ptrace"
 NOT_A_SANDBOX = "does not contain hostile images"
-WITHOUT_PODS = "'ctl container', 'ctl compose', 'ctl image' and 'pytest --knarr-docker'"
 
 
 class Need(Enum):
@@ -83,6 +82,19 @@ def uses_ptrace(layout: Layout, need: Need) -> bool:
     return is_running or bool(forced) or not sandbox.ptrace_refusal()
 
 
+def runs_pods_with_ptrace(layout: Layout) -> bool:
+    """Return whether ``ctl up`` runs the cluster's pods with ptrace, or would if it were called now."""
+    with suppress(LocalClusterError):  # the cluster is waiting for its namespaces
+        return uses_ptrace(layout, Need.PODS) and not sandbox.ptrace_refusal()
+    return False
+
+
+def require_namespaces(layout: Layout, feature: str) -> None:
+    """Raise LocalClusterError if the node uses ptrace, with which ``feature`` does not work."""
+    if was_ptrace(layout):
+        raise LocalClusterError(f"{NEEDS_NAMESPACES.format(feature)}: 'ctl doctor' shows how to get namespaces")
+
+
 def _refuse_if_chosen(is_running: bool, forced: str) -> bool:
     """Raise LocalClusterError if ptrace is in use or was asked for. Otherwise return False, so namespaces are tried."""
     if steps := ["run 'ctl down'"] * is_running + [f"unset {SETTING}"] * (forced == PTRACE):
@@ -135,13 +147,10 @@ def may_choose_ptrace() -> bool:
 
 
 def alternative() -> str:
-    """Return a message that says which features work without namespaces, and how to enable them if necessary."""
-    if may_choose_ptrace() and os.environ.get(SETTING) != NAMESPACES:
-        return f"Pods need namespaces, but {WITHOUT_PODS} work without them."
-    return (
-        f"Pods need namespaces. With {SETTING}={PTRACE}, {WITHOUT_PODS} work without them, but that isolation "
-        f"{NOT_A_SANDBOX}."
-    )
+    """Return a message that says how to run pods without namespaces, for a node that has not chosen ptrace."""
+    if refusal := sandbox.ptrace_refusal():
+        return f"Without namespaces, pods need ptrace, which this host forbids too ({refusal})."
+    return f"With {SETTING}={PTRACE}, pods run without namespaces, but that isolation {NOT_A_SANDBOX}."
 
 
 @contextmanager
@@ -159,6 +168,11 @@ def acting_with_ptrace() -> Iterator[None]:
 def environment(layout: Layout) -> dict[str, str]:
     """Return the environment for a helper process that reads or writes the node's layers or volumes."""
     return {**os.environ, **({PTRACE_VARIABLE: "1"} if was_ptrace(layout) else {})}
+
+
+def user_environment() -> dict[str, str]:
+    """Return the environment for a user's command, which may use other clusters and so must not inherit the choice."""
+    return {name: value for name, value in os.environ.items() if name != PTRACE_VARIABLE}
 
 
 def record(layout: Layout) -> None:
