@@ -29,6 +29,7 @@ from knarr.proxy.dns.handover import Handover
 from knarr.proxy.dns.records import addresses_of_name, resolve
 from knarr.proxy.dns.server import Resolver, serving
 from knarr.proxy.policy.enforcer import Enforcer
+from knarr.proxy.policy.packetfilter import PacketFilter
 
 ZONE = "cluster.local"
 
@@ -328,7 +329,7 @@ async def test_the_first_query_of_an_internal_pod_is_not_forwarded(
         informer._synced.set()
 
     monkeypatch.setattr(Informer, "run", list_once)
-    enforcer = Enforcer(MemoryClient(), ["10.96.0.0/16"])
+    enforcer = Enforcer(MemoryClient(), ["10.96.0.0/16"], PacketFilter("policy", "detour"))
     ready = asyncio.Event()
     asked = asyncio.Event()
     (resolv_conf := tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")

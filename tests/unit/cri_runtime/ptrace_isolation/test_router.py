@@ -1,7 +1,6 @@
 """The router lets a container reach the servers that it would reach on Docker, and shows it the right addresses."""
 
 import errno
-import os
 import socket
 from contextlib import ExitStack
 from pathlib import Path
@@ -35,8 +34,7 @@ class Pod:
             for key, value in addresses.table_entries(site, str(self.netns), address).items():
                 addresses.write_link(f"{table}/{key}", value)
         self.network = Network(str(self.netns), str(table))
-        stack.callback(os.close, self.network._connections)
-        stack.callback(os.close, self.network._senders)
+        stack.callback(self.network.connections.close)
 
     def listen(self, ip: str, port: int) -> tuple[str, int]:
         """Start a server, and return its address on the host."""
@@ -151,6 +149,6 @@ def test_a_connection_is_down_once_its_peer_has_left_the_network(pods, tmp_path)
 def test_a_registered_client_is_admitted_once(pods):
     web, api, _, _ = pods
     client, server = web.network.source_for("10.1.0.3"), web.route("10.1.0.3")
-    assert not api.network.admits(client, server, None)
-    web.network.vouch(client, server)
-    assert [api.network.admits(client, server, None) for _ in range(2)] == [True, False]
+    assert not api.network.connections.admits(client, server, None)
+    web.network.connections.vouch(client, server)
+    assert [api.network.connections.admits(client, server, None) for _ in range(2)] == [True, False]
