@@ -8,7 +8,7 @@ from contextlib import closing
 
 import docker
 import pytest
-from support.rootless_host import Computer
+from support.rootless_host import Computer, RootComputer
 from support.waiting import until
 
 from knarr.linux import procfs
@@ -31,19 +31,10 @@ chmod 0 secret; chmod 444 readonly; chmod 4511 setuid; chmod 500 closed
 LIST = "cd $0; find . -mindepth 1 | sort | xargs stat -c '%n %u:%g %a'"
 
 
-class RootComputer(Computer):
-    @property
-    def as_user(self) -> list[str]:
-        words = [word for word in super().as_user if not word.startswith(("--reuid", "--regid"))]
-        return [*words, f"KNARR_STATE_DIR={self.home}/{STATE}"]
-
-
 @pytest.fixture
 def host(request: pytest.FixtureRequest) -> Iterator[Computer]:
     kind = RootComputer if request.param == "root" else Computer
     with kind(has_ids=request.param == "subordinate-ids") as computer:
-        if kind is RootComputer:
-            os.chown(computer.home, 0, 0)
         yield computer
         computer.ctl("down", "--purge")
 

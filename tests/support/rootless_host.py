@@ -114,3 +114,16 @@ class Computer:
         """The rows of ``ctl status`` for the components that have exited at least once, even if they run again."""
         header, *rows = self.run("ctl", "status", check=False).stdout.partition("\n\n")[0].splitlines()
         return [row for row in rows if row[header.index("RESTARTS") :].strip() not in ("0", "-")]
+
+
+class RootComputer(Computer):
+    """A host on which root runs the commands, with a state directory in the same place as the user's."""
+
+    def __enter__(self) -> Self:
+        os.chown(super().__enter__().home, 0, 0)
+        return self
+
+    @property
+    def as_user(self) -> list[str]:
+        words = [word for word in super().as_user if not word.startswith(("--reuid", "--regid"))]
+        return [*words, f"KNARR_STATE_DIR={self.home}/.local/share/knarr"]
