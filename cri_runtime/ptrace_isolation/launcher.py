@@ -20,6 +20,7 @@ from knarr.cri_runtime.ptrace_isolation.server import TracerProcess
 from knarr.cri_runtime.shim import init, messages
 from knarr.cri_runtime.shim.failures import ENTER_CWD, Failure, Steps
 from knarr.cri_runtime.shim.loop import close_all
+from knarr.linux import compat
 from knarr.linux import constants as linux
 from knarr.linux.libc import syscall
 
@@ -102,13 +103,33 @@ def _fork(request: Message, received: list[int], tracer: TracerProcess) -> Messa
     fds.emulator = tracer.socket.fileno()
     is_exec = request["is_exec"]
     try:
-        if (pid := fork_sibling(wait=False)) == 0:
+        if (pid := _fork_orphan() if compat.IS_GVISOR else fork_sibling(wait=False)) == 0:
             init.main(request["spec"], fds, lambda spec, fds, step: _set_up(spec, fds, step, is_exec, tracer.pid))
     except OSError as err:
         return {"seq": 0, "error": Failure.of("begin", err).to_dict()}
     finally:
         close_all(received)
     return {"seq": 0, "pid": pid}
+
+
+def _fork_orphan() -> int:
+    """Fork a process that the supervisor adopts, because gVisor ignores CLONE_PARENT. Return as fork(2) does."""
+    own_end, other_end = socket.socketpair()
+    with own_end:
+        with other_end:
+            if (middle := os.fork()) == 0:
+                try:
+                    own_end.close()
+                    if (pid := os.fork()) == 0:
+                        other_end.recv(1)  # returns after the adoption, which would trigger a parent-death signal
+                        return 0
+                    other_end.send(b"%d" % pid)
+                except OSError:
+                    os._exit(1)
+                os._exit(0)
+        if os.waitpid(middle, 0)[1]:
+            raise OSError(errno.EAGAIN, "cannot fork")
+        return int(own_end.recv(16))
 
 
 def _set_up(spec: Spec, fds: init.InitDescriptors, step: Steps, is_exec: bool, tracer_pid: int) -> None:
