@@ -48,7 +48,7 @@ def _add_options(parser: argparse.ArgumentParser) -> None:
     add("--tls-cert-file", type=Path, metavar="FILE", help="serve TLS with this certificate (PEM, with its chain)")
     add("--tls-private-key-file", type=Path, metavar="FILE", help="private key of the certificate")
     add("--users", type=Path, metavar="FILE", help="users who may log in, in htpasswd -B format; default: no login")
-    add("--pushes", choices=PUSHES, default="everybody", help="who may push; root means root on this host")
+    add("--pushes", choices=PUSHES, default="everybody", help="who may push; root includes the registry's own user")
     add(
         "--pulls",
         choices=("owner", "everybody"),

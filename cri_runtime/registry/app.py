@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 PUSHES = ("everybody", "root", "nobody")
-"""The choices for who may push and delete images. "root" means the root user on this host, connecting over IPv4."""
+"""The choices for who may push and delete images. "root" means root or the registry's own user, over IPv4."""
 
 _CHUNK_BYTES = 1 << 20
 _PAGE_MAX = 1000
@@ -113,7 +113,7 @@ class Registry:
             return await handler(request)
         if self._pushes == "root" and request.transport is not None:
             client, server = original_endpoints(request.transport)
-            if await asyncio.to_thread(owner_of, client, server) == 0:
+            if await asyncio.to_thread(owner_of, client, server) in (0, os.geteuid()):
                 return await handler(request)
         who = "only root on its host" if self._pushes == "root" else "nobody"
         message = f"{who} may change this registry: configure that with 'ctl up --registry-pushes' or its --pushes flag"

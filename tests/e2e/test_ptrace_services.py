@@ -17,6 +17,7 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.timeout(300),
     pytest.mark.needs("kubectl"),
+    pytest.mark.needs("curl"),
     pytest.mark.random_order(disabled=True),
 ]
 
@@ -195,6 +196,33 @@ def test_other_accounts_reach_only_the_published_ports(host):
     real = [f"{'tcp' if link.name[0] == '1' else 'udp'}:{str(link.readlink()).replace(' ', ':')}" for link in links]
     answers = host.ask_with(host.as_stranger, "tcp:127.0.0.1:8080", "tcp:127.0.0.1:30080", f"tcp:{requested}", *real)
     assert [answer.split()[0] for answer in answers] == ["web"] * 2 + ["failed"] * 5
+
+
+def test_only_the_owner_uses_the_registry(host):
+    for port in (5000, 10262):
+        upload = "curl", "-so/dev/null", "-w%{http_code}", "-XPOST", f"127.0.0.1:{port}/v2/app/blobs/uploads/"
+        codes = [subprocess.check_output([*user, *upload]) for user in (host.as_user, host.as_stranger)]
+        assert codes == [b"202", b"403"]
+
+
+def test_a_container_can_publish_the_registrys_optional_port(host):
+    host.ctl(
+        "container",
+        "run",
+        "-d",
+        "--name=flask",
+        "--pull=never",
+        "-p",
+        "5000:80",
+        "box",
+        "python3",
+        "-c",
+        SERVER,
+        "flask",
+    )
+    until(lambda: host.ask_with(host.as_user, "tcp:127.0.0.1:5000")[0].startswith("flask"))
+    host.ctl("container", "rm", "--force", "flask")
+    until(lambda: host.run("curl", "-sf", "127.0.0.1:5000/v2/", check=False).stdout == "{}")
 
 
 def test_an_ingress_and_a_forwarded_port_lead_to_the_pod(host):
