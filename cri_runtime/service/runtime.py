@@ -6,6 +6,7 @@ import json
 import os
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -31,7 +32,9 @@ from knarr.cri_runtime.pod.stats import Stats
 from knarr.cri_runtime.service import views
 from knarr.cri_runtime.service.errors import translate_errors
 from knarr.cri_runtime.service.streaming import TOKEN_TTL_S, Opener, Session, StreamingServer
+from knarr.cri_runtime.shim.supervisor import NETNS
 from knarr.installation.release import VERSION
+from knarr.network.loopback.addresses import read_site
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.cri.runtime_pb2_grpc import RuntimeServiceServicer
 from knarr.rpc.serving import unimplemented
@@ -260,6 +263,8 @@ class RuntimeService(RuntimeServiceServicer):
                 "cgroup": record.cgroup,
                 "spec": spec,
             }
+            with suppress(OSError):  # only a pod without a network namespace has a reserved port
+                info["site"] = read_site(self._runtime.sandbox_state(record.sandbox_id) / NETNS)
             response.info["info"] = json.dumps({**info, "status": asdict(record.status)})
             if spec and "id_warnings" in spec:
                 response.info[id_sharing.WARNINGS] = json.dumps(spec["id_warnings"])

@@ -21,8 +21,8 @@ from knarr.protos.knarr.stream_pb2 import ContainerRef
 async def _sockets(kubelet: Kubelet, request: ContainerRef) -> pb.SocketsResponse:
     container = targets.running(worker_of(kubelet, request.namespace, request.pod), request.container)
     try:
-        pid = await traffic.process_of(kubelet.services.runtime, container.id)
-        return pb.SocketsResponse(sockets=await asyncio.to_thread(traffic.sockets, pid))
+        info = await traffic.info_of(kubelet.services.runtime, container.id)
+        return pb.SocketsResponse(sockets=await asyncio.to_thread(traffic.sockets, info))
     except OSError as err:  # the runtime reports no pid, or one from another namespace
         raise NotVisible(f"the container's process is not visible: {err}") from err
 

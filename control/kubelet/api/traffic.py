@@ -7,11 +7,12 @@ import json
 import socket
 from collections import Counter
 from ipaddress import IPv4Address
+from typing import Any
 
 from knarr.control.kubelet.cri.runtime import Runtime
 from knarr.linux import conntrack
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
-from knarr.linux.port_holder import read_servers
+from knarr.network.loopback.servers import servers_of_pod
 from knarr.protos.cri import runtime_pb2 as cri
 from knarr.protos.knarr import node_pb2 as pb
 
@@ -19,20 +20,20 @@ PROTOCOLS = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP}
 CALLERS_MAX = 50
 
 
-async def process_of(runtime: Runtime, container_id: str) -> int:
-    """Return the pid of a container's main process, or 0 if the runtime does not report the pid."""
+async def info_of(runtime: Runtime, container_id: str) -> dict[str, Any]:
+    """Return the runtime's details of a container, such as the pid of its main process."""
     response = await runtime.call(
         "ContainerStatus", cri.ContainerStatusRequest(container_id=container_id, verbose=True)
     )
-    return int(json.loads(response.info.get("info", "{}")).get("pid", 0))
+    return dict(json.loads(response.info.get("info", "{}")))
 
 
-def sockets(pid: int) -> list[pb.Socket]:
-    """Return the listening sockets in a process's network namespace. Raises OSError if the process is gone."""
+def sockets(info: dict[str, Any]) -> list[pb.Socket]:
+    """Return the listening sockets of the pod of the container that ``info`` describes. Raises OSError."""
     return [
         pb.Socket(protocol=name, address=server.address, port=server.port)
         for name, protocol in PROTOCOLS.items()
-        for server in read_servers(protocol, pid)
+        for server in servers_of_pod(protocol, info)
     ]
 
 

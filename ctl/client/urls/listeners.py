@@ -7,10 +7,10 @@ import json
 import socket
 from collections.abc import Sequence
 from contextlib import closing, suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from knarr.containers import interception
-from knarr.linux.port_holder import servers
+from knarr.network.loopback.servers import servers_of_pod
 from knarr.protos.k8s.core_v1_pb2 import Pod
 from knarr.rpc.blocking_client import CallFailed, Service, methods_of
 
@@ -43,11 +43,13 @@ async def is_listening(pod: Pod, host_port: int, runtime: str) -> bool:
 
 async def observe(pod: Pod, runtimes: Sequence[str]) -> Observation:
     """Ask the container runtimes whether the pod's containers are running, and find their listening ports."""
-    pids = [await _find_pid(container_id, runtimes) for container_id in _running_ids(pod)]
+    infos = [await _find_info(container_id, runtimes) for container_id in _running_ids(pod)]
+    pids = [info.get("pid") for info in infos]
     if not any(pids):
         return Observation(has_exited=0 in pids)
-    running_pid = next(pid for pid in pids if pid)
-    listeners = list(servers(socket.IPPROTO_TCP, str(running_pid)))
+    listeners = []
+    with suppress(OSError):
+        listeners = servers_of_pod(socket.IPPROTO_TCP, next(info for info in infos if info.get("pid")))
     all_ports = frozenset(item.port for item in listeners)
     if pod.status.reason != interception.REASON:  # 'ctl intercept' also sends traffic to loopback addresses
         listeners = [item for item in listeners if item.address != "::1" and not item.address.startswith("127.")]
@@ -60,8 +62,8 @@ def _running_ids(pod: Pod) -> list[str]:
     return [status.containerID.rpartition("/")[2] for status in running]
 
 
-async def _find_pid(container_id: str, runtimes: Sequence[str]) -> int | None:
-    """Return a container's PID, 0 if the container has exited, or None if no runtime reports a PID."""
+async def _find_info(container_id: str, runtimes: Sequence[str]) -> dict[str, Any]:
+    """Return a container's details. Their "pid" is 0 if it has exited, and is missing if no runtime reports one."""
     from knarr.protos.cri import runtime_pb2 as cri
 
     methods = methods_of(cri.DESCRIPTOR.services_by_name["RuntimeService"])
@@ -70,6 +72,7 @@ async def _find_pid(container_id: str, runtimes: Sequence[str]) -> int | None:
         with suppress(CallFailed, OSError), closing(Service(runtime, methods)) as service:
             response = await service.ContainerStatus(request, timeout=TIMEOUT_S)
             if response.status.state == cri.CONTAINER_EXITED:
-                return 0
-            return int(json.loads(response.info.get("info", "{}")).get("pid", 0)) or None
-    return None
+                return {"pid": 0}
+            info = dict(json.loads(response.info.get("info", "{}")))
+            return info if info.get("pid") else {}
+    return {}
