@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help demo check test test-rest test-races test-fresh test-cgroup2 test-long test-online release-check dist lint bench judges docs screenshot protos constraints clean
 
 help:
-	@echo 'make demo        install everything and run the demo, without pods if this host denies namespaces'
+	@echo 'make demo        install everything and run the demo'
 	@echo 'make check       lint and test the files that changed since main, or FILE=..., in about a minute'
 	@echo 'make test        test every package; tests that this host cannot run are skipped'
 	@echo 'make test-rest   install system packages, and run the other tests of CI, in about 45 minutes (root)'

@@ -29,7 +29,6 @@ HOSTS = {
     "runner": "an ordinary user with CI=true, as on a hosted CI runner",
     "no-userns": "an ordinary user who may not create user namespaces, much as on Ubuntu",
 }
-WITH_PODS = ("root", "runner")
 SAMPLE = "root or quick_start or test_run.py or doctor or testkit or supervisor or purge or replicated or pod_volumes"
 """An expression for pytest's -k, which selects the tests that depend most on the host."""
 PATH = "PATH=/usr/sbin:/usr/bin:/sbin:/bin"
@@ -58,8 +57,7 @@ def main() -> int:
         if subprocess.check_output([*prefix, "dpkg-query", "--show"]) != packages:
             sys.exit("make has installed system packages")
     print(f"\nAs {HOSTS[options.host]}:\nmake demo: {demo_summary}\nmake test: {test_summary}")
-    has_run_pods = "without pods" not in demo_summary
-    if not demo_status and ("No container ran" in demo_summary or has_run_pods != (options.host in WITH_PODS)):
+    if not demo_status and "No container ran" in demo_summary:
         sys.exit("the demo has misjudged what this host can run")
     return int(bool(demo_status or test_status))
 

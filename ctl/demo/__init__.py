@@ -3,8 +3,7 @@
 Reading order: steps.py (the demo itself), runner.py (runs and prints commands), terminal.py (simulates a user for
 exec -it), traffic.py (a client that sends requests continuously), leaks.py (finds resources that a cluster leaks).
 
-On a host that forbids namespaces, the demo runs the steps in engine_steps.py instead. On a host that cannot run
-containers at all, it runs the steps in simulated.py and store_failover.py.
+On a host that cannot run containers, the demo runs the steps in simulated.py and store_failover.py.
 """
 
 from knarr.ctl.demo.command import demo

@@ -9,7 +9,6 @@ from pathlib import Path
 
 from knarr.ctl.client.context import Context
 from knarr.ctl.demo import leaks
-from knarr.ctl.demo.engine_steps import ENGINE_STEPS
 from knarr.ctl.demo.runner import DemoRun, StepFailed
 from knarr.ctl.demo.simulated import NODES, SIMULATED_STEPS
 from knarr.ctl.demo.steps import Step, demo_steps
@@ -20,7 +19,7 @@ from knarr.ctl.local.doctor import report
 from knarr.ctl.local.doctor.checks import find_obstacles
 from knarr.ctl.local.host.port_offset import free_offset
 from knarr.ctl.local.host.ports import PORT_OFFSETS
-from knarr.ctl.local.host.rootless import isolation, sandbox
+from knarr.ctl.local.host.rootless import isolation
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state.directory import create_state_dir
 from knarr.ctl.local.state.layout import Layout
@@ -48,14 +47,12 @@ def demo(
     --state-dir), and removes it at the end. A running cluster is not affected. If a step fails, the demo names it and
     exits with code 1.
 
-    If this host denies namespaces, the demo runs containers without a cluster. If it cannot run containers at all, the
-    demo explains why, and continues with a temporary test cluster whose nodes are simulated. That cluster chooses its
-    own directory and ports, and --keep leaves it running.
+    If this host cannot run containers, the demo explains why, and continues with a temporary test cluster whose nodes
+    are simulated. That cluster chooses its own directory and ports, and --keep leaves it running.
     """
     state_dir = DEMO_STATE_DIR if context.layout.is_default else context.layout.state_dir.absolute()
-    if containers is not False and _can_run_only_with_ptrace(Layout(state_dir)):
-        return _run_without_pods(state_dir, keep)
-    obstacles = [] if containers is False else find_obstacles(Layout(state_dir))
+    needs_namespaces = containers is not False and not isolation.runs_pods_with_ptrace(Layout(state_dir))
+    obstacles = find_obstacles(Layout(state_dir)) if needs_namespaces else []
     explanation = report.obstacles(obstacles) if obstacles else "you passed --no-containers."
     if obstacles and containers:
         raise CtlError(explanation)
@@ -63,23 +60,6 @@ def demo(
         _run_simulated(explanation, keep)
     else:
         _run_with_containers(state_dir, port_offset, strict, keep)
-
-
-def _can_run_only_with_ptrace(layout: Layout) -> bool:
-    return isolation.uses_ptrace(layout, isolation.Need.CONTAINERS) and not sandbox.ptrace_refusal()
-
-
-def _run_without_pods(state_dir: Path, keep: bool) -> None:
-    stage = DemoRun(state_dir, port_offset=0, strict=False)
-    _prepare_state_dir(stage)
-    cli.inform("# Pods need namespaces, so this demo runs only containers. 'ctl doctor' tells you more.")
-    cli.echo(f"$ export KNARR_STATE_DIR={shlex.quote(str(state_dir))}")
-    try:
-        create_state_dir(state_dir)
-        (state_dir / "demo").touch()
-        cli.inform(f"\n{_run_steps(stage, ENGINE_STEPS)}, with containers but without pods.")
-    finally:
-        _clean_up(stage, keep)
 
 
 def _run_simulated(explanation: str, keep: bool) -> None:

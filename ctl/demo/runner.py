@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 
 from knarr.ctl.client.context import environment_for
@@ -15,6 +16,8 @@ from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
 from knarr.ctl.local.state.settings_file import read_settings
+from knarr.network.cluster_addresses import addresses_for
+from knarr.network.kernel_addresses import Addresses
 
 COMMAND_DEADLINE_S = 180.0
 SHOWN_LINES = 30
@@ -50,6 +53,11 @@ class DemoRun:
     def settings(self) -> Settings:
         """The settings of the demo's cluster."""
         return read_settings(self.layout)
+
+    @cached_property
+    def addresses(self) -> Addresses:
+        """The means of connecting to the pods and Services of the demo's cluster, which must be up."""
+        return addresses_for(LocalCluster(self.layout, self.settings).address_table)
 
     @property
     def environment(self) -> Mapping[str, str]:

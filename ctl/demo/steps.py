@@ -72,7 +72,7 @@ def run(stage: DemoRun) -> None:
     addresses = {pod["status"]["podIP"] for pod in pods}
     expect(len(addresses) == 3, f"three pods should have three addresses, they have {sorted(addresses)}")
     for pod in pods:
-        response = stage.until(f"{name_of(pod)} responds", partial(_try_request, pod))
+        response = stage.until(f"{name_of(pod)} responds", partial(_try_request, stage, pod))
         expect(response == f"You've hit {name_of(pod)}", f"{name_of(pod)} responded with {response!r}")
     _show_when_contains(stage, "Pulled", "events", "--for", f"pod/{name_of(pods[0])}")
     stage.record_markers()
@@ -90,10 +90,10 @@ def _show_when_contains(stage: DemoRun, text: str, *words: str) -> None:
     stage.show(output)
 
 
-def _try_request(pod: dict[str, Any]) -> str | None:
+def _try_request(stage: DemoRun, pod: dict[str, Any]) -> str | None:
     """Send an HTTP request to a pod, and return the body, or None if the pod is not listening yet."""
     try:
-        return http_get(pod["status"]["podIP"], PORT)
+        return http_get(stage.addresses, pod["status"]["podIP"], PORT)
     except ConnectionRefusedError:
         return None
 
@@ -105,22 +105,20 @@ def expose(stage: DemoRun) -> None:
     stage.ctl("get", "services")
     host = stage.ctl("get", "svc", "kubia-http", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}", shown=False)
     stage.notes["host"] = host
-    bodies = stage.until("the service responds from two pods", lambda: _responses_from_two_pods(host))
+    bodies = stage.until("the service responds from two pods", lambda: _responses_from_two_pods(stage, host))
     for body in bodies:
         stage.prompt("curl", f"http://{host}:{PORT}")
         stage.show(body)
     cluster_ip = stage.ctl("get", "svc", "kubia-http", "-o", "jsonpath={.spec.clusterIP}", shown=False)
-    expect(http_get(cluster_ip, PORT).startswith("You've hit"), f"the cluster IP {cluster_ip} does not respond")
     node_port = stage.ctl("get", "svc", "kubia-http", "-o", "jsonpath={.spec.ports[0].nodePort}", shown=False)
-    expect(
-        http_get("127.0.0.1", int(node_port)).startswith("You've hit"), f"the node port {node_port} does not respond"
-    )
+    for address, port in ((cluster_ip, PORT), ("127.0.0.1", int(node_port))):
+        expect(http_get(stage.addresses, address, port).startswith("You've hit"), f"{address}:{port} does not respond")
     stage.print_comment(f"the cluster IP {cluster_ip}:{PORT} and the node port 127.0.0.1:{node_port} also respond")
 
 
-def _responses_from_two_pods(host: str) -> list[str] | None:
+def _responses_from_two_pods(stage: DemoRun, host: str) -> list[str] | None:
     try:
-        bodies = [http_get(host, PORT) for _ in range(8)]
+        bodies = [http_get(stage.addresses, host, PORT) for _ in range(8)]
     except OSError:
         return None
     return bodies if len(set(bodies)) >= 2 else None
@@ -161,7 +159,7 @@ def scale_and_inspect(stage: DemoRun) -> None:
     stage.ctl("describe", "pod", pod, lines=60)
     stage.ctl("cri", "pods")
     stage.ctl("cri", "ps")
-    stage.until(f"{pod} responds", partial(_try_request, first_pod))
+    stage.until(f"{pod} responds", partial(_try_request, stage, first_pod))
     _show_when_contains(stage, "Received request", "logs", pod, "--tail=3")
     _terminal(stage, pod)
 
@@ -195,7 +193,7 @@ def _query_columns(terminal: TerminalSession) -> int:
 
 def survive(stage: DemoRun) -> None:
     """Kill the runtime and the API server, and check that no request to the Service fails meanwhile."""
-    with Traffic(stage.notes["host"], PORT) as traffic:
+    with Traffic(stage.addresses, stage.notes["host"], PORT) as traffic:
         expect(traffic.settle(20), "the service did not serve 20 requests")
         for name in ("cri_runtime", "apiserver"):
             victim = processes.read_pid_file(stage.layout.pid_file(name))

@@ -1,20 +1,26 @@
 """Sends HTTP requests to the demo's service, one by one or continuously in the background."""
 
 import http.client
+import socket
 import threading
 import time
 from collections import Counter
 from types import TracebackType
 from typing import Self
 
+from knarr.network.kernel_addresses import Addresses
+
 TIMEOUT_S = 5.0
 PAUSE_S = 0.02
 
 
-def http_get(host: str, port: int) -> str:
+def http_get(addresses: Addresses, host: str, port: int) -> str:
     """Send one GET request on a new connection, and return the body. Raises OSError, HTTPException."""
-    connection = http.client.HTTPConnection(host, port, timeout=TIMEOUT_S)
+    connection = http.client.HTTPConnection(host, port)
     try:
+        connection.sock = socket.socket()
+        connection.sock.settimeout(TIMEOUT_S)
+        connection.sock.connect(addresses.route(connection.sock, host, port))
         connection.request("GET", "/")
         response = connection.getresponse()
         body = response.read().decode().strip()
@@ -28,7 +34,8 @@ def http_get(host: str, port: int) -> str:
 class Traffic:
     """Sends requests continuously during the block. ``responses`` counts bodies, ``failures`` lists errors."""
 
-    def __init__(self, host: str, port: int) -> None:
+    def __init__(self, addresses: Addresses, host: str, port: int) -> None:
+        self._addresses = addresses
         self._host, self._port = host, port
         self.responses: Counter[str] = Counter()
         self.failures: list[str] = []
@@ -49,7 +56,7 @@ class Traffic:
         while not self._stopped.is_set():
             started = time.strftime("%H:%M:%S")
             try:
-                self.responses[http_get(self._host, self._port)] += 1
+                self.responses[http_get(self._addresses, self._host, self._port)] += 1
             except (OSError, http.client.HTTPException) as err:
                 self.failures.append(f"{started} {type(err).__name__}: {err}")
             self._stopped.wait(PAUSE_S)

@@ -30,6 +30,15 @@ class ClusterPurged(LocalClusterError):
         super().__init__(f"another command has just removed the cluster in {state_dir}: run this command again")
 
 
+class NeedsNamespaces(LocalClusterError):
+    """A feature does not work on a node that isolates its containers with ptrace."""
+
+    def __init__(self, feature: str) -> None:
+        from knarr.network.loopback.addresses import NEEDS_NAMESPACES
+
+        super().__init__(f"{NEEDS_NAMESPACES.format(feature)}: 'ctl doctor' shows how to get namespaces")
+
+
 class NotRoot(LocalClusterError):
     """Raised if an ordinary user tries to manage a cluster that root has started."""
 

@@ -19,6 +19,7 @@ from knarr.ctl.lib.errors import Failure
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.settings import Settings
+from knarr.network.kernel_addresses import Addresses
 
 LAYOUT = Layout(Path("/tmp/state"))
 
@@ -144,10 +145,10 @@ def service() -> Iterator[int]:
 
 
 def test_traffic_counts_responses_and_failures(service: int) -> None:
-    assert http_get("127.0.0.1", service) == "hit"
-    with Traffic("127.0.0.1", service) as traffic:
+    assert http_get(Addresses(), "127.0.0.1", service) == "hit"
+    with Traffic(Addresses(), "127.0.0.1", service) as traffic:
         assert traffic.settle(5)
     assert traffic.responses["hit"] >= 5 and not traffic.failures
-    with Traffic("127.0.0.1", 1) as refused:
+    with Traffic(Addresses(), "127.0.0.1", 1) as refused:
         assert refused.settle(2)
     assert refused.failures and "Connection refused" in refused.failures[0]

@@ -14,7 +14,7 @@ from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host import processes
 from knarr.ctl.local.host.rootless import sandbox
-from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.errors import LocalClusterError, NeedsNamespaces
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.own_disk import is_on_overlayfs
 from knarr.ctl.local.state.resolution import ISOLATION_VARIABLE, needs_namespaces
@@ -91,17 +91,20 @@ def runs_pods_with_ptrace(layout: Layout) -> bool:
 
 def require_namespaces(layout: Layout, feature: str) -> None:
     """Raise LocalClusterError if the node uses ptrace, with which ``feature`` does not work."""
-    if was_ptrace(layout):
-        raise LocalClusterError(f"{NEEDS_NAMESPACES.format(feature)}: 'ctl doctor' shows how to get namespaces")
+    if is_active() or _runs_with_ptrace(layout):
+        raise NeedsNamespaces(feature)
 
 
 def _refuse_if_chosen(is_running: bool, forced: str) -> bool:
-    """Raise LocalClusterError if ptrace is in use or was asked for. Otherwise return False, so namespaces are tried."""
+    """Raise LocalClusterError if ptrace is in use, was asked for, or is all that the host allows. Else return False."""
     if steps := ["run 'ctl down'"] * is_running + [f"unset {SETTING}"] * (forced == PTRACE):
         raise LocalClusterError(
             f"{NEEDS_NAMESPACES.format('this command')}. If 'ctl doctor' finds that this host allows namespaces, "
             f"{' and '.join(steps)} first"
         )
+    with suppress(ChildProcessError):  # ptrace may have been chosen only because of the state directory's file system
+        if sandbox.try_namespaces():
+            raise NeedsNamespaces("this command")
     return False
 
 
