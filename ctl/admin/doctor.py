@@ -34,9 +34,9 @@ def doctor(
         cli.echo(profile_text(), nl=False)
         return
     from knarr.ctl.local.doctor import report
-    from knarr.ctl.local.doctor.checks import CHECKS, examine
+    from knarr.ctl.local.doctor.checks import REPORTED, examine
 
-    results = examine(CHECKS, context.layout)
+    results = examine(REPORTED, context.layout)
     if output_format == "json":
         cli.echo(report.as_json(results))
     elif sys.stdout.isatty():

@@ -22,6 +22,7 @@ from knarr.ctl.local.host import external_runtime, supervisor_client
 from knarr.ctl.local.host.clients import peer_of
 from knarr.ctl.local.host.firewall import firewall_warnings
 from knarr.ctl.local.host.ports import check_available
+from knarr.ctl.local.host.rootless.isolation import require_namespaces
 from knarr.ctl.local.host.rootless.namespaces import as_root
 from knarr.ctl.local.membership import controlplane, discovery, kubeadm, running_release
 from knarr.ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, read_shared
@@ -99,6 +100,7 @@ def join(
     """
     started = time.monotonic()
     layout = context.layout
+    require_namespaces(layout, "ctl join")
     before: Settings | None = None
     if layout.settings.exists():
         before = read_settings(layout)

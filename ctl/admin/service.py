@@ -1,9 +1,8 @@
 """The program that systemd and the supervisor run: ``python -m knarr.ctl.admin.service ACTION DIR``.
 
-Most actions start, stop or maintain the whole cluster. The following three run only a part of the cluster:
+Most actions start, stop or maintain the whole cluster. The following two run only a part of the cluster:
 
 - ``runtime`` starts the node's container runtime.
-- ``api`` starts a control plane without a node.
 - ``docker`` serves the Docker socket when systemd activates that socket.
 
 If the cluster runs as a system unit, the supervisor is the unit's main process, and systemd passes the supervisor's pid
@@ -13,12 +12,11 @@ to this program in MAINPID. A user unit has no main process.
 import asyncio
 import os
 import sys
-from dataclasses import replace
 from pathlib import Path
 
 from knarr.containers.stop_plan import TIMEOUT_S
 from knarr.ctl.admin.certificate_renewal import renew_certificates
-from knarr.ctl.admin.down import bring_down, finish_interrupted_stop
+from knarr.ctl.admin.down import bring_down
 from knarr.ctl.admin.up import bring_up
 from knarr.ctl.lib.errors import report
 from knarr.ctl.local.host import docker_socket, http_api, supervisor_client
@@ -56,17 +54,6 @@ def start(layout: Layout) -> None:
             settings = resolve_settings(layout, **choice.choose(layout, {}))
             bring_up(LocalCluster(layout, http_api.decide(LocalCluster(layout, settings), None)[0]), print)
             unfinished.settle(layout.state_dir, unfinished.UP)
-
-
-def start_api(layout: Layout) -> None:
-    """Start a control plane without a node.
-
-    On a host that forbids Linux namespaces, ``ctl dev`` uses this control plane to store its state.
-    """
-    with exclusive(layout):
-        finish_interrupted_stop(layout, print)
-        settings = replace(resolve_settings(layout, **choice.choose(layout, {})), has_node=False)
-        bring_up(LocalCluster(layout, http_api.decide(LocalCluster(layout, settings), None)[0]), lambda line: None)
 
 
 def stop(layout: Layout) -> None:
@@ -109,10 +96,10 @@ def main() -> None:
     try:
         if action == "docker":
             return asyncio.run(docker_socket.serve_socket(Layout(Path(state_dir))))
-        need = {"start": Need.PODS, "runtime": Need.CONTAINERS, "api": Need.CONTAINERS}.get(action, Need.NOTHING)
+        need = {"start": Need.PODS, "runtime": Need.CONTAINERS}.get(action, Need.NOTHING)
         with inside(layout := Layout(Path(state_dir)), ACTION, need=need):
             actions = {"start": start, "stop": stop, "shutdown": shutdown, "follow": follow, "renew": renew}
-            {**actions, "runtime": ensure_runtime, "api": start_api}[action](layout)
+            {**actions, "runtime": ensure_runtime}[action](layout)
     except BaseException as err:  # top level: every failure becomes one line and an exit code
         sys.exit(report(err))
 

@@ -301,8 +301,7 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
         check_host(cluster, starts_node=any(component.name == kubelet for component in absent))
     if warning := changed_proxy_warning(cluster, os.environ):
         report(warning)
-    if not layout.config.exists():
-        print_limitations(layout, settings.id_emulation)
+    is_new = not layout.config.exists()
     overdue = overdue_files(cluster)
     if settings.joined and not settings.is_guest:
         _renew_worker(cluster)
@@ -310,6 +309,8 @@ def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] |
         address_change.check_own_node(cluster, report)
     try:
         prepare(cluster)
+        if is_new:
+            print_limitations(layout, settings.id_emulation)
         with supervisor_client.ensure_running(layout):
             ensure_keys = partial(_ensure_keys, cluster, report, overdue.keys(), is_starting=bool(absent))
             # When upgrading, import all modules in advance, to shorten the downtime while a component is replaced.
@@ -430,7 +431,7 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
                 await moves.update_volume_paths(cluster, report)
             if settings.has_registry:
                 await _publish_registry(client, cluster, report)
-        if settings.borrowed_port and layout.rootless.exists():
+        if settings.borrowed_port and not settings.is_routed:
             await asyncio.to_thread(_wait_for_borrowed_port, cluster)
         if settings.control_plane.is_upstream_here:
             from knarr.ctl.local.upstream import bootstrap

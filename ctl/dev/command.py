@@ -31,6 +31,7 @@ from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.flags import tcp_port
 from knarr.ctl.local.state.settings_file import read_settings
 from knarr.rpc.blocking_client import run_blocking
+lazy from knarr.ctl.local.host.rootless.isolation import require_namespaces
 
 
 @cli.command()
@@ -211,6 +212,8 @@ def _run(context: Context, flags: Flags) -> None:
     if not flags.down and flags.exec_service is None and flags.reset is None:
         _prepare(context, interview, flags.verbose)
     _require_local_cluster(context)
+    if flags.local is not None:
+        require_namespaces(context.layout, "--local")
     # SIGTERM needs the same cleanup as Ctrl-C. The dashboard's key q sends it too.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:  # nohup has set it to be ignored

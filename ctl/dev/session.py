@@ -30,7 +30,6 @@ from knarr.ctl.dev.targets.pods.target import PodTarget
 from knarr.ctl.dev.targets.target import Target
 from knarr.ctl.lib.console.details import details_hidden
 from knarr.ctl.lib.errors import fail
-from knarr.ctl.local.state.settings_file import read_settings
 from knarr.ctl.projects.compose.project import Project
 from knarr.ctl.projects.progress import report_progress, warn
 from knarr.ctl.projects.watch.loop import Loop
@@ -127,14 +126,6 @@ def _poll_local(local: LocalService, target: Target, dashboard: Dashboard) -> No
 
 def _place(context: Context, client: Client, origin: Origin, project: Project | None, run_on: str) -> Placement:
     """Choose between pods and the Compose engine, and explain a surprising choice to the user."""
-    if context.layout.ptrace.exists() and not read_settings(context.layout).hollow:
-        if project is None or run_on == PODS:
-            fail(
-                f"pods need namespaces, so only Compose projects run here, on the engine: see '{suggest('ctl doctor')}'"
-            )
-        placement = Placement(ENGINE, "pods need namespaces")
-        report_progress(str(placement))
-        return placement
     if project is None:
         if run_on == ENGINE:
             fail("--run-on engine needs a Compose project: manifests and charts run on pods")

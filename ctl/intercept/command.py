@@ -22,6 +22,7 @@ from knarr.ctl.lib.errors import fail
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.lib.parsing.durations import parse_duration
 from knarr.ctl.lib.parsing.flags import tcp_port
+from knarr.ctl.local.host.rootless.isolation import require_namespaces
 from knarr.formats.units import is_number
 from knarr.linux.constants import PR_SET_PDEATHSIG
 
@@ -67,6 +68,7 @@ def intercept(
         fail(f"cannot run {command[0]}: this host has no such program. Check its name, and your PATH")
     requested = {parse_port(port) for port in ports}
     timeout_s = parse_duration(timeout) or float("inf")
+    require_namespaces(context.layout, "ctl intercept")
     runtimes = Runtimes(context)
     workload = find_workload(context, name, container, runtimes)
     why = why_command(workload.name, workload.namespace, context)

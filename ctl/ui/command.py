@@ -10,6 +10,7 @@ from knarr.ctl.client.advice import pinned_flags
 from knarr.ctl.client.command import all_namespaces, cluster_command, run_in_loop
 from knarr.ctl.client.context import Context
 from knarr.ctl.client.local_cluster import local_state_dir
+from knarr.ctl.client.urls.lookup import forwarder_report_dir
 from knarr.ctl.lib.parsing import cli
 from knarr.ctl.local.host.port_forwarder.start import forwarded_ports, is_forwarded
 from knarr.ctl.local.state.layout import Layout
@@ -120,7 +121,7 @@ def engine_proof(layout: Layout, secret: str) -> str:
 
 def _published_addresses(layout: Layout | None) -> dict[str, str]:
     """Map each forwarded ``ADDRESS:PORT`` of a rootless cluster to its address on the host."""
-    ports = forwarded_ports(layout.logs) if layout and os.geteuid() != 0 else []
+    ports = forwarded_ports(layout.logs) if layout and forwarder_report_dir(layout.state_dir) else []
     ports.sort(key=lambda port: not port["machine"].startswith("127.0.0.1:"))  # load balancers compete for localhost
     return {port["cluster"]: port["machine"] for port in ports if not port["problem"]}
 

@@ -45,7 +45,7 @@ async def https_urls(context: Context, subject: str, every: bool, timeout_s: flo
         fail("--https needs a cluster of 'ctl up' on this host, since other hosts cannot use these URLs")
     layout = Layout(state_dir)
     if layout.settings.exists() and not read_settings(layout).has_node:
-        fail("only a cluster with a node serves HTTPS names, and a node needs namespaces: leave out --https")
+        fail("only a cluster with a node serves HTTPS names: leave out --https")
     ports = HttpsPorts(layout)
     deadline = time.monotonic() + timeout_s
     async with context.client(blocking=True) as client:

@@ -25,7 +25,7 @@ from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.lib.errors import CtlError
 from knarr.ctl.local.host.port_offset import free_offset, free_port
 from knarr.ctl.local.host.ports import PORT_OFFSETS
-from knarr.ctl.local.host.rootless.isolation import Need
+from knarr.ctl.local.host.rootless.isolation import Need, is_active
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state import named_clusters, reservations, topology
 from knarr.ctl.local.state.addresses import own_address
@@ -85,7 +85,6 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
         if plan.breaking:
             output.info(differences.warning(plan.breaking, is_rootless=bool(rootless_user())))
         settings = _place(name, layout, plan, docker_socket)
-        _describe_network(LocalCluster(layout, settings), output)
         with (
             docker_cli.creating_network(output.warn),
             inside(layout, "ctl kind create cluster", need=Need.PODS),
@@ -93,6 +92,7 @@ def create(config: Config, kubeconfig: str | None, retains: bool, output: Output
         ):
             if layout.settings.exists():  # 'ctl up' does not reserve the name
                 raise already_exists
+            _describe_network(LocalCluster(layout, settings), output)
             try:
                 _prepare(layout, settings, plan)
                 _start(layout, flags, output)
@@ -125,10 +125,10 @@ def _create_mount_sources(plan: Plan) -> None:
 
 def _describe_network(cluster: LocalCluster, output: Output) -> None:
     """Tell the user about any limits on connectivity between the nodes, the host and containers."""
-    if os.geteuid() != 0:
+    if lacking := "namespaces" if is_active() else "root" if rootless_user() else "":
         output.info(
-            " • Without root, the host, containers and other clusters cannot reach the addresses of nodes and load "
-            "balancers, and pods cannot reach containers. Mapped ports work"
+            f" • Without {lacking}, the host, containers and other clusters cannot reach the addresses of nodes and "
+            "load balancers, and pods cannot reach containers. Mapped ports work"
         )
     elif Path(cluster.settings.docker_socket).is_socket() and engine_of(cluster) is None:
         output.info(f" • Docker's firewall may keep pods from reaching the containers in the network {NETWORK}")

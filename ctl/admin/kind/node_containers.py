@@ -83,9 +83,10 @@ def _inspect_node(cluster: LocalCluster, node: Node, template: str) -> dict[str,
         from knarr.ctl.admin.kind.node_process import pid_of
 
         document["State"]["Pid"] = pid_of(cluster, node)
-    if cluster.layout.rootless.exists() and (prints_all or "IPAddress" in template):
-        text = f"the script has read the address of {node.name}, but without root, only the cluster's own pods reach it"
-        report(cluster, node, [text])
+    lacking = "namespaces" if cluster.settings.uses_ptrace else "root" if cluster.layout.rootless.exists() else ""
+    if lacking and (prints_all or "IPAddress" in template):
+        limit = f"without {lacking}, only the cluster's own pods reach it"
+        report(cluster, node, [f"the script has read the address of {node.name}, but {limit}"])
     return document
 
 

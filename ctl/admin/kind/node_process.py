@@ -24,12 +24,12 @@ from knarr.storage.files import replace_file
 
 
 def pid_of(cluster: LocalCluster, node: Node) -> int:
-    """Return the ID of the node's process, or 0 if the node is stopped. Raises CtlError, OSError."""
+    """Return the node's process ID, or 0 if it is stopped or has no namespaces. Raises CtlError, OSError."""
     pid_file = node.files(cluster.layout).run / "node-process.json"
     if process := processes.read_pid_file(pid_file):
         return process.pid
     runtime = processes.read_pid_file(cluster.layout.pid_file(node.runtime))
-    if runtime is None:
+    if runtime is None or cluster.settings.uses_ptrace:
         return 0
     reader, writer = os.pipe()
     child = os.fork()  # this process stays outside, because it may have to inspect the nodes of other clusters

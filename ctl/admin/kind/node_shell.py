@@ -16,6 +16,7 @@ from knarr.cri_runtime.linux.namespace import sethostname, setns, unshare
 from knarr.cri_runtime.linux.process import close_all_but
 from knarr.ctl.admin.kind.node_commands import WRAPPERS
 from knarr.ctl.lib.errors import CtlError
+from knarr.ctl.local.host.rootless.isolation import require_namespaces
 from knarr.ctl.local.host.rootless.namespaces import inside
 from knarr.ctl.local.state import named_clusters
 from knarr.ctl.local.state.cluster import LocalCluster
@@ -58,6 +59,7 @@ def run_on_node(
 
     Arguments that start with ``{shared}`` refer to the host directory ``shared``.
     """
+    require_namespaces(cluster.layout, "a command on a node")
     files = own_files(cluster.layout, cluster.settings, node)
     network = node.files(cluster.layout).host_netns
     if not network.exists():

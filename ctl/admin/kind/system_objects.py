@@ -19,7 +19,6 @@ from knarr.control.api.networking import ingress
 from knarr.control.client import Client
 from knarr.ctl.admin.kind.kubeadm_objects import kubeadm_objects
 from knarr.ctl.admin.kind.warning_policies import warning_policies
-from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.host.clients import client_of
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.protos.k8s.apps_v1_pb2 import DaemonSet, Deployment
@@ -59,7 +58,7 @@ async def install(cluster: LocalCluster, warn: Callable[[str], None]) -> None:
         try:
             await _create_all(client, _workloads())
             ca = b64encode(cluster.layout.admin_tls().ca.read_bytes()).decode()
-            await _create_all(client, kubeadm_objects(cluster.settings, ca, is_routed=not rootless_user()))
+            await _create_all(client, kubeadm_objects(cluster.settings, ca, is_routed=cluster.settings.is_routed))
             if not await _wait_for_dns_pod(client):
                 warn(f"the pod of coredns is not ready: see 'kubectl describe -n {NAMESPACE} deployment/coredns'")
             # The policies come last, because they would otherwise be evaluated for the controllers' first writes.

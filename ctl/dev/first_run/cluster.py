@@ -42,18 +42,11 @@ def start_cluster(context: Context, is_verbose: bool) -> None:
 
     A subprocess is needed because a rootless ``ctl up`` enters other Linux namespaces.
     """
-    from knarr.ctl.local.host.rootless.isolation import Need, uses_ptrace
-
-    state_dir = context.layout.state_dir
-    if uses_ptrace(context.layout, Need.CONTAINERS):
-        report_progress(f"Starting a cluster without a node. '{suggest('ctl down')}' stops it again.")
-        argv = [sys.executable, "-P", "-m", "knarr.ctl.admin.service", "api", str(state_dir)]
-    else:
-        report_progress(f"No cluster is running, so 'ctl up' starts it. '{suggest('ctl down')}' stops it again.")
-        flags = [f"--state-dir={state_dir}"] if context.state_dir else []
-        argv = [sys.executable, "-P", "-m", "knarr.ctl", *flags, "up"]
-        if os.isatty(2) and not is_verbose:
-            argv.append("--quiet")
+    report_progress(f"No cluster is running, so 'ctl up' starts it. '{suggest('ctl down')}' stops it again.")
+    flags = [f"--state-dir={context.layout.state_dir}"] if context.state_dir else []
+    argv = [sys.executable, "-P", "-m", "knarr.ctl", *flags, "up"]
+    if os.isatty(2) and not is_verbose:
+        argv.append("--quiet")
     result = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=2, check=False)
     if result.returncode:
         fail(f"the cluster did not start: '{suggest('ctl doctor')}' checks this host")

@@ -4,7 +4,7 @@ Each check's module is imported lazily, so that an import error does not affect 
 """
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -26,7 +26,7 @@ def examine(checks: Iterable[Check], layout: Layout, settings: Settings | None =
 
 
 def find_obstacles(layout: Layout) -> list[Result]:
-    """Return the reasons why this user cannot run pods in ``layout``. The list is empty if none is known."""
+    """Return the reasons why this user cannot run pods with namespaces in ``layout``, if any are known."""
     results = examine((check for check in CHECKS if check.name in ESSENTIAL), layout)
     return list(filter(is_obstacle, results))
 
@@ -61,6 +61,20 @@ def _check(name: str, function: str, is_quick: bool = False) -> Check:
 def _if_restricted(check: Check) -> Check:
     """Wrap ``check`` so that it runs only on hosts that might forbid even a privileged process to start containers."""
     return check._replace(run=lambda facts: check.run(facts) if facts.may_be_restricted else ())
+
+
+def _unless_ptrace(check: Check) -> Check:
+    """Wrap ``check`` so that its problems are only notes if the pods run with ptrace."""
+
+    def run(facts: Facts) -> Iterator[Finding]:
+        for finding in check.run(facts):
+            is_problem = finding.level >= Level.WARNING and not (finding.is_skipped or finding.concerns_ptrace)
+            if is_problem and facts.runs_pods_with_ptrace:
+                yield Finding(Level.NOTE, f"this matters only for namespaces: {finding.text}", finding.remedy)
+            else:
+                yield finding
+
+    return check._replace(run=run)
 
 
 CHECKS = (
@@ -141,5 +155,9 @@ AT_STARTUP = (*(_if_restricted(check) for check in CHECKS if check.name in ESSEN
 OF_NAMESPACES = (
     *("place-kind", "place-rights", "kernel-version", "kernel-overlay", "kernel-namespaces", "kernel-network"),
     *("kernel-modules", "cgroup-version", "cgroup-controllers", "disk-overlay", "limit-connections"),
+    "network-firewall",
 )
-"""The checks that do not concern a node that isolates its pods with ptrace."""
+"""The checks of what namespaces need. ``ctl up`` skips them for a node that isolates its pods with ptrace."""
+
+REPORTED = tuple(_unless_ptrace(check) if check.name in OF_NAMESPACES else check for check in CHECKS)
+"""The checks as ``ctl doctor`` runs them."""

@@ -40,6 +40,8 @@ class Finding(NamedTuple):
     """Whether the check could not be carried out."""
     is_certain: bool = True
     """False if the check had to guess. Such an error does not keep ``ctl up`` from trying."""
+    concerns_ptrace: bool = False
+    """Whether the problem remains with ptrace, although the check is otherwise about what namespaces need."""
 
 
 class Check(NamedTuple):

@@ -77,12 +77,13 @@ def isolation(facts: Facts) -> Iterator[Finding]:
             yield ok("containers are isolated with namespaces")
         else:
             remedy = f"set {SETTING}={PTRACE}, but that isolation {NOT_A_SANDBOX}"
-            yield note("containers could run without namespaces, although pods could not", remedy)
+            yield note("containers and pods could run without namespaces", remedy)
     elif facts.ptrace_refusal:
         remedy = "allow ptrace in the sandbox's seccomp profile, and set kernel.yama.ptrace_scope to 0 or 1"
         yield error(f"containers cannot start because this host forbids ptrace ({facts.ptrace_refusal})", remedy)
     else:
-        yield note(f"containers are isolated with ptrace, which {NOT_A_SANDBOX} and runs no pods")
+        gains = "privileged pods, CSI drivers, 'ctl intercept' and faster system calls"
+        yield note(f"containers are isolated with ptrace, which {NOT_A_SANDBOX}. Namespaces would add {gains}")
 
 
 def _chroot_remedy(facts: Facts) -> str:
@@ -131,7 +132,7 @@ def selinux(facts: Facts) -> Iterator[Finding]:
 
 def ids(facts: Facts) -> Iterator[Finding]:
     """Check that containers can run as users other than root."""
-    if facts.user and not facts.has_subordinate_ids:
+    if facts.user and not facts.has_subordinate_ids and not facts.runs_pods_with_ptrace:
         text = "you have no subordinate user IDs: a container's users are emulated, which slows down file access"
         yield note(text, id_mapping.remedy())
     else:

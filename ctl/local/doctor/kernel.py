@@ -8,7 +8,7 @@ from knarr.ctl.local.doctor.facts.host_platform import CONTAINER, GVISOR, WSL
 from knarr.ctl.local.doctor.finding import Finding, as_root, error, note, ok, warning
 
 OLDEST = (5, 10)
-GVISOR_REMEDY = "for pods, start the container with another runtime than gVisor, such as runc"
+GVISOR_REMEDY = "for namespaces, start the container with another runtime than gVisor, such as runc"
 ARCHITECTURES = ("x86_64", "aarch64")
 NAMESPACES = ("mnt", "uts", "ipc", "net", "pid", "cgroup")
 FEATURES = {
@@ -29,11 +29,14 @@ def version(facts: Facts) -> Iterator[Finding]:
     """Check that the kernel version and the CPU architecture are supported."""
     number = tuple(map(int, re.findall(r"\d+", facts.release)[:2]))
     if facts.release.endswith("-Microsoft"):
-        yield error("WSL 1 has no Linux kernel", "in Windows, run: wsl --set-version DISTRIBUTION 2")
+        yield error("WSL 1 has no Linux kernel", "in Windows, run: wsl --set-version DISTRIBUTION 2")._replace(
+            concerns_ptrace=True
+        )
     elif number < OLDEST:
         yield error(f"Linux {facts.release} is older than {'.'.join(map(str, OLDEST))}", _upgrade_remedy(facts))
     elif facts.machine not in ARCHITECTURES:
-        yield error(f"this host is {facts.machine}", f"use a 64-bit system on {' or '.join(ARCHITECTURES)}")
+        remedy = f"use a 64-bit system on {' or '.join(ARCHITECTURES)}"
+        yield error(f"this host is {facts.machine}", remedy)._replace(concerns_ptrace=True)
     else:
         yield ok(f"Linux {facts.release} on {facts.machine}")
 

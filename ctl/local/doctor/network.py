@@ -128,22 +128,15 @@ def firewall(facts: Facts) -> Iterator[Finding]:
 
 
 def port_forwarding(facts: Facts) -> Iterator[Finding]:
-    """Check that a rootless cluster's ports are published on the host."""
+    """Check that the ports of a cluster without root or without namespaces are published on the host."""
     if not facts.user or not facts.has_live_namespaces:
-        yield ok("no ports need to be forwarded")
+        text = "the cluster's ports are open on this host" if facts.proxied_ports else "no ports need to be forwarded"
+        yield from list(_port_problems(facts, facts.proxied_ports)) or [ok(text)]
         return
     if facts.forwarded is None:
         yield error("the port forwarder has exited: the cluster has no network", f"{facts.ctl} up")
         return
-    for port in facts.forwarded["ports"]:
-        requested, published = (port[side].partition(":")[2] for side in ("cluster", "machine"))
-        if port["problem"]:
-            yield warning(*facts.forwarding_conflict(port))
-        elif requested != published:
-            remedy = (
-                "for privileged ports, ask an administrator to run: sysctl -w net.ipv4.ip_unprivileged_port_start=80"
-            )
-            yield note(f"the cluster's {port['cluster']} is published on {port['machine']}", remedy)
+    yield from _port_problems(facts, facts.forwarded["ports"])
     if program := facts.forwarded["program"]:
         yield ok(f"{program} carries outgoing traffic")
     elif facts.uplink_programs:
@@ -155,6 +148,16 @@ def port_forwarding(facts: Facts) -> Iterator[Finding]:
     else:
         remedy = "for ping, ask an administrator to install passt or slirp4netns"
         yield note("knarr itself carries outgoing traffic, TCP and UDP only", remedy)
+
+
+def _port_problems(facts: Facts, forwarded: Iterable[dict[str, str]]) -> Iterator[Finding]:
+    remedy = "for privileged ports, ask an administrator to run: sysctl -w net.ipv4.ip_unprivileged_port_start=80"
+    for port in forwarded:
+        requested, published = (port[side].partition(":")[2] for side in ("cluster", "machine"))
+        if port["problem"]:
+            yield warning(*facts.forwarding_conflict(port))
+        elif requested != published:
+            yield note(f"the cluster's {port['cluster']} is published on {port['machine']}", remedy)
 
 
 def name_servers(facts: Facts) -> Iterator[Finding]:

@@ -6,7 +6,6 @@ from pathlib import Path
 
 from knarr.concurrency.tasks import TaskGroup, race, shielded
 from knarr.ctl.lib.console.details import shows_details
-from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.host import docker_socket, health, processes, supervisor_client
 from knarr.ctl.local.host.ports import check_available
 from knarr.ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
@@ -108,9 +107,7 @@ def _write_borrowed_port(cluster: LocalCluster) -> None:
     """
     settings = cluster.settings
     # Inside a user namespace, the listeners of root and of other users cannot be told apart.
-    is_restricted = (
-        settings.borrowed_port and settings.pushes != "everybody" and not (rootless_user() or settings.uses_ptrace)
-    )
+    is_restricted = settings.borrowed_port and settings.pushes != "everybody" and settings.is_routed
     if is_restricted:
         ports = f"{settings.borrowed_port}={settings.port('registry')}\n"
         replace_file(cluster.layout.run / BORROWED_PORT_FILE, ports, 0o644, durable=False, shared=True)

@@ -4,6 +4,7 @@ import asyncio
 import os
 import subprocess
 import sys
+from contextlib import nullcontext
 
 from knarr.concurrency.tasks import expected_errors
 from knarr.ctl.lib.errors import Failure
@@ -22,18 +23,25 @@ from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import exclusive
 from knarr.ctl.local.state.nodes import nodes
 from knarr.ctl.local.state.resolution import resolve_settings
+from knarr.ctl.local.state.settings import Settings
 
 ACTION = "using the node runtime"
 
 
 def ensure_runtime(layout: Layout) -> str:
     """Start the node runtime unless it is healthy, and return its CRI endpoint. Raises LocalClusterError."""
-    cluster = LocalCluster(layout, resolve_settings(layout))
+    needs_child = os.geteuid() != 0 and not isolation.is_active()
+    if needs_child and not os.access(layout.settings, os.F_OK):
+        # Choosing the settings here would reserve the first network, so that a child with ptrace got the second.
+        check_paths(LocalCluster(layout, Settings("node", "127.0.0.1")))
+        return _start_in_namespaces(layout)
+    with isolation.acting_with_ptrace() if isolation.was_ptrace(layout) else nullcontext():
+        cluster = LocalCluster(layout, resolve_settings(layout))
     runtime = _runtime(cluster)
     if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):
         return layout.runtime_endpoint
     check_paths(cluster)  # before creating anything
-    if os.geteuid() != 0 and not isolation.is_active():
+    if needs_child:
         return _start_in_namespaces(layout)
     with inside(layout, ACTION, need=isolation.Need.CONTAINERS), exclusive(layout):
         start_runtime(layout)

@@ -192,7 +192,7 @@ def _own_apiserver(cluster: LocalCluster) -> Component:
         f"--ui-engine-socket={layout.engine_socket}",
         *_address_table(cluster),
     ]
-    if rootless_user() or settings.uses_ptrace:
+    if not settings.is_routed:
         argv.append(f"--forwarded-ports-file={layout.logs / PORT_REPORT}")
     if settings.store:
         argv += ["--store-apart", f"--store-prefix={settings.store_prefix}"]
@@ -404,7 +404,7 @@ def proxy(cluster: LocalCluster) -> Component:
         argv.append("--ingress-host-ports")
         if not rootless_user() and is_localhost_exported():  # without root, the port forwarder does that
             argv += ["--localhost-ports", f"--localhost-requests={cluster.layout.proxy_reports / 'service-ports'}"]
-    if rootless_user() or settings.uses_ptrace:
+    if not settings.is_routed:
         argv.append(f"--forwarded-ports-file={cluster.layout.logs / PORT_REPORT}")
     if not settings.kernel_path:
         argv.append("--no-kernel-path")

@@ -5,7 +5,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.containers.kind.network import POINTER_SUFFIX, RECORD, ClusterRecord
-from knarr.ctl.lib.defaults import rootless_user
 from knarr.ctl.local.state.cluster import LocalCluster
 from knarr.ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 from knarr.ctl.local.state.nodes import nodes
@@ -26,7 +25,7 @@ def publish_nodes(cluster: LocalCluster) -> None:
     """Write the node addresses to a file, and tell knarr's Docker engine where that file is. Raises OSError."""
     settings = cluster.settings
     addresses = {node.name: node.ip for node in nodes(settings)}
-    record = ClusterRecord(addresses, is_routed=not rootless_user(), docker_socket=settings.docker_socket)
+    record = ClusterRecord(addresses, is_routed=settings.is_routed, docker_socket=settings.docker_socket)
     path = cluster.layout.state_dir.absolute() / RECORD
     replace_file(path, record.render(), 0o644, durable=False)
     if pointer := _pointer(cluster):

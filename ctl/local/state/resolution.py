@@ -13,7 +13,7 @@ from typing import Any
 
 from knarr.ctl.local.state import topology
 from knarr.ctl.local.state.addresses import interface_of, interfaces, is_local, source_for
-from knarr.ctl.local.state.errors import LocalClusterError
+from knarr.ctl.local.state.errors import LocalClusterError, NeedsNamespaces
 from knarr.ctl.local.state.layout import Layout
 from knarr.ctl.local.state.lock import claim_network
 from knarr.ctl.local.state.node_specs import check_node_name, spec_of
@@ -24,7 +24,6 @@ from knarr.ctl.local.state.settings_file import read_settings
 from knarr.linux import ptrace_mode, resolver
 from knarr.linux.port_holder import servers
 from knarr.linux.privileges import NO_CONTAINERS, may_isolate
-from knarr.network.loopback.addresses import NEEDS_NAMESPACES
 
 ISOLATION_VARIABLE = "KNARR_ISOLATION"
 
@@ -58,13 +57,7 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
         settings = avoid_port_collisions(settings, offsets(exclude=layout.settings) | _running_offsets())
     if settings.rest:  # never turned off again, because existing pods need their tokens
         settings = replace(settings, tokens=True)
-    # The runtime may have been started alone. It then has the isolation of this command, if the command has chosen one.
-    is_running = (
-        layout.pid_file("apiserver").exists()
-        if ptrace_mode.is_requested()
-        else settings.has_node and layout.run.exists()
-    )
-    if not (is_stored and is_running):
+    if not (is_stored and _keeps_its_node(layout, settings)):
         settings = _with_isolation(layout, settings)
 
     check(settings)
@@ -75,6 +68,21 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
     if not settings.is_guest and not layout.run.exists():  # a running cluster occupies its ranges itself
         topology.check_free_ranges(layout, settings)
     return settings
+
+
+def _keeps_its_node(layout: Layout, settings: Settings) -> bool:
+    """Return whether a cluster is running, so that its node cannot be adapted to this command's isolation.
+
+    A killed cluster leaves its runtime directory behind, so that directory must not keep the old isolation alive.
+    """
+    if ptrace_mode.is_requested():
+        return not settings.has_node and layout.pid_file("apiserver").exists()
+    if settings.uses_ptrace:
+        with suppress(OSError), socket.socket(socket.AF_UNIX) as runtime:
+            runtime.connect(str(layout.runtime_socket))
+            return True
+        return False
+    return settings.has_node and layout.run.exists()
 
 
 def _with_isolation(layout: Layout, settings: Settings) -> Settings:
@@ -252,15 +260,16 @@ def check(settings: Settings) -> Settings:
 
 
 def _check_without_namespaces(settings: Settings) -> None:
+    admits_hosts = settings.members and not settings.restored  # a restored store lists this host as its only member
     features = {
-        "a cluster with several hosts": not settings.is_founding_host or settings.members,
+        "a cluster with several hosts": not settings.is_founding_host or admits_hosts,
         "--kubernetes": settings.kubernetes_dir,
         "--runtime-endpoint": settings.runtime,
         "--load-balancer-range": settings.lan,
         "--encrypt": settings.wireguard,
     }
     if feature := next(filter(features.get, features), None):
-        raise LocalClusterError(f"{NEEDS_NAMESPACES.format(feature)}: 'ctl doctor' shows how to get namespaces")
+        raise NeedsNamespaces(feature)
 
 
 def _check_load_balancer_range(cidr: str) -> None:

@@ -380,6 +380,11 @@ class Settings:
         return not self.joined and "," not in self.members
 
     @property
+    def is_routed(self) -> bool:
+        """Whether the host reaches the cluster's own addresses. If not, it reaches only the forwarded ports."""
+        return not (rootless_user() or self.uses_ptrace)
+
+    @property
     def has_registry(self) -> bool:
         """Whether this host runs the local image registry.
 

@@ -247,7 +247,7 @@ class Reporter:
 
     @cached_property
     def _has_proxy(self) -> bool:
-        """Whether the cluster has a proxy that can serve HTTPS names. Without namespaces, it has none."""
+        """Whether the cluster has a proxy that can serve HTTPS names. Without a node, it has none."""
         return read_settings(self._context.layout).has_node
 
     def _name_container(self, service: EngineService) -> None:

@@ -65,6 +65,11 @@ class Platform(Kernel):
         return isolation.uses_ptrace(self.layout, isolation.Need.CONTAINERS)
 
     @cached_property
+    def runs_pods_with_ptrace(self) -> bool:
+        """Whether the cluster's pods work without namespaces."""
+        return isolation.runs_pods_with_ptrace(self.layout)
+
+    @cached_property
     def ptrace_refusal(self) -> str:
         """The error message from trying ptrace(2) on this host, or an empty string if ptrace works."""
         return sandbox.ptrace_refusal()
@@ -148,6 +153,12 @@ class Platform(Kernel):
         if not outside.is_running(self._record.pid):
             return None
         return dict(json.loads((self.layout.logs / outside.REPORT).read_text()))
+
+    @cached_property
+    def proxied_ports(self) -> list[dict[str, str]]:
+        """The ports that the proxy of a running node has opened on the host, because the node uses ptrace."""
+        is_running = isolation.was_ptrace(self.layout) and self.layout.pid_file("proxy").exists()
+        return outside.forwarded_ports(self.layout.logs) if is_running else []
 
     @cached_property
     def _record(self) -> Any:

@@ -60,7 +60,8 @@ class Program:
         is_isolated = (
             self.user and self.layout.settings.exists() and self.layout.run.exists()
         )  # it has its own addresses
-        return read_settings(self.layout) if is_isolated else resolve_settings(self.layout)
+        had_ptrace = self.layout.settings.exists() and self.layout.ptrace.exists()
+        return read_settings(self.layout) if is_isolated or had_ptrace else resolve_settings(self.layout)
 
     @property
     def cluster(self) -> LocalCluster:

@@ -26,7 +26,7 @@ from knarr.ctl.local.doctor import (
     other_tools,
     report,
 )
-from knarr.ctl.local.doctor.checks import CHECKS, QUICK
+from knarr.ctl.local.doctor.checks import CHECKS, QUICK, REPORTED
 from knarr.ctl.local.doctor.errors import FactUnavailable
 from knarr.ctl.local.doctor.facts import Facts, container_check
 from knarr.ctl.local.doctor.facts.cluster import Certificate
@@ -82,7 +82,8 @@ SHORT = Certificate("store", 0, 40 * 86400)
 def facts_with(**facts: Any) -> Any:
     user = {"ctl": "ctl", "user": 0, "places": [], "has_root_shell": True, "interpreter": "/v/python"}
     new_cluster = {"has_been_up": False, "http_api_command": "", "unreserved_networks": range(10)}
-    return SimpleNamespace(**user | new_cluster | facts)
+    namespaces = {"runs_pods_with_ptrace": False, "proxied_ports": []}
+    return SimpleNamespace(**user | new_cluster | namespaces | facts)
 
 
 def disk_with(**changes: Any) -> Any:
@@ -569,3 +570,17 @@ def test_docker_networks_are_compared_with_the_routes_of_other_devices(routes: d
 def test_the_kernel_is_asked_whether_a_file_system_has_extended_attributes() -> None:
     assert not _supports_xattrs(Path("/proc"), "user")
     assert _supports_xattrs(Path("/dev/shm"), "security")
+
+
+@pytest.mark.parametrize(
+    ("has_ptrace", "disk", "level"),
+    [
+        (False, {"filesystem": "overlay"}, ERROR),
+        (True, {"filesystem": "overlay"}, NOTE),
+        (True, {"options": {"ro"}}, ERROR),
+    ],
+)
+def test_what_only_namespaces_need_is_a_note_with_its_remedy_if_pods_use_ptrace(has_ptrace, disk, level) -> None:
+    (check,) = (check for check in REPORTED if check.name == "disk-overlay")
+    (found,) = check.run(facts_with(runs_pods_with_ptrace=has_ptrace, **disk_with(**disk)))
+    assert found.level is level and "another disk" in found.remedy
